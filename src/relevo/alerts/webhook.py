@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Callable, Sequence
 from http import HTTPStatus
 from typing import Final
 from urllib.parse import urlsplit
 
 import h11
-import msgspec
 
+from relevo.alerts.chats import Receiver, receiver_of, request_body
 from relevo.alerts.credentials import Credentials, Secret
 from relevo.alerts.message import StoredAlert
 from relevo.alerts.outbox import Log, Outbox
@@ -25,6 +26,8 @@ NEVER_TAKEN: Final = frozenset((400, 413, 415, 422))
 """Statuses of a request that would be refused again (RFC 9110 §15.5). Any other one may be mended at the receiver."""
 LONGEST_PAUSE_S: Final = 900.0
 """Longest pause in seconds that a receiver can ask for (RFC 9110 §10.2.3, ``Retry-After``)."""
+_REFUSAL: Final = re.compile(rb"Microsoft Teams endpoint returned HTTP error ([45]\d\d)")
+"""A connector of Teams answers with the status 200 also when Teams has refused, and says so in the body alone."""
 
 
 class WebhookOutbox(Outbox):
@@ -35,6 +38,7 @@ class WebhookOutbox(Outbox):
     def __init__(self, spool: Spool, log: Log, secret: Secret, changed: Callable[[], None] = lambda: None) -> None:
         super().__init__(spool, log, Credentials(self._url), changed)
         self._secret = secret
+        self.last_status = 0
 
     async def _url(self) -> str:
         return await self._secret() if self.mail.webhook.startswith("file:") else self.mail.webhook
@@ -53,11 +57,12 @@ class WebhookOutbox(Outbox):
                 url = await self.credentials.read()
                 if (refused := self.credentials.refused(self.mail, url)) is not None:
                     return Failed(number, refused[0], wait_s=refused[1])
-                status, pause_s = await post(url, request_body(alerts, self.router_id))
+                status, pause_s = await post(url, alerts, self.router_id)
         except TimeoutError:
             return Failed(number, f"no answer within {LIMIT_S:g} s")
         except (OSError, h11.ProtocolError, ValueError, ConfigurationError) as error:
             return Failed(number, getattr(error, "strerror", None) or str(error) or "the connection was lost")
+        self.last_status = status
         if 200 <= status <= 299:
             return Sent(number)
         reason = f"status {status}"
@@ -67,20 +72,14 @@ class WebhookOutbox(Outbox):
         return Failed(number, reason, status in NEVER_TAKEN, pause_s)
 
 
-def request_body(alerts: Sequence[StoredAlert], router_id: str) -> bytes:
-    """Return the JSON of a request. ``text`` is for chats (Slack, Mattermost and others show it), the rest for programs."""
-    text = "\n".join(f"[{router_id}] {alert.subject}" for alert in alerts)
-    entries = [
-        {"at": alert.when.isoformat(timespec="milliseconds"), "subject": alert.subject, "body": alert.body} for alert in alerts
-    ]
-    return msgspec.json.encode({"text": text, "router_id": router_id, "alerts": entries})
-
-
-async def post(url: str, body: bytes) -> tuple[int, float]:
-    """Post JSON to ``url``; return the status, and the seconds until another request is welcome.
+async def post(url: str, alerts: Sequence[StoredAlert], router_id: str) -> tuple[int, float]:
+    """Post alerts to ``url``; return the status, and the seconds until another request is welcome.
 
     ``OSError``, ``ValueError`` or ``h11.ProtocolError`` if there is no answer.
     """
+    receiver = receiver_of(url)
+    body = request_body(receiver, alerts, router_id)
     async with request(url, method="POST", headers={"Content-Type": "application/json"}, body=body) as answer:
+        refusal = _REFUSAL.search(await answer.read()) if receiver is Receiver.CONNECTOR else None
         pause = answer.headers.get("retry-after", "")
-        return answer.status, min(float(pause), LONGEST_PAUSE_S) if pause.isdecimal() else 0.0
+        return int(refusal[1]) if refusal else answer.status, min(float(pause), LONGEST_PAUSE_S) if pause.isdecimal() else 0.0

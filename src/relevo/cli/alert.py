@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import sys
 import time
+from http import HTTPStatus
 from typing import Final
 
 import click
@@ -53,12 +54,21 @@ def test(timeout: float, run_dir: str | None) -> None:
             failed = True
             echo(f"relevo: {name}: accepted, but not for everybody: {now.last_error}", err=True)
         elif now.delivered > former.delivered:
-            echo(f"{name}: accepted")
+            echo(f"{name}: {_taken(now) if name == 'webhook' else 'accepted'}")
         else:
             failed = True
             echo(f"relevo: {name}: not sent: {now.last_error or 'no answer yet'}", err=True)
     if failed:
         sys.exit(1)
+
+
+def _taken(webhook: MailSnapshot) -> str:
+    """Say what the answer of a receiver proves. 202 is noncommittal (RFC 9110 §15.3.3): Teams gives it to anything."""
+    if webhook.last_status == HTTPStatus.ACCEPTED:
+        return "received (status 202); the receiver does not say whether it shows the alert: look there"
+    if not webhook.last_status:  # a daemon of a former release
+        return "received; the daemon does not say with which status: look whether the alert is shown"
+    return "accepted"
 
 
 def _queues(before: Snapshot, present: Snapshot) -> list[tuple[str, MailSnapshot, MailSnapshot]]:

@@ -487,6 +487,8 @@ class MailSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """Alerts that were given up."""
     last_error: str = ""
     """Why an attempt failed last; empty if none did."""
+    last_status: int = 0
+    """HTTP status of the webhook's last answer; 0 before the first one, and for mails."""
 
 
 class Snapshot(msgspec.Struct, frozen=True, kw_only=True):

@@ -96,6 +96,22 @@ def test_an_alert_is_one_request_with_words_for_a_chat_and_parts_for_a_program(t
     run(test())
 
 
+def test_a_connector_of_teams_that_refuses_with_the_status_200_is_asked_again(tmp_path: Path) -> None:
+    async def test() -> None:
+        receiver = Receiver(
+            b"HTTP/1.1 200 OK\r\n\r\nMicrosoft Teams endpoint returned HTTP error 429 with ContextId", answer(202)
+        )
+        async with listening(receiver) as url:
+            box, log = outbox(tmp_path, url.replace("/hook", "/webhookb2/x/IncomingWebhook/y"))
+            queue(box, Alert("a", ""))
+            await until(lambda: box.delivered == 1, "the alert")
+        assert [body["type"] for body in receiver.bodies] == ["message", "message"]
+        assert "not sent (status 429)" in log.text
+        assert box.last_status == 202
+
+    run(test())
+
+
 def test_a_receiver_gets_the_account_that_is_in_its_url(tmp_path: Path) -> None:
     async def test() -> None:
         receiver = Receiver()

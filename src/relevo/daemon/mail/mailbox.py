@@ -191,4 +191,5 @@ def _sum(former: MailSnapshot, present: MailSnapshot) -> MailSnapshot:
         delivered=former.delivered + present.delivered,
         dropped=former.dropped + present.dropped,
         last_error=present.last_error,
+        last_status=present.last_status or former.last_status,
     )

@@ -13,6 +13,8 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+import msgspec
+
 from relevo.alerts.message import Alert
 from relevo.alerts.outbox import Outbox
 from relevo.daemon import confinement
@@ -144,7 +146,8 @@ class Mailer:
             self._reporting.cancel()
             self._reporting = None
         self._store()
-        self.channel.send(Count(*(self._state(outbox) for outbox in self._outboxes)))
+        webhook = msgspec.structs.replace(self._state(self.webhook), last_status=self.webhook.last_status)
+        self.channel.send(Count(self._state(self.mail), webhook))
 
     @staticmethod
     def _state(outbox: Outbox) -> MailSnapshot:
