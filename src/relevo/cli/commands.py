@@ -41,7 +41,7 @@ COMMANDS = {
     "sync": ("relevo.cli.sync", "sync", "Show the state of connection synchronisation."),
     "plan": ("relevo.cli.plan", "plan", "Say what a reload would do, and what it would break."),
     "reload": ("relevo.cli.status", "reload", "Reload the configuration file."),
-    "stop": ("relevo.cli.status", "stop", "Stop the daemon gracefully."),
+    "stop": ("relevo.cli.stop", "stop", "Stop the daemon gracefully."),
     "doctor": ("relevo.cli.doctor", "doctor", "Show which data planes work on this machine, and why others do not."),
     "exabgp": ("relevo.cli.exabgp", "exabgp", "Pass the routes of the daemon on to ExaBGP, which runs this."),
     "lab": ("relevo.cli.lab", "lab", "Build the cluster of configuration files on this machine, and test it."),

@@ -7,4 +7,6 @@ import click
 config_id_option = click.option(
     "-i", "--config-id", metavar="ID", help="Lines that begin with @ID count [default: the host's name up to the first dot]."
 )
-run_dir_option = click.option("--run-dir", help="Folder of the control socket [default: /run/relevo, or the user's].")
+run_dir_option = click.option(
+    "--run-dir", help="Folder of the control socket [default: $RELEVO_RUN_DIR, else /run/relevo or the user's]."
+)

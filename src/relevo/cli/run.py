@@ -26,7 +26,7 @@ EXIT_NO_CONFIGURATION: Final = 6
 @click.command()
 @click.option("-f", "--file", default=DEFAULT_CONFIGURATION, show_default=True, help="Configuration file.")
 @run_dir_option
-@click.option("--state-dir", help="Folder of the mail queue [default: /var/lib/relevo, or the user's].")
+@click.option("--state-dir", help="Folder of what is kept [default: $RELEVO_STATE_DIR, else /var/lib/relevo or the user's].")
 @click.option("-l", "--log-console", is_flag=True, help="Log to standard error, not to syslog.")
 @click.option("--strict", is_flag=True, help="Refuse to start when the file has findings.")
 @config_id_option

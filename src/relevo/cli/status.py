@@ -1,4 +1,4 @@
-"""``relevo status``, ``reload`` and ``stop``: short requests to a running daemon."""
+"""``relevo status`` and ``reload``: short requests to a running daemon."""
 
 from __future__ import annotations
 
@@ -12,9 +12,6 @@ from relevo.cli import completion
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo, json_of
 from relevo.cli.quick.status import status as show
-from relevo.errors import ControlError
-from relevo.host.files.folders import directory_of_daemon
-from relevo.model.process import PlaneAtStop
 from relevo.observe.plan import line_of
 
 
@@ -54,28 +51,3 @@ def reload(as_json: bool, run_dir: str | None) -> None:
         echo("nothing to do", err=True)
     for problem in reloaded.problems:
         echo(f"relevo: {problem}", err=True)
-
-
-@click.command()
-@click.option("--keep-plane", is_flag=True, help="Leave the data plane running; the next daemon adopts it.")
-@click.option("--for-restart", is_flag=True, help="Keep connections for the next daemon, as SIGTERM does.")
-@run_dir_option
-def stop(keep_plane: bool, for_restart: bool, run_dir: str | None) -> None:
-    """Stop the daemon gracefully: a peer takes over before the addresses are removed.
-
-    Without an option, the data plane is removed. SIGTERM, which service managers send, also takes the plane out of service, but
-    keeps its connections for the next daemon, so that they survive an upgrade or a restart. When no daemon is running, this
-    command removes the connections that were kept.
-    """
-    at_stop = PlaneAtStop.KEEP if keep_plane else PlaneAtStop.KEEP_CONNECTIONS if for_restart else PlaneAtStop.REMOVE
-    try:
-        ask_daemon(run_dir, schema.Stop(at_stop))
-    except ControlError:
-        from relevo.planes.catalogue import pin_folder  # the planes take longer to load than this command needs
-        from relevo.planes.ebpf.pins import remove_pins
-
-        pins = pin_folder(directory_of_daemon(run_dir))  # what the kernel keeps of the ebpf plane when its process has ended
-        if at_stop is not PlaneAtStop.REMOVE or not pins.exists():
-            raise
-        remove_pins(pins)
-        echo("no daemon is running; removed the connections that the last one had kept", err=True)

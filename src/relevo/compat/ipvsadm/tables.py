@@ -6,7 +6,6 @@ Commands, records and error numbers are the kernel's for both, so that the progr
 from __future__ import annotations
 
 import errno
-import os
 import socket
 from collections.abc import Iterable
 from pathlib import Path
@@ -131,7 +130,7 @@ def table_in_charge() -> Table:
     ``PlaneError`` when a daemon runs and does not answer which plane it uses: a table that is not in use must not be changed.
     """
     try:
-        run_dir = directory_of_daemon(os.environ.get("RELEVO_RUN_DIR"))
+        run_dir = directory_of_daemon(None)
     except (HostError, ControlError):
         return KernelTable(Kernel())  # there is no daemon, or it is another user's
     if not listens(run_dir / SOCKET_NAME):

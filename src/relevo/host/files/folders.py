@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import fcntl
 import os
+import pwd
 import stat
 from pathlib import Path
 from typing import Final
 
 from relevo.errors import ControlError, HostError
 
+RUN: Final = Path("/run/relevo")
 STATE: Final = Path("/var/lib/relevo")
 SOCKET_NAME: Final = "control.sock"
+WITH_SUDO: Final = "run the command with sudo"
 
 _taken: Final[list[int]] = []
 """Folders that this process holds, to its end."""
@@ -32,44 +35,87 @@ def take(path: Path) -> bool:
     return True
 
 
+def is_taken(path: Path) -> bool:
+    """Whether a daemon has a folder."""
+    try:
+        descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    except OSError:  # systemd removes it after the daemon
+        return False
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except OSError as error:
+        return isinstance(error, BlockingIOError)
+    finally:
+        os.close(descriptor)
+    return False
+
+
+def _named(run_dir: str | None) -> str | None:
+    """Return the folder of sockets that the command line names, else the environment; ``None`` if neither does."""
+    return run_dir if run_dir is not None else os.environ.get("RELEVO_RUN_DIR") or None
+
+
 def _runtime_path(run_dir: str | None) -> Path:
     if run_dir is not None:
         return Path(run_dir)
-    base = "/run" if os.geteuid() == 0 else os.environ.get("XDG_RUNTIME_DIR") or f"/tmp/relevo-{os.getuid()}"  # noqa: S108
-    return Path(base) / "relevo"
+    if os.geteuid() == 0:
+        return RUN
+    return Path(os.environ.get("XDG_RUNTIME_DIR") or f"/tmp/relevo-{os.getuid()}") / "relevo"  # noqa: S108
 
 
 def runtime_directory(run_dir: str | None) -> Path:
     """Return the directory for a daemon's sockets, private to this user; create it if it does not exist."""
-    return private_directory(_runtime_path(run_dir))
+    return private_directory(_runtime_path(_named(run_dir)))
 
 
 def directory_of_daemon(run_dir: str | None) -> Path:
     """Return the directory with the sockets of a daemon, for its clients. To root, the daemon may be another user's."""
+    run_dir = _named(run_dir)
     path = _runtime_path(run_dir)
-    if run_dir is None and not (path / SOCKET_NAME).exists():
-        path = _only_other(path)
+    if run_dir is None and not _has_socket(path):
+        path = _only_other(path) or _of_the_system() or path
     try:
         status = path.lstat()
+    except PermissionError as error:
+        raise HostError(f"{path} cannot be looked at: {error.strerror}", hint=WITH_SUDO) from error
     except OSError as error:
         raise ControlError(f"no daemon is running: {path} does not exist", hint="start it with relevo run") from error
-    if not stat.S_ISDIR(status.st_mode) or status.st_uid != os.geteuid() != 0 or status.st_mode & 0o022:
+    if not stat.S_ISDIR(status.st_mode) or status.st_mode & 0o022:
         raise HostError(f"{path} is not a directory that only its user can write to", hint="name another one with --run-dir")
+    if status.st_uid != os.geteuid() != 0:
+        raise HostError(f"{path} belongs to {_user(status.st_uid)}: you may not ask a daemon there", hint=WITH_SUDO)
     return path
 
 
-def _only_other(usual: Path) -> Path:
+def _has_socket(folder: Path) -> bool:
+    return os.path.exists(folder / SOCKET_NAME)
+
+
+def _user(number: int) -> str:
+    try:
+        return pwd.getpwuid(number).pw_name
+    except KeyError:
+        return f"user {number}"
+
+
+def _of_the_system() -> Path | None:
+    """Return the folder of the machine's daemon, for a user who has none of his own. He may be unable to look into it."""
+    folders = (RUN, *sorted(RUN.parent.glob(f"{RUN.name}-*")))
+    return next((path for path in folders if _has_socket(path) or (path.is_dir() and not os.access(path, os.X_OK))), None)
+
+
+def _only_other(usual: Path) -> Path | None:
     """Return the folder of the one daemon that has another one than the usual; ``HostError`` if there are several."""
-    others = [path for path in sorted(usual.parent.glob(f"{usual.name}-*")) if (path / SOCKET_NAME).exists()]
+    others = [path for path in sorted(usual.parent.glob(f"{usual.name}-*")) if _has_socket(path)]
     if len(others) > 1:
         names = ", ".join(map(str, others))
         raise HostError(f"{len(others)} daemons are running", hint=f"name the folder of one with --run-dir: {names}")
-    return others[0] if others else usual
+    return others[0] if others else None
 
 
 def state_directory(state_dir: str | None, runtime: Path) -> Path:
     """Return the directory of data that survives a restart (queued mails)."""
-    if state_dir is not None:
+    if state_dir := state_dir or os.environ.get("RELEVO_STATE_DIR"):
         return private_directory(Path(state_dir))
     if os.geteuid() == 0:
         try:

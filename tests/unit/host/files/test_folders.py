@@ -108,3 +108,28 @@ def test_root_takes_over_the_state_of_another_user(tmp_path: Path, monkeypatch: 
         os.chown(path, 65534, 65534)
     assert state_directory(None, tmp_path) == state
     assert [path.stat().st_uid for path in (state, state / "mail", state / "mail" / "1.mail", other)] == [0, 0, 0, 65534]
+
+
+def test_the_environment_names_the_folders_for_the_daemon_and_for_commands(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("RELEVO_RUN_DIR", str(tmp_path / "run"))
+    monkeypatch.setenv("RELEVO_STATE_DIR", str(tmp_path / "state"))
+    assert runtime_directory(None) == directory_of_daemon(None) == tmp_path / "run"
+    assert state_directory(None, tmp_path / "run") == tmp_path / "state"
+    assert runtime_directory(str(tmp_path / "other")) == tmp_path / "other", "an option comes first"
+
+
+@pytest.mark.parametrize("name", ["relevo", "relevo-router"])
+@pytest.mark.parametrize("named", [False, True])
+def test_a_user_without_the_right_is_told_of_sudo(
+    name: str, named: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / name).mkdir(mode=0o700)
+    monkeypatch.setattr(folders, "RUN", tmp_path / "relevo")
+    monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path / "user"))
+    monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
+    monkeypatch.setattr(os, "access", lambda *_: False)
+    with pytest.raises(HostError, match=f"{name} belongs to .*: you may not ask a daemon there") as caught:
+        directory_of_daemon(str(tmp_path / name) if named else None)
+    assert "sudo" in caught.value.hint
