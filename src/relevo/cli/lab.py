@@ -25,11 +25,12 @@ from rich.console import Console
 from rich.markup import escape
 from rich.table import Table
 
-from relevo.config import Severity, render
-from relevo.daemon.files.configuration import compile_file
+from relevo.config import Severity, compile_text, render
+from relevo.daemon.files.configuration import compile_file, flat_text
 from relevo.lab.cluster import Cluster
 from relevo.lab.dashboards import Dashboards
 from relevo.lab.drill import Drill, Outcome
+from relevo.lab.sealing import seal
 from relevo.lab.servers import nginx
 from relevo.lab.stages import choose_stage
 from relevo.lab.topology import plan
@@ -86,9 +87,13 @@ def _make(
         console.print("nginx is not installed: the web servers are Relevo's own small one.", highlight=False)
     if speed_up != 1.0:
         console.print(f"Sped up: check intervals and persistence are divided by {speed_up:g}.", highlight=False)
-    topology = plan([(file, compiled.configuration) for file, compiled in zip(files, compilations, strict=True)])
-    for director, config_id in zip(topology.directors, ids, strict=True):
-        director.config_id = config_id
+    own_network = chosen.name != "loopback"
+    sealed = [seal(flat_text(file, config_id), own_network=own_network) for file, config_id in zip(files, ids, strict=True)]
+    if left_out := sorted({keyword for copy in sealed for keyword in copy.left_out}):
+        console.print(f"Left out, so that nothing reaches beyond the lab: {', '.join(left_out)}.", highlight=False)
+    topology = plan([(file, compile_text(copy.text, file).configuration) for file, copy in zip(files, sealed, strict=True)])
+    for director, config_id, copy in zip(topology.directors, ids, sealed, strict=True):
+        director.config_id, director.text = config_id, copy.text
     return Cluster(topology, chosen, speed_up=speed_up, web=web)
 
 

@@ -34,7 +34,7 @@ from relevo.lab.dashboards import block
 from relevo.lab.namespaces import netlink
 from relevo.lab.processes import Processes, log_to
 from relevo.lab.rewrite import Changes, rewrite, switch_name
-from relevo.lab.stages import Stage
+from relevo.lab.stages import LOCALHOST, Stage
 from relevo.lab.topology import Host, Service, Topology
 from relevo.observe.snapshot import Snapshot
 from relevo.octets import bytes_of
@@ -101,19 +101,15 @@ class Cluster(Processes):
     def _listening_address(self, host: Host, service: Service) -> str:
         if host.virtual:
             return "0.0.0.0"  # noqa: S104 - its namespace has only its own addresses, the virtual ones among them
-        if service.kind != "inbox" or host.configuration is None or self.stage.name == "loopback":
-            return host.address
-        mail_server = host.configuration.global_defs.mail.server  # usually 127.0.0.1: a director's own
-        return host.address if mail_server is None else mail_server.address
+        return LOCALHOST if service.kind == "inbox" and self.stage.name != "loopback" else host.address
 
     def stop_service(self, host: Host, service: Service) -> None:
         """Kill one server, as a crash would."""
         self._kill(_key(host, service), signal.SIGKILL)
 
     def inbox(self, director: Host) -> list[dict[str, Any]]:
-        """Return the mails that the mail servers on ``director`` received."""
-        inboxes = (self._folder(director, service) for service in director.services if service.kind == "inbox")
-        return [mail for folder in inboxes for mail in servers.inbox_records(folder)]
+        """Return the mails that ``director`` has sent."""
+        return servers.inbox_records(self._folder(director, director.inbox)) if director.inbox else []
 
     def _folder(self, host: Host, service: Service) -> Path:
         return self.folder / f"{host.name}-{service.port}"
@@ -164,10 +160,10 @@ class Cluster(Processes):
             changes = replace(changes, switches=str(self._shared_folder(director)))
             for script in scripts:
                 self.set_script(director, script.name, passes=True)
-        if changes == Changes() and not self.web:
+        if changes == Changes() and not self.web and not director.text:
             return director.file
         copy = self.folder / f"{director.name}.conf"
-        text = rewrite(flat_text(director.file, director.config_id), changes)
+        text = rewrite(director.text or flat_text(director.file, director.config_id), changes)
         copy.write_bytes(bytes_of(text + (block(self.stage, director) if self.web else "")))
         return str(copy)
 
@@ -288,4 +284,4 @@ class Cluster(Processes):
 
 
 def _key(host: Host, service: Service) -> str:
-    return f"{host.name}:{service.port}"
+    return f"{host.name}:{service.port}" + ("/udp" if service.kind == "udp" else "")  # a name server has both at one port

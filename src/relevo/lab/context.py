@@ -19,7 +19,7 @@ from relevo.lab.client import Client
 from relevo.lab.cluster import Cluster
 from relevo.lab.topology import Host, Service, kind_of
 from relevo.machines.vrrp import VrrpMachine
-from relevo.model import Endpoint, RealServer, VirtualServer, VrrpInstance
+from relevo.model import Endpoint, Protocol, RealServer, VirtualServer, VrrpInstance
 from relevo.observe.snapshot import ServiceSnapshot, Snapshot
 
 FIRST_CLIENT = 10_000
@@ -52,6 +52,12 @@ def in_service(service: ServiceSnapshot, endpoint: Endpoint) -> bool:
     return any(server.up and server.in_plane for server in present)
 
 
+def _is_down_without(service: VirtualServer, endpoints: set[Endpoint]) -> bool:
+    """Whether a service loses its quorum with these servers, as one with a single server does."""
+    weight = sum(server.weight for server in service.real_servers if server.endpoint not in endpoints)
+    return weight < max(1, service.quorum - service.hysteresis)
+
+
 class Context:
     """A running cluster as the steps see it. ``report`` receives a line of progress now and then."""
 
@@ -79,6 +85,10 @@ class Context:
     def services(self) -> tuple[VirtualServer, ...]:
         return self.cluster.topology.model.virtual_servers
 
+    def drilled_services(self) -> list[VirtualServer]:
+        """Return the services that the client can ask: those of TCP with a server in the file."""
+        return [service for service in self.services() if service.protocol is Protocol.TCP and service.real_servers]
+
     def instances(self) -> tuple[VrrpInstance, ...]:
         return self.cluster.topology.model.vrrp_instances
 
@@ -95,7 +105,7 @@ class Context:
         """Return the machine of a real or sorry server, and what it serves on that port."""
         here = self.here(endpoint)
         host = self.cluster.topology.server_at(here.address)
-        return host, next(program for program in host.services if program.port == here.port)
+        return host, next(program for program in host.services if program.port == here.port and program.kind != "udp")
 
     def names(self, service: VirtualServer) -> list[str]:
         """Names of the machines of a service's real servers, in the order of the file."""
@@ -222,7 +232,9 @@ class Context:
         services = [
             f"Virtualserver {self.formatted(service.endpoint, service)} - UP"
             for service in self.services()
-            if service.smtp_alert and not any(check.timing.alpha for server in service.real_servers for check in server.checks)
+            if service.smtp_alert
+            and service.real_servers
+            and not any(check.timing.alpha for server in service.real_servers for check in server.checks)
         ]
         subjects = [self.vrrp_subjects(director, state) for state in states]
         # Services are up as soon as their checks say so, before, between or after the transitions: all are one group then.
@@ -238,12 +250,18 @@ class Context:
         alerting = (instance for instance in director.configuration.vrrp_instances if instance.smtp_alert)
         return [f"VRRP Instance {instance.name} - {what}" for instance in alerting]
 
-    def server_subject(self, service: VirtualServer, server: RealServer, state: str) -> str:
-        """Return the subject of the mail about a server that is ``UP`` or ``DOWN``."""
-        real, virtual = (self.formatted(endpoint, service) for endpoint in (server.endpoint, service.endpoint))
-        return f"Realserver {real} of virtual server {virtual} - {state}"
+    def server_subjects(self, endpoints: set[Endpoint], state: str) -> list[str]:
+        """Return the subjects of the mails when these servers go ``UP`` or ``DOWN``: their own, and those of quorums."""
+        subjects = []
+        for service in self.drilled_services():
+            virtual = self.formatted(service.endpoint, service)
+            mailing = (server.endpoint for server in service.real_servers if server.smtp_alert and server.endpoint in endpoints)
+            subjects += [f"Realserver {self.formatted(real, service)} of virtual server {virtual} - {state}" for real in mailing]
+            if service.smtp_alert and _is_down_without(service, endpoints):
+                subjects.append(f"Virtualserver {virtual} - {state}")
+        return subjects
 
     def servers_on(self, director: Host) -> list[tuple[VirtualServer, RealServer]]:
         """Return the real servers that are this director, each with its service."""
-        pairs = ((service, server) for service in self.services() for server in service.real_servers)
+        pairs = ((service, server) for service in self.drilled_services() for server in service.real_servers)
         return [(service, server) for service, server in pairs if self.host(server.endpoint)[0] is director]

@@ -14,7 +14,7 @@ import contextlib
 import re
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from email import message_from_string
 from email.header import decode_header, make_header
 from functools import partial
@@ -33,7 +33,7 @@ from relevo.lab.failover import FailoverSteps
 from relevo.lab.rewrite import shortened_timeout
 from relevo.lab.spread import SpreadSteps
 from relevo.lab.topology import Host
-from relevo.model import Endpoint, Protocol, RealServer, VirtualServer
+from relevo.model import Endpoint, RealServer, VirtualServer
 from relevo.model.table import ConnectionFilter
 from relevo.planes import catalogue
 
@@ -82,7 +82,7 @@ class Drill:
 
     def steps(self) -> list[tuple[str, Step]]:
         """Return the steps for this cluster, by name. What one takes away, the next one puts back."""
-        services = [service for service in self.context.services() if service.protocol is Protocol.TCP]
+        services = self.context.drilled_services()
         steps: list[tuple[str, Step]] = [
             ("start the servers and the directors", self.start),
             *([("the address is on the master", self.address_on_master)] if self.context.instances() else []),
@@ -259,11 +259,16 @@ class Drill:
             self.cluster.stop_service(host, program)
             took = self.context.await_servers(f"{host.name} is removed", service, [server], up=False)
             time.sleep(0.3)
-        self._expect_server(service, server, "DOWN")
-        answers = set(self.context.answers(service, 10))
-        if host.name in answers or "" in answers:
-            raise StepFailed(f"removed after {took:.1f} s, but {answers} answer")
-        return f"{host.name} removed after {took:.1f} s; {probes.failed} of {probes.sent} requests failed"
+        self._expect([server], "DOWN")
+        removed = f"{host.name} removed after {took:.1f} s"
+        if not service.sorry_server and not any(other.weight for other in service.real_servers[1:]):
+            return f"{removed}; the service has no other server and no sorry_server, so it is down"
+        answers = self.context.answers(service, 10)
+        if answers[""]:
+            raise StepFailed(f"{removed}, but {answers['']} of 10 requests still fail")
+        if answers[host.name]:
+            raise StepFailed(f"{removed}, but it still answers")
+        return f"{removed}; {probes.failed} of {probes.sent} requests failed"
 
     def server_returns(self, service: VirtualServer) -> str:
         """Start that server again; measure how soon it is added."""
@@ -271,7 +276,7 @@ class Drill:
         host, program = self.context.host(server.endpoint)
         self.cluster.start_service(host, program)
         took = self.context.await_servers("every server is back", service, [server], up=True)
-        self._expect_server(service, server, "UP")
+        self._expect([server], "UP")
         answers = self.context.answers(service, 30)
         if not answers[host.name]:
             raise StepFailed(f"back after {took:.1f} s, but gets no request: {dict(answers)}")
@@ -287,7 +292,7 @@ class Drill:
             lambda: self.context.everywhere(service, lambda pool: pool.uses_sorry_server),
             self.context.removal_bound_s(service),
         )
-        self._expect_all(service, "DOWN")
+        self._expect(service.real_servers, "DOWN")
         sorry = self.context.host(service.sorry_server)[0].name
         self.context.wait(f"{sorry} answers", lambda: set(self.context.answers(service, 1)) == {sorry}, SLACK_S)
         answers = self.context.answers(service, 20)
@@ -300,22 +305,20 @@ class Drill:
         for server in service.real_servers:
             self.cluster.start_service(*self.context.host(server.endpoint))
         took = self.context.await_servers("every server is back", service, service.real_servers, up=True)
-        self._expect_all(service, "UP")
+        self._expect(service.real_servers, "UP")
         answers = self.context.answers(service, 30)
         if set(answers) - set(self.context.names(service)):
             raise StepFailed(f"{dict(answers)} answer")
         return f"back after {took:.1f} s: {', '.join(f'{name} {count}' for name, count in sorted(answers.items()))}"
 
-    def _expect_server(self, service: VirtualServer, server: RealServer, state: str) -> None:
-        subject = self.context.server_subject(service, server, state)
-        for name in self.context.snapshots():
-            self.context.expected_mails[name].add(subject)
-
-    def _expect_all(self, service: VirtualServer, state: str) -> None:
-        """Expect a mail for each server and one for the quorum, in any order."""
-        subjects = [self.context.server_subject(service, server, state) for server in service.real_servers if server.smtp_alert]
-        if service.smtp_alert:
-            subjects.append(f"Virtualserver {self.context.formatted(service.endpoint, service)} - {state}")
+    def _expect(self, servers: Iterable[RealServer], state: str) -> None:
+        """Expect the mails about servers, from every service that has them: each notices at the pace of its own checks."""
+        endpoints = {server.endpoint for server in servers}
+        for service in self.context.drilled_services():
+            checked = [server for server in service.real_servers if server.checks and server.endpoint in endpoints]
+            if checked:
+                self.context.await_servers(f"{service.name} has noticed", service, checked, up=state == "UP")
+        subjects = self.context.server_subjects(endpoints, state)
         for name in self.context.snapshots():
             self.context.expected_mails[name].add(*subjects)
 
@@ -353,8 +356,7 @@ class Drill:
         mastery = [rf"\({re.escape(instance.name)}\) Entering MASTER STATE" for instance in self.context.instances()]
         changes = [
             rf"{verb} service {re.escape(self.context.formatted(service.real_servers[0].endpoint, service))}"
-            for service in self.context.services()
-            if service.protocol is Protocol.TCP
+            for service in self.context.drilled_services()
             for verb in ("Removing", "Adding")
         ]
         count = 0

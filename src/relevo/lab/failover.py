@@ -13,7 +13,7 @@ from relevo.lab.client import Prober, still_alive
 from relevo.lab.context import Context, Step, StepFailed
 from relevo.lab.topology import Host
 from relevo.machines.tracker import evaluate
-from relevo.model import Endpoint, Protocol, RealServer, VirtualServer, VrrpScript
+from relevo.model import Endpoint, RealServer, VirtualServer, VrrpScript
 from relevo.model.table import SyncRole
 
 PROBE_S = 0.005
@@ -171,8 +171,10 @@ class FailoverSteps:
         return f"{successor.name} answers after a gap of {gap * 1000:.0f} ms; {lost} of {HELD} held connections lost"
 
     def _probed_service(self) -> Endpoint:
-        service = next(service for service in self.context.services() if service.protocol is Protocol.TCP)
-        return self.context.here(service.endpoint)
+        services = self.context.drilled_services()
+        if not services:
+            raise StepFailed("the files name no server of a TCP service, by which the client could measure the gap")
+        return self.context.here(services[0].endpoint)
 
     def _is_synchronised(self, director: Host) -> bool:
         """Whether a director sends its connections to its peers."""
@@ -200,7 +202,7 @@ class FailoverSteps:
         but: Host | None = None,
     ) -> None:
         """Expect the mails of the director that ``changed``, and those of every running one, ``but`` one, about servers."""
-        about = [self.context.server_subject(service, server, server_state) for service, server in servers if server.smtp_alert]
+        about = self.context.server_subjects({server.endpoint for _, server in servers}, server_state)
         for director in self.context.directors:
             if director.name in self.context.snapshots() and director is not but:
                 own = self.context.vrrp_subjects(director, state) if director is changed else []

@@ -8,6 +8,7 @@ The text is edited in place, word by word: everything else stays as the administ
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping
 
 import msgspec
@@ -19,6 +20,11 @@ from relevo.config.text.tree import Statement, parse
 HEADS = ("virtual_server", "real_server", "sorry_server", "smtp_server")
 """Keywords followed by an address and a port."""
 TIMES = ("delay_loop", "persistence_timeout")
+ON_INTERFACE = (
+    *("interface", "track_interface", "default_interface", "bind_if"),
+    *("lvs_sync_daemon", "lvs_sync_daemon_interface", "lvs_sync_daemon_inteface"),
+)
+"""Keywords followed by an interface, or by a block of them."""
 
 
 class Changes(msgspec.Struct, frozen=True):
@@ -50,10 +56,7 @@ def rewrite(text: str, changes: Changes) -> str:
 
 
 def _visit(statement: Statement, changes: Changes, edits: Edits) -> None:
-    for number, word in enumerate((statement.keyword, *statement.args)):  # in a list of addresses, one is the keyword
-        address, slash, length = word.partition("/")
-        if address.count(".") == 3 and changes.address(address) != address:
-            edits.word(statement, number, changes.address(address) + slash + length)
+    _move_addresses(statement, changes, edits)
     if statement.keyword == "smtp_server" and changes.mail_server:
         _move_mail_server(statement, changes.mail_server, edits)
     elif statement.keyword in HEADS and statement.args[1:]:
@@ -62,7 +65,7 @@ def _visit(statement: Statement, changes: Changes, edits: Edits) -> None:
         _move_port(statement, 1, changes, edits)
     elif statement.keyword in TIMES and statement.args and changes.speed_up != 1.0:
         _shorten(statement, float(statement.args[0]), changes.speed_up, edits)
-    elif statement.keyword in ("interface", "track_interface") and changes.interface:
+    elif statement.keyword in ON_INTERFACE and changes.interface:
         _move_interface(statement, changes.interface, edits)
     elif statement.keyword == "vrrp_script" and statement.args and changes.switches:
         _switch(statement, f"{changes.switches}/{switch_name(statement.args[0])}", edits)
@@ -72,6 +75,15 @@ def _visit(statement: Statement, changes: Changes, edits: Edits) -> None:
         edits.insert(statement, changes.instance)
     for inner in statement.block or ():
         _visit(inner, changes, edits)
+
+
+def _move_addresses(statement: Statement, changes: Changes, edits: Edits) -> None:
+    for number, word in enumerate((statement.keyword, *statement.args)):  # in a list of addresses, one is the keyword
+        address, slash, length = word.partition("/")
+        if re.fullmatch(r"(\d+\.){3}[\d-]+", address) and changes.address(address) != address:  # also a range, 10.0.0.1-9
+            edits.word(statement, number, changes.address(address) + slash + length)
+        elif word == "dev" and 0 < number < len(statement.args) and changes.interface:
+            edits.word(statement, number + 1, changes.interface)
 
 
 def _shorten(statement: Statement, seconds: float, speed_up: float, edits: Edits) -> None:

@@ -25,12 +25,14 @@ from relevo.lab.namespaces import (
 )
 from relevo.lab.rewrite import Changes
 from relevo.lab.topology import CLIENTS, PORT_SHIFT, Host, Topology, prepare_for_packets
+from relevo.model import Endpoint
 from relevo.node.director.network import virtual_addresses
 from relevo.planes import catalogue
 
 VRRP_PORT = 3112
 """UDP port of adverts on the loopback stage."""
 LOOPBACK = "lo"
+LOCALHOST = "127.0.0.1"
 UNUSED_PEER = "127.0.6.255"
 """Unicast peer of a director that is alone: ``unicast_peer`` needs an address. No machine has this one."""
 
@@ -109,8 +111,7 @@ class Loopback(Stage):
         peers = [other.address for other in topology.directors if other is not director] or [UNUSED_PEER]
         lines = [f"vrrp_transport udp {VRRP_PORT}", f"unicast_src_ip {director.address}"]
         lines += ["unicast_peer {", *(f"    {peer}" for peer in peers), "}"]
-        inbox = next((service for service in director.services if service.kind == "inbox"), None)
-        mail_server = f"{director.address} {inbox.port}" if inbox else ""
+        mail_server = f"{director.address} {director.inbox.port}" if director.inbox else ""
         return Changes(address=self._known, port=self._port, instance=tuple(lines), mail_server=mail_server, interface=LOOPBACK)
 
     def _known(self, address: str) -> str:
@@ -216,8 +217,12 @@ class Namespaces(Stage):
                 ip.addr("add", index=index_of(ip, "lo"), address=address, prefixlen=32)
 
     def changes(self, topology: Topology, director: Host) -> Changes:
-        """Return no changes: the file runs as it is."""
-        return Changes()
+        """Send mails to the director's inbox; a file that does so already runs as it is."""
+        if director.inbox is None or director.configuration is None:
+            return Changes()
+        if director.configuration.global_defs.mail.server == Endpoint(LOCALHOST, director.inbox.port):
+            return Changes()
+        return Changes(mail_server=f"{LOCALHOST} {director.inbox.port}")
 
     def inside(self, host: Host) -> contextlib.AbstractContextManager[None]:
         """Enter the machine's namespace."""

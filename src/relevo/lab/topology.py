@@ -2,7 +2,7 @@
 
 All of them are on one LAN:
 
-    director-1, director-2     one for each file; a real server or a mail server may be one of them
+    director-1, director-2     one for each file; a real server may be one of them, and each has an inbox
     web-4, mail-6, sorry-2     named after what they serve, and the end of their addresses
     client                     with a whole network of addresses
     router                     between the client and directors that announce their addresses
@@ -17,10 +17,12 @@ from typing import Final
 import msgspec
 
 from relevo.errors import LabError
-from relevo.model import Configuration, Endpoint, Forwarding, Protocol
+from relevo.model import Configuration, Forwarding, Protocol
 from relevo.model.bgp import BgpRoute
 
 SMTP_PORTS: Final = (25, 465, 587)
+INBOX_PORTS: Final = range(2525, 2535)
+"""For the inbox of a director that is a real server at the port of ``smtp_server``."""
 PORT_SHIFT: Final = 8000
 """Added to ports below 1024 where the lab may not bind those."""
 SHORTEST_LAN: Final = 16
@@ -46,10 +48,17 @@ class Host(msgspec.Struct):
     file: str = ""
     config_id: str | None = None
     configuration: Configuration | None = None
+    text: str = ""
+    """What a director runs in place of its file, if anything: ``sealing`` makes it."""
     return_gateway: str = ""
     """Of a server with NAT: the virtual address that is its gateway to the clients."""
     virtual: list[str] = msgspec.field(default_factory=list)
     """Of a server with DR: the virtual addresses that it must have itself, as packets reach it unchanged."""
+
+    @property
+    def inbox(self) -> Service | None:
+        """Where the mails of a director go."""
+        return next((service for service in self.services if service.kind == "inbox"), None)
 
 
 class Topology(msgspec.Struct):
@@ -122,8 +131,7 @@ def plan(files: list[tuple[str, Configuration]]) -> Topology:
     for director in directors:
         if director.address in servers:  # it is a real server too
             director.services += servers.pop(director.address).services
-    for director in directors:
-        _add_mail_server(director, directors, servers)
+        _add_inbox(director)
     router = Host("router", next(spare)) if any(_announced(model) for model in models) else None
     return Topology(lan, directors, list(servers.values()), client, router)
 
@@ -184,18 +192,14 @@ def _director(number: int, file: str, model: Configuration, spare: Iterable[str]
     return Host(f"director-{number}", address, interface=interface, file=file, configuration=model)
 
 
-def _add_mail_server(director: Host, directors: list[Host], servers: dict[str, Host]) -> None:
+def _add_inbox(director: Host) -> None:
+    """Give a director that mails an inbox of its own, whichever server its file names.
+
+    That one may be a name, or far away; or it is a real server, which the drill stops just when mails are due.
+    """
     assert director.configuration is not None
-    mail: Endpoint | None = director.configuration.global_defs.mail.server
+    mail = director.configuration.global_defs.mail.server
     if mail is None:
         return
-    inbox = Service("inbox", mail.port)
-    try:
-        own = ip_address(mail.address).is_loopback
-    except ValueError:
-        raise LabError(f"smtp_server {mail.address} is a name; the lab needs an address") from None
-    host = director if own else next((other for other in directors if other.address == mail.address), None)
-    if host is None:
-        host = servers.setdefault(mail.address, Host(f"inbox-{mail.address.rpartition('.')[2]}", mail.address))
-    if inbox not in host.services:
-        host.services.append(inbox)
+    taken = {service.port for service in director.services}
+    director.services.append(Service("inbox", next(port for port in (mail.port, *INBOX_PORTS) if port not in taken)))

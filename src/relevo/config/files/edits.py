@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import msgspec
 
-from relevo.config.text.source import OPEN, located_words
+from relevo.config.text.source import CLOSE, OPEN, located_words
 from relevo.config.text.tree import Statement
 
 
@@ -41,6 +41,21 @@ class Edits(msgspec.Struct):
                 if word is OPEN:
                     self._insertions.append((number, column + length, "\n    " + "\n    ".join(lines) + "\n"))
                     return
+
+    def remove(self, statement: Statement) -> None:
+        """Remove a statement with its block. Its lines stay, empty, so that the others keep their numbers."""
+        for number in range(len(statement.args) + 1):
+            self.word(statement, number, "")
+        if statement.block is None:
+            return
+        start, depth = statement.place(), 0
+        for number in range(start.line, len(self.lines) + 1):
+            for word, column, length in located_words(self.lines[number - 1]):
+                if (number, column) >= (start.line, start.column):
+                    self._words[number, column] = (length, "")
+                    depth += (word is OPEN) - (word is CLOSE)
+                    if word is CLOSE and not depth:
+                        return
 
     def apply(self) -> str:
         """Return the text with all edits."""
