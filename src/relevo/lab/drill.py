@@ -339,7 +339,7 @@ class Drill:
             time.sleep(0.5)  # a surplus mail would arrive in this time
             subjects = [_subject(record["text"]) for record in self.cluster.inbox(director)]
             listed += [f"{director.name}: {subject}" for subject in subjects]
-            router_id = director.configuration.global_defs.router_id
+            router_id = self.cluster.snapshot(director).router_id  # the host's name where the file has none
             problem = _compare(expected, [subject.removeprefix(f"[{router_id}] ") for subject in subjects])
             if problem:
                 raise StepFailed(f"{director.name}: {problem}")
