@@ -8,7 +8,7 @@ import click
 import msgspec
 
 from relevo.cli.files import compiled_or_exit
-from relevo.cli.options import config_id_option
+from relevo.cli.options import PATH, config_id_option
 from relevo.cli.output import echo, json_of
 from relevo.cli.quick.check import check as print_findings
 from relevo.config import render
@@ -19,7 +19,7 @@ from relevo.observe.former_names import with_former_names
 
 
 @click.command()
-@click.argument("file", default=DEFAULT_CONFIGURATION)
+@click.argument("file", type=PATH, default=DEFAULT_CONFIGURATION)
 @click.option("-j", "--json", "as_json", is_flag=True, help="Findings as JSON.")
 @click.option("--sarif", "as_sarif", is_flag=True, help="Findings as a SARIF 2.1.0 log, for code forges and editors.")
 @click.option("--strict", is_flag=True, help="Fail on any finding, notes included.")
@@ -35,7 +35,7 @@ def check(file: str, **options: Any) -> None:
 
 
 @click.command()
-@click.argument("file", default=DEFAULT_CONFIGURATION)
+@click.argument("file", type=PATH, default=DEFAULT_CONFIGURATION)
 @click.option("-j", "--json", "as_json", is_flag=True, help="JSON on one line instead of indented.")
 @click.option("--schema", is_flag=True, help="The JSON schema of the model, instead of a file's.")
 @config_id_option

@@ -8,8 +8,10 @@ The module is imported when its command is called. That is why the row repeats t
 
 from __future__ import annotations
 
+import os
 import sys
 from importlib import import_module
+from typing import Any
 
 import click
 
@@ -50,6 +52,14 @@ COMMANDS = {
 
 class LazyGroup(click.Group):
     """A group whose commands are imported on use."""
+
+    def main(self, *arguments: Any, **options: Any) -> Any:
+        """Run a command, or answer a shell that completes one."""
+        if "_RELEVO_COMPLETE" in os.environ:
+            from relevo.cli import shells
+
+            shells.register()
+        return super().main(*arguments, **options)
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         """Return the names in the order of ``COMMANDS``, which is that of the help."""

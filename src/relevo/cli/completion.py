@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 import click
+from click.shell_completion import CompletionItem
 
 from relevo.api import schema
 from relevo.api.client import ask
@@ -61,3 +62,8 @@ everything = _completion(
         *_servers(snapshot, context),
     )
 )
+
+
+def name_or_file(context: click.Context, parameter: click.Parameter, begun: str) -> list[str] | list[CompletionItem]:
+    """Complete a name of the daemon's; where none begins so, that of a file."""
+    return everything(context, parameter, begun) or [CompletionItem(begun, type="file")]

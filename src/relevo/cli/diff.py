@@ -7,7 +7,7 @@ import sys
 import click
 
 from relevo.cli.files import compiled_or_exit
-from relevo.cli.options import config_id_option
+from relevo.cli.options import PATH, config_id_option
 from relevo.cli.output import echo, json_of
 from relevo.observe.difference import differences
 
@@ -16,8 +16,8 @@ STATUS_DIFFERENT, STATUS_TROUBLE = 1, 2
 
 
 @click.command()
-@click.argument("former")
-@click.argument("latter")
+@click.argument("former", type=PATH)
+@click.argument("latter", type=PATH)
 @click.option("-j", "--json", "as_json", is_flag=True, help="Differences as JSON.")
 @config_id_option
 def diff(former: str, latter: str, as_json: bool, config_id: str | None) -> None:

@@ -6,12 +6,15 @@ import contextlib
 
 import click
 
+from relevo.cli.options import PATH
 from relevo.model.bgp import CONTROLS, RoutingDaemon
 from relevo.speakers.relay import relay
 
 
 @click.command()
-@click.option("--socket", "path", default=CONTROLS[RoutingDaemon.EXABGP], show_default=True, help="`control` of the bgp block.")
+@click.option(
+    "--socket", "path", type=PATH, default=CONTROLS[RoutingDaemon.EXABGP], show_default=True, help="`control` of the bgp block."
+)
 def exabgp(path: str) -> None:
     """Pass routes of the running daemon on to ExaBGP, which runs this as a process of its own.
 

@@ -11,7 +11,7 @@ import sys
 import click
 
 from relevo.cli.files import exit_unreadable
-from relevo.cli.options import config_id_option
+from relevo.cli.options import PATH, config_id_option
 from relevo.cli.output import echo
 from relevo.config import Surroundings, compile_text
 from relevo.config.files.formatting import formatted
@@ -23,7 +23,7 @@ from relevo.model import Configuration
 
 
 @click.command()
-@click.argument("file", default=DEFAULT_CONFIGURATION)
+@click.argument("file", type=PATH, default=DEFAULT_CONFIGURATION)
 @click.option("-w", "--write", is_flag=True, help="Replace FILE instead of printing it.")
 @click.option("--check", is_flag=True, help="Print nothing; exit 1 when FILE is laid out differently.")
 @config_id_option

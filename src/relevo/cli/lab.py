@@ -21,6 +21,7 @@ from typing import Any, NoReturn
 
 import click
 import msgspec
+from click.shell_completion import CompletionItem
 from rich.console import Console
 from rich.markup import escape
 from rich.table import Table
@@ -43,6 +44,9 @@ class _DefaultUp(click.Group):
         if args and args[0] not in self.commands:
             args = ["up", *args]
         return super().resolve_command(ctx, args)
+
+    def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
+        return super().shell_complete(ctx, incomplete) or [CompletionItem(incomplete, type="file")]
 
 
 @click.group(cls=_DefaultUp, no_args_is_help=True)

@@ -8,7 +8,7 @@ from typing import NoReturn
 import click
 
 from relevo.cli.files import compiled_or_exit, exit_unreadable
-from relevo.cli.options import config_id_option
+from relevo.cli.options import PATH, config_id_option
 from relevo.cli.output import echo, json_of
 from relevo.config import Places, exit_status, render
 from relevo.config.files.agreement import Node, look_at_pair
@@ -20,8 +20,8 @@ from relevo.host.files.includes import read_included, surroundings
 
 
 @click.command()
-@click.argument("file")
-@click.argument("other", required=False)
+@click.argument("file", type=PATH)
+@click.argument("other", type=PATH, required=False)
 @click.option("-j", "--json", "as_json", is_flag=True, help="With OTHER: findings as JSON.")
 @config_id_option
 def pair(file: str, other: str | None, as_json: bool, config_id: str | None) -> None:

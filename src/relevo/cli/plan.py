@@ -9,13 +9,13 @@ import click
 
 from relevo.api.client import ask_daemon
 from relevo.api.schema import Plan, ReloadPlan
-from relevo.cli.options import run_dir_option
+from relevo.cli.options import PATH, run_dir_option
 from relevo.cli.output import echo, json_of
 from relevo.observe.plan import line_of
 
 
 @click.command()
-@click.argument("file", default="")
+@click.argument("file", type=PATH, default="")
 @click.option("-j", "--json", "as_json", is_flag=True, help="The plan as JSON.")
 @run_dir_option
 def plan(file: str, as_json: bool, run_dir: str | None) -> None:

@@ -9,13 +9,13 @@ import click
 
 from relevo.api import schema
 from relevo.api.client import ask_daemon
-from relevo.cli.options import run_dir_option
+from relevo.cli.options import PATH, run_dir_option
 from relevo.cli.output import echo
 from relevo.errors import RecordingError
 
 
 @click.command()
-@click.argument("file")
+@click.argument("file", type=PATH)
 @click.option("--force", is_flag=True, help="Replace FILE if it exists.")
 @run_dir_option
 def record(file: str, force: bool, run_dir: str | None) -> None:

@@ -18,6 +18,7 @@ import msgspec
 
 from relevo import __version__
 from relevo.cli.decisions import events_of
+from relevo.cli.options import PATH
 from relevo.cli.output import echo, json_of
 from relevo.cli.quick.events import line_of
 from relevo.config import STATUS_UNREADABLE
@@ -47,7 +48,7 @@ class Replayed(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 @click.command()
-@click.argument("file")
+@click.argument("file", type=PATH)
 @click.option("-j", "--json", "as_json", is_flag=True, help="As JSON.")
 def replay(file: str, as_json: bool) -> None:
     """Show what the node of a recording decided, with its reasons, and whether this program decides the same.

@@ -11,7 +11,7 @@ from typing import Final
 
 import click
 
-from relevo.cli.options import config_id_option, run_dir_option
+from relevo.cli.options import PATH, config_id_option, run_dir_option
 from relevo.cli.output import echo
 from relevo.daemon.files.reading import read_apart
 from relevo.daemon.launch import Start, hand_over
@@ -24,9 +24,11 @@ EXIT_NO_CONFIGURATION: Final = 6
 
 
 @click.command()
-@click.option("-f", "--file", default=DEFAULT_CONFIGURATION, show_default=True, help="Configuration file.")
+@click.option("-f", "--file", type=PATH, default=DEFAULT_CONFIGURATION, show_default=True, help="Configuration file.")
 @run_dir_option
-@click.option("--state-dir", help="Folder of what is kept [default: $RELEVO_STATE_DIR, else /var/lib/relevo or the user's].")
+@click.option(
+    "--state-dir", type=PATH, help="Folder of what is kept [default: $RELEVO_STATE_DIR, else /var/lib/relevo or the user's]."
+)
 @click.option("-l", "--log-console", is_flag=True, help="Log to standard error, not to syslog.")
 @click.option("--strict", is_flag=True, help="Refuse to start when the file has findings.")
 @config_id_option
