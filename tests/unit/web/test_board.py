@@ -43,6 +43,36 @@ def test_prometheus_understands_every_query(tmp_path: Path) -> None:
     assert done.returncode == 0, done.stdout.decode() + done.stderr.decode()
 
 
+def test_clusters_with_the_same_addresses_and_names_stay_apart_in_every_panel(tmp_path: Path) -> None:
+    labels = 'job="relevo",instance="lb1",vrrp_instance="VI_1",local_address="192.0.2.80",remote_address="10.0.0.1"'
+    names = {name for asked in QUERIES for name in re.findall(r"\brelevo_\w+", asked)}
+    series = [
+        {"series": f'{name}{{cluster="{cluster}",{labels},state="{state}"}}', "values": f"{int(name != 'relevo_server_up')}+0x10"}
+        for cluster in ("paris", "rome")
+        for name in names
+        for state in (("MASTER", "FAULT") if name == "relevo_vrrp_state" else ("",))
+    ]
+    both = [{"labels": f'{{cluster="{cluster}"}}', "value": 1} for cluster in ("paris", "rome")]
+    filled = (re.sub(r"\$[a-z]+", ".*", re.sub(r"\$__\w+", "5m", asked)) for asked in QUERIES)
+    questions = [{"expr": f"count by (cluster) ({asked})", "eval_time": "9m", "exp_samples": both} for asked in filled]
+    file = tmp_path / "test.yml"
+    file.write_text(json.dumps({"tests": [{"interval": "1m", "input_series": series, "promql_expr_test": questions}]}))
+    done = subprocess.run([program("promtool"), "test", "rules", str(file)], capture_output=True, check=False)
+    assert done.returncode == 0, done.stdout.decode() + done.stderr.decode()
+
+
+def test_no_query_matches_across_clusters() -> None:
+    assert [labels for asked in QUERIES for labels in re.findall(r"\bon \((.*?)\)", asked) if "cluster" not in labels] == []
+
+
+@pytest.mark.parametrize("panel", PANELS, ids=lambda panel: panel["title"])
+def test_a_panel_names_the_cluster(panel: dict[str, Any]) -> None:
+    if panel["type"] == "table":
+        assert "cluster" not in panel["transformations"][0]["options"]["excludeByName"]
+    else:
+        assert all("{{cluster}}" in target["legendFormat"] for target in panel["targets"])
+
+
 def test_nothing_is_there_twice() -> None:
     assert [asked for asked, count in Counter(QUERIES).items() if count > 1] == []
     assert len({panel["id"] for panel in BOARD["panels"]}) == len(BOARD["panels"])
