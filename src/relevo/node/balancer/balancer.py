@@ -30,7 +30,7 @@ from relevo.node.part import Part
 class Balancer:
     """All virtual servers of a configuration. ``draw`` returns a number in [0, 1), for spreading checks in time.
 
-    Other directors know this one by its ``name`` and the time of its start, in Unix seconds.
+    Other directors know this one by its router_id, or else the ``name`` of its host, and the time of its start, in Unix seconds.
     """
 
     def __init__(self, draw: Callable[[], float], name: str = "", started_at: float = 0.0) -> None:

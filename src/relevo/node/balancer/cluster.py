@@ -131,10 +131,11 @@ class _Difference(msgspec.Struct):
 
 
 class Cluster(msgspec.Struct):
-    """All directors that are heard, by address. This one is called ``name``, and runs since ``started_at`` (Unix seconds)."""
+    """All directors that are heard, by address. This one runs on ``host`` since ``started_at`` (Unix seconds)."""
 
-    name: str = ""
+    host: str = ""
     started_at: float = 0.0
+    router_id: str = ""
     peers: dict[str, Peer] = msgspec.field(default_factory=dict)
     services: str = ""
     table: str = ""
@@ -156,6 +157,11 @@ class Cluster(msgspec.Struct):
     )
     _tables: _Difference = msgspec.field(default_factory=lambda: _Difference("another table of servers", TABLE_PATIENCE_S))
 
+    @property
+    def name(self) -> str:
+        """What the others call this director."""
+        return self.router_id or self.host
+
     def copy(self) -> Cluster:
         """Return a copy that can be configured without any effect on this one."""
         return replace(
@@ -170,6 +176,7 @@ class Cluster(msgspec.Struct):
 
     def configure(self, configuration: Configuration, now: float) -> None:
         """Use this configuration."""
+        self.router_id = configuration.global_defs.router_id
         self._announces_differing = configuration.bgp is not None and configuration.bgp.announce_differing
         addresses = configuration.directors.addresses
         self.silent = {address: state for address, state in self.silent.items() if address in addresses}

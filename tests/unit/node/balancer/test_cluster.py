@@ -199,6 +199,14 @@ def test_messages_are_signed():
     assert decode(bytes(5000), b"", *way) == "too long"
 
 
+def test_a_director_says_hello_by_the_name_that_its_file_gives_it_now():
+    cluster, names = Cluster("host", 50.0), []
+    for second, router_id in enumerate(("lb1", "paris", "")):
+        cluster.configure(Configuration(global_defs=GlobalDefs(router_id=router_id), bgp=BGP), second)
+        names += [effect.hello.name for effect in cluster.expire([], second) if isinstance(effect, SendHello)]
+    assert names == ["lb1", "paris", "host"]
+
+
 def test_a_director_that_falls_silent_is_told_once_and_so_is_its_return():
     """One that was never heard is told too: its daemon may not run, or a firewall keeps it out."""
     cluster, now = Cluster("a", 50.0), 100.0
