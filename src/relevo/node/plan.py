@@ -20,7 +20,7 @@ import msgspec
 
 from relevo.machines.events import QuorumChanged
 from relevo.model import Check, Configuration, Endpoint, ServiceKey, Trackers, TrackFile, TrackProcess, VrrpScript
-from relevo.model.diff import Changes, changed_fields, changes
+from relevo.model.diff import Changes, changes
 from relevo.model.plan import Do, Step
 from relevo.model.table import (
     AddServer,
@@ -181,8 +181,8 @@ def balancer_steps(
     steps += _check_steps(before.checks, BalancerBefore(balancer).checks)
     for effect in effects:
         if isinstance(effect, QuorumChanged):
-            what = "gained" if effect.up else "lost"
-            steps.append(Step(Do.CHANGE_QUORUM, effect.service, f"{what} with weight {effect.weight}"))
+            what, breaks = ("gained", "") if effect.up else ("lost", "its servers get no clients any more")
+            steps.append(Step(Do.CHANGE_QUORUM, effect.service, f"{what} with weight {effect.weight}", breaks))
     return steps
 
 
@@ -288,14 +288,39 @@ def _kind_steps(keyword: str, former: Iterable[NamedTracker], new: Iterable[Name
 
 
 def _changes(before: msgspec.Struct, after: msgspec.Struct) -> str:
-    changed = changed_fields(before, after)
-    names = (name for name in after.__struct_fields__ if name in changed)
-    return ", ".join(f"{name} {_value(getattr(before, name))} → {_value(getattr(after, name))}" for name in names)
+    return ", ".join(_changed_settings(before, after, ""))
+
+
+def _changed_settings(before: Any, after: Any, name: str) -> Iterator[str]:
+    """Yield each setting that differs, however deep it lies: ``urls path / → /health``."""
+    if before == after:
+        return
+    if _is_block(before) and type(before) is type(after):
+        for field in after.__struct_fields__:
+            yield from _changed_settings(getattr(before, field), getattr(after, field), f"{name} {field}".lstrip())
+    elif isinstance(before, tuple) and len(before) == len(after) and _is_block(before[0]):
+        for number, pair in enumerate(zip(before, after, strict=True), 1):
+            yield from _changed_settings(*pair, f"{name} {number}" if len(before) > 1 else name)
+    else:
+        yield f"{name} {_value(before)} → {_value(after)}"
+
+
+def _is_block(value: Any) -> bool:
+    return isinstance(value, msgspec.Struct) and not isinstance(value, Endpoint)
 
 
 def _value(value: Any) -> str:
-    if isinstance(value, tuple):
-        return " ".join(map(_value, value)) or "none"
-    if isinstance(value, bool):
-        return "on" if value else "off"
-    return f"{value:g}" if isinstance(value, float) else str(value)
+    match value:
+        case None | "" | b"" | ():
+            return "none"
+        case bool():
+            return "on" if value else "off"
+        case float():
+            return f"{value:g}"
+        case bytes():
+            return value.hex()
+        case (int(first), int(last)):  # a range of status codes
+            return f"{first}-{last}" if first != last else str(first)
+        case tuple():
+            return " ".join(map(_value, value))
+    return " ".join(_value(part) for part in msgspec.structs.astuple(value) if part) if _is_block(value) else str(value)

@@ -33,27 +33,28 @@ class Difference(msgspec.Struct, frozen=True):
 
     def __str__(self) -> str:
         place = " ".join(self.path)
-        if self.former is None:
-            return f"+ {place}{_shown(self.latter)}"
-        if self.latter is None:
-            return f"- {place}{_shown(self.former)}"
+        if self.former is None or self.latter is None:
+            sign, value = ("+", self.latter) if self.former is None else ("-", self.former)
+            is_its_name = _name(tuple(value) if isinstance(value, list) else value) == self.path[-1]
+            return f"{sign} {place}{'' if is_its_name else _shown(value)}"
         return f"~ {place}:{_shown(self.former)} →{_shown(self.latter)}"
 
 
 def differences(former: Configuration, latter: Configuration) -> list[Difference]:
     """Return what differs, in the order of the model. Elements of lists match by name; another order of the same is said too."""
     differing: list[Difference] = []
-    _compare(msgspec.to_builtins(former), msgspec.to_builtins(latter), (), differing)
+    _compare(former, latter, (), differing)
     return differing
 
 
 def _compare(former: Any, latter: Any, path: tuple[str, ...], differing: list[Difference]) -> None:
     if former == latter:
         return
-    if isinstance(former, dict) and isinstance(latter, dict):
-        for key in former | latter:
-            _compare(former.get(key), latter.get(key), (*path, key), differing)
-    elif isinstance(former, list | tuple) and isinstance(latter, list | tuple):
+    if isinstance(former, msgspec.Struct) and isinstance(latter, msgspec.Struct):
+        before, after = _fields(former), _fields(latter)
+        for key in before | after:
+            _compare(before.get(key), after.get(key), (*path, key), differing)
+    elif isinstance(former, tuple) and isinstance(latter, tuple):
         before, after = _by_name(former), _by_name(latter)
         for key in before | after:
             _compare(before.get(key), after.get(key), (*path, key), differing)
@@ -62,24 +63,31 @@ def _compare(former: Any, latter: Any, path: tuple[str, ...], differing: list[Di
     elif path[-1] in SECRETS:  # that it differs is said, and no value
         differing.append(Difference(path, former and MASK, latter and f"another {MASK}"))
     else:
-        differing.append(Difference(path, masked(former), masked(latter)))
+        # Only what differs becomes plain values: the daemon compares at every reload, and may have ten thousand servers.
+        differing.append(Difference(path, masked(msgspec.to_builtins(former)), masked(msgspec.to_builtins(latter))))
 
 
-def _by_name(elements: list[Any] | tuple[Any, ...]) -> dict[str, Any]:
+def _fields(value: msgspec.Struct) -> dict[str, Any]:
+    tag = value.__struct_config__.tag
+    return ({} if tag is None else {"type": tag}) | msgspec.structs.asdict(value)
+
+
+def _by_name(elements: tuple[Any, ...]) -> dict[str, Any]:
     """Return the elements by what identifies them; a second one of a name, and one without, by its number."""
     named: dict[str, Any] = {}
     for number, element in enumerate(elements):
-        key = str(element)
-        if isinstance(element, dict):
-            key = next((_name(element[field]) for field in NAMES if element.get(field)), f"#{number + 1}")
+        if isinstance(element, msgspec.Struct):
+            key = next((_name(name) for field in NAMES if (name := _fields(element).get(field))), f"#{number + 1}")
+        else:
+            key = _name(element)
         named[key if key not in named else f"{key}#{number + 1}"] = element
     return named
 
 
 def _name(value: Any) -> str:
-    if isinstance(value, dict):
-        return ":".join(str(part) for part in value.values() if part not in ("", None))
-    return str(value)
+    if isinstance(value, msgspec.Struct):
+        return ":".join(str(part) for part in msgspec.structs.astuple(value) if part not in ("", None))
+    return "-".join(map(str, value)) if isinstance(value, tuple) else str(value)
 
 
 def _shown(value: Any) -> str:

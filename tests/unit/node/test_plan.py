@@ -19,7 +19,7 @@ from relevo.model import (
     VirtualServer,
     VrrpScript,
 )
-from relevo.model.checks import CheckTiming
+from relevo.model.checks import CheckTiming, HttpCheck, Url
 from relevo.model.plan import Do
 from relevo.model.table import ServerEntry
 from relevo.node.plan import rehearse_balancer, tracker_steps
@@ -145,10 +145,29 @@ def test_a_check_is_said_with_what_changes():
     ]
 
 
+def page(*urls, timing=TIMING, **changes):
+    return HttpCheck(timing=timing, connect=Endpoint("10.0.0.1", 80), connect_timeout_s=1.0, urls=urls, **changes)
+
+
+@pytest.mark.parametrize(
+    ("new", "said"),
+    [
+        (page(Url(path="/health")), "urls path / → /health"),
+        (page(Url(path="/", status_codes=((200, 200), (300, 399)))), "urls status_codes none → 200 300-399"),
+        (page(Url(path="/"), Url(path="/db", regex="ok")), "urls / → / /db ok"),
+        (page(Url(path="/"), timing=msgspec.structs.replace(TIMING, retry=4)), "timing retry 1 → 4"),
+        (page(Url(path="/"), bind=Endpoint("10.0.0.9")), "bind none → 10.0.0.9:0"),
+    ],
+)
+def test_what_changes_deep_in_a_check_is_said_in_words(new, said):
+    host = balancing(services(server(1, checks=(page(Url(path="/")),))))
+    assert [step.detail for step in host.plan(services(server(1, checks=(new,))))] == [said]
+
+
 def test_a_quorum_that_a_reload_loses_is_said():
     host = balancing(services(server(1), server(2)))
     steps = host.plan(services(server(1), quorum=2))
-    assert "change quorum [192.0.2.1]:tcp:80: lost with weight 1" in texts(steps)
+    assert "change quorum [192.0.2.1]:tcp:80: lost with weight 1 (its servers get no clients any more)" in texts(steps)
 
 
 def test_services_of_other_programs_are_no_part_of_a_plan():
