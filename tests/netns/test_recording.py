@@ -67,11 +67,13 @@ def test_both_nodes_tell_again_what_became_of_a_dead_master_and_a_dead_server(ar
     dead = f"[{server.address}]:tcp:80"
     for director in (master, backup):
         assert (dead, "DOWN", "TCP_CHECK: connection refused") in told[director.name]
-        assert events(cluster, director) <= set(told[director.name])
-    instances = [(state, reason) for name, state, reason in told[backup.name] if name == "VI_1"]
+        # A cause that was found out after a takeover is no decision of the node.
+        decided = {(name, state, reason.partition(" s: ")[0]) for name, state, reason in told[director.name]}
+        assert {(name, state, reason.partition(" s: ")[0]) for name, state, reason in events(cluster, director)} <= decided
+    instances = [(state, reason.partition(" for ")[0]) for name, state, reason in told[backup.name] if name == "VI_1"]
     assert instances == [
         ("BACKUP", "started"),
-        ("MASTER", f"no more adverts from master {master.address}"),
+        ("MASTER", f"master {master.address} was silent"),
         ("BACKUP", f"{master.address} has priority 150"),
     ]
 

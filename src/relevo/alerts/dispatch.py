@@ -142,6 +142,8 @@ class Dispatcher:
         if event.transition:
             self._fifos.services(f"RS {server} {service} {'UP' if up else 'DOWN'}")
             self._notifier.run(f"{service} {server}", found.notify_up if up else found.notify_down)
+        if event.in_maintenance:  # its machine is switched off and on again: neither is news, and it stays out
+            return
         wanted = found.smtp_alert and (event.transition or not self._configuration.global_defs.no_checker_emails)
         self._outbox.send(server_alert(service, server, up, event.check, str(event.reason or "")), mail=wanted)
 

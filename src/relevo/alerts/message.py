@@ -14,6 +14,8 @@ _BODIES: Final = {
     "STOP": "is stopping",
     "DELETED": "was removed by a reload",
 }
+_DECIDERS: Final = {"relevo server": "An administrator (relevo server)", "reload": "A reload"}
+"""What stands in the place of a check where somebody has decided (``machines.pool``)."""
 
 
 class Alert(msgspec.Struct, frozen=True):
@@ -60,8 +62,10 @@ def contested_alert(name: str, reason: str) -> Alert:
 
 def server_alert(service: str, server: str, up: bool, check: str, reason: str) -> Alert:
     """Return the alert for a real server."""
-    checked = check.replace("_", " ")
-    body = f"=> {checked} succeeded on service <=" if up else f"=> {checked} failed on service <="
+    what = f"{check.replace('_', ' ')} {'succeeded' if up else 'failed'} on service"
+    if check in _DECIDERS:  # nothing has failed
+        what = f"{_DECIDERS[check]} has {'put it into' if up else 'taken it out of'} service"
+    body = f"=> {what} <="
     state = "UP" if up else "DOWN"
     return Alert(f"Realserver {server} of virtual server {service} - {state}", f"{body}\n\nReason: {reason}" if reason else body)
 

@@ -27,6 +27,8 @@ class ServerChanged(msgspec.Struct, frozen=True, tag=True):
     transition: bool
     check: str
     reason: Reason | None
+    in_maintenance: bool = False
+    """An administrator keeps it out of service, whatever the check says."""
 
 
 class QuorumChanged(msgspec.Struct, frozen=True, tag=True):

@@ -172,7 +172,9 @@ class PoolMachine:
         # One that starts down by ``alpha`` has never left service: no line says so, but it is news to whoever gets alerts.
         is_news = health.is_awaited and not verdict.up
         health.is_awaited = health.is_awaited and not is_news
-        return [self._changed(health.server, verdict.up, check, reason, transition=is_news)]
+        changed = self._changed(health.server, verdict.up, check, reason, transition=is_news)
+        in_maintenance = health.order is not None and health.order.mode is ServerMode.MAINT
+        return [msgspec.structs.replace(changed, in_maintenance=in_maintenance)]
 
     def _note_turn(self, health: ServerHealth, now: float) -> None:
         """Note that a server has just entered or left service."""

@@ -1,6 +1,6 @@
 """Why something is as it is, as a value: what kind of reason it is, and what it is about.
 
-    Reason(Why.MASTER_SILENT, ("192.0.2.2",))                    no more adverts from master 192.0.2.2
+    Reason(Why.HANDED_OVER, ("192.0.2.2",))                      handed over to 192.0.2.2
     Reason(Why.OF, ("TCP_CHECK", Reason("connection refused")))  TCP_CHECK: connection refused
 
 Programs read the kind and the values. The sentence is made where people see it, in their language.
@@ -41,13 +41,30 @@ class Why(enum.StrEnum):
     RECOVERED = "recovered", "recovered"
     WITH_GROUP = "with_group", "with its sync group"
     NO_ADVERT = "no_advert", "no advert received for {}"
-    MASTER_SILENT = "master_silent", "no more adverts from master {}"
+    MASTER_SILENT = "master_silent", "master {} was silent for {}: {}"
+    MASTER_GAVE_UP = "master_gave_up", "master {} gave it up: {}"
+    """The last value of these two is the cause, as far as it is known (``observe.takeovers``)."""
     MASTER_LOWER = "master_lower", "{} has only priority {}"
     MASTER_HIGHER = "master_higher", "{} has priority {}"
     STALLED = "stalled", "this process was stalled for {}: another has taken over"
     HANDED_OVER = "handed_over", "handed over to {}"
     RECONFIGURED = "reconfigured", "{} changed"
     AWAITS_TRACKER = "awaits_tracker", "waits for the first result of {}"
+    # -- of how a master went: what this node can know
+    GAVE_UP_UNTOLD = "gave_up_untold", "it was handed over, was stopped, or has a fault"
+    SILENT_UNTOLD = "silent_untold", "it died, or is cut off"
+    HOST_GONE = "host_gone", "its host does not answer either: it is down, or cut off"
+    HOST_THERE = "host_there", "its host answers: its daemon died, or its adverts are filtered"
+    DAEMON_GONE = "daemon_gone", "its host answers that no program there takes adverts"
+    DAEMON_THERE = "daemon_there", "its daemon kept running, but its adverts did not arrive"
+    WAS_CUT_OFF = "was_cut_off", "it is back, and its daemon never ended: it was cut off, or stood still"
+    # -- and what it says itself
+    HANDED_OVER_BY = "handed_over_by", "handed over by {}"
+    STOPPED_BY = "stopped_by", "stopped by {}"
+    SIGNAL = "signal", "the signal {}"
+    FAULTED = "faulted", "it went into FAULT: {}"
+    DAEMON_DIED = "daemon_died", "its daemon was killed, or crashed"
+    MACHINE_DIED = "machine_died", "its machine went down without a stop"
     # -- of a unicast peer that adverts do not reach
     NO_PROGRAM = "no_program", "no program there speaks VRRP"
     HOST_SILENT = "host_silent", "the host does not answer"
@@ -60,6 +77,16 @@ class Why(enum.StrEnum):
     NOT_CHECKED = "not_checked", "not checked yet"
     SILENT = "silent", "{}; no news: {}"
     """What an agent said last, and why there is nothing newer."""
+    # -- of a server that is in service, and gets no new connections
+    ORDERED = "ordered", "relevo server said {}"
+    DECLARED_WITHOUT_WEIGHT = "declared_without_weight", "it is declared with weight 0"
+    CHECKED_WITHOUT_WEIGHT = "checked_without_weight", "{} has set its weight to 0"
+    AWAITS_CHECKS = "awaits_checks", "the service waits for the first results of its checks"
+    SORRY_INSTEAD = "sorry_instead", "the quorum is missing (weight {} of {}), so the sorry server answers instead"
+    NOT_IN_PLANE = "not_in_plane", "the data plane has not taken it"
+    OVERLOADED = "overloaded", "it has reached its uthreshold of {} connections"
+    OUTWEIGHED = "outweighed", "lb_algo {} prefers {}, which has more weight"
+    STANDS_BY = "stands_by", "it is the sorry server, and the quorum is there"
     # -- of a problem
     SERVERS_FAIL = "servers_fail", "{} of {} servers fail"
     SERVERS_ORDERED_OUT = "servers_ordered_out", "{} taken out by relevo server"
@@ -133,6 +160,8 @@ SENTENCES: Final[dict[str, str]] = {
     "certificate_ends": "must be replaced",
     # Failures of checks (``machines.check.Failure``) are not here: their names are their sentences.
 }
+_FORMER_SENTENCES: Final[dict[tuple[str, int], str]] = {(Why.MASTER_SILENT, 1): "no more adverts from master {}"}
+"""By kind and number of values: what a daemon that was not restarted says with fewer, and its recordings."""
 
 
 class Reason(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -151,7 +180,7 @@ class Reason(msgspec.Struct, frozen=True, omit_defaults=True):
         values = [value if isinstance(value, str) else value.said(translate) for value in self.values]
         if self.kind == Why.EACH:
             return Why.EACH.sentence.join(values)
-        sentence = SENTENCES.get(self.kind)
+        sentence = _FORMER_SENTENCES.get((self.kind, len(values))) or SENTENCES.get(self.kind)
         # Directors tell each other reasons: one of a later release may have a kind, or fewer values, that this one does not know.
         if sentence is None or sentence.count("{}") > len(values):
             return ": ".join([translate(self.kind), *values])

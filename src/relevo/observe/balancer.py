@@ -12,11 +12,12 @@ from relevo.machines.pool import PoolMachine
 from relevo.machines.server_health import ServerHealth
 from relevo.model import Endpoint, RealServer, ServiceKey, VirtualServer
 from relevo.model.diff import check_names
-from relevo.model.reason import Reason
+from relevo.model.reason import Reason, Why
 from relevo.model.table import ServerState, ServiceState, Traffic
 from relevo.node.balancer.balancer import Balancer
 from relevo.node.balancer.checks import CheckKey, CheckRunner
 from relevo.observe.snapshot import CheckSnapshot, ServerSnapshot, ServiceSnapshot
+from relevo.observe.unused import preferred_server, why_unused
 
 
 class ServiceView(msgspec.Struct, frozen=True):
@@ -66,17 +67,30 @@ class ServiceView(msgspec.Struct, frozen=True):
         observed = {entry.server.endpoint: entry for entry in state.servers} if state else {}
         # A server without a port has that of its service; in a group each member has another one.
         pooled = {Endpoint(at.address, at.port or port): health for at, health in pool.servers.items()}
-        servers = [self._server(service, at, health, observed.get(at)) for at, health in pooled.items()]
+        preferred = preferred_server(service.scheduler, observed)
+        waits = service.name in self.balancer.services.first_round.awaited
+        servers = []
+        for at, health in pooled.items():
+            entry = observed.get(at)
+            servers.append(self._server(service, at, health, entry, why_unused(pool, health, entry, preferred, waits=waits)))
         if (sorry := service.sorry_server) is None:
             return servers
         at = Endpoint(sorry.address, sorry.port or port)
         if at in observed and at not in pooled:  # a real server can be the sorry server too
             stand_in = ServerHealth(RealServer(endpoint=at, forwarding=service.forwarding), since=pool.since)
-            servers.append(self._server(service, at, stand_in, observed[at], sorry=True))
+            unused = None if pool.uses_sorry else Reason(Why.STANDS_BY)  # ``sorry_server_inhibit`` keeps it in the plane
+            servers.append(self._server(service, at, stand_in, observed[at], unused, sorry=True))
         return servers
 
     def _server(
-        self, service: VirtualServer, at: Endpoint, health: ServerHealth, observed: ServerState | None, *, sorry: bool = False
+        self,
+        service: VirtualServer,
+        at: Endpoint,
+        health: ServerHealth,
+        observed: ServerState | None,
+        unused: Reason | None,
+        *,
+        sorry: bool = False,
     ) -> ServerSnapshot:
         server, order = health.server, health.order
         # Checks go by the declared endpoint, which may have no port.
@@ -106,6 +120,7 @@ class ServiceView(msgspec.Struct, frozen=True):
             order_reason=order.reason if order else "",
             kept=health.kept_since is not None,
             grows=health.grows_at() is not None,
+            unused=unused or UNSET,
             checks=tuple(self._check(runner) for runner in runners if runner is not None),
         )
 

@@ -81,10 +81,10 @@ def explain(snapshot: Snapshot, subject: str) -> list[tuple[str, list[Sentence]]
     explained += [(announced.prefix, [*route(announced, now)]) for announced in routes]
     for virtual in snapshot.balancer.services:
         if is_meant(*names_of_service(virtual)):
-            explained.append((title(virtual), [*service(virtual, snapshot.balancer, now)]))
+            explained.append((title(virtual), [*service(virtual, snapshot.balancer, now), *elsewhere(snapshot, virtual)]))
         for real in virtual.servers:
             if is_meant(real.address, real.endpoint):
-                explained.append((f"{real.endpoint} of {title(virtual)}", [*server(real, now)]))
+                explained.append((f"{real.endpoint} of {title(virtual)}", [*server(real, now), *elsewhere(snapshot, virtual)]))
     return explained
 
 
@@ -93,7 +93,7 @@ def explain(snapshot: Snapshot, subject: str) -> list[tuple[str, list[Sentence]]
 
 def names_of_service(virtual: ServiceSnapshot) -> tuple[str, ...]:
     """Return what a virtual server can be called. Services with a firewall mark have 0.0.0.0 or :: for an address: no name."""
-    return (title(virtual), virtual.group, "" if virtual.mark else virtual.address)
+    return (title(virtual), virtual.name, virtual.group, "" if virtual.mark else virtual.address)
 
 
 def all_names(snapshot: Snapshot) -> Iterator[str]:
@@ -138,6 +138,25 @@ def ordered(real: ServerSnapshot, now: float) -> str:
     return text[:1].lower() + text[1:]
 
 
+def is_ordered_out(real: ServerSnapshot) -> bool:
+    """Whether an administrator is the cause that a server gets no new connections: another weight than 0 is none."""
+    return real.order in ("drain", "maint", "weight 0")
+
+
+def remarks(real: ServerSnapshot, now: float) -> list[Reason | str]:
+    """Return what a table says of a server besides its checks: who gave an order, and why it is not used."""
+    said = (ordered(real, now), "" if is_ordered_out(real) else real.unused)
+    return [remark for remark in said if remark]
+
+
+def moved_elsewhere(snapshot: Snapshot, address: str) -> InstanceSnapshot | None:
+    """Return the virtual router that has an address, if this node is not its master."""
+    for router in snapshot.director.instances:
+        if router.state != "MASTER" and any(virtual.partition("/")[0] == address for virtual in router.addresses):
+            return router
+    return None
+
+
 def dropped_lately(router: InstanceSnapshot, now: float) -> DroppedSnapshot | None:
     """Return the last advert that was not admitted, if its sender may still be there."""
     last = router.dropped
@@ -155,6 +174,8 @@ def instance(router: InstanceSnapshot, now: float) -> Iterator[Sentence]:
         time=span(now - router.since_at),
         reason=router.why or router.reason,
     )
+    if router.took_over_at is not None and router.took_over != router.why:
+        yield Sentence("It last took over {time} ago: {reason}.", time=span(now - router.took_over_at), reason=router.took_over)
     shares = [f"{tracker.contribution:+d} ({tracker.name})" for tracker in router.trackers if tracker.contribution]
     if shares:
         total = " ".join([str(router.base_priority), *shares])
@@ -239,6 +260,8 @@ def service(virtual: ServiceSnapshot, balancer: BalancerSnapshot, now: float) ->
         yield Sentence("It takes no connections yet: it waits for the first results of its checks.")
     if virtual.uses_sorry_server:
         yield Sentence("The sorry server answers.")
+    elif not virtual.up and any(real.gets_connections for real in virtual.servers):
+        yield Sentence("The servers that are left answer: it has no sorry server.")
     elif not virtual.up:
         yield Sentence("Nobody answers: it has no sorry server.")
     if virtual.shield is not None:
@@ -247,13 +270,24 @@ def service(virtual: ServiceSnapshot, balancer: BalancerSnapshot, now: float) ->
         yield Sentence("It does not listen: {reason}.", reason=virtual.listening)
     if balancer.plane_error:
         yield Sentence("The data plane fails: {reason}.", reason=balancer.plane_error)
+    if filtered := balancer.packets.get("drop_filtered"):
+        yield Sentence(
+            "The firewall of this host has dropped {count} first packets of connections, of whatever service (drop filtered).",
+            count=filtered,
+        )
     servers = [real for real in virtual.servers if not real.sorry]
-    out = [real for real in servers if not real.gets_connections]
+    out = [real for real in servers if real.unused or not real.gets_connections]
     if out:
         named = [Reason(Why.WHO, (real.endpoint, _why_out(real, now))) for real in out[:MAX_NAMED]]
         named += [in_words("…")] if len(out) > MAX_NAMED else []
         counts = {"count": len(out), "all": len(servers)}
         yield Sentence("{count} of {all} servers get no new connections: {named}.", **counts, named=several(named))
+
+
+def elsewhere(snapshot: Snapshot, virtual: ServiceSnapshot) -> Iterator[Sentence]:
+    """Say why a service that is well has no clients here."""
+    if (router := moved_elsewhere(snapshot, virtual.address)) is not None:
+        yield Sentence("Clients do not come to this node: {name} is {state} here.", name=router.name, state=router.state)
 
 
 def _shield(shield: ShieldState, now: float) -> Iterator[Sentence]:
@@ -276,10 +310,14 @@ def _shield(shield: ShieldState, now: float) -> Iterator[Sentence]:
 
 
 def _why_out(real: ServerSnapshot, now: float) -> Reason | str:
-    if real.order:
+    if is_ordered_out(real):
         return ordered(real, now)
+    if real.unused:
+        return real.unused
     failed = next((check for check in real.checks if not check.up), None)
-    return "weight 0" if failed is None else Reason(Why.OF, (failed.kind, failed.why or failed.last_result or "-"))
+    if failed is None:  # a daemon of a former release does not say why
+        return ordered(real, now) or "weight 0"
+    return Reason(Why.OF, (failed.kind, failed.why or failed.last_result or "-"))
 
 
 def server(real: ServerSnapshot, now: float) -> Iterator[Sentence]:
@@ -297,6 +335,8 @@ def server(real: ServerSnapshot, now: float) -> Iterator[Sentence]:
         yield Sentence("Its checks fail, but it stays: too many others do (max_unavailable).")
     if real.grows:
         yield Sentence("It came back lately, and its weight grows (slow_start).")
+    if real.unused and not is_ordered_out(real):
+        yield Sentence("It gets no new connections: {reason}.", reason=real.unused)
     if real.in_plane:
         yield Sentence(
             "The data plane gives it weight {weight}; the file says {declared}. It has {active} connections.",
@@ -304,7 +344,7 @@ def server(real: ServerSnapshot, now: float) -> Iterator[Sentence]:
             declared=real.declared_weight,
             active=real.active,
         )
-    else:
+    elif not real.unused:
         yield Sentence("It is not in the data plane, and gets no connections.")
     yield from (_check(check, now) for check in real.checks)
     # Several checks of a server meet the same certificate.

@@ -79,12 +79,21 @@ class History:
         self._servers: deque[Event] = deque(maxlen=MAX_SERVER_EVENTS)
         self._others: deque[Event] = deque(maxlen=MAX_OTHER_EVENTS)
 
-    def add(self, at: float, kind: EventKind, name: str, state: str, reason: str | Reason = "", server: str = "") -> None:
-        """Keep an event."""
+    def add(self, at: float, kind: EventKind, name: str, state: str, reason: str | Reason = "", server: str = "") -> Event:
+        """Keep an event, and return it."""
         self.last += 1
         why = reason if isinstance(reason, Reason) else UNSET
         event = Event(number=self.last, at=at, kind=kind, name=name, state=state, reason=str(reason), server=server, why=why)
         (self._servers if kind is EventKind.SERVER else self._others).append(event)
+        return event
+
+    def amend(self, name: str, former: Reason, reason: Reason) -> Event | None:
+        """Give the last transition of an instance that had the ``former`` reason a better one; return it if it is still kept."""
+        for age, event in enumerate(reversed(self._others), 1):
+            if event.name == name and event.why == former:
+                self._others[-age] = msgspec.structs.replace(event, reason=str(reason), why=reason)
+                return self._others[-age]
+        return None
 
     def after(self, number: int, limit: int) -> list[Event]:
         """Return the first events after this number, oldest first."""

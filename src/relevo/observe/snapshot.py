@@ -67,6 +67,10 @@ class InstanceSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """The reason for programs: its kind, and what it is about. Absent if there is none."""
     since_at: float
     """Since when it has this state."""
+    took_over_at: float | None = None
+    """When it last took over from another master, also before a restart of the daemon; ``None`` if that is not known."""
+    took_over: Reason | UnsetType = UNSET
+    """Why it did."""
     waiting: str = ""
     """Why a backup does not preempt a master of lower priority; empty if it may."""
     interface: str
@@ -259,6 +263,8 @@ class ServerSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Whether it is in service although a check fails, because of ``max_unavailable``."""
     grows: bool = False
     """Whether its weight grows at present, because of ``slow_start``."""
+    unused: Reason | UnsetType = UNSET
+    """Why it gets no new connections although it is up. Absent if it gets them, or is down."""
     checks: tuple[CheckSnapshot, ...] = ()
     """Its checks, in the order of the file."""
 

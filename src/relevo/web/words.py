@@ -243,6 +243,16 @@ SPANISH: Final[dict[str, str]] = {
         "Aún no acepta conexiones: espera los primeros resultados de sus comprobaciones."
     ),
     "The sorry server answers.": "Responde el servidor de disculpas.",
+    "The servers that are left answer: it has no sorry server.": (
+        "Responden los servidores que quedan: no tiene servidor de disculpas."
+    ),
+    "It last took over {time} ago: {reason}.": "Tomó el relevo por última vez hace {time}: {reason}.",
+    "It gets no new connections: {reason}.": "No recibe conexiones nuevas: {reason}.",
+    "Clients do not come to this node: {name} is {state} here.": "Los clientes no llegan a este nodo: aquí {name} es {state}.",
+    "The firewall of this host has dropped {count} first packets of connections, of whatever service (drop filtered).": (
+        "El cortafuegos de esta máquina ha descartado {count} primeros paquetes de conexiones, de cualquier servicio "
+        "(drop filtered)."
+    ),
     "Nobody answers: it has no sorry server.": "Nadie responde: no tiene servidor de disculpas.",
     "Its shield goes up when unknown clients send more than {above} SYNs a second; now it is {rate}.": (
         "Su escudo se activa cuando clientes desconocidos envían más de {above} SYN por segundo; ahora son {rate}."
@@ -294,7 +304,36 @@ SPANISH: Final[dict[str, str]] = {
     "recovered": "recuperado",
     "with its sync group": "con su grupo",
     "no advert received for {}": "ningún anuncio en {}",
-    "no more adverts from master {}": "ya no hay anuncios del maestro {}",
+    "master {} was silent for {}: {}": "el maestro {} calló durante {}: {}",
+    "master {} gave it up: {}": "el maestro {} lo dejó: {}",
+    "it was handed over, was stopped, or has a fault": "se cedió, se paró o tiene un fallo",
+    "it died, or is cut off": "ha muerto o está aislado",
+    "its host does not answer either: it is down, or cut off": "su máquina tampoco responde: está caída o aislada",
+    "its host answers: its daemon died, or its adverts are filtered": (
+        "su máquina responde: su demonio ha muerto o se filtran sus anuncios"
+    ),
+    "its host answers that no program there takes adverts": "su máquina responde que allí ningún programa acepta anuncios",
+    "its daemon kept running, but its adverts did not arrive": "su demonio seguía en marcha, pero sus anuncios no llegaban",
+    "it is back, and its daemon never ended: it was cut off, or stood still": (
+        "ha vuelto y su demonio nunca terminó: estuvo aislado o congelado"
+    ),
+    "handed over by {}": "cedido por {}",
+    "stopped by {}": "parado por {}",
+    "the signal {}": "la señal {}",
+    "it went into FAULT: {}": "pasó a FAULT: {}",
+    "its daemon was killed, or crashed": "mataron a su demonio, o este falló",
+    "its machine went down without a stop": "su máquina cayó sin una parada",
+    "relevo server said {}": "relevo server dijo {}",
+    "it is declared with weight 0": "está declarado con peso 0",
+    "{} has set its weight to 0": "{} ha puesto su peso a 0",
+    "the service waits for the first results of its checks": ("el servicio espera los primeros resultados de sus comprobaciones"),
+    "the quorum is missing (weight {} of {}), so the sorry server answers instead": (
+        "falta el quórum (peso {} de {}), así que responde el servidor de disculpas"
+    ),
+    "the data plane has not taken it": "el plano de datos no lo ha aceptado",
+    "it has reached its uthreshold of {} connections": "ha alcanzado su uthreshold de {} conexiones",
+    "lb_algo {} prefers {}, which has more weight": "lb_algo {} prefiere {}, que pesa más",
+    "it is the sorry server, and the quorum is there": "es el servidor de disculpas y hay quórum",
     "this process was stalled for {}: another has taken over": "este proceso estuvo parado {}: otro ha tomado el relevo",
     "{} has only priority {}": "{} solo tiene prioridad {}",
     "{} has priority {}": "{} tiene prioridad {}",

@@ -354,3 +354,12 @@ def test_every_change_is_recorded_once(office: Office) -> None:
         ("server", SERVICE, "check up", "PING_CHECK", B),
         ("instance", "VI_1", "CONTESTED", "02:00:00:00:00:01 uses 192.0.2.1 too", ""),
     ]
+
+
+def test_the_mail_about_maintenance_says_so_and_a_machine_that_is_switched_off_then_sends_no_second(office: Office) -> None:
+    office.dispatcher.hear(ServerChanged(SERVICE, A, False, True, "relevo server", in_words("maint by anna: disk swap")))
+    office.dispatcher.hear(ServerChanged(SERVICE, A, False, False, "TCP_CHECK", in_words("timeout"), in_maintenance=True))
+    assert [alert.body for alert in (*office.box.sent, *office.box.posted)] == [
+        "=> An administrator (relevo server) has taken it out of service <=\n\nReason: maint by anna: disk swap"
+    ]
+    assert [event[2] for event in office.events] == ["DOWN", "check down"]

@@ -250,11 +250,26 @@ def test_missing_adverts_make_a_backup_master():
     assert (machine.master_address, machine.master_priority) == (OWN, 100)
 
 
-def test_the_master_without_adverts_is_named():
+GAVE_UP = f"master {HIGH} gave it up: it was handed over, was stopped, or has a fault"
+
+
+@pytest.mark.parametrize(
+    ("adverts", "reason"),
+    [
+        ([(200, HIGH)], f"master {HIGH} was silent for 9 s: it died, or is cut off"),
+        ([(200, HIGH), (0, HIGH)], GAVE_UP),
+        ([(0, HIGH)], GAVE_UP),
+        ([(50, HIGH), (0, HIGH)], GAVE_UP),
+        ([(0, HIGH), (200, HIGH)], f"master {HIGH} was silent for 9 s: it died, or is cut off"),
+        ([(0, HIGH), (50, HIGH)], f"{HIGH} has only priority 50"),
+        ([(200, HIGH), (0, LOW)], f"master {HIGH} was silent for 9 s: it died, or is cut off"),
+    ],
+)
+def test_a_takeover_says_whether_the_master_gave_it_up_or_fell_silent(adverts, reason):
     machine = backup()
-    machine.receive(heard(200), 1.0)
-    effects = machine.expire(5.0)
-    assert Transition(BACKUP, MASTER, because(f"no more adverts from master {HIGH}")) in effects
+    for priority, source in adverts:
+        machine.receive(heard(priority, source), 1.0)
+    assert Transition(BACKUP, MASTER, because(reason)) in machine.expire(10.0)
 
 
 def test_priority_0_leaves_only_the_skew():
@@ -926,7 +941,8 @@ def test_it_does_not_preempt_after_a_hand_over():
 def test_it_takes_over_when_the_successor_falls_silent_and_then_preempts_as_ever():
     machine = handing_over()
     machine.receive(heard(50), 0.2)
-    assert Transition(BACKUP, MASTER, because("no more adverts from master 192.168.6.9")) in machine.expire(machine.deadline())
+    silent = because("master 192.168.6.9 was silent for 3.61 s: it died, or is cut off")
+    assert Transition(BACKUP, MASTER, silent) in machine.expire(machine.deadline())
     machine.receive(heard(200), 9.0)
     before = machine.deadline()
     machine.receive(heard(50), 9.5)

@@ -80,7 +80,7 @@ def test_a_flood_is_counted_and_the_recording_says_where() -> None:
     assert 50_000 < flood.inputs < 60_010
     assert PAUSE_S <= flood.until - flood.since <= 2 * PAUSE_S + 1.0, "after the flood it looks once more"
     *_, master = (moment.what for moment in outcome.moments if isinstance(moment.what, InstanceChanged))
-    assert str(master.reason) == "no more adverts from master 10.0.0.2"
+    assert str(master.reason).startswith("master 10.0.0.2 was silent for ")
     assert outcome.difference is None
 
 

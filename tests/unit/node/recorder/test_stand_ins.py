@@ -106,7 +106,7 @@ def test_a_replay_without_secrets_accepts_and_refuses_the_same_adverts(case: str
     made, secret, other, subnet = CASES[case]
     host = pair(made(secret), made(secret if agrees else other), subnet)
     masters = [str(event.reason) for event in host.events if isinstance(event, InstanceChanged) and event.state == "MASTER"]
-    assert masters[0].startswith("no more adverts from master" if agrees else "no advert received")
+    assert masters[0].startswith("master " if agrees else "no advert received")
     content = written({"director": host.recording}, "0.2", "lb1", 10.0)
     outcome = replay(read(content))
     assert outcome.difference is None
