@@ -6,29 +6,33 @@
     WARNING TCP 192.0.2.80:80 lacks servers: 1 of 3 servers fail: 10.0.0.2:80 TCP_CHECK: connection refused
     VI_1  MASTER  for 1 min 0 s: started
 
-    virtual server     real server    state▾ weight   active    new/s last check
-    TCP 192.0.2.80:80  10.0.0.2:80    DOWN        1        0      0.0 TCP_CHECK: connection refused
-    TCP 192.0.2.80:80  10.0.0.1:80    UP          1       12      3.0 TCP_CHECK: ok
-    ? help  q leave
+    virtual server    real server  state▾  weight  active   new/s   in/s  out/s
+    TCP 192.0.2.80:80 10.0.0.2:80  DOWN         1       0     0.0      0      0
+      TCP_CHECK: connection refused
+    TCP 192.0.2.80:80 10.0.0.1:80  UP           1      12     3.0   1.2k   480k
+    ? help  d drain  u undo  q leave
 
-``relevo.cli.top`` gives a ``Screen`` each key and each snapshot, and draws its ``lines`` with curses. A test needs neither a
-terminal nor a daemon: it calls ``press`` and ``show``, and reads ``lines``.
+``relevo.cli.top`` gives a ``Screen`` each key and each snapshot, and draws its ``lines`` with curses. It sends the ``orders``
+that somebody has confirmed. A test needs neither a terminal nor a daemon: it calls ``press`` and ``show``, and reads ``lines``.
 """
 
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from textwrap import wrap
 from typing import Any, Final, NamedTuple
 from unicodedata import combining, east_asian_width
 
 import msgspec
 
+from relevo.api import schema
+from relevo.model import ServerMode
 from relevo.observe import explain
-from relevo.observe.explain import span, title
+from relevo.observe.explain import Sentence, span, title
 from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
 from relevo.observe.verdict import Level, verdict
+from relevo.web.orders import QUESTIONS, remains_without
 
 
 class Style(enum.Enum):
@@ -83,9 +87,22 @@ class Row(NamedTuple):
         """What an administrator ordered, and the last check."""
         return "; ".join(filter(None, (explain.ordered(self.server, self.at), str(explain.worst_check(self.server) or ""))))
 
+    @property
+    def is_plain(self) -> bool:
+        """Whether there is nothing to explain: it is up, and nobody has ordered anything."""
+        return self.state == "UP" and not self.server.order
+
+
+class Question(NamedTuple):
+    """An order that waits for a yes, for the row of this ``key``. ``known`` is what was decisive when it was last shown."""
+
+    key: tuple[str, str]
+    mode: ServerMode
+    known: str
+
 
 class Column(NamedTuple):
-    """A column: its key for sorting, its title, its width (negative: to the right), its text and what it is sorted by."""
+    """A column: its key for sorting, its title, its greatest width (negative: to the right), its text and its order."""
 
     key: str
     title: str
@@ -99,27 +116,32 @@ COLUMNS: Final = (
     Column("v", "virtual server", 27, lambda row: title(row.service), lambda row: ""),
     Column("n", "real server", 24, lambda row: row.server.endpoint, lambda row: row.server.endpoint),
     Column("s", "state", 6, lambda row: row.state, lambda row: (row.state == "UP", row.state)),
-    Column("w", "weight", -6, lambda row: str(row.server.weight), lambda row: -row.server.weight),
-    Column("a", "active", -8, lambda row: str(row.server.active), lambda row: -row.server.active),
-    Column("c", "new/s", -8, lambda row: f"{row.connections:.1f}", lambda row: -row.connections),
-    Column("i", "in/s", -9, lambda row: size(row.bytes_in), lambda row: -row.bytes_in),
-    Column("o", "out/s", -9, lambda row: size(row.bytes_out), lambda row: -row.bytes_out),
+    Column("w", "weight", -7, lambda row: str(row.server.weight), lambda row: -row.server.weight),
+    Column("a", "active", -7, lambda row: str(row.server.active), lambda row: -row.server.active),
+    Column("c", "new/s", -7, lambda row: f"{row.connections:.1f}", lambda row: -row.connections),
+    Column("i", "in/s", -6, lambda row: size(row.bytes_in), lambda row: -row.bytes_in),
+    Column("o", "out/s", -6, lambda row: size(row.bytes_out), lambda row: -row.bytes_out),
     Column("", "last check", 0, lambda row: row.reason, lambda row: ""),
 )
-GIVES_WAY: Final = "iocwa"
+GIVES_WAY: Final = "wioca"
 """Columns that a narrow terminal does without, the first first."""
 LEAST_REASON: Final = 30
-"""Characters that the last column needs."""
+"""Characters that the last column needs. With less, a reason that matters has a line of its own."""
+MODES: Final = {"d": ServerMode.DRAIN, "u": ServerMode.READY}
+"""The orders that keys give."""
 STEPS: Final = {"up": -1, "down": 1, "page up": -20, "page down": 20, "home": -(10**9), "end": 10**9}
 """How far a key moves the cursor. A page is the same for every terminal: only ``lines`` knows its height."""
 HELP: Final = (
-    "up, down, page up, page down, home, end   move",
-    "enter                                     why the server under the cursor is as it is; again: back",
-    "/                                         only lines with a text; an empty one ends that",
-    "v n s w a c i o                           sort by virtual server, name, state, weight, active, new, in, out",
-    "r                                         the other way round",
-    "? or h                                    this help",
-    "q                                         leave",
+    "arrows   move; so do page up, page down, home and end",
+    "enter    why the server under the cursor is as it is; again: back",
+    "d        drain it: no new connections. It asks first, and says what remains",
+    "u        undo that: it is ready, as the file and its checks say",
+    "/        only lines with a text; an empty one ends that",
+    "v n s w  sort by virtual server, name, state, weight",
+    "a c i o  sort by active connections, new ones, bytes in, bytes out",
+    "r        the other way round",
+    "? or h   this help",
+    "q        leave",
 )
 
 
@@ -151,6 +173,11 @@ class Screen(msgspec.Struct):
     """Whether keys are characters of ``search``, and no commands."""
     explaining: bool = False
     helping: bool = False
+    question: Question | None = None
+    orders: list[schema.Server] = []
+    """Those that are confirmed; whoever sends them takes them away."""
+    notice: tuple[str, Style] | None = None
+    """What became of an order. It is the foot until the next key."""
     over: bool = False
 
     def show(self, snapshot: Snapshot) -> None:
@@ -159,6 +186,9 @@ class Screen(msgspec.Struct):
         former, self.snapshot, self.error = self.snapshot, snapshot, ""
         self.rows = _rows(snapshot, former)
         self._follow(row)
+        if self.question is not None and self._asked_about() is None:
+            self.notice = (f"nothing was changed: {self.question.key[1]} is gone", Style.WARN)
+            self.question = None
 
     def lose(self, error: str, now: float) -> None:
         """Remember that the daemon does not answer."""
@@ -167,11 +197,21 @@ class Screen(msgspec.Struct):
 
     def press(self, key: str) -> None:
         """Act on a key: a character, or a name such as ``down``."""
+        if not key:  # the window has another size
+            return
+        self.notice = None
         if self.typing:
             self._type(key)
-            return
+        elif self.question is not None:
+            self._answer(self.question, key)
+        else:
+            self._command(key)
+
+    def _command(self, key: str) -> None:
         row = self._under_cursor()
         match key:
+            case "d" | "u" if row is not None and not self.helping:
+                self._ask(row, MODES[key])
             case "q":
                 self.over = True
             case "?" | "h":
@@ -186,11 +226,36 @@ class Screen(msgspec.Struct):
             case "r":
                 self.backwards = not self.backwards
                 self._follow(row)
-            case _ if key and key in {column.key for column in COLUMNS}:
+            case _ if key in {column.key for column in COLUMNS}:
                 self.sorted_by = key
                 self._follow(row)
             case _:
                 self._move(STEPS.get(key, 0))
+
+    def _ask(self, row: Row, mode: ServerMode) -> None:
+        if row.server.sorry:
+            self.notice = ("a sorry server takes no orders", Style.WARN)
+        elif mode is ServerMode.READY and not row.server.order:
+            self.notice = (f"nothing to undo: {row.server.endpoint} has no order", Style.WARN)
+        else:
+            self.question = Question(row.key, mode, _decisive(row))
+
+    def _answer(self, question: Question, key: str) -> None:
+        """Give the order after a yes to what is still true. It is for the server that was asked about, wherever the cursor is."""
+        row, self.question = self._asked_about(), None
+        if key != "y" or row is None:
+            self.notice = ("nothing was changed", Style.PLAIN)
+        elif self.error:
+            self.notice = ("nothing was changed: the daemon does not answer, so what remains is not known", Style.BAD)
+        elif question.mode is ServerMode.DRAIN and question.known != _decisive(row):
+            self.question = question._replace(known=_decisive(row))
+            self.notice = ("what remains has changed meanwhile: y yes, any other key no", Style.WARN)
+        else:
+            self.orders.append(schema.Server(row.service.name, row.server.endpoint, question.mode))
+            self.notice = ("asking the daemon …", Style.QUIET)
+
+    def _asked_about(self) -> Row | None:
+        return next((row for row in self.rows if self.question is not None and row.key == self.question.key), None)
 
     def _type(self, key: str) -> None:
         match key:
@@ -228,26 +293,31 @@ class Screen(msgspec.Struct):
 
     def lines(self, width: int, height: int, now: float) -> list[Line]:
         """Return the lines for a terminal of this size; none is longer than it is wide."""
-        head = self._head(now, width)
+        # On a low terminal, problems and instances leave no room for what somebody has asked to read.
+        head = self._head(now, width)[: max(1, height - len(HELP) - 1) if self.helping or self.question else None]
         room = max(0, height - len(head) - 1)  # the last line of the terminal is the foot
         body = self._body(room, width)[:room]
         blank: list[Line] = [[] for _ in range(room - len(body))]
-        lines = [*head, *body, *blank, [(self._foot(), Style.QUIET)]]
+        lines = [*head, *body, *blank, [self.notice or (self._foot(), Style.QUIET)]]
         return [_cut(line, width) for line in lines][:height]  # a low terminal has not even the whole head
 
     def _body(self, height: int, width: int) -> list[Line]:
+        if self.question is not None and (row := self._asked_about()) is not None:
+            return _paragraphs(_question(row, self.question.mode), width)
         if self.helping:
             return [[(text, Style.PLAIN)] for text in HELP]
         if self.explaining and self.snapshot is not None and (row := self._under_cursor()) is not None:
             service, server = row.key
             sentences = map(str, explain.server(row.server, self.snapshot.taken_at))
-            return [[(text, Style.PLAIN)] for text in (f"{server} of {service}", *sentences)]
+            return _paragraphs((f"{server} of {service}", *sentences), width)
         return self._table(height, width)
 
     def _foot(self) -> str:
         if self.typing:
             return f"/{self.search}_"
-        return f"only with '{self.search}'  (/ changes it)" if self.search else "? help  q leave"
+        if self.question is not None:
+            return "y yes, any other key no"
+        return f"only with '{self.search}'  (/ changes it)" if self.search else "? help  d drain  u undo  q leave"
 
     def _head(self, now: float, width: int) -> list[Line]:
         """Return who this is, what is wrong and who is master, with a blank line below."""
@@ -274,29 +344,59 @@ class Screen(msgspec.Struct):
         return [*lines, []]
 
     def _table(self, height: int, width: int) -> list[Line]:
-        visible, columns = self.visible(), _fitting(width)
-        rows = max(1, height - 1)  # without the titles
-        self.top = min(max(self.top, self.selected - rows + 1), self.selected)  # scrolls no further than the cursor needs
+        visible, columns = self.visible(), _fitting(self.rows, width)
+        room = max(1, height - 1)  # without the titles
+        self.top = min(max(self.top, self.selected - room + 1), self.selected)  # scrolls no further than the cursor needs
+        shown = [
+            _row_lines(row, columns, place == self.selected) for place, row in enumerate(visible[self.top :][:room], self.top)
+        ]
+        while self.top < self.selected and sum(map(len, shown[: self.selected - self.top + 1])) > room:  # some have two lines
+            self.top, shown = self.top + 1, shown[1:]
         arrow = "▴" if self.backwards else "▾"
         titles = [_fit(c.title + (arrow if c.key == self.sorted_by else ""), c.width) for c in columns]
-        lines: list[Line] = [[(" ".join(titles), Style.HEAD)]]
-        for place, row in enumerate(visible[self.top : self.top + rows], self.top):
-            cells = [(_fit(column.text(row), column.width) + " ", column) for column in columns]
-            if place == self.selected:
-                lines.append([("".join(text for text, _ in cells), Style.CURSOR)])
-            else:
-                lines.append([(text, _style(row.state) if column.key == "s" else Style.PLAIN) for text, column in cells])
-        return lines
+        return [[(" ".join(titles), Style.HEAD)], *(line for lines in shown for line in lines)]
 
 
-def _fitting(width: int) -> list[Column]:
-    """Return the columns for a terminal: why a server is out comes before how much it does."""
-    columns = list(COLUMNS)
+def _row_lines(row: Row, columns: list[Column], is_selected: bool) -> list[Line]:
+    cells = [(_fit(column.text(row), column.width) + " ", column) for column in columns]
+    line: Line = [(text, _style(row.state) if column.key == "s" else Style.PLAIN) for text, column in cells]
+    if is_selected:
+        line = [("".join(text for text, _ in cells), Style.CURSOR)]
+    if row.is_plain or not row.reason or COLUMNS[-1] in columns:
+        return [line]
+    return [line, [(f"  {row.reason}", Style.QUIET)]]
+
+
+def _fitting(rows: Sequence[Row], width: int) -> list[Column]:
+    """Return the columns for a terminal. Names take what the longest needs, and numbers come before the column of reasons."""
+    *columns, reasons = COLUMNS
+    for place, column in enumerate(columns[:2]):
+        longest = max([len(column.title) + 1, *(len(column.text(row)) for row in rows)])  # the title may get an arrow
+        columns[place] = column._replace(width=min(column.width, longest))
+
+    def spare() -> int:
+        return width + 1 - sum(abs(column.width) + 1 for column in columns)
+
     for key in GIVES_WAY:
-        if sum(abs(column.width) + 1 for column in columns) + LEAST_REASON <= width:
-            break
-        columns = [column for column in columns if column.key != key]
-    return columns
+        if spare() < 0:
+            columns = [column for column in columns if column.key != key]
+    return [*columns, reasons] if spare() > LEAST_REASON else columns
+
+
+def _decisive(row: Row) -> str:
+    return remains_without(row.service, [row.server.endpoint]).decisive
+
+
+def _question(row: Row, mode: ServerMode) -> list[str]:
+    """Return the question of the dashboard, with what would remain."""
+    service, server = row.key
+    whom = f"{server} of the group {row.service.group}" if row.service.group else f"{server} of {service}"
+    facts = remains_without(row.service, [server]).sentences if mode is ServerMode.DRAIN else [row.reason]
+    return [str(Sentence(QUESTIONS[mode], server=whom)), *map(str, facts), "The order is for this node alone, not for its peers."]
+
+
+def _paragraphs(texts: Iterable[str], width: int) -> list[Line]:
+    return [[(line, Style.PLAIN)] for text in texts for line in wrap(text, max(20, width), subsequent_indent="  ")]
 
 
 def _rows(snapshot: Snapshot, former: Snapshot | None) -> list[Row]:

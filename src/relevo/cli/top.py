@@ -1,7 +1,7 @@
 """``relevo top``: the servers of a running daemon, live in the terminal.
 
-A thread asks the daemon, and puts its snapshots into a queue. The main thread reads keys, and draws what ``relevo.cli.screen``
-makes of them.
+Threads ask the daemon, and put its snapshots and its answers to orders into a queue. The main thread reads keys, and draws what
+``relevo.cli.screen`` makes of them.
 """
 
 from __future__ import annotations
@@ -16,9 +16,11 @@ from pathlib import Path
 from typing import Any, Final
 
 import click
+import msgspec
 
 from relevo.api import schema
 from relevo.api.client import ask
+from relevo.cli.caller import caller
 from relevo.cli.options import run_dir_option
 from relevo.cli.screen import Screen, Style
 from relevo.errors import ControlError
@@ -51,6 +53,8 @@ LOOK_MS: Final = 100
 """Milliseconds after which the display looks for news while no key is pressed."""
 ESCAPE_MS: Final = 25
 """Milliseconds after which an escape is the key, and not the beginning of another key's code. Curses would wait for a second."""
+News = queue.SimpleQueue[Snapshot | ControlError | tuple[str, Style]]
+"""A snapshot, why there is none, or what became of an order."""
 
 
 @click.command()
@@ -59,19 +63,19 @@ ESCAPE_MS: Final = 25
 )
 @run_dir_option
 def top(delay: float, run_dir: str | None) -> None:
-    """Show the servers with their connections and rates, live: sort, search, and ask why. ``?`` lists the keys."""
+    """Show the servers with their connections and rates, live: sort, search, ask why, and drain. ``?`` lists the keys."""
     if not (sys.stdin.isatty() and sys.stdout.isatty()):
         raise click.UsageError("relevo top needs a terminal; relevo status -j is for programs")
-    news: queue.SimpleQueue[Snapshot | ControlError] = queue.SimpleQueue()
+    news: News = queue.SimpleQueue()
     directory = directory_of_daemon(run_dir)  # here, where an error becomes a message; in the thread it would be a traceback
     threading.Thread(target=_look, args=(directory, delay, news), daemon=True).start()
     try:
-        curses.wrapper(_run, news)
+        curses.wrapper(_run, directory, news)
     except KeyboardInterrupt:  # as good a way to leave as q
         pass
 
 
-def _look(run_dir: Path, delay: float, news: queue.SimpleQueue[Snapshot | ControlError]) -> None:
+def _look(run_dir: Path, delay: float, news: News) -> None:
     """Ask the daemon again and again, in a thread: it may take long to answer, and keys must not wait."""
     while True:
         try:
@@ -81,7 +85,17 @@ def _look(run_dir: Path, delay: float, news: queue.SimpleQueue[Snapshot | Contro
         time.sleep(delay)
 
 
-def _run(window: Any, news: queue.SimpleQueue[Snapshot | ControlError]) -> None:
+def _send(run_dir: Path, request: schema.Server, news: News) -> None:
+    """Give an order, in a thread for the same reason."""
+    try:
+        orders = ask(run_dir, msgspec.structs.replace(request, by=caller())).servers
+    except ControlError as error:
+        news.put((str(error), Style.BAD))
+    else:
+        news.put(("; ".join(f"{order.server}: {order}" for order in orders), Style.GOOD))
+
+
+def _run(window: Any, run_dir: Path, news: News) -> None:
     attributes = _attributes()
     curses.curs_set(0)
     curses.set_escdelay(ESCAPE_MS)
@@ -92,14 +106,18 @@ def _run(window: Any, news: queue.SimpleQueue[Snapshot | ControlError]) -> None:
             answer = news.get()
             if isinstance(answer, Snapshot):
                 screen.show(answer)
-            else:
+            elif isinstance(answer, ControlError):
                 screen.lose(str(answer), time.time())
+            else:
+                screen.notice = answer
         _draw(window, screen, attributes)
         try:
             key = window.get_wch()
         except curses.error:  # none was pressed
             continue
         screen.press(KEYS.get(key, key if isinstance(key, str) else ""))
+        while screen.orders:  # no daemon thread: an order is sent also if the next key leaves
+            threading.Thread(target=_send, args=(run_dir, screen.orders.pop(0), news)).start()
 
 
 def _attributes() -> dict[Style, int]:

@@ -62,10 +62,11 @@ def what_remains(asked: Form, snapshot: Snapshot) -> Remains:
     service = next((virtual for virtual in snapshot.balancer.services if is_same(name, title(virtual))), None)
     if service is None or mode not in ("drain", "maint"):
         return Remains([], "")
-    return _without(service, asked["server"])
+    return remains_without(service, asked["server"])
 
 
-def _without(virtual: ServiceSnapshot, names: Sequence[str]) -> Remains:
+def remains_without(virtual: ServiceSnapshot, names: Sequence[str]) -> Remains:
+    """Say what a virtual server has left without these real servers."""
     meant = [real for real in virtual.servers if any(is_same(name, real.endpoint) for name in names)]
     others = [real for real in virtual.servers if real not in meant and real.gets_connections and not real.sorry]
     weight, active = sum(real.weight for real in others), sum(real.active for real in meant)

@@ -7,7 +7,9 @@ from unicodedata import east_asian_width
 import msgspec
 import pytest
 
-from relevo.cli.screen import Screen, Style
+from relevo.api import schema
+from relevo.cli.screen import HELP, Screen, Style
+from relevo.model import ServerMode
 from tests.unit.observe.test_verdict import DOWN, node, server, service
 from tests.unit.web.asking import EVIL, NOW, snapshot
 
@@ -129,7 +131,71 @@ def test_a_narrow_terminal_shows_what_is_wrong_and_why():
     lines = ["".join(text for text, _ in line) for line in screen.lines(80, 24, NOW)]
     assert any(line.startswith("WARNING TCP 192.0.2.80:80 lacks servers") for line in lines)
     (row,) = [line for line in lines if "10.0.0.2:80 " in line and "DOWN" in line]
-    assert "TCP_CHECK: connectio" in row
+    assert lines[lines.index(row) + 1] == "  TCP_CHECK: connection refused"
+
+
+@pytest.mark.parametrize("address", ["192.168.100.200", "2001:db8::80"])
+@pytest.mark.parametrize("width", [79, 99, 115])
+def test_connections_and_rates_are_there_from_80_columns_on(address, width):
+    screen = Screen()
+    screen.show(node(service(server(1), address=address)))
+    (titles,) = [line for line in text(screen, width, 24) if line.startswith("virtual server")]
+    assert {"active", "new/s", "in/s", "out/s"} <= set(titles.split())
+
+
+def test_the_help_fits_a_small_terminal_that_is_full_of_problems():
+    screen = Screen()
+    screen.show(node(*(service(server(1, **DOWN), address=f"192.0.2.{number}") for number in range(9))))
+    assert set(HELP) <= set(text(press(screen, "?"), 79, 16))
+
+
+def test_the_cursor_is_in_sight_among_rows_of_two_lines():
+    screen = Screen()
+    screen.show(node(service(*(server(number, **DOWN) for number in range(1, 60)))))
+    for _ in range(60):
+        assert any(line and line[0][1] is Style.CURSOR for line in press(screen, "down").lines(79, 24, NOW))
+
+
+def with_servers(*servers) -> Screen:
+    screen = Screen()
+    screen.show(node(service(*servers)))
+    return screen
+
+
+def test_a_drain_asks_first_and_says_what_remains():
+    screen = press(with_servers(server(1, active=7), server(2)), "d")
+    shown = "\n".join(text(screen, 79, 24))
+    assert "Give 10.0.0.1:80 of TCP 192.0.2.80:80 no new connections?\nOpen connections there: 7.\n1 servers remain" in shown
+    assert screen.orders == []
+    assert press(screen, "y").orders == [schema.Server(service().name, "10.0.0.1:80", ServerMode.DRAIN)]
+
+
+@pytest.mark.parametrize("key", ["n", "enter", "d", "escape", "q"])
+def test_any_other_key_changes_nothing(key):
+    screen = press(with_servers(server(1), server(2)), "d", key, "y")
+    assert (screen.orders, screen.over) == ([], False)
+
+
+def test_whoever_would_now_drain_the_last_server_is_asked_again():
+    screen = press(with_servers(server(1), server(2)), "d")
+    screen.show(node(service(server(1), server(2, **DOWN))))
+    assert press(screen, "y").orders == []
+    assert "That is less than the quorum: TCP 192.0.2.80:80 goes down." in text(screen)
+    assert [order.server for order in press(screen, "y").orders] == ["10.0.0.1:80"]
+
+
+def test_no_order_is_given_for_a_server_that_is_gone_or_from_old_knowledge():
+    gone, old = (press(with_servers(server(1), server(2)), "d") for _ in range(2))
+    gone.show(node(service(server(2))))
+    old.lose("the daemon died", NOW)
+    assert press(gone, "y").orders == press(old, "y").orders == []
+    assert "the daemon does not answer" in text(old)[-1]
+
+
+def test_a_drain_is_undone():
+    assert "nothing to undo" in text(press(with_servers(server(1)), "u"))[-1]
+    screen = press(with_servers(server(1, order="drain", weight=0)), "u", "y")
+    assert [order.mode for order in screen.orders] == [ServerMode.READY]
 
 
 def test_who_drained_a_server_and_why_stands_beside_it():
