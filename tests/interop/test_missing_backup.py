@@ -6,7 +6,8 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from relevo.observe.verdict import Kind, verdict
+from relevo.model.problems import Kind
+from relevo.observe.verdict import verdict
 from tests.conftest import program
 from tests.interop.pair import Node, Pair
 from tests.netns.conftest import wait_until

@@ -20,7 +20,8 @@ import pytest
 
 from relevo.lab.cluster import Cluster
 from relevo.lab.topology import Host
-from relevo.observe.verdict import WORDS, Kind, verdict
+from relevo.model.problems import Kind
+from relevo.observe.verdict import verdict
 from tests.conftest import program
 from tests.netns.conftest import FILES, Article, wait_until
 from tests.unit.probes.certificates import DAY, self_signed
@@ -269,7 +270,7 @@ def row(scene: Scene, kind: Kind | None, alert: str) -> tuple[object, ...]:
     status, health = get(scene, f"{HERE}/api/v1/health")
     page = html.unescape(re.sub("<[^>]+>", "", get(scene, HERE)[1]))
     assert command.returncode == {"ok": 0, "warning": 3, "critical": 4}[level], command
-    assert said is None or f"{said.level.upper()} {said.subject} {WORDS[said.kind]}" in command.stdout
+    assert said is None or f"{said.level.upper()} {said.subject} {said.kind.sentence}" in command.stdout
     assert status == (HTTPStatus.SERVICE_UNAVAILABLE if level == "critical" else HTTPStatus.OK)
     assert json.loads(health)["level"] == level
     assert (f"{said.level.upper()} {said.subject}" if said else "All is well.") in page

@@ -7,6 +7,8 @@ from typing import Final
 
 import msgspec
 
+from relevo.model.condition import Condition
+
 _BODIES: Final = {
     "MASTER": "is now owning VRRP VIPs",
     "BACKUP": "is no longer owning VRRP VIPs",
@@ -93,6 +95,16 @@ def director_alert(name: str, heard: bool, reason: str) -> Alert:
         return Alert(f"Director {name} - HEARD", "=> It can take over again <=")
     why = f"\n{reason}" if reason else ""
     return Alert(f"Director {name} - SILENT", f"=> If this node fails, it may not take over <={why}")
+
+
+def condition_alert(condition: Condition, *, begun: bool) -> Alert:
+    """Return the alert for a condition that has begun, or is over."""
+    what = f"{condition.subject} {condition.kind.sentence}"
+    if not begun:
+        return Alert(f"Problem OVER - {what}", f"=> No longer: {condition} <=")
+    steps = "".join(f"\n{step}" for step in (condition.ask, condition.advice) if step)
+    reason = f"Reason: {condition.reason}\n" if condition.reason else ""
+    return Alert(f"Problem {condition.level.upper()} - {what}", f"=> {condition} <=\n\n{reason}{steps}")
 
 
 def stopping_alert(service: str) -> Alert:

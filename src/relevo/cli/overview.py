@@ -6,9 +6,12 @@ from collections import Counter
 from typing import Final
 
 from relevo.cli.colours import state_text
+from relevo.model.condition import Condition
+from relevo.model.problems import Level
+from relevo.observe.alike import foremost
 from relevo.observe.explain import span
 from relevo.observe.snapshot import Snapshot
-from relevo.observe.verdict import Level, Verdict
+from relevo.observe.verdict import Verdict
 
 STATUS: Final = {Level.OK: 0, Level.WARNING: 3, Level.CRITICAL: 4}
 """Exit statuses; 1 is for a daemon that does not answer, and 2 for a command that is wrong."""
@@ -26,14 +29,19 @@ def verdict_lines(verdict: Verdict, now: float, limit: int | None = None) -> lis
     counts = Counter(problem.level for problem in problems)
     head = ", ".join(f"{counts[level]} {level}" for level in (Level.CRITICAL, Level.WARNING) if counts[level])
     out = [f"{len(problems)} problem{'s' if len(problems) > 1 else ''}: {head}"]
-    for problem in problems[:limit]:
-        since = f", for {span(now - problem.since_at)}" if problem.since_at is not None else ""
-        out.append(f"{state_text(problem.level.upper())} {problem}{since}")
-        if problem.ask:
-            out.append(f"  {problem.ask}")
+    for problem in foremost(problems, limit or len(problems)):
+        out.append(f"{state_text(problem.level.upper())} {problem}{age(problem, now)}")
+        # Advice is a comment of the shell, so that the whole line can be pasted.
+        steps = [problem.ask, f"# {problem.advice}" if problem.advice else ""]
+        out += [f"  {'    '.join(filter(None, steps))}"] if any(steps) else []
     if limit is not None and len(problems) > limit:
         out.append(f"and {len(problems) - limit} more: relevo status --problems")
     return out
+
+
+def age(problem: Condition, now: float) -> str:
+    """Say for how long a problem has lasted, as the end of its sentence; nothing if nobody knows."""
+    return f", for {span(now - problem.since_at)}" if problem.since_at is not None else ""
 
 
 def summary_lines(snapshot: Snapshot) -> list[str]:

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import time
 from collections.abc import Callable, Coroutine, Mapping
 from pkgutil import resolve_name
 from typing import Any, Final, TypeVar
@@ -26,8 +27,11 @@ from relevo.daemon.confinement import Role
 from relevo.daemon.control.record import Record
 from relevo.daemon.messages import StepsTaken
 from relevo.daemon.options import Options, part_of
+from relevo.machines.events import Log
+from relevo.machines.said import Incident, Said, own_fault
 from relevo.model import Configuration
 from relevo.model.process import PlaneAtStop
+from relevo.node.ledger import Ledger
 from relevo.observe.snapshot import Snapshot
 from relevo.planes.catalogue import Choice
 from relevo.severity import Severity
@@ -47,6 +51,10 @@ class Part:
 
     def __init__(self, daemon: Daemon) -> None:
         self.daemon = daemon
+
+    def say(self, said: Said) -> None:
+        """Say something in the name of this part: no other one can end a condition that it holds."""
+        self.daemon.say(said, type(self).__name__)
 
     async def open(self) -> None:
         """Do what must be done once, before anything else starts."""
@@ -121,6 +129,7 @@ class Daemon:
         self.connector = connector
         self.plane = Choice("", "")
         self.record = Record()
+        self.ledger = Ledger()
         self.clock = Clock()
         self.starting, self.stopping = True, False
         self.at_stop = options.at_stop
@@ -130,9 +139,17 @@ class Daemon:
         self._tasks: set[asyncio.Task[Any]] = set()
 
     def log(self, text: str, severity: int = Severity.INFO, process: str = "") -> None:
-        """Write a line to the log. It waits when nobody takes it."""
+        """Write a line to the log. It waits when nobody takes it. Warnings come by way of ``say``."""
         if not self._journal.write(text, severity, process) and self._log_timer is None:
             self._log_later()
+
+    def say(self, said: Said, holder: str = "", process: str = "") -> None:
+        """Take what a part or its worker says (``machines.said``): log it, and keep the conditions of ``holder``."""
+        lines = [said] if isinstance(said, Log) else self.ledger.receive(holder, said, time.monotonic())
+        for line in lines:
+            self.log(line.text, line.severity, process)
+        if type(said) is not Log:
+            self.tell(said)
 
     def _log_later(self) -> None:
         waits = not self._journal.flush()
@@ -144,8 +161,11 @@ class Daemon:
             try:
                 part.hear(news)
             except Exception as error:
-                text = f"{entry.name}: {type(news).__name__} was not processed: {type(error).__name__}: {error}"
-                self.log(text, Severity.ERROR)
+                fault = own_fault(f"{entry.name}: {type(news).__name__} was not processed", error)
+                if isinstance(news, Incident):  # to tell of that would fail again
+                    self.log(fault.text, fault.severity)
+                else:
+                    self.say(fault)
 
     def find(self, kind: type[P]) -> P:
         """Return the part of a class that every daemon has."""

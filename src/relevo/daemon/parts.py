@@ -32,6 +32,7 @@ from typing import Final
 
 from relevo.daemon import balancer, bgp, director, discovery, mail, proxy, web
 from relevo.daemon.around import Firewall, LocalReports, PidFiles, Scripts
+from relevo.daemon.conditions import ConditionsPart
 from relevo.daemon.confinement import Role, kept_by_supervisor
 from relevo.daemon.control.dumps import Dumps
 from relevo.daemon.control.part import ControlPart
@@ -51,6 +52,7 @@ PARTS: Final = (
     Entry("membership reports", LocalReports),
     Entry("firewall", Firewall),  # its rules outlast the addresses that they are for
     Entry("trackers", TrackersPart),  # balancer and director begin with its values
+    Entry("conditions", ConditionsPart),
     web.ENTRY,
     proxy.ENTRY,  # the balancer fills its table, and empties it at the end
     balancer.ENTRY,  # the services outlast the addresses: until a peer has those, clients still come here

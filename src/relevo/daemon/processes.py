@@ -25,6 +25,8 @@ from relevo.daemon.part import Daemon, Entry, Part
 from relevo.host.processes import systemd
 from relevo.host.processes.fork import fork_connected, how_it_ended, kill
 from relevo.machines.events import Log
+from relevo.machines.said import Hold, Incident, Release, own_fault
+from relevo.model.problems import Kind, Level, Mishap
 from relevo.model.process import PlaneAtStop
 from relevo.observe.history import EventKind
 from relevo.observe.snapshot import WorkerSnapshot
@@ -68,6 +70,8 @@ class WorkerPart(Part, Generic[To]):
     """What the worker understands."""
     section: ClassVar[str] = ""
     """The field of ``Snapshot`` for which the worker is asked."""
+    missed: ClassVar[Level] = Level.CRITICAL
+    """How bad it is when none can be started."""
 
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)
@@ -166,7 +170,7 @@ class WorkerPart(Part, Generic[To]):
             async with asyncio.timeout(self.daemon.configuration.global_defs.processes.child_wait_time_s):
                 await process.ended.wait()
         except TimeoutError:
-            self.daemon.log(f"{self.name} worker does not end: killed", Severity.WARNING)
+            self.say(Incident(f"{self.name} worker does not end: killed", kind=Mishap.GONE_ON))
             process.kill()
             self.given_up()
         if listening is not None:  # what it says at its end may be for a part that ends after this one
@@ -189,6 +193,8 @@ class WorkerPart(Part, Generic[To]):
         self.process = process
         self._depends_on = self.depends_on()
         self._ready = self.says is None  # one that cannot say it counts as ready
+        if self._ready:
+            self._succeeded()
         self._renewed = self._given_up = False
         self.daemon.tell(Started(self.name, process.pid))
         self._listening = self.daemon.begin(process.listen(self._handle, self._complain), f"{self.name} messages")
@@ -210,12 +216,20 @@ class WorkerPart(Part, Generic[To]):
         if self.needed:
             self._replace(process, how_it_ended(status))
         else:
-            self.process = None
+            self._dismiss()
+
+    def _dismiss(self) -> None:
+        """Do without a worker from now on: what was wrong with it, or with its work, is of no concern any more."""
+        self.process = None
+        self.say(Release(Kind.PROCESS_SILENT))
+        for kind in Kind:
+            self.daemon.say(Release(kind), self.name)
 
     def _replace(self, process: Process, how: str) -> None:
         """Start another worker in place of one that died."""
         if not self.daemon.options.respawn:
-            self.daemon.log(f"{self.name} worker {how}: stopping, because dead workers are not started again", Severity.ERROR)
+            text = f"{self.name} worker {how}: stopping, because dead workers are not started again"
+            self.say(Incident(text, severity=Severity.ERROR, kind=Mishap.AT_STOP))
             self.process = None
             self.daemon.stop()
             return
@@ -224,14 +238,14 @@ class WorkerPart(Part, Generic[To]):
         if self._quick_deaths >= MAX_QUICK_DEATHS:
             self._give_up(f"{self.name} worker {how}, {self._quick_deaths} times in a row")
             return
-        self.daemon.log(f"{self.name} worker {how}: restarting it", Severity.ERROR)
+        self.say(Incident(f"{self.name} worker {how}: restarting it", severity=Severity.ERROR, kind=Mishap.WORKER_DIED))
         self._spawn()
         if not self._given_up:  # there may be no process for it
             self.daemon.record.add(EventKind.WORKER, self.name, "restarted")
 
     def _give_up(self, why: str) -> None:
         """Do without a worker for ``SLOW_RESTART_S``, or until a reload."""
-        self.daemon.log(f"{why}: next try in {SLOW_RESTART_S:g} s", Severity.ERROR)
+        self.say(Hold(Kind.PROCESS_SILENT, f"process {self.name}", f"{why}: next try in {SLOW_RESTART_S:g} s", self.missed))
         self._given_up = True
         self.given_up()
         asyncio.get_running_loop().call_later(SLOW_RESTART_S, self._try_again, self.process)
@@ -242,21 +256,27 @@ class WorkerPart(Part, Generic[To]):
         if self.needed:
             self._spawn()
         else:
-            self.process = None
+            self._dismiss()
 
     # -- messages ----------------------------------------------------------------------------------------------
 
     def _complain(self, text: str) -> None:
-        self.daemon.log(f"{self.name} worker: {text}", Severity.ERROR)
+        self.say(own_fault(f"{self.name} worker", text))
+
+    def _succeeded(self) -> None:
+        """Take it that a worker runs. What a former one held has stayed until now: nobody knew that it was over."""
+        self.daemon.ledger.orphan(self.name, self.process.started if self.process else 0.0, time.monotonic())
+        self.say(Release(Kind.PROCESS_SILENT))
 
     def _handle(self, message: Any) -> None:
         """Process a message; a fault in that must not make the daemon deaf to the next ones."""
         try:
             match message:
-                case Log(text=text, severity=severity):
-                    self.daemon.log(text, severity, self.name)
+                case Log() | Hold() | Release():
+                    self.daemon.say(message, self.name, process=self.name)
                 case Ready():
                     self._ready = True
+                    self._succeeded()
                     systemd.notify("READY=1")
                 case _:
                     self.take(message)

@@ -19,6 +19,8 @@ from typing import Final
 
 import msgspec
 
+from relevo.model.problems import Kind
+
 
 class Why(enum.StrEnum):
     """Kinds of reasons: a name, which programs know and which does not change, and a sentence with braces for the values."""
@@ -67,6 +69,7 @@ class Why(enum.StrEnum):
     MACHINE_DIED = "machine_died", "its machine went down without a stop"
     # -- of a unicast peer that adverts do not reach
     NO_PROGRAM = "no_program", "no program there speaks VRRP"
+    PROHIBITED = "prohibited", "a firewall refuses the adverts, and it may be master too"
     HOST_SILENT = "host_silent", "the host does not answer"
     # -- of a real server
     ADDED = "added", "added to the configuration"
@@ -100,6 +103,11 @@ class Why(enum.StrEnum):
     CERTIFICATE_ENDED = "ended_on", "it ended on {}"
     CERTIFICATE_ENDS = "ends_on", "it ends on {}"
     CERTIFICATE_EARLY = "not_valid_before", "it is not valid before {}"
+    HOSTS_FAIL = "hosts_fail", "the servers at {} fail"
+    RIVAL_ADVERTS = "rival_adverts", "{} is master too: its adverts come, and it hears none of this node"
+    USES_TOO = "uses_too", "{} uses {} too"
+    CHANGES_OFTEN = "changes_often", "its state has changed {} times or more within {}"
+    IN_ALL = "in_all", "{} ({} in all)"
     SHOWN_BY = "shown_by", "{}; shown by {}"
     # -- what holds other reasons together
     TEXT = "text", "{}"
@@ -115,6 +123,7 @@ class Why(enum.StrEnum):
 
 SENTENCES: Final[dict[str, str]] = {
     **{why: why.sentence for why in Why},
+    **{kind: kind.sentence for kind in Kind},
     # The other kinds are enumerations of packages above this one, which can be named here only by their values.
     # Faults of a virtual router (``machines.faults.FaultKind``):
     "interface_down": "interface {} is down",
@@ -137,27 +146,6 @@ SENTENCES: Final[dict[str, str]] = {
     "socket": "{}",
     "sending": "adverts cannot be sent: {}",
     "sync_group": "another member of the sync group is in FAULT",
-    # Problems of a node (``observe.verdict.Kind``), as they follow their subject:
-    "nothing_configured": "has no virtual router, server or route: this node does nothing",
-    "process_silent": "does not answer",
-    "plane_failed": "fails: nothing new is forwarded",
-    "instance_fault": "is in FAULT",
-    "two_masters": "may have two masters",
-    "service_down": "is down",
-    "service_on_sorry_server": "is answered by its sorry server",
-    "servers_down": "lacks servers",
-    "under_attack": "is under attack, and its shield is up",
-    "sources_limited": "refuses sources above their limits",
-    "reload_refused": "was refused at the last reload: the former one counts",
-    "alerts_stuck": "do not leave",
-    "source_unusable": "gives no usable answer",
-    "sync_fails": "fails: a takeover would lose connections",
-    "routes_fail": "cannot be told what to announce",
-    "director_silent": "is silent: if this node fails, it may not take over",
-    "backup_unreachable": "takes no adverts: if this node fails, it may not take over",
-    "sync_incomplete": "is not complete: a takeover now would lose connections",
-    "directors_differ": "has other services than this node",
-    "certificate_ends": "must be replaced",
     # Failures of checks (``machines.check.Failure``) are not here: their names are their sentences.
 }
 _FORMER_SENTENCES: Final[dict[tuple[str, int], str]] = {(Why.MASTER_SILENT, 1): "no more adverts from master {}"}

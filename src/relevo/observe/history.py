@@ -41,6 +41,7 @@ class EventKind(enum.StrEnum):
     DIRECTOR = "director"
     SERVER = "server"
     REQUEST = "request"
+    PROBLEM = "problem"
 
 
 class Event(msgspec.Struct, frozen=True, kw_only=True):

@@ -1,27 +1,56 @@
 """The part of a snapshot that somebody asks for by name.
 
-``relevo status NAME`` and ``/health?name=`` judge what remains. So nothing remains that may be wrong with anything else.
+``relevo status NAME`` and ``/health?name=`` judge what remains. So what is wrong with anything else goes,
+and what the named thing depends on stays: the data plane of a service, and a process that does not say what it has.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from typing import Final
 
 from msgspec.structs import replace
 
-from relevo.observe.explain import names_of_service
+from relevo.model.condition import Condition
+from relevo.model.problems import Kind
+from relevo.observe.explain import all_names, names_of_service
 from relevo.observe.names import is_part, is_same
 from relevo.observe.snapshot import BgpSnapshot, MailSnapshot, ServiceSnapshot, Snapshot
+from relevo.observe.verdict import shown
+
+OF_SERVERS: Final = (Kind.SERVICE_DOWN, Kind.SERVICE_ON_SORRY_SERVER, Kind.SERVERS_DOWN)
+OF_PLANE: Final = (Kind.PLANE_FAILED, Kind.PLANE_LIMITED)
 
 
-def select(snapshot: Snapshot, subject: str) -> Snapshot | None:
+def select(snapshot: Snapshot, subject: str, *, parts: bool = True) -> Snapshot | None:
     """Return a snapshot with what ``subject`` names alone: whole names first, else parts of names; ``None`` if nothing has it."""
-    for match in is_same, is_part:
-        selected = _select(snapshot, partial(_is_meant, match, subject))
+    for match in (is_same, is_part) if parts else (is_same,):
+        is_meant = partial(_is_meant, match, subject)
+        selected = _select(snapshot, is_meant)
         if selected.director.instances or selected.balancer.services or selected.bgp.routes:
-            return selected
-    return None
+            return replace(selected, conditions=_conditions(snapshot, selected, is_meant))
+    # The subject of a problem is a name too: "mails", a file. Without its workers the rest would look like an empty file.
+    selected = replace(selected, workers=snapshot.workers)
+    selected = replace(selected, conditions=_conditions(snapshot, selected, is_meant))
+    # What a silent worker has is missing in the snapshot: that nothing has this name is not known then.
+    return selected if selected.conditions or not all(worker.answered for worker in snapshot.workers) else None
+
+
+def _conditions(whole: Snapshot, selected: Snapshot, is_meant: Callable[..., bool]) -> tuple[Condition, ...]:
+    """Return the conditions of what is selected, or named itself, as far as the selected state does not show them."""
+    names = set(all_names(selected))
+    evident = {(condition.kind, condition.subject) for condition in shown(selected)}
+    # A service is judged by the servers that are selected; the rest may depend on what the selection has lost.
+    hidden = [seen for seen in shown(whole) if seen.kind not in OF_SERVERS and (seen.kind, seen.subject) not in evident]
+
+    def concerns(condition: Condition) -> bool:
+        if condition.kind in OF_PLANE and selected.balancer.services:
+            return True
+        parts = condition.subject.split(" of ")  # that of a real server's script is "SERVER of SERVICE"
+        return is_meant(condition.subject) or not names.isdisjoint(parts)
+
+    return tuple(condition for condition in (*whole.conditions, *hidden) if concerns(condition))
 
 
 def _is_meant(match: Callable[[str, str], bool], subject: str, *names: str) -> bool:
@@ -57,6 +86,7 @@ def _select(snapshot: Snapshot, is_meant: Callable[..., bool]) -> Snapshot:
         mail=MailSnapshot(),
         webhook=MailSnapshot(),
         web_certificate=None,
+        conditions=(),
     )
 
 

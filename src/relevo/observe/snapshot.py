@@ -17,6 +17,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from relevo.model.certificate import Certificate
+from relevo.model.condition import Condition
 from relevo.model.endpoint import Endpoint
 from relevo.model.reason import Reason
 from relevo.model.table import ShieldState, SyncState
@@ -534,3 +535,7 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
     """The file that the dashboard, the API and the metrics show."""
     scripts_failed: int = 0
     """Notify scripts that failed."""
+    conditions: tuple[Condition, ...] = ()
+    """What is wrong, and shows nowhere else in this state. The health route has all problems."""
+    noticed_at: dict[str, float] = {}
+    """When the daemon first saw a problem that this state shows, by its kind and subject."""

@@ -6,24 +6,24 @@
     WARNING director lb2 is silent: if this node fails, it may not take over, for 4 min 0 s
       relevo cluster status
 
-What is as configured, or as an administrator ordered it, is no problem. Critical is what clients feel, and nothing else: exit
-statuses, alerts and the status of ``/health`` follow from the level, and wake somebody at night.
-
-A new problem needs a name among ``Kind``, a sentence in ``model.reason``, and an example in ``test_verdict``, by which the alert
-rules are tested too.
+This module reads from a snapshot the conditions that the state shows, and adds those that somebody holds (``model.condition``).
+What is as configured, or as an administrator ordered it, is no problem.
 """
 
 from __future__ import annotations
 
-import enum
 from collections.abc import Iterator, Sequence
 from typing import Final
 
 import msgspec
-from msgspec import UNSET, UnsetType
+from msgspec.structs import replace
 
-from relevo.model.reason import SENTENCES, Reason, Why, in_words, several
+from relevo.model.condition import Condition
+from relevo.model.problems import Kind
+from relevo.model.problems import Level as Level  # noqa: PLC0414
+from relevo.model.reason import Reason, Why, in_words, several
 from relevo.model.table import SyncRole, SyncState
+from relevo.observe.alike import MANY, together
 from relevo.observe.certificates import unfit
 from relevo.observe.explain import MAX_NAMED, dropped_lately, title, worst_check
 from relevo.observe.snapshot import InstanceSnapshot, MailSnapshot, ServerSnapshot, ServiceSnapshot, Snapshot
@@ -33,178 +33,122 @@ HANDED_OVER_S: Final = 5.0
 """Seconds after which no other director says any more that it is master of an instance that has moved here."""
 ORDERED_OUT: Final = ("drain", "maint")
 """Orders for a server after which nobody misses it."""
-
-
-class Level(enum.StrEnum):
-    """How bad it is."""
-
-    OK = "ok"
-    WARNING = "warning"
-    CRITICAL = "critical"
-
-
-class Kind(enum.StrEnum):
-    """What is wrong; programs can rely on these names."""
-
-    NOTHING_CONFIGURED = "nothing_configured"
-    PROCESS_SILENT = "process_silent"
-    PLANE_FAILED = "plane_failed"
-    INSTANCE_FAULT = "instance_fault"
-    TWO_MASTERS = "two_masters"
-    SERVICE_DOWN = "service_down"
-    SERVICE_ON_SORRY_SERVER = "service_on_sorry_server"
-    SERVERS_DOWN = "servers_down"
-    UNDER_ATTACK = "under_attack"
-    SOURCES_LIMITED = "sources_limited"
-    RELOAD_REFUSED = "reload_refused"
-    ALERTS_STUCK = "alerts_stuck"
-    SOURCE_UNUSABLE = "source_unusable"
-    SYNC_FAILS = "sync_fails"
-    ROUTES_FAIL = "routes_fail"
-    DIRECTORS_DIFFER = "directors_differ"
-    DIRECTOR_SILENT = "director_silent"
-    BACKUP_UNREACHABLE = "backup_unreachable"
-    SYNC_INCOMPLETE = "sync_incomplete"
-    CERTIFICATE_ENDS = "certificate_ends"
-
-
-WORDS: Final = {kind: SENTENCES[kind] for kind in Kind}
-"""What follows the subject in a sentence."""
-
-
-class Problem(msgspec.Struct, frozen=True, kw_only=True):
-    """Something that is not as configured. ``ask`` is the command that says more; ``since_at`` is ``None`` if nobody knows."""
-
-    level: Level
-    kind: Kind
-    subject: str
-    reason: str = ""
-    why: Reason | UnsetType = UNSET
-    """The reason as a value."""
-    since_at: float | None = None
-    ask: str = ""
-
-    @classmethod
-    def of(
-        cls,
-        level: Level,
-        kind: Kind,
-        subject: str,
-        why: Reason | str | None = None,
-        *,
-        since_at: float | None = None,
-        ask: str = "",
-    ) -> Problem:
-        """Return a problem with its reason both as a value and in words. A text is somebody else's words."""
-        if why is None:
-            return cls(level=level, kind=kind, subject=subject, since_at=since_at, ask=ask)
-        why = in_words(why) if isinstance(why, str) else why
-        return cls(level=level, kind=kind, subject=subject, reason=str(why), why=why, since_at=since_at, ask=ask)
-
-    @property
-    def sentence(self) -> Reason:
-        """The whole of it: what is the matter with whom, and why."""
-        head = Reason(Why.WHO, (self.subject, Reason(self.kind.value)))
-        return Reason(Why.OF, (head, self.why or self.reason)) if self.reason else head
-
-    def __str__(self) -> str:
-        return str(self.sentence)
+_FAILS: Final = {"interface": "interface_down", "script": "script_failed", "process": "process_missing", "bfd": "bfd_down"}
+"""The reason for a tracker that is down, by its kind. A file has a number, no failure; a virtual server is a problem itself."""
 
 
 class Verdict(msgspec.Struct, frozen=True, kw_only=True):
     """``level`` is that of the worst problem; those come first, and the latest of them before older ones."""
 
     level: Level
-    problems: tuple[Problem, ...] = ()
+    problems: tuple[Condition, ...] = ()
 
 
 def verdict(snapshot: Snapshot) -> Verdict:
     """Return the problems of a node."""
-    problems = [
-        *_node(snapshot),
-        *_cluster(snapshot),
-        *_instances(snapshot),
-        *_services(snapshot),
-        *_attacked(snapshot),
-        *_certificates(snapshot),
-    ]
+    held = {(condition.kind, condition.subject): condition for condition in snapshot.conditions}
+    conditions = [_completed(seen, held.pop((seen.kind, seen.subject), None), snapshot) for seen in shown(snapshot)]
+    problems = together([*conditions, *held.values()])
     problems.sort(key=lambda problem: (problem.level is not Level.CRITICAL, -(problem.since_at or 0.0)))
     return Verdict(level=problems[0].level if problems else Level.OK, problems=tuple(problems))
+
+
+def shown(snapshot: Snapshot) -> Iterator[Condition]:
+    """Yield the conditions that the state of a node shows, each subject by itself."""
+    for area in (_node, _cluster, _instances, _services, _attacked, _certificates):
+        yield from area(snapshot)
+
+
+def _completed(seen: Condition, held: Condition | None, snapshot: Snapshot) -> Condition:
+    """Add to a condition what the daemon knows of it besides: since when it lasts, and the reason of whoever holds it too."""
+    if held is not None:
+        why = several(reason for reason in (seen.why, held.why) if reason)
+        seen = replace(seen, why=why, reason=str(why), since_at=held.since_at)
+    if seen.since_at is None:
+        return replace(seen, since_at=snapshot.noticed_at.get(f"{seen.kind} {seen.subject}"))
+    return seen
 
 
 # -- the node itself --------------------------------------------------------------------------------------------------
 
 
-def _node(snapshot: Snapshot) -> Iterator[Problem]:
+def _node(snapshot: Snapshot) -> Iterator[Condition]:
     # A worker that does not answer leaves its side of the snapshot empty, though the file configures something.
     works = any(worker.role in ("director", "balancer") for worker in snapshot.workers)
     if not (works or snapshot.director.instances or snapshot.balancer.services or snapshot.bgp.routes):
-        yield Problem.of(Level.WARNING, Kind.NOTHING_CONFIGURED, snapshot.file, ask=f"relevo check {snapshot.file}")
+        yield Condition.of(Level.WARNING, Kind.NOTHING_CONFIGURED, snapshot.file, ask=f"relevo check {snapshot.file}")
     for worker in snapshot.workers:
         if not worker.answered:
-            yield Problem.of(Level.CRITICAL, Kind.PROCESS_SILENT, f"process {worker.role}", since_at=worker.since_at)
+            yield Condition.of(Level.CRITICAL, Kind.PROCESS_SILENT, f"process {worker.role}", since_at=worker.since_at)
     plane, error = snapshot.balancer.plane, snapshot.balancer.plane_error
     if error:
-        yield Problem.of(Level.CRITICAL, Kind.PLANE_FAILED, f"data plane {plane}", error, ask="relevo doctor")
+        yield Condition.of(Level.CRITICAL, Kind.PLANE_FAILED, f"data plane {plane}", error, ask="relevo doctor")
     if snapshot.reload_error:
         ask = f"relevo check {snapshot.file}"
-        yield Problem.of(Level.WARNING, Kind.RELOAD_REFUSED, snapshot.file, snapshot.reload_error, ask=ask)
+        yield Condition.of(Level.WARNING, Kind.RELOAD_REFUSED, snapshot.file, snapshot.reload_error, ask=ask)
     yield from _alerts("mails", snapshot.mail)
     yield from _alerts("webhook alerts", snapshot.webhook)
     for source in snapshot.sources:
         if source.problem:
-            yield Problem.of(Level.WARNING, Kind.SOURCE_UNUSABLE, f"{source.source} of {source.service}", source.problem)
+            yield Condition.of(Level.WARNING, Kind.SOURCE_UNUSABLE, f"{source.source} of {source.service}", source.problem)
     if snapshot.bgp.error:
-        yield Problem.of(Level.CRITICAL, Kind.ROUTES_FAIL, snapshot.bgp.daemon, snapshot.bgp.error)
+        yield Condition.of(Level.CRITICAL, Kind.ROUTES_FAIL, snapshot.bgp.daemon, snapshot.bgp.error)
 
 
-def _alerts(what: str, queue: MailSnapshot) -> Iterator[Problem]:
+def _alerts(what: str, queue: MailSnapshot) -> Iterator[Condition]:
     if queue.waiting and queue.last_error:  # without an error it is on its way
         why = Reason(Why.OF, (Reason(Why.ALERTS_WAIT, (str(queue.waiting),)), queue.last_error))
-        yield Problem.of(Level.WARNING, Kind.ALERTS_STUCK, what, why, ask="relevo alert test")
+        yield Condition.of(Level.WARNING, Kind.ALERTS_STUCK, what, why, ask="relevo alert test")
 
 
 # -- what a takeover would find: who is there for it, and with what ---------------------------------------------------
 
 
-def _cluster(snapshot: Snapshot) -> Iterator[Problem]:
+def _cluster(snapshot: Snapshot) -> Iterator[Condition]:
     balancer, ask = snapshot.balancer, "relevo cluster status"
     if balancer.sync is not None:
         yield from _synchronisation(balancer.sync)
     for silent in balancer.silent_directors:
         name = f"director {silent.name or silent.address}"
-        yield Problem.of(Level.WARNING, Kind.DIRECTOR_SILENT, name, since_at=silent.since_at, ask=ask)
+        yield Condition.of(Level.WARNING, Kind.DIRECTOR_SILENT, name, since_at=silent.since_at, ask=ask)
     for peer in snapshot.director.missing_peers:
         name, why = f"director {peer.address}", peer.why or peer.reason
-        yield Problem.of(Level.WARNING, Kind.BACKUP_UNREACHABLE, name, why, since_at=peer.since_at, ask="relevo explain")
+        yield Condition.of(Level.WARNING, Kind.BACKUP_UNREACHABLE, name, why, since_at=peer.since_at, ask="relevo explain")
     for director in balancer.directors[1:]:  # the first is this node
         if director.services != balancer.directors[0].services:
-            yield Problem.of(Level.WARNING, Kind.DIRECTORS_DIFFER, f"director {director.name}", ask=ask)
+            yield Condition.of(Level.WARNING, Kind.DIRECTORS_DIFFER, f"director {director.name}", ask=ask)
 
 
-def _synchronisation(sync: SyncState) -> Iterator[Problem]:
+def _synchronisation(sync: SyncState) -> Iterator[Condition]:
     ask = "relevo sync status"
     if sync.problem:
-        yield Problem.of(Level.WARNING, Kind.SYNC_FAILS, "synchronisation", sync.problem, ask=ask)
+        yield Condition.of(Level.WARNING, Kind.SYNC_FAILS, "synchronisation", sync.problem, ask=ask)
     elif sync.in_sync is False and SyncRole.MASTER not in sync.roles:  # None: the plane cannot know
         behind = [director.address for director in sync.directors if director.missing_here]
         why = Reason(Why.CONNECTIONS_MISSING, (_some(behind),)) if behind else Reason(Why.NO_MASTER_HEARD)
-        yield Problem.of(Level.WARNING, Kind.SYNC_INCOMPLETE, "synchronisation", why, ask=ask)
+        yield Condition.of(Level.WARNING, Kind.SYNC_INCOMPLETE, "synchronisation", why, ask=ask)
 
 
 # -- virtual routers --------------------------------------------------------------------------------------------------
 
 
-def _instances(snapshot: Snapshot) -> Iterator[Problem]:
+def _instances(snapshot: Snapshot) -> Iterator[Condition]:
     for router in snapshot.director.instances:
         ask = f"relevo explain {router.name}"
         if router.state == "FAULT":
             # Clients feel nothing as long as another node has the addresses.
             level = Level.WARNING if router.master_address or _others_with(router, snapshot) else Level.CRITICAL
             why = router.why or "; ".join(router.faults) or router.reason
-            yield Problem.of(level, Kind.INSTANCE_FAULT, router.name, why, since_at=router.since_at, ask=ask)
+            yield Condition.of(level, Kind.INSTANCE_FAULT, router.name, why, since_at=router.since_at, ask=ask)
         if other := _other_master(router, snapshot.taken_at) or _says_so_too(router, snapshot):
-            yield Problem.of(Level.CRITICAL, Kind.TWO_MASTERS, router.name, other, ask=ask)
+            yield Condition.of(Level.CRITICAL, Kind.TWO_MASTERS, router.name, other, ask=ask)
+        # A tracker with a weight moves the address only if another node outranks this one then, and may preempt.
+        failing = [
+            tracker for tracker in router.trackers if tracker.value == 0 and not tracker.reverse and tracker.kind in _FAILS
+        ]
+        if failing and router.state != "FAULT":
+            why = several(Reason(_FAILS[tracker.kind], (tracker.name,)) for tracker in failing)
+            yield Condition.of(Level.WARNING, Kind.TRACKER_FAILS, router.name, why, ask=ask)
 
 
 def _other_master(router: InstanceSnapshot, now: float) -> Reason | None:
@@ -235,7 +179,25 @@ def _says_so_too(router: InstanceSnapshot, snapshot: Snapshot) -> Reason | None:
 # -- virtual servers --------------------------------------------------------------------------------------------------
 
 
-def _services(snapshot: Snapshot) -> Iterator[Problem]:
+def _services(snapshot: Snapshot) -> Iterator[Condition]:
+    """Yield the services that lack servers. Many that lack those of the same hosts get one reason, and so become one problem."""
+    victims: dict[tuple[Kind, tuple[str, ...]], list[tuple[Condition, ServerSnapshot | None]]] = {}
+    for condition, out in _lacking(snapshot):
+        hosts = tuple(sorted({server.address for server in out}))
+        victims.setdefault((condition.kind, hosts), []).append((condition, out[0] if out else None))
+    for (_, hosts), group in victims.items():
+        server = group[0][1]
+        if server is None or len(group) < MANY:
+            yield from (condition for condition, _ in group)
+            continue
+        why = Reason(Why.HOSTS_FAIL, (_some(hosts),))
+        if check := worst_check(server):
+            why = Reason(Why.OF, (why, check))
+        yield from (replace(condition, why=why, reason=str(why)) for condition, _ in group)
+
+
+def _lacking(snapshot: Snapshot) -> Iterator[tuple[Condition, list[ServerSnapshot]]]:
+    """Yield the condition of each service that has one, with the servers that fail."""
     for service in snapshot.balancer.services:
         if service.waits:  # its servers are down because they have not been asked yet
             continue
@@ -252,7 +214,10 @@ def _services(snapshot: Snapshot) -> Iterator[Problem]:
         # Servers that fail explain a service that is down; one that is up and lacks clients has its reason in the plane.
         why = service.listening if service.listening and (service.up or not out) else _who_is_out(service, out)
         since_at = max((server.since_at for server in out), default=None) if service.up else service.since_at
-        yield Problem.of(level, kind, title(service), why, since_at=since_at, ask=_ask(service))
+        yield (
+            Condition.of(level, kind, title(service), why, since_at=since_at, ask=_ask(service)),
+            [] if service.listening else out,
+        )
 
 
 def _who_is_out(service: ServiceSnapshot, out: list[ServerSnapshot]) -> Reason:
@@ -275,7 +240,7 @@ def _who_is_out(service: ServiceSnapshot, out: list[ServerSnapshot]) -> Reason:
     return Reason(Why.OF, (head, several(details))) if details else head
 
 
-def _attacked(snapshot: Snapshot) -> Iterator[Problem]:
+def _attacked(snapshot: Snapshot) -> Iterator[Condition]:
     for service in snapshot.balancer.services:
         shield = service.shield
         if shield is None:
@@ -283,16 +248,16 @@ def _attacked(snapshot: Snapshot) -> Iterator[Problem]:
         if shield.above and shield.up:  # one that is always up (0) is as configured
             why = f"{shield.strangers_per_s} SYNs a second of unknown clients"
             since_at = shield.since_at
-            yield Problem.of(Level.WARNING, Kind.UNDER_ATTACK, title(service), why, since_at=since_at, ask=_ask(service))
+            yield Condition.of(Level.WARNING, Kind.UNDER_ATTACK, title(service), why, since_at=since_at, ask=_ask(service))
         if shield.offenders:
             why = _some([f"{offender.source} {offender.refused} times" for offender in shield.offenders])
-            yield Problem.of(Level.WARNING, Kind.SOURCES_LIMITED, title(service), why, ask=_ask(service))
+            yield Condition.of(Level.WARNING, Kind.SOURCES_LIMITED, title(service), why, ask=_ask(service))
 
 
-def _certificates(snapshot: Snapshot) -> Iterator[Problem]:
+def _certificates(snapshot: Snapshot) -> Iterator[Condition]:
     for certificate in unfit(snapshot):
         why, shown_by = certificate.why, _some(certificate.shown_by)
-        yield Problem.of(
+        yield Condition.of(
             Level.CRITICAL if certificate.felt else Level.WARNING,
             Kind.CERTIFICATE_ENDS,
             f"certificate {certificate.name}",

@@ -13,7 +13,9 @@ from typing import Final
 from msgspec.structs import replace
 
 from relevo.machines.events import Log
+from relevo.machines.said import Hold, Release
 from relevo.model import Configuration
+from relevo.model.condition import Condition
 from relevo.model.plan import Step
 from relevo.node.director.addresses import AddressKey
 from relevo.node.director.director import Director
@@ -66,6 +68,7 @@ from relevo.node.director.observation import (
 from relevo.node.director.router import links_to_observe
 from relevo.node.director.sources import SourceKey
 from relevo.node.flood import SAMPLE
+from relevo.node.ledger import Ledger
 from relevo.node.plan import DirectorBefore, director_steps, rehearse_director
 from relevo.node.recorder.director import DirectorRecorder, DirectorStart
 from relevo.node.recorder.tape import SIZE
@@ -90,6 +93,7 @@ class Host:
 
         # What the director did.
         self.log: list[Log] = []
+        self._ledger = Ledger()
         self.events: list[InstanceChanged | InstanceContested | GroupChanged] = []
         self.operations: list[tuple[float, AddAddress | RemoveAddress]] = []  # with their times
         self.sessions: list[SessionChanged] = []
@@ -310,6 +314,11 @@ class Host:
                 error = self.kernel.raise_link(name, up=isinstance(effect, RaiseLink))
         return [LinkFailed(name, error, raising=isinstance(effect, RaiseLink))] if error else []
 
+    def conditions(self) -> list[Condition]:
+        """Return what the director holds at present."""
+        self.log += self._ledger.expire(self.simulation.now)
+        return self._ledger.present()
+
     def _note(self, effect: Effect) -> None:
         """Keep what a real node tells others. An announcement is heard on the segment."""
         match effect:
@@ -324,6 +333,8 @@ class Host:
                 self._heard = addresses
             case Log():
                 self.log.append(effect)
+            case Hold() | Release():
+                self.log += self._ledger.receive("director", effect, self.simulation.now)
             case InstanceChanged() | InstanceContested() | GroupChanged():
                 self.events.append(effect)
             case LocalAddresses():

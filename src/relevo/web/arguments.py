@@ -20,9 +20,10 @@ from msgspec import Meta
 
 from relevo.api import schema
 from relevo.model import Endpoint, Protocol, ServerMode
+from relevo.model.problems import Level
 from relevo.model.table import ConnectionFilter, Flow
 from relevo.observe.history import MAX_OTHER_EVENTS, MAX_SERVER_EVENTS, Event, EventKind, concerns
-from relevo.observe.verdict import Level, Verdict
+from relevo.observe.verdict import Verdict
 from relevo.web.seen import ServerStatus, ServiceStatus
 
 MAX_EVENTS: Final = MAX_SERVER_EVENTS + MAX_OTHER_EVENTS

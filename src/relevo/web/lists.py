@@ -17,10 +17,11 @@ from typing import TypeVar
 import msgspec
 from msgspec import UNSET, UnsetType
 
+from relevo.model.problems import Level
 from relevo.observe.explain import names_of_service, state_of_server, state_of_service, worst_check
 from relevo.observe.names import is_part, is_same
 from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot
-from relevo.observe.verdict import Level, verdict
+from relevo.observe.verdict import verdict
 from relevo.web.arguments import Counted, Paged, SomeServers, SomeServices
 from relevo.web.seen import Seen, Server, ServerStatus, Service, ServiceStatus, in_order
 

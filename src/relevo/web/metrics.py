@@ -19,14 +19,15 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any, Final
 
+from relevo.model.problems import Kind, Level
 from relevo.observe.certificates import of_servers
 from relevo.observe.keepalived import NAMES, STATES, dropped
 from relevo.observe.snapshot import InstanceSnapshot, ServiceSnapshot, Snapshot
-from relevo.observe.verdict import Level, Verdict, verdict
+from relevo.observe.verdict import Verdict, verdict
 
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 MOST_PROBLEMS: Final = 100
-"""Problems with a series of their own: an outage has one cause, and thousands of victims."""
+"""Subjects of one kind and level that have a series of their own: an outage has one cause, and thousands of victims."""
 
 Rows = Iterable[tuple[str, float]]
 """Labels in words, and the value."""
@@ -84,12 +85,23 @@ def _one(value: float) -> Rows:
 
 
 def _problems(text: Text, judged: Verdict) -> None:
-    counted = Counter(problem.level for problem in judged.problems)
+    """Add a series for each subject, also where people are told many as one: rules of others select alerts by their subjects."""
+    subjects: dict[
+        tuple[Level, Kind], set[str]
+    ] = {}  # a set: Prometheus counts a series that comes twice as a fault of its target
+    counted: Counter[Level] = Counter()
+    for problem in judged.problems:
+        subjects.setdefault((problem.level, problem.kind), set()).update(problem.subjects)
+        counted[problem.level] += len(problem.subjects)
     levels = [(labels(level=level), counted[level]) for level in (Level.CRITICAL, Level.WARNING)]
     text.gauge("relevo_problems", "What is not as configured; critical is what clients feel.", levels)
-    worst = [labels(level=p.level, kind=p.kind, subject=p.subject) for p in judged.problems[:MOST_PROBLEMS]]
-    # One subject may have two problems of a kind. Prometheus counts a series that comes twice as a fault of its target.
-    text.gauge("relevo_problem", "1 for each of the worst problems.", [(at, 1) for at in dict.fromkeys(worst)])
+    # By name, and not by age: a series that made room for a later one would resolve its alert.
+    rows = [
+        (labels(level=level, kind=kind, subject=subject), 1)
+        for (level, kind), names in subjects.items()
+        for subject in sorted(names)[:MOST_PROBLEMS]
+    ]
+    text.gauge("relevo_problem", f"1 for each problem, up to {MOST_PROBLEMS} of each kind and level.", rows)
 
 
 # -- the node ---------------------------------------------------------------------------------------------------------

@@ -73,6 +73,10 @@ def document() -> dict[str, Any]:
     described = descriptions(types)
     for name, shape in components.items():
         _describe_type(shape, described[name])
+    # Clients that were generated from this document know a condition by the name that people have for it.
+    components = msgspec.json.decode(
+        msgspec.json.encode(components).replace(b'"Condition"', b'"Problem"').replace(b'/Condition"', b'/Problem"')
+    )
     paths: dict[str, Any] = {}
     for row in rows:
         components[row.takes.__name__].update(row.takes.rule)

@@ -15,13 +15,14 @@ from typing import Any, Final, NamedTuple
 
 from relevo.model import Endpoint, Protocol
 from relevo.observe import explain
+from relevo.observe.alike import foremost
 from relevo.observe.explain import title
 from relevo.observe.history import Event
 from relevo.observe.names import is_part
 from relevo.observe.rates import Sample
 from relevo.observe.selection import select
 from relevo.observe.snapshot import Snapshot
-from relevo.observe.verdict import WORDS, verdict
+from relevo.observe.verdict import Verdict, verdict
 from relevo.web import views
 from relevo.web.wiring import wiring
 from relevo.web.words import translate
@@ -63,14 +64,20 @@ Content = tuple[str, dict[str, Any]]
 """The heading of a page, and the values of its templates."""
 
 
+def _problems_of(judged: Verdict, room: int) -> dict[str, Any]:
+    return {"verdict": judged, "problems": [(problem, views.place_of(problem)) for problem in foremost(judged.problems, room)]}
+
+
+def _problems(view: View, state: State) -> Content:
+    judged = verdict(state.snapshot)
+    return translate("Problems", view.language), _problems_of(judged, len(judged.problems))
+
+
 def _overview(view: View, state: State) -> Content:
     snapshot = state.snapshot
     judged = verdict(snapshot)
     values = {
-        "verdict": judged,
-        "links": [views.place_of(problem) for problem in judged.problems[:MOST]],
-        "words": WORDS,
-        "most": MOST,
+        **_problems_of(judged, MOST),
         "directors": views.directors(snapshot, judged),
         "routers": views.routers(snapshot),
         "routes": [(route, list(explain.route(route, snapshot.taken_at))) for route in snapshot.bgp.routes],
@@ -161,6 +168,7 @@ class Kind(NamedTuple):
 
 KINDS: Final = {
     "/": Kind(("verdict", "cluster", "instances", "services", "routes", "latest", "node"), _overview),
+    "/problems": Kind(("verdict",), _problems),
     "/search": Kind(("found", "latest"), _search),
     "/service": Kind(("service", "find", "servers", "latest"), _service),
     "/server": Kind(("server", "latest"), _server),

@@ -11,12 +11,14 @@ import msgspec
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from relevo.model.condition import Condition
+from relevo.model.problems import Kind
 from relevo.model.reason import Reason
 from relevo.observe import explain
 from relevo.observe.explain import Sentence, title
 from relevo.observe.rates import Sample
 from relevo.observe.snapshot import InstanceSnapshot, ServerSnapshot, ServiceSnapshot, Snapshot
-from relevo.observe.verdict import Kind, Problem, Verdict
+from relevo.observe.verdict import Verdict
 
 PER_PAGE: Final = 100
 """Rows of a long table on one page."""
@@ -180,13 +182,13 @@ def servers(of: ServiceLine, number: int, text: str, now: float) -> Page:
     return Page(lines[(number - 1) * PER_PAGE : number * PER_PAGE], number, pages, len(lines))
 
 
-def place_of(problem: Problem) -> str:
+def place_of(problem: Condition) -> str:
     """Return the address of what a problem is about, empty if it has none."""
     match problem.kind:
         case Kind.SERVICE_DOWN | Kind.SERVICE_ON_SORRY_SERVER | Kind.SERVERS_DOWN | Kind.UNDER_ATTACK | Kind.SOURCES_LIMITED:
             return f"/service?{urlencode({'name': problem.subject})}"
-        case Kind.INSTANCE_FAULT | Kind.TWO_MASTERS:
-            return "#instances"
+        case Kind.INSTANCE_FAULT | Kind.TRACKER_FAILS | Kind.TWO_MASTERS:
+            return "/#instances"
         case _:
             return ""
 

@@ -165,6 +165,7 @@ SPANISH: Final[dict[str, str]] = {
     "That is less than the quorum: {service} goes down.": "Es menos que el quórum: {service} cae.",
     # -- problems
     "All is well.": "Todo va bien.",
+    "Problems": "Problemas",
     "More problems": "Más problemas",
     "has no virtual router, server or route: this node does nothing": (
         "no tiene routers, servidores ni rutas: este nodo no hace nada"
@@ -190,6 +191,56 @@ SPANISH: Final[dict[str, str]] = {
     "is not complete: a takeover now would lose connections": "no está completa: un relevo ahora perdería conexiones",
     "has other services than this node": "tiene otros servicios que este nodo",
     "must be replaced": "hay que reemplazarlo",
+    "has errors, and is used in part only": "tiene errores, y solo se usa en parte",
+    "is not in force": "no está en vigor",
+    "does not run as it should": "no se ejecuta como debería",
+    "cannot be written: a restart would lose orders and alerts": "no se puede escribir: un reinicio perdería órdenes y alertas",
+    "cannot be used by the dashboard, the API and the metrics": "no sirve para el panel, la API y las métricas",
+    "comes and goes": "va y viene",
+    "has a tracker that fails": "vigila algo que falla",
+    "is this node's own address, and another host's too": "es la dirección propia de este nodo, y también la de otro equipo",
+    "cannot reach its neighbours": "no llega a sus vecinos",
+    "hears a flood of adverts": "recibe una avalancha de anuncios",
+    "may soon drop the signed adverts of its peer": "pronto puede descartar los anuncios firmados de su par",
+    "is refused by the kernel": "es rechazado por el núcleo",
+    "does not do all that the file asks for": "no hace todo lo que pide el archivo",
+    "cannot run: nobody looks at what it guards": "no se puede ejecutar: nadie mira lo que vigila",
+    "is announced to nobody": "no se anuncia a nadie",
+    "are refused, and lost": "se rechazan, y se pierden",
+    "has a script that failed": "tiene un script que falló",
+    "gets no events to its reader": "no lleva los eventos a su lector",
+    "the servers at {} fail": "fallan los servidores de {}",
+    "{} is master too: its adverts come, and it hears none of this node": (
+        "{} también es maestro: llegan sus anuncios, y él no oye los de este nodo"
+    ),
+    "{} uses {} too": "{} también usa {}",
+    "its state has changed {} times or more within {}": "su estado cambió {} veces o más en {}",
+    "{} ({} in all)": "{} ({} en total)",
+    "a firewall refuses the adverts, and it may be master too": (
+        "un cortafuegos rechaza los anuncios, y puede ser maestro también"
+    ),
+    # -- what to do about a problem
+    "mend the file, and reload": "corrija el archivo y recargue",
+    "mend the cause, and reload": "corrija la causa y recargue",
+    "the log says why; one that hangs is replaced when it is killed": (
+        "el registro dice por qué; si está colgado, mátelo y se reemplaza"
+    ),
+    "give the daemon what it lacks, and restart it": "dé al demonio lo que le falta y reinícielo",
+    "make room, or mend its mode": "haga sitio, o corrija sus permisos",
+    "mend it, and reload": "corríjalo y recargue",
+    "let VRRP pass every firewall and switch between them": "deje pasar VRRP por cada cortafuegos y conmutador entre ambos",
+    "give one of them another address": "dé otra dirección a uno de los dos",
+    "look at the routes and the firewall of this node": "mire las rutas y el cortafuegos de este nodo",
+    "find the sender": "busque al emisor",
+    "use NTP on both": "use NTP en ambos",
+    "mend the cause: it is tried again by itself": "corrija la causa: se reintenta solo",
+    "its last good answer counts until the source is mended": "vale su última respuesta buena hasta que se corrija la fuente",
+    "see that it runs, and at which socket": "compruebe que se ejecuta, y en qué socket",
+    "this ends when one is accepted": "esto termina cuando se acepte una",
+    "do its work by hand; this ends with the next change of state": (
+        "haga su trabajo a mano; esto termina con el próximo cambio de estado"
+    ),
+    "mend the pipe or its script": "corrija la tubería o su script",
     # -- why a virtual router is as it is
     "{state} for {time}: {reason}.": "{state} desde hace {time}: {reason}.",
     "Its priority is {priority} = {sum}.": "Su prioridad es {priority} = {sum}.",

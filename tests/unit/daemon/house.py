@@ -11,6 +11,7 @@ from relevo.daemon.channel import Questions
 from relevo.daemon.options import Options
 from relevo.daemon.part import Daemon
 from relevo.daemon.processes import Process
+from relevo.machines.said import Said
 from relevo.model import Configuration
 from relevo.planes.catalogue import Choice
 
@@ -32,7 +33,8 @@ class House(Daemon):
         self.lines.append(text)
 
     def tell(self, news: object) -> None:
-        self.news.append(news)
+        if not isinstance(news, Said):  # those are in ``lines``, and in the ledger
+            self.news.append(news)
 
     def find(self, kind: type[Any]) -> Any:
         return self.other

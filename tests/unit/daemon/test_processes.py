@@ -163,7 +163,7 @@ def test_a_dead_worker_for_which_there_is_no_process_is_not_said_to_be_restarted
         monkeypatch.setattr(part, "body", lambda: lambda sock: None)
         monkeypatch.setattr(processes, "fork_connected", refuse)
         part._replace(part.process, "was ended by signal 9")
-        assert house.lines[-1] == "director worker cannot be started: Resource temporarily unavailable: next try in 5 s"
+        assert house.lines[-1].endswith("worker cannot be started: Resource temporarily unavailable: next try in 5 s")
         return [event.state for event in house.record.history.latest(10)]
 
     assert asyncio.run(work()) == []

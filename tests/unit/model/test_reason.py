@@ -6,8 +6,8 @@ import msgspec
 
 from relevo.machines.check import Failure
 from relevo.machines.faults import FaultKind
+from relevo.model.problems import Kind
 from relevo.model.reason import SENTENCES, Reason, Why, in_words, several
-from relevo.observe.verdict import Kind
 
 REFUSED = Reason(Why.OF, ("TCP_CHECK", Reason(Failure.REFUSED)))
 

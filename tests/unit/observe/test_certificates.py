@@ -9,13 +9,15 @@ from msgspec.structs import replace
 
 from relevo.machines.check import Result
 from relevo.model.certificate import Certificate
+from relevo.model.condition import Condition
+from relevo.model.problems import Kind, Level
 from relevo.model.reason import Why
 from relevo.node.balancer.inputs import ProbeFinished
 from relevo.observe import explain
 from relevo.observe.balancer import ServiceView
 from relevo.observe.certificates import fault
 from relevo.observe.snapshot import CheckSnapshot, ServerSnapshot, Snapshot
-from relevo.observe.verdict import Kind, Level, Problem, verdict
+from relevo.observe.verdict import verdict
 from tests.unit.node.balancer.test_balancer import Story
 from tests.unit.node.balancer.test_balancer import server as declared_server
 from tests.unit.node.balancer.test_balancer import service as declared_service
@@ -53,7 +55,7 @@ def showing(number: int, shown: Certificate | None, port: int = 80, **changes: A
     return server(number, checks=(check,), **changes)
 
 
-def problems(snapshot: Snapshot) -> list[Problem]:
+def problems(snapshot: Snapshot) -> list[Condition]:
     listed = verdict(snapshot).problems
     assert {problem.kind for problem in listed} <= {Kind.CERTIFICATE_ENDS}
     return list(listed)

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
+from relevo.model.condition import Condition
+from relevo.model.problems import Kind, Level
 from relevo.observe.names import is_part, is_same, similar
 from relevo.observe.selection import select
 from relevo.observe.snapshot import DirectorSnapshot, SilentDirectorSnapshot, WorkerSnapshot
@@ -50,7 +53,7 @@ def test_only_what_is_named_is_selected() -> None:
 
 
 def test_the_health_of_one_thing_is_its_own() -> None:
-    """Whatever is wrong with the node, a virtual server that is well has exit status 0 and status 200."""
+    """Whatever else is wrong with the node, a virtual server is well if its servers are, and the plane that leads to them."""
     shown = node(
         service(server(1)),
         balancer={"plane_error": "gone", "silent_directors": (SILENT,), "certificates": (ENDED,)},
@@ -61,6 +64,28 @@ def test_the_health_of_one_thing_is_its_own() -> None:
         web_certificate=ENDED,
     )
     assert len(verdict(shown).problems) == 9
-    selected = select(shown, "TCP 192.0.2.80:80")
-    assert selected is not None
-    assert verdict(selected).problems == ()
+    assert kinds(select(shown, "TCP 192.0.2.80:80")) == ["plane_failed"]
+    assert kinds(select(replace(shown, balancer=replace(shown.balancer, plane_error="")), "TCP 192.0.2.80:80")) == []
+
+
+def kinds(selected):
+    return sorted(problem.kind for problem in verdict(selected).problems)
+
+
+def test_what_is_held_goes_with_its_subject_and_a_subject_is_a_name() -> None:
+    held = [
+        Condition.of(Level.WARNING, Kind.NOTIFY_FAILED, "10.0.0.1:80 of TCP 192.0.2.80:80", "status 1"),
+        Condition.of(Level.CRITICAL, Kind.TWO_MASTERS, "VI_1", "heard"),
+        Condition.of(Level.WARNING, Kind.PIPE_FAILS, "/run/events", "full"),
+    ]
+    shown = node(service(server(1), server(2)), conditions=tuple(held), mail=STUCK)
+    assert kinds(select(shown, "VI_1")) == ["two_masters"]
+    assert kinds(select(shown, "10.0.0.1")) == kinds(select(shown, "192.0.2.80:80")) == ["notify_failed"]
+    assert kinds(select(shown, "/run/events")) == ["pipe_fails"]
+    assert kinds(select(shown, "mails")) == ["alerts_stuck"]
+    assert select(shown, "VI_2") is None
+
+
+def test_that_nothing_has_a_name_is_not_known_while_a_worker_is_silent() -> None:
+    silent = WorkerSnapshot(role="director", pid=2, restarts=0, since_at=NOW, answered=False)
+    assert kinds(select(node(director=DirectorSnapshot(), workers=(silent,)), "VI_1")) == ["process_silent"]

@@ -8,6 +8,8 @@ import pytest
 from msgspec.structs import replace
 
 from relevo.model.certificate import Certificate
+from relevo.model.condition import Condition
+from relevo.model.problems import Kind, Level
 from relevo.model.table import Offender, ShieldState, SyncPeer, SyncRole, SyncState
 from relevo.observe.snapshot import (
     BalancerSnapshot,
@@ -24,9 +26,10 @@ from relevo.observe.snapshot import (
     SilentDirectorSnapshot,
     Snapshot,
     SourceSnapshot,
+    TrackerSnapshot,
     WorkerSnapshot,
 )
-from relevo.observe.verdict import Kind, Level, verdict
+from relevo.observe.verdict import verdict
 
 NOW = 1_800_000_000.0
 OFFENDER = Offender(source="198.51.100.7", refused=9)
@@ -126,6 +129,9 @@ WELL = {
     "a server is drained": node(service(server(1), server(2, order="drain", weight=0))),
     "a server is out for maintenance, and fails meanwhile": node(service(server(1), server(2, order="maint", **DOWN))),
     "checks have not run yet": node(service(server(1, up=False), waits=True)),
+    "a tracker that shall be down is": node(
+        **router(trackers=(TrackerSnapshot(kind="script", name="chk", weight=5, reverse=True, value=0),))
+    ),
     "a mail is on its way": node(mail=MailSnapshot(waiting=1)),
     "an advert was dropped an hour ago": node(**router(dropped=DroppedSnapshot("192.0.2.2", "version", NOW - 3600))),
 }
@@ -279,10 +285,23 @@ PROBLEMS = {
             "certificate shop.example.com must be replaced: it ended on 2027-01-15 07:59 UTC; shown by 10.0.0.1:80",
         ),
     ),
+    "a script with a weight fails": (
+        node(**router(trackers=(TrackerSnapshot(kind="script", name="chk", weight=-5, value=0, contribution=-5),))),
+        (Level.WARNING, Kind.TRACKER_FAILS, "VI_1 has a tracker that fails: vrrp_script chk fails"),
+    ),
     "directors differ": (
         node(balancer={"directors": (PEER, replace(PEER, name="node-2", services="b"))}),
         (Level.WARNING, Kind.DIRECTORS_DIFFER, "director node-2 has other services than this node"),
     ),
+}
+# No state shows the other kinds: somebody holds them.
+PROBLEMS |= {
+    f"held: {kind}": (
+        node(conditions=(Condition.of(Level.WARNING, kind, "it", "no room"),)),
+        (Level.WARNING, kind, f"it {kind.sentence}: no room"),
+    )
+    for kind in Kind
+    if kind not in {shown for _, (_, shown, _) in PROBLEMS.values()}
 }
 
 

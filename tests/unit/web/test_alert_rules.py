@@ -10,8 +10,9 @@ from pathlib import Path
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
+from relevo.model.problems import Kind
 from relevo.observe.snapshot import Snapshot
-from relevo.observe.verdict import Kind, verdict
+from relevo.observe.verdict import verdict
 from relevo.web.metrics import exposition, labels
 from tests.conftest import program
 from tests.unit.observe.test_verdict import PROBLEMS, WELL, node, server, service

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from relevo import web
 from relevo.machines.check import Failure
+from relevo.model.problems import Kind
 from relevo.model.reason import SENTENCES, Reason
 from relevo.observe import explain
 from relevo.observe.snapshot import BalancerSnapshot
@@ -38,7 +39,9 @@ def said() -> set[str]:
     words |= {
         constant.value for constant in questions if isinstance(constant, ast.Constant) and str(constant.value).endswith("?")
     }
-    reasons = {text for text in (*SENTENCES.values(), *Failure) if re.search("[a-z]{2}", text)} - TERMS
+    reasons = {
+        text for text in (*SENTENCES.values(), *Failure, *(kind.advice for kind in Kind)) if re.search("[a-z]{2}", text)
+    } - TERMS
     return words | reasons | set(explain.WAITING.values()) | {label for label, _, _ in pages.PLOTS}
 
 

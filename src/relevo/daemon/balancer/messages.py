@@ -10,7 +10,8 @@ from relevo.api.schema import Access, ConnectionList, Connections, Sync, Table, 
 from relevo.daemon.bgp.messages import SpeakerReport
 from relevo.daemon.messages import Answer, Ready, Rehearse, Reload, StepsTaken, Stop, TakeSnapshot
 from relevo.host.files.tls_files import TlsFiles
-from relevo.machines.events import Log, QuorumChanged, ServerChanged
+from relevo.machines.events import QuorumChanged, ServerChanged
+from relevo.machines.said import Said
 from relevo.model import Configuration, ServerOrder, ServiceKey
 from relevo.model.access import AccessPart, Listings
 from relevo.model.table import SyncState
@@ -96,7 +97,7 @@ class CancelCheck(msgspec.Struct, frozen=True, tag=True):
 
 FromWorker = (
     Ready
-    | Log
+    | Said
     | ServerChanged
     | ServerFound
     | QuorumChanged

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from relevo.daemon.messages import Ready, Stop
-from relevo.machines.events import Log
+from relevo.machines.said import Said
 from relevo.model.bgp import Bgp, BgpRoute
 from relevo.speakers.port import Present
 
@@ -41,5 +41,5 @@ class ExpectRoutes(msgspec.Struct, frozen=True, tag=True):
     routes: tuple[BgpRoute, ...]
 
 
-FromWorker = Ready | Log | SpeakerReport | Cleared
+FromWorker = Ready | Said | SpeakerReport | Cleared
 ToWorker = AnnounceRoutes | ExpectRoutes | Stop

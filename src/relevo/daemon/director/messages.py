@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from relevo.daemon.messages import Answer, Ready, Rehearse, Reload, StepsTaken, Stop, TakeSnapshot
-from relevo.machines.events import Log
+from relevo.machines.said import Said
 from relevo.model import Configuration
 from relevo.node.director.effects import (
     DirectorChanged,
@@ -53,7 +53,7 @@ class LinkMade(msgspec.Struct, frozen=True, tag=True):
 FromWorker = (
     Ready
     | LinkMade
-    | Log
+    | Said
     | InstanceChanged
     | InstanceNoticed
     | InstanceContested

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from relevo.daemon.messages import Ready, Stop
-from relevo.machines.events import Log
+from relevo.machines.said import Said
 from relevo.model.discovery import Answer, FoundServer, PartialAnswer, Source
 
 
@@ -53,5 +53,5 @@ class Names(msgspec.Struct, frozen=True, tag=True):
     answer: SourceAnswer
 
 
-FromWorker = Ready | Log | SourceAnswer
+FromWorker = Ready | Said | SourceAnswer
 ToWorker = Tokens | Names | Stop

@@ -6,7 +6,7 @@ from typing import Literal
 
 import msgspec
 
-from relevo.machines.events import Log
+from relevo.machines.said import Said
 from relevo.model import Mail
 from relevo.observe.snapshot import MailSnapshot
 
@@ -76,4 +76,4 @@ class WantSecret(msgspec.Struct, frozen=True, tag=True):
     what: Secrets
 
 
-FromWorker = Stored | Count | WantSecret | Log
+FromWorker = Stored | Count | WantSecret | Said

@@ -6,7 +6,7 @@ import msgspec
 
 from relevo.api.schema import Request, RequestRefusal
 from relevo.daemon.messages import Ready, Stop
-from relevo.machines.events import Log
+from relevo.machines.said import Said
 from relevo.model.certificate import Certificate
 
 
@@ -31,5 +31,5 @@ class Shown(msgspec.Struct, frozen=True, tag=True):
     certificate: Certificate | None
 
 
-FromWorker = Ready | Log | ApiCall | Shown
+FromWorker = Ready | Said | ApiCall | Shown
 ToWorker = ApiAnswer | Stop

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
-from relevo.machines.events import Log, QuorumChanged, ServerChanged
+from relevo.machines.events import QuorumChanged, ServerChanged
+from relevo.machines.said import Said
 from relevo.model import Check
 from relevo.node.balancer.bgp import Drained, RouteChanged
 from relevo.node.balancer.checks import CheckKey
@@ -46,7 +47,7 @@ class ServiceFound(msgspec.Struct, frozen=True, tag=True):
 
 
 Effect = (
-    Log
+    Said
     | StartProbe
     | AbandonProbe
     | MatchTable

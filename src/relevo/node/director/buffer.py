@@ -12,9 +12,9 @@ after the addresses of the new state are set. A new master is told of in a step 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Final
+from typing import Final, get_args
 
-from relevo.machines.events import Log
+from relevo.machines.said import Said
 from relevo.machines.vrrp import State
 from relevo.node.director.effects import (
     AddAddress,
@@ -50,7 +50,7 @@ _ORDER: Final[tuple[tuple[type[Effect], ...], ...]] = (
     (AddRoute,),  # after its source address
     (LocalAddresses,),
     (LowerLink, RemoveLink),  # their addresses are gone
-    (Log, InstanceChanged, GroupChanged, InstanceNoticed, InstanceContested, SessionChanged, DirectorChanged),
+    (*get_args(Said), InstanceChanged, GroupChanged, InstanceNoticed, InstanceContested, SessionChanged, DirectorChanged),
 )
 _PACKETS: Final = _ORDER.index(())
 _RANKS: Final = {kind: rank for rank, kinds in enumerate(_ORDER) for kind in kinds}

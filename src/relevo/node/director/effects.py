@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import msgspec
 
-from relevo.machines.events import Log
+from relevo.machines.said import Said
 from relevo.machines.vrrp import State
 from relevo.model import VirtualLink
 from relevo.model.reason import Reason
@@ -224,7 +224,7 @@ class LocalAddresses(msgspec.Struct, frozen=True, tag=True):
 
 
 Effect = (
-    Log
+    Said
     | OpenPort
     | ClosePort
     | LimitSenders

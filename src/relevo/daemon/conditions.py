@@ -1,0 +1,199 @@
+"""Has others hear of the node's conditions: the history, the recipients of alerts, and the other directors.
+
+    Hold, Release ─────────────────────▶ ledger ─▶ a line at once ─▶ events, one for each cause ─▶ alerts
+    snapshot ─▶ verdict ─▶ what lasts ──┘   └─▶ snapshot ─▶ status, health, metrics, dashboard
+                   └─▶ Standing ─▶ the balancer's hello
+
+Some conditions begin without a word from anybody: a certificate ends, a worker hangs. So this part looks at the snapshot, soon
+after any news and as long as something is wrong, else rarely.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections import Counter
+from collections.abc import Mapping
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from relevo.alerts.message import condition_alert
+from relevo.daemon.mail.part import AlertsPart
+from relevo.daemon.part import Daemon, Part
+from relevo.machines.events import ServerChanged
+from relevo.machines.machine import earliest
+from relevo.machines.said import Hold, Incident, Release, own_fault
+from relevo.model import SyncGroup, VirtualServer, VrrpInstance
+from relevo.model.condition import Condition
+from relevo.model.problems import TOLD_AS_CHANGES, Kind, Mishap
+from relevo.model.reason import Reason, Why
+from relevo.node.balancer.cluster import Standing
+from relevo.node.director.effects import InstanceChanged
+from relevo.node.ledger import Alarms, Key
+from relevo.observe.alike import foremost, together
+from relevo.observe.history import EventKind
+from relevo.observe.names import spelled
+from relevo.observe.snapshot import Snapshot
+from relevo.observe.verdict import shown, verdict
+
+SOON_S: Final = 3.0
+RARELY_S: Final = 30.0
+"""Seconds between two looks at the snapshot."""
+SHARE: Final = 0.01
+"""Part of the time that looks may take: a snapshot of ten thousand servers takes long."""
+PASSING_S: Final = 8.0
+"""What the snapshot shows for less is told to nobody: connections that are being synced, directors that reload in turn."""
+GATHER_S: Final = 0.2
+"""Seconds in which conditions that begin are gathered: those of one cause make one event, and one alert."""
+MAX_TOLD: Final = 20
+"""Events or alerts of one gathering, and events of one kind of incident in a window. The log has all."""
+WINDOW_S: Final = 10.0
+MAX_CHANGES: Final = 8
+"""What changes its state so often within a window is flapping, whichever state it has when somebody asks."""
+SHOWN: Final = "snapshot"
+"""The holder of the conditions that the snapshot shows."""
+
+
+class ConditionsPart(Part):
+    """Keeps the ledger's time, and passes on what begins and ends in it."""
+
+    def __init__(self, daemon: Daemon) -> None:
+        super().__init__(daemon)
+        self._alarms = Alarms()
+        self._first_seen: dict[Key, float] = {}  # of what the snapshot shows
+        self._counts: Counter[str | Mishap] = Counter()  # of the present window: changes by subject, incidents by kind
+        self._window_ends = 0.0
+        self._news = asyncio.Event()
+        self._timer: asyncio.TimerHandle | None = None
+        self._looking: asyncio.Task[None] | None = None
+
+    def start(self) -> None:
+        self._news.set()
+        if self._looking is None:
+            self._looking = self.daemon.begin(self._keep_looking(), "conditions")
+            self._pass_on_at(time.monotonic() + GATHER_S)
+
+    async def leave(self) -> None:
+        """Tell nobody any more: what is wrong with a daemon that ends is in its log."""
+        for waiting in (self._looking, self._timer):
+            if waiting is not None:
+                waiting.cancel()
+        self._looking = None
+
+    async def snapshot(self) -> Mapping[str, Any]:
+        """Return what is held, and since when the rest has been seen."""
+        offset = self.daemon.clock.offset
+        held = self.daemon.ledger.present(but=SHOWN)
+        return {
+            "conditions": tuple(replace(condition, since_at=(condition.since_at or 0.0) + offset) for condition in held),
+            "noticed_at": {f"{kind} {subject}": at + offset for (kind, subject), at in self._first_seen.items()},
+        }
+
+    # -- what others say ---------------------------------------------------------------------------------------
+
+    def hear(self, news: object) -> None:
+        match news:
+            case Standing():
+                return  # of this part itself
+            case Hold() | Release():
+                self._pass_on_at(time.monotonic() + GATHER_S)
+            case Incident(kind=kind, text=text) if self._count(kind) <= MAX_TOLD:
+                self.daemon.record.add(EventKind.PROBLEM, kind, "PAST", text)
+            case InstanceChanged(name=name):
+                self._note_change(name, name)
+            case ServerChanged(service=service, server=server, transition=True):
+                # Counted for each service: a server that leaves five hundred of them has changed once.
+                self._note_change(f"{service} {server}", spelled(server, server=True))
+        self._news.set()
+
+    def _note_change(self, counted: str, subject: str) -> None:
+        if self._count(counted) >= MAX_CHANGES:
+            why = Reason(Why.CHANGES_OFTEN, (str(MAX_CHANGES), f"{WINDOW_S:g} s"))
+            self.say(Hold(Kind.FLAPPING, subject, why, ask=f"relevo events {subject}", lasts_s=1.5 * WINDOW_S))
+
+    def _count(self, what: str | Mishap) -> int:
+        """Count something that happens now; return how often it has in this window."""
+        if (now := time.monotonic()) >= self._window_ends:
+            self._window_ends = now + WINDOW_S
+            self._counts.clear()
+        self._counts[what] += 1
+        return self._counts[what]
+
+    # -- what the snapshot shows -------------------------------------------------------------------------------
+
+    async def _keep_looking(self) -> None:
+        pause_s = SOON_S
+        while True:
+            await asyncio.sleep(pause_s)
+            if not self._first_seen and not self.daemon.configuration.directors.addresses:
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(RARELY_S):
+                        await self._news.wait()
+            self._news.clear()
+            begun = time.monotonic()
+            try:
+                self._look(await self.daemon.snapshot())
+            except Exception as error:  # whoever looks for what is wrong must not end in silence himself
+                self.say(own_fault("the state of the node was not judged", error))
+            # Not longer than that: a worker that hangs makes a snapshot slow, and costs nothing.
+            pause_s = min(max(SOON_S, (time.monotonic() - begun) / SHARE), RARELY_S)
+
+    def _look(self, snapshot: Snapshot) -> None:
+        now = time.monotonic()
+        present = {(seen.kind, seen.subject): seen for seen in shown(snapshot) if seen.kind not in TOLD_AS_CHANGES}
+        for kind, subject in self._first_seen.keys() - present.keys():
+            self.daemon.say(Release(kind, subject), SHOWN)
+        self._first_seen = {key: self._first_seen.get(key, now) for key in present}
+        for key, seen in present.items():
+            if now - self._first_seen[key] >= PASSING_S:
+                self.daemon.say(Hold(seen.kind, seen.subject, seen.why or seen.reason, seen.level, seen.ask), SHOWN)
+        if self.daemon.configuration.directors.addresses:
+            judged = verdict(snapshot)
+            worst = judged.problems[0].sentence if judged.problems else None
+            self.daemon.tell(Standing(judged.level, len(judged.problems), str(worst or ""), worst))
+
+    # -- events and alerts -------------------------------------------------------------------------------------
+
+    def _pass_on_at(self, due: float | None) -> None:
+        if due is None or self._looking is None or (self._timer is not None and self._timer.when() <= due):
+            return
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = asyncio.get_running_loop().call_at(due, self._pass_on)
+
+    def _pass_on(self) -> None:
+        self._timer, now, ledger = None, time.monotonic(), self.daemon.ledger
+        for line in ledger.expire(now):
+            self.daemon.say(line)
+        changes = [(condition, begun) for condition, begun in ledger.changes() if condition.kind not in TOLD_AS_CHANGES]
+        for condition, begun in _briefly(changes):
+            self.daemon.record.add(
+                EventKind.PROBLEM, condition.subject, condition.level.upper() if begun else "OVER", condition.predicate
+            )
+        for condition, begun in _briefly(self._alarms.follow(changes, now)):
+            self._alert(condition, begun=begun)
+        self._pass_on_at(earliest((ledger.deadline(), self._alarms.deadline())))
+
+    def _alert(self, condition: Condition, *, begun: bool) -> None:
+        configuration = self.daemon.configuration
+        # A file that asks for no mail gets none, as in keepalived. That mails do not arrive is news for the webhook alone.
+        alerting: tuple[VrrpInstance | SyncGroup | VirtualServer, ...] = (
+            *configuration.vrrp_instances,
+            *configuration.sync_groups,
+            *configuration.virtual_servers,
+        )
+        by_mail = any(declared.smtp_alert for declared in alerting) and condition.subject != "mails"
+        if by_mail or condition.subject != "webhook alerts":
+            self.daemon.find(AlertsPart).mailbox.send(condition_alert(condition, begun=begun), mail=by_mail)
+
+
+def _briefly(changes: list[tuple[Condition, bool]]) -> list[tuple[Condition, bool]]:
+    """Return one change for each cause, and not too many. Of a condition that has changed twice the last change comes last."""
+    lasting = {(condition.kind, condition.subject): begun for condition, begun in changes}
+    begun_ones = {(condition.kind, condition.subject): condition for condition, begun in changes if begun}
+    ended_ones = {(condition.kind, condition.subject): condition for condition, begun in changes if not begun}
+    beginnings = foremost(together(begun_ones.values()), MAX_TOLD)
+    ends = foremost(together(condition for key, condition in ended_ones.items() if not lasting[key]), MAX_TOLD)
+    return [*((condition, True) for condition in beginnings), *((condition, False) for condition in ends)]

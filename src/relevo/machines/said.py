@@ -1,0 +1,71 @@
+"""How anything in the daemon says that something is wrong. There is no other way to a warning in the log.
+
+    something is wrong from now on            Hold(Kind.PIPE_FAILS, path, "Permission denied"), and later Release(…)
+    something is, and the snapshot shows it   Symptom("Lost quorum …", kind=Kind.SERVICE_DOWN)
+    something was, and is over                Incident("address … was removed: putting it back", kind=Mishap.SET_RIGHT)
+    nothing is wrong                          Log("(VI_1) Entering MASTER STATE")
+
+They are effects of a node, and messages of a worker, as they are. The supervisor takes them in ``daemon.part.Daemon.say``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import msgspec
+
+from relevo.machines.events import Log
+from relevo.model.problems import Kind, Level, Mishap
+from relevo.model.reason import Reason
+from relevo.severity import Severity
+
+
+class Symptom(Log, frozen=True, tag=True, kw_only=True):
+    """A line about a condition that ``observe.verdict`` reads from the snapshot: the state holds it, and nobody else has to."""
+
+    severity: Severity = Severity.WARNING
+    kind: Kind
+
+
+class Incident(Log, frozen=True, tag=True, kw_only=True):
+    """A line about something that is over. It stays as an event."""
+
+    severity: Severity = Severity.WARNING
+    kind: Mishap
+
+
+class Hold(msgspec.Struct, frozen=True, tag=True):
+    """A condition begins, or goes on: until its ``Release``, or until the successor of a dead worker does not say it again.
+
+    Some are known by signs alone, which simply cease. Such a one ends ``lasts_s`` seconds after it was said last.
+    """
+
+    kind: Kind
+    subject: str
+    why: Reason | str
+    level: Level = Level.WARNING
+    ask: str = ""
+    lasts_s: float | None = None
+
+
+class Release(msgspec.Struct, frozen=True, tag=True):
+    """A condition is over, if the speaker holds it. Without a ``subject`` all of the kind are, except those of ``but``."""
+
+    kind: Kind
+    subject: str = ""
+    but: frozenset[str] = frozenset()
+
+
+Said = Log | Symptom | Incident | Hold | Release
+Say = Callable[[Said], None]
+
+
+def hold_if(kind: Kind, subject: str, why: Reason | str | None, level: Level = Level.WARNING, ask: str = "") -> Hold | Release:
+    """Return what to say after an attempt: the condition if there is a reason for it, else its end."""
+    return Hold(kind, subject, why, level, ask) if why else Release(kind, subject)
+
+
+def own_fault(what: str, error: BaseException | str) -> Incident:
+    """Return what to say of a fault of this program, which it has outlived."""
+    cause = error if isinstance(error, str) else f"{type(error).__name__}: {error}"
+    return Incident(f"{what}: {cause}", severity=Severity.ERROR, kind=Mishap.OWN_FAULT)

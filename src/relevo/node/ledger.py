@@ -1,0 +1,165 @@
+"""The conditions of a node: who holds which, since when, and what has begun or ended since somebody asked.
+
+    director  Hold(TWO_MASTERS, "VI_1", …)  ─▶  a line for the log; ``present`` has it
+    director  Hold(TWO_MASTERS, "VI_1", …)  ─▶  nothing new
+    director  dies                          ─▶  it stays for a while: nobody knows that it is over
+    director  Release(TWO_MASTERS, "VI_1")  ─▶  a line for the log; ``changes`` has its beginning and its end
+
+Whatever holders say, and however often, the ledger stays small and the log quiet. Times are monotonic: a clock that is set ends
+no condition, and makes none older.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from relevo.machines.events import Log
+from relevo.machines.machine import earliest
+from relevo.machines.said import Hold, Release
+from relevo.model.condition import Condition
+from relevo.model.problems import Kind, Level
+from relevo.octets import in_one_line
+from relevo.severity import Severity
+
+MAX_HELD: Final = 1000
+"""Subjects of one kind that a holder has at a time. Packets can make them without end."""
+OVERFLOW: Final = "more than can be kept"
+"""The subject that stands for all the others."""
+MAX_TEXT: Final = 400
+"""Characters of somebody else's words: a script or a mail server may say anything."""
+SETTLE_S: Final = 10.0
+"""A condition that comes back within so many seconds is unsteady. It is over only when it has stayed away for as long."""
+SUCCESSOR_S: Final = 10.0
+"""Seconds in which a worker that replaces a dead one finds out again what that one held."""
+ALL_CLEAR_S: Final = 30.0
+"""Seconds that a condition must stay away before an alert says that it is over."""
+
+Key = tuple[Kind, str]
+"""A condition's kind and subject."""
+
+
+class _Entry(msgspec.Struct):
+    condition: Condition
+    said_at: float
+    ends: float | None = None
+    unsteady: bool = False
+
+
+class Ledger:
+    """Keeps conditions by their holders. Two may hold the same one: it is shown once, and lasts until both have let go."""
+
+    def __init__(self) -> None:
+        self._held: dict[tuple[str, Kind], dict[str, _Entry]] = {}
+        self._ended_at: dict[Key, float] = {}  # of the last ``SETTLE_S``
+        self._changes: list[tuple[Condition, bool]] = []
+
+    def present(self, but: str | None = None) -> list[Condition]:
+        """Return the conditions that last, without those of the holder ``but``."""
+        conditions: dict[Key, Condition] = {}
+        for (holder, kind), entries in self._held.items():
+            for subject, entry in entries.items() if holder != but else ():
+                conditions.setdefault((kind, subject), entry.condition)
+        return list(conditions.values())
+
+    def changes(self) -> list[tuple[Condition, bool]]:
+        """Return the conditions that have begun (``True``) or ended since the last call, in their order."""
+        changes, self._changes = self._changes, []
+        return changes
+
+    def receive(self, holder: str, said: Hold | Release, now: float) -> list[Log]:
+        """Take what a holder says; return the lines for the log."""
+        entries = self._held.setdefault((holder, said.kind), {})
+        said = replace(said, subject=in_one_line(said.subject))
+        if isinstance(said, Hold):
+            return self._hold(entries, said, now)
+        subjects = [said.subject] if said.subject else [subject for subject in entries if subject not in said.but]
+        return [line for subject in subjects if subject in entries for line in self._release(entries, subject, now)]
+
+    def orphan(self, holder: str, born: float, now: float) -> None:
+        """Let what a holder said before its present process was ``born`` end soon, unless that one says the same."""
+        for (whose, _), entries in self._held.items():
+            for entry in entries.values():
+                if whose == holder and entry.said_at < born:
+                    entry.ends = now + SUCCESSOR_S
+
+    def deadline(self) -> float | None:
+        """Return when ``expire`` must be called next."""
+        return earliest(entry.ends for entries in self._held.values() for entry in entries.values())
+
+    def expire(self, now: float) -> list[Log]:
+        """End the conditions of which nothing has been heard for their time."""
+        self._ended_at = {key: at for key, at in self._ended_at.items() if now - at < SETTLE_S}
+        lines = []
+        for entries in self._held.values():
+            for subject in [subject for subject, entry in entries.items() if entry.ends is not None and entry.ends <= now]:
+                lines += self._end(entries, subject, now)
+        return lines
+
+    def _hold(self, entries: dict[str, _Entry], said: Hold, now: float) -> list[Log]:
+        if said.subject not in entries and len(entries) >= MAX_HELD:
+            # Nobody releases this one, and what it stands for is not known to be over while the rest is there.
+            said = Hold(said.kind, OVERFLOW, said.why, said.level, lasts_s=max(said.lasts_s or 0.0, 60 * SETTLE_S))
+        entry = entries.get(said.subject)
+        why = in_one_line(said.why)[:MAX_TEXT] if isinstance(said.why, str) else said.why
+        since_at = now if entry is None else entry.condition.since_at
+        condition = Condition.of(said.level, said.kind, said.subject, why, since_at=since_at, ask=said.ask)
+        ends = None if said.lasts_s is None else now + said.lasts_s
+        if entry is not None:
+            entry.condition, entry.said_at, entry.ends = condition, now, ends
+            return []
+        ended_at = self._ended_at.pop((said.kind, said.subject), None)
+        lines = self._change(condition, begun=True)
+        entries[said.subject] = _Entry(condition, now, ends, unsteady=ended_at is not None and now - ended_at < SETTLE_S)
+        return lines
+
+    def _release(self, entries: dict[str, _Entry], subject: str, now: float) -> list[Log]:
+        entry = entries[subject]
+        if not entry.unsteady:
+            return self._end(entries, subject, now)
+        # Between two of its failures nobody must be told that all is well. A repeated release does not put the end off.
+        entry.ends = min(entry.ends or now + SETTLE_S, now + SETTLE_S)
+        return []
+
+    def _end(self, entries: dict[str, _Entry], subject: str, now: float) -> list[Log]:
+        condition = entries.pop(subject).condition
+        self._ended_at[condition.kind, subject] = now
+        return self._change(condition, begun=False)
+
+    def _change(self, condition: Condition, *, begun: bool) -> list[Log]:
+        """Note the beginning or the end of a condition, unless somebody else holds it."""
+        if any(kind is condition.kind and condition.subject in entries for (_, kind), entries in self._held.items()):
+            return []
+        self._changes.append((condition, begun))
+        if begun:
+            return [Log(str(condition), Severity.ERROR if condition.level is Level.CRITICAL else Severity.WARNING)]
+        return [Log(f"no longer: {replace(condition, reason='')}", Severity.NOTICE)]
+
+
+class Alarms:
+    """Which changes are worth an alert: a beginning at once, an end when the condition has stayed away for ``ALL_CLEAR_S``.
+
+    So one that comes and goes makes one alert, and the last alert that somebody got is never "over" for one that lasts.
+    """
+
+    def __init__(self) -> None:
+        self._ended: dict[Key, tuple[Condition, float]] = {}  # with the time at which that is told
+
+    def follow(self, changes: list[tuple[Condition, bool]], now: float) -> list[tuple[Condition, bool]]:
+        """Take the changes of a ledger; return those to alert now."""
+        alerts = []
+        for condition, begun in changes:
+            key = condition.kind, condition.subject
+            if not begun:
+                self._ended[key] = condition, now + ALL_CLEAR_S
+            elif self._ended.pop(key, None) is None:
+                alerts.append((condition, True))
+        for key in [key for key, (_, due) in self._ended.items() if due <= now]:
+            alerts.append((self._ended.pop(key)[0], False))
+        return alerts
+
+    def deadline(self) -> float | None:
+        """Return when ``follow`` must be called next."""
+        return earliest(due for _, due in self._ended.values())
