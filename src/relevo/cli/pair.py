@@ -25,10 +25,11 @@ from relevo.host.files.includes import read_included, surroundings
 @click.option("-j", "--json", "as_json", is_flag=True, help="With OTHER: findings as JSON.")
 @config_id_option
 def pair(file: str, other: str | None, as_json: bool, config_id: str | None) -> None:
-    """Print the other node's FILE: roles, priorities and unicast addresses exchanged, router_id with another number.
+    """Print the other node's FILE: roles, priorities and the nodes' own addresses exchanged, router_id with another number.
 
-    What only an administrator knows is reported on standard error. With OTHER, which is the other node's file, say what must
-    agree in both and does not: virtual_router_id, version, authentication, addresses, intervals, priorities, services.
+    What only an administrator knows is reported on standard error, and so are weights that would move no address. With OTHER,
+    which is the other node's file, say what must agree in both and does not: virtual_router_id, version, authentication,
+    addresses, intervals, priorities, weights, services.
 
     Exit 0 without findings, 4 when a file cannot be read; with OTHER 5 when something does not agree.
     """

@@ -114,6 +114,11 @@ def _record(root: Fields, places: Places) -> None:
     for row in (GLOBALS, BGP):
         for keyword, statement in root.given(row, root).origin.items():
             places.record(statement, 1 if statement.args else 0, row.key, keyword)
+    for block in root.cursor.statement.block or ():
+        if block.keyword in (WEB.key, "bfd_instance"):
+            for line in block.block or ():  # a keyword may stand there several times: its first word tells which
+                for path in (line.args[:1], ()):
+                    places.record(line, 1 if line.args else 0, block.keyword, *block.args[:1], line.keyword, *path)
     blocks: list[Fields] = [fields for row in (SCRIPTS, SYNC_GROUPS) for fields in root.given(row, [])]
     for fields in blocks:
         for keyword in fields.origin:

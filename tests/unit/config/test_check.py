@@ -1,6 +1,7 @@
 """What ``relevo check`` adds to the compiler's findings: how a file fits this machine and its data plane."""
 
 import json
+import re
 from ipaddress import ip_network
 from pathlib import Path
 
@@ -8,6 +9,7 @@ import pytest
 from click.testing import CliRunner
 
 from relevo.cli.check import check
+from relevo.daemon.files import named_files
 
 HEAD = "global_defs {\ndata_plane proxy\nenable_script_security\n%s\n}\n"
 INSTANCE = "vrrp_instance %s {\ninterface %s\nvirtual_router_id %d\nvirtual_ipaddress {\n%s\n}\n%s\n}\n"
@@ -198,3 +200,92 @@ def test_an_address_that_routers_send_here_must_be_here(tmp_path):
     assert message in dict(map(reversed, findings))
     text = "static_ipaddress {\n192.0.2.1 dev lo\n}\n" + text
     assert message not in dict(map(reversed, places(found(tmp_path, text), text)))
+
+
+def written(path: Path, content: bytes, mode: int = 0o600) -> Path:
+    path.write_bytes(content)
+    path.chmod(mode)
+    return path
+
+
+LOCAL = INSTANCE % ("A", "lo", 1, "10.0.0.1", "")
+DISCOVERING = "virtual_server 192.0.2.1 80 {\nprotocol TCP\ndiscover %s\nreal_server * 80 {\n}\n}\n"
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "web {\nread_token FILE\n}\n",
+        "web {\nwrite_token FILE\n}\n",
+        "web {\ncertificate FILE\n}\n",
+        "web {\nsocket FILE/web.sock\n}\n",
+        "global_defs {\nwebhook file:FILE\n}\n",
+        "global_defs {\ndirectors 127.0.0.1 10.0.0.3\ndirectors_key file:FILE\n}\n",
+        DISCOVERING % "http http://127.0.0.1/ token file:FILE",
+        DISCOVERING % "http https://127.0.0.1/ ca FILE",
+        DISCOVERING % "file FILE",
+        DISCOVERING % "command FILE",
+    ],
+)
+def test_a_file_that_is_missing_is_named_in_the_block_that_needs_it(tmp_path, text):
+    findings = found(tmp_path, LOCAL + text.replace("FILE", "/nope/file"))
+    (finding,) = (finding for finding in findings if re.search(r"/nope/file|\*\*\*", finding["message"]))
+    assert finding["severity"] == "warning"
+    assert finding["line"] > LOCAL.count("\n")
+
+
+def test_a_token_that_others_may_read_is_named_with_its_remedy(tmp_path):
+    token = written(tmp_path / "token", b"sesame\n", 0o644)
+    text = LOCAL + f"web {{\nread_token {token}\n}}\n"
+    (finding,) = found(tmp_path, text)
+    assert places([finding], text) == [(str(token), f"read_token cannot be used: {token}: others may read the token")]
+    assert finding["hint"] == f"chmod 600 {token}"
+    token.chmod(0o600)
+    assert found(tmp_path, text) == []
+
+
+def test_a_token_that_stands_in_place_of_its_file_is_not_printed(tmp_path):
+    (finding,) = found(tmp_path, LOCAL + "web {\nread_token sesame\n}\n")
+    assert "sesame" not in finding["message"] + finding["hint"]
+
+
+def test_a_token_that_the_user_of_the_daemon_cannot_read_is_named(tmp_path, monkeypatch):
+    monkeypatch.setattr(named_files, "_user_of_daemon", lambda: 12345)
+    (finding,) = found(tmp_path, LOCAL + f"web {{\nread_token {written(tmp_path / 'token', b'sesame')}\n}}\n")
+    assert "the daemon runs as user 12345, who may not read" in finding["message"]
+
+
+def test_a_certificate_that_openssl_refuses_is_named(tmp_path):
+    (finding,) = found(tmp_path, LOCAL + f"web {{\ncertificate {written(tmp_path / 'web.pem', b'nothing')}\n}}\n")
+    assert "web.pem" in finding["message"]
+
+
+@pytest.mark.parametrize(
+    ("content", "end"),
+    [
+        (b"192.0.2.0/24\n", None),
+        (b"192.0.2.0/24\n192.0.2.300\n", "line 2 has no address or prefix: the other lines count"),
+        (b"<html>\n404\n", "the first is line 1: no line is right, so that the former list stays"),
+    ],
+)
+def test_wrong_lines_of_a_list_are_named(tmp_path, content, end):
+    findings = found(tmp_path, LOCAL + f"global_defs {{\ndeny_file {written(tmp_path / 'list', content)}\n}}\n")
+    assert [finding["message"].endswith(end) for finding in findings] == [True] * bool(end)
+
+
+@pytest.mark.parametrize(
+    ("line", "end"),
+    [(b"#!/bin/sh -e", None), (b"#!/bin/sh\r", "line ends of Windows"), (b"#! /nope/sh -e", "/nope/sh does not exist")],
+)
+def test_a_script_whose_interpreter_is_not_found_is_named(tmp_path, line, end):
+    script = written(tmp_path / "script", line + b"\ntrue\n", 0o755)
+    findings = found(tmp_path, INSTANCE % ("A", "lo", 1, "10.0.0.1", f"notify {script}"))
+    assert [finding["message"].endswith(end) for finding in findings if "cannot run" in finding["message"]] == [True] * bool(end)
+
+
+@pytest.mark.parametrize(("address", "count"), [("198.51.100.77", 1), ("10.0.0.1", 0), ("127.0.0.1", 0), ("::", 0)])
+def test_an_address_to_listen_at_must_be_of_this_machine_or_virtual(tmp_path, address, count):
+    text = LOCAL + f"web {{\nlisten {address}\nlisten ::1\ncertificate /nope\nread_token /nope\n}}\n"
+    foreign = [finding for finding in found(tmp_path, text) if finding["keyword"] == "listen"]
+    message = f"listen {address} is not an address of this machine: dashboard, API and metrics answer nobody there"
+    assert places(foreign, text) == [(address, message)] * count

@@ -9,6 +9,7 @@ from typing import Final
 from relevo.cli.files import compiled_or_exit
 from relevo.cli.output import echo, json_of
 from relevo.config import Compiled, Finding, Places, Severity, exit_status, render
+from relevo.config.files.pitfalls import pitfalls
 from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION
 
 STATUS_FINDINGS: Final = 5
@@ -28,12 +29,17 @@ def check(
     config_id: str | None = None,
 ) -> None:
     """Print the findings about a file, and end with the exit status of the most severe one."""
-    places = None if offline else Places()  # the positions that findings about this machine point at: the model has none
+    places = Places()  # the positions that findings about the model point at: it has none
     compiled = compiled_or_exit(file, config_id, places)
-    if places is not None:
+    plane = compiled.configuration.global_defs.plane
+    if not offline:
         from relevo.daemon.files.preflight import Preflight  # it loads sockets and netlink, which --offline does without
 
-        Preflight(compiled, places, file).look()
+        preflight = Preflight(compiled, places, file)
+        preflight.look()
+        plane = preflight.plane
+    for remark in pitfalls(compiled.configuration, places, plane):
+        remark.add_to(compiled.findings, places, file)
     findings = compiled.findings.in_order()
     status = exit_status(findings) or (STATUS_FINDINGS if strict and findings else 0)  # without --strict, notes are no failure
     if as_json or as_sarif:

@@ -16,6 +16,8 @@ from typing import Any, Final
 import msgspec
 
 from relevo.config.compile import Compiled
+from relevo.config.files.own_addresses import own_addresses
+from relevo.config.files.weights import that_move_nothing
 from relevo.config.text.diagnostics import Findings, Severity
 from relevo.config.text.place import Place, Places
 from relevo.model import AuthHmac, Configuration, HmacMode, SyncDaemon, VrrpInstance
@@ -106,6 +108,7 @@ class _Comparison:
             self._missing(node, instance)
         for first, second in pairs:
             self._compare(first, second)
+        self._look_at_own_addresses()
         self._look_at_groups()
         self._look_at_sync()
         self._look_at_services()
@@ -150,6 +153,7 @@ class _Comparison:
                 self._differ(rule.severity, rule.keyword, shown, rule.otherwise, first, second, rule.within)
         self._compare_intervals(first, second)
         self._compare_priorities(first, second)
+        self._compare_weights(first, second)
         self._compare_destinations(first, second)
         self._compare_signatures(first, second)
 
@@ -192,6 +196,11 @@ class _Comparison:
             message = f"'{second.name}' is declared MASTER on both nodes: both take over at a start, until priority decides"
             self._add(Severity.NOTE, message, "declare the lower one BACKUP", "vrrp_instance", second.name, "state")
 
+    def _compare_weights(self, first: VrrpInstance, second: VrrpInstance) -> None:
+        for node, own, peer in ((self.one, first, second), (self.other, second, first)):
+            for remark in that_move_nothing(own, peer):
+                remark.add_to(self.findings, node.places, node.file)
+
     def _compare_destinations(self, first: VrrpInstance, second: VrrpInstance) -> None:
         if bool(first.unicast_peers) is not bool(second.unicast_peers):
             shown = "is declared, and not" if second.unicast_peers else "is not declared, and is"
@@ -218,6 +227,14 @@ class _Comparison:
                 self._add(Severity.ERROR, message, hint, "vrrp_instance", own.name, "auth_hmac", node=node)
 
     # -- the rest ----------------------------------------------------------------------------------------------
+
+    def _look_at_own_addresses(self) -> None:
+        taken = {own.address for own in own_addresses(self.one.configuration)}
+        for own in own_addresses(self.other.configuration):
+            if own.address in taken:
+                message = f"{own.keyword} {own.address} is the address of the node of {self.one.file} too: only one has it"
+                hint = f"write each node's own; without it {own.without}"
+                self.findings.add(Severity.WARNING, self.other.place(*own.path), message, hint, own.keyword)
 
     def _look_at_groups(self) -> None:
         groups = {group.name: frozenset(group.members) for group in self.one.configuration.sync_groups}

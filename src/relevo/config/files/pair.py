@@ -10,7 +10,9 @@
         192.0.2.2                         192.0.2.1
     }                                 }
 
-All the rest must be the same on both nodes, and is left as it is written.
+Where the file tells the addresses of both nodes, as here, they are exchanged in every line that is about one node: ``listen``,
+``bindto`` and the others of ``OWN``. Where it does not, such a line is named. All the rest must be the same on both nodes, and
+is left as it is written.
 """
 
 from __future__ import annotations
@@ -20,14 +22,18 @@ from typing import Final
 
 import msgspec
 
+from relevo.config.compile import compile_text
 from relevo.config.files.edits import Edits
+from relevo.config.files.own_addresses import is_of_one_node, virtual_addresses
+from relevo.config.files.weights import that_move_nothing
 from relevo.config.language.cursor import canonical_address, is_decimal
 from relevo.config.language.inheritance import defaults_of
 from relevo.config.text.diagnostics import Findings, Severity
 from relevo.config.text.macros import NOWHERE, ExpandedLine, Surroundings
+from relevo.config.text.place import Places
 from relevo.config.text.preprocess import Reader
 from relevo.config.text.tree import Statement, parse
-from relevo.model import VrrpInstance
+from relevo.model import Configuration, VrrpInstance
 from relevo.model.vrrp import PRIORITY_OWNER
 
 STEP: Final = 50
@@ -36,7 +42,21 @@ DEFAULT_PRIORITY: Final[int] = defaults_of(VrrpInstance)["priority"]
 LOWEST, HIGHEST = 1, 254
 _NUMBER_AT_END = re.compile(r"\d+\Z")
 _LETTER_AT_END = re.compile(r"(?<=[^A-Za-z])[A-Za-z]\Z")
+_AFTER_ADDRESS = re.compile(r"[-/%].*")
+"""The end of a range, a length, or a zone."""
 _ROLES = {"MASTER": "BACKUP", "BACKUP": "MASTER", "PRIMARY": "SECONDARY", "SECONDARY": "PRIMARY"}
+
+
+OWN: Final = frozenset(("listen", "bindto", "source_ip", "mcast_src_ip"))
+"""Keywords whose address is one of this node."""
+OWN_LISTS: Final = frozenset(("static_ipaddress", "local_address_group"))
+"""Blocks whose lines begin with one."""
+ROUTES: Final = frozenset(("static_routes", "virtual_routes"))
+"""Blocks whose lines have one behind ``src``."""
+NEIGHBOURS: Final = frozenset(("neighbor_ip", "neighbour_ip"))
+"""Keywords whose address may be the peer's, or a router's."""
+NAMES: Final = frozenset(("notification_email_from", "helo_name", "host_name"))
+"""Keywords that may have the node's name in them."""
 
 
 class Pair(msgspec.Struct):
@@ -53,17 +73,30 @@ def peer_of(text: str, file: str, reader: Reader = lambda pattern, including: []
     """
     findings = Findings()
     tree = parse(text, file, reader, Findings(), surroundings)
-    maker = _PeerMaker(file, Edits(tree.sources[file]), findings)
+    places = Places()
+    own = compile_text(text, file, reader, places=places, surroundings=surroundings).configuration
+    maker = _PeerMaker(file, Edits(tree.sources[file]), findings, own)
     for statement in tree.statements:
         if statement.keyword == "global_defs":
             maker.globals(statement)
         elif statement.keyword == "vrrp_instance":
             maker.instance(statement)
-    return Pair(maker.edits.apply(), findings)
+        maker.own_lines(statement)
+    peer = Pair(maker.edits.apply(), findings)
+    other = compile_text(peer.text, file, reader, surroundings=surroundings).configuration
+    others = {instance.name: instance for instance in other.vrrp_instances}
+    couples = [(instance, others[instance.name]) for instance in own.vrrp_instances if instance.name in others]
+    remarks = [remark for one, two in couples for remark in (*that_move_nothing(one, two), *that_move_nothing(two, one))]
+    for remark in dict.fromkeys(remarks):  # both files have the same lines: each is named once, in this one
+        remark.add_to(findings, places, file)
+    return peer
 
 
 def other_name(name: str) -> str:
     """Return a name for the other node: another number, letter or role where the name has one, else ``name-2``."""
+    host, dot, domain = name.partition(".")
+    if host and dot and not domain[-1:].isdecimal():  # lb1.example.com; an address has its number at the end
+        return f"{other_name(host)}.{domain}"
     if number := _NUMBER_AT_END.search(name):
         digits = number.group()
         value = int(digits)
@@ -79,16 +112,37 @@ def other_name(name: str) -> str:
     return f"{name}-2"
 
 
+def _counterparts(configuration: Configuration) -> dict[str, str]:
+    """Return the peer's address for each of this node, and the other way round, as far as the file tells them."""
+    directors = configuration.directors.addresses
+    couples = [directors] if len(directors) == 2 else []
+    couples += [
+        (instance.source_address, instance.unicast_peers[0])
+        for instance in configuration.vrrp_instances
+        if instance.source_address and instance.unicast_peers and instance.source_address != instance.unicast_peers[0]
+    ]
+    return {one: other for first, second in couples for one, other in ((first, second), (second, first))}
+
+
 class _PeerMaker:
     """Edits the blocks that differ between two nodes."""
 
-    def __init__(self, file: str, edits: Edits, findings: Findings) -> None:
+    def __init__(self, file: str, edits: Edits, findings: Findings, configuration: Configuration) -> None:
         self.edits = edits
+        self._counterparts = _counterparts(configuration)
+        self._virtual = virtual_addresses(configuration)
+        self._name = configuration.global_defs.router_id
+        self._said: set[str] = set()  # a thousand checks may have the same bindto
         self._file = file
         self._findings = findings
 
     def _say(self, at: Statement, message: str, hint: str) -> None:
         self._findings.add(Severity.WARNING, at.place(), message, hint, at.keyword)
+
+    def _say_once(self, at: Statement, message: str, hint: str) -> None:
+        if message not in self._said:
+            self._said.add(message)
+            self._say(at, message, hint)
 
     def _replace(self, statement: Statement, number: int, text: str) -> None:
         """Replace a word, if it is written in this file as it is read."""
@@ -104,14 +158,54 @@ class _PeerMaker:
             if statement.keyword in ("router_id", "lvs_id", "smtp_helo_name") and statement.args:
                 self._replace(statement, 1, other_name(statement.args[0]))
 
+    def own_lines(self, statement: Statement, within: str = "") -> None:
+        """Exchange or name what belongs to one node, in a statement and below it."""
+        keyword, words = statement.keyword, [statement.keyword, *statement.args]
+        if within in OWN_LISTS and "lo" not in words:  # an address on the loopback is one that all nodes serve
+            self._exchange(statement, 0, within, "an address of this node")
+        elif within in ROUTES and "src" in words[:-1]:
+            self._exchange(statement, words.index("src") + 1, "src", "an address of this node")
+        elif keyword in OWN and statement.args:
+            self._exchange(statement, 1, keyword, "an address of this node")
+        elif keyword in NEIGHBOURS and statement.args:
+            self._exchange(statement, 1, keyword, "the peer, unless it is a router")
+        elif keyword == "lvs_sync_daemon":
+            for number in range(2, len(words)):
+                if words[number - 1] == "peer":
+                    self._exchange(statement, number, "peer", "another node")
+        elif keyword in NAMES or (within == "web" and keyword in ("certificate", "key")):
+            self._rename(statement)
+        for inner in statement.block or ():
+            self.own_lines(inner, keyword)
+
+    def _exchange(self, statement: Statement, number: int, keyword: str, what: str) -> None:
+        """Put the other node's address in place of a word that has one of a node; name the line if that is not known."""
+        word = (statement.keyword, *statement.args)[number]
+        written = _AFTER_ADDRESS.sub("", word)
+        rest = word.removeprefix(written)
+        if not is_of_one_node(written) or (address := canonical_address(written)) in self._virtual:
+            return
+        if address in self._counterparts and not rest.startswith("-"):
+            self._replace(statement, number, self._counterparts[address] + rest)
+        else:
+            self._say_once(statement, f"{keyword} {word} is {what}: the peer's file needs another one", "write it there")
+
+    def _rename(self, statement: Statement) -> None:
+        """Put the peer's name where a word has that of this node. A file of that name, or a name in DNS, may not exist."""
+        host = self._name.partition(".")[0]
+        for number, word in enumerate(statement.args, 1):
+            named = re.search(rf"(?<![\w-]){re.escape(host)}(?![\w-])", word, re.IGNORECASE) if host else None
+            if named and statement.keyword in NAMES:
+                self._replace(statement, number, word[: named.start()] + other_name(named.group()) + word[named.end() :])
+            elif named or (statement.keyword == "host_name" and word != "localhost"):
+                message = f"{statement.keyword} {word} may be of this node alone"
+                self._say_once(statement, message, "if so, write the peer's into its file")
+
     def instance(self, block: Statement) -> None:
         """Exchange the roles of a virtual router, and its addresses."""
         lines = {statement.keyword: statement for statement in block.block or ()}
         self._exchange_roles(block, lines)
         self._exchange_addresses(lines)
-        if "mcast_src_ip" in lines:
-            message = "mcast_src_ip is an address of this node: the peer has another one"
-            self._say(lines["mcast_src_ip"], message, "write the peer's, or remove the line")
 
     def _exchange_roles(self, block: Statement, lines: dict[str, Statement]) -> None:
         state, priority = lines.get("state"), lines.get("priority")
@@ -133,6 +227,8 @@ class _PeerMaker:
         source, peers = lines.get("unicast_src_ip"), lines.get("unicast_peer")
         entries = [entry for entry in peers.block or () if entry.keyword] if peers is not None else []
         if not entries:
+            if source is not None and source.args:  # without peers it is the source of multicast adverts
+                self._exchange(source, 1, source.keyword, "an address of this node")
             return
         assert peers is not None
         if source is None or not source.args:

@@ -91,14 +91,16 @@ class Findings:
             for lines in self.sources.values():
                 lines[:] = [line.replace(secret, "*" * len(secret)) if secret in line else line for line in lines]
 
-    def add(self, severity: Severity, place: Place, message: str, hint: str = "", keyword: str = "") -> None:
-        """Record one finding, without the secrets of its line; beyond ``MAX_FINDINGS`` it is counted."""
+    def add(
+        self, severity: Severity, place: Place, message: str, hint: str = "", keyword: str = "", *, public: bool = False
+    ) -> None:
+        """Record one finding, without the secrets of its line unless it is ``public``; beyond ``MAX_FINDINGS`` it is counted."""
         self.added += 1
         self._counts[severity] += 1
         if self._counts[severity] > MAX_FINDINGS:
             self._left_out.setdefault(severity, place)
             return
-        line = line_of(self.sources, place)
+        line = "" if public else line_of(self.sources, place)
         message, hint, keyword = (masked_message(text, line) for text in (message, hint, keyword))
         self.items.append(Finding(severity, place, message, hint, keyword))
 

@@ -65,6 +65,10 @@ class Places:
         """Record the position of ``path``: word ``word`` of a statement. The first declaration counts."""
         self._found.setdefault(tuple(filter(None, path)), (at, word))
 
+    def has(self, *path: str) -> bool:
+        """Whether ``path`` itself is declared."""
+        return path in self._found
+
     def of(self, *path: str) -> Place | None:
         """Return the position of ``path``, or of the innermost enclosing path that has one."""
         path = tuple(filter(None, path))

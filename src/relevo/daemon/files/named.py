@@ -84,6 +84,8 @@ def _places_for_scripts(configuration: Configuration) -> Iterator[tuple[Script |
         ("lvs_notify_fifo_script", fifos.services.script),
     ):
         yield script, keyword, ("global_defs", keyword)
+    if configuration.bgp is not None:
+        yield configuration.bgp.notify, "notify", ("bgp", "notify")
     for tracker in configuration.trackers.scripts:
         yield tracker.script, "script", ("vrrp_script", tracker.name, "script")
     for check, path in checks(configuration):
@@ -97,6 +99,8 @@ def _places_for_scripts(configuration: Configuration) -> Iterator[tuple[Script |
         of_service = ("virtual_server", service.name)
         yield service.quorum_up, "quorum_up", (*of_service, "quorum_up")
         yield service.quorum_down, "quorum_down", (*of_service, "quorum_down")
+        for source in service.discovery.sources if service.discovery is not None else ():
+            yield source.command, "discover", (*of_service, "discover")
         for server in service.possible_servers:
             of_server = (*of_service, "real_server", server.endpoint.address)
             yield server.notify_up, "notify_up", (*of_server, "notify_up")

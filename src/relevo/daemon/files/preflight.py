@@ -1,4 +1,4 @@
-"""What this machine lacks for a configuration: interfaces, users, scripts, and what its data plane cannot do.
+"""What this machine lacks for a configuration: interfaces, addresses, users, scripts, files, and what its data plane cannot do.
 
     $ relevo check keepalived.conf
     keepalived.conf:2:15: warning: interface eth7 of vrrp_instance 'VI_1' is not on this machine
@@ -18,18 +18,21 @@ from ipaddress import ip_address
 from typing import Final
 
 from relevo.config import Compiled, Place, Places, Severity
+from relevo.config.files.own_addresses import own_addresses
 from relevo.daemon.files import named
+from relevo.daemon.files.named_files import OFFLINE, look_at_files, out_of_reach
 from relevo.errors import HostError, PlaneError
-from relevo.host.files.files import read_password
-from relevo.host.files.keys import keys_in
+from relevo.host.files.watched_files import read_beginning
 from relevo.host.network.addresses import local_addresses, local_networks
 from relevo.host.network.interfaces import Interfaces
-from relevo.host.processes.scripts import prepare, problem_of
+from relevo.host.processes.scripts import Command, prepare, problem_of
 from relevo.model import Forwarding, HttpCheck, Script
+from relevo.octets import text_of
 
 LOOKUP_S: Final = 3.0
 """Seconds that looking up a name may take."""
-OFFLINE: Final = "--offline skips this check"
+FIRST_LINE: Final = 256
+"""Bytes of a script in which the kernel looks for its interpreter (execve(2))."""
 
 
 class Preflight:
@@ -43,6 +46,7 @@ class Preflight:
         self.findings = compiled.findings
         self.places = places
         self.top = Place(file, 1)
+        self.plane = self.model.global_defs.plane  # after ``look``, the one that "auto" means here
 
     def look(self) -> None:
         """Add all of them."""
@@ -51,9 +55,9 @@ class Preflight:
         self._look_at_expressions()
         self._look_at_certificates()
         self._look_for_mail_server()
-        self._look_for_keys()
-        self._look_for_password()
-        self._look_for_lists()
+        self._look_for_own_addresses()
+        for remark in look_at_files(self.model):
+            remark.add_to(self.findings, self.places, self.top.file)
         if self._asks_of_a_plane():
             self._look_at_plane()
 
@@ -94,11 +98,11 @@ class Preflight:
             seen.add(script)
             missing = _missing_identity(script.user, script.group) if script.user else ""
             try:
-                problem = f"{missing} is not on this machine" if missing else problem_of(prepare(script, defaults))
+                problem = f"{missing} is not on this machine" if missing else _problem_of(prepare(script, defaults))
             except HostError as error:
                 problem = str(error)
             if problem:
-                owner = path[0] if path[0] == "global_defs" else f"{path[0]} '{path[1]}'"
+                owner = path[0] if path[0] in ("global_defs", "bgp") else f"{path[0]} '{path[1]}'"
                 self._add_at(path, Severity.WARNING, f"{keyword} of {owner} cannot run: {problem}", OFFLINE, keyword)
 
     # -- what checks need --------------------------------------------------------------------------------------
@@ -128,10 +132,15 @@ class Preflight:
         from relevo.host.files.tls_files import read_tls_files
         from relevo.probes.tls import TlsContexts
 
+        tls = self.model.tls
+        for file in filter(None, (tls.authorities, tls.certificate, tls.key)):
+            if unknown := out_of_reach(file, ("SSL",)):
+                unknown.add_to(self.findings, self.places, self.top.file)
+                return
         for problem in TlsContexts(read_tls_files(self.model)).problems:
             self._add(Severity.WARNING, f"SSL: {problem}", f"files in PEM are expected; {OFFLINE}", "SSL")
 
-    # -- names, secrets and lists ------------------------------------------------------------------------------
+    # -- names and addresses -----------------------------------------------------------------------------------
 
     def _look_for_mail_server(self) -> None:
         server = self.model.global_defs.mail.server
@@ -143,43 +152,19 @@ class Preflight:
             message = f"mail server {server.address} is not found: {problem}"
             self._add(Severity.WARNING, message, f"mails wait until it is; {OFFLINE}", "global_defs", "smtp_server")
 
-    def _look_for_keys(self) -> None:
-        """Report the files of keys that cannot be used."""
-        daemon, bgp = self.model.global_defs.lvs_sync_daemon, self.model.bgp
-        files: dict[named.Path, str] = {("global_defs", "lvs_sync_key"): daemon.key_file if daemon is not None else ""}
-        files["bgp", "key"] = bgp.key_file if bgp is not None else ""
-        for instance in self.model.vrrp_instances:
-            for key in instance.auth_hmac.keys if instance.auth_hmac is not None else ():
-                files["vrrp_instance", instance.name, "auth_hmac", str(key.number)] = key.file
-        for path, file in files.items():
-            for content in keys_in([file] if file else []).values():
-                if content.error:
-                    self._add(Severity.WARNING, f"the key cannot be used: {content.error}", content.hint or OFFLINE, *path)
-                self._look_at_end(file, content.key, *path)
-
-    def _look_for_password(self) -> None:
-        file = self.model.global_defs.mail.password_file
-        if not file:
+    def _look_for_own_addresses(self) -> None:
+        """Report the addresses that the file takes for this node's, and that are not: it may be the other node's file."""
+        addresses = own_addresses(self.model)
+        if not addresses or self.model.global_defs.processes.net_namespace:  # the addresses of that one are not seen from here
             return
-        path = ("global_defs", "smtp_password")
         try:
-            self._look_at_end(file, read_password(file).encode(), *path)
-        except HostError as error:
-            self._add(Severity.WARNING, f"the password cannot be used: {error}", error.hint or OFFLINE, *path)
-
-    def _look_at_end(self, file: str, secret: bytes, *path: str) -> None:
-        """Report a text that ends in a blank: it counts, and nobody sees it."""
-        is_text = secret.isascii() and secret.rstrip().decode("ascii").isprintable()  # random bytes may end in a blank by chance
-        if is_text and secret[-1:] in (b" ", b"\t"):
-            message = f"{file} ends in a blank, which is a part of the secret"
-            self._add(Severity.NOTE, message, "remove it if it is not meant", *path)
-
-    def _look_for_lists(self) -> None:
-        for keyword in ("deny_file", "allow_file"):
-            file = getattr(self.model.global_defs, keyword)
-            if file and not os.path.isfile(file):
-                hint = f"it is read at the start and by relevo reload; {OFFLINE}"
-                self._add(Severity.WARNING, f"there is no file {file}", hint, "global_defs", keyword)
+            here = local_addresses() | {static.address for static in self.model.static.addresses}
+        except HostError:
+            return
+        for own in addresses:
+            if own.address not in here:
+                message = f"{own.keyword} {own.address} is not an address of this machine: {own.without}"
+                self._add_at(own.path, Severity.WARNING, message, f"write this node's; {OFFLINE}", own.keyword)
 
     # -- the data plane ----------------------------------------------------------------------------------------
 
@@ -197,7 +182,7 @@ class Preflight:
         except PlaneError as error:
             self._add(Severity.FATAL, str(error), error.hint, "global_defs", "data_plane")
             return
-        capabilities = catalogue.capabilities(plane.name)
+        self.plane, capabilities = plane.name, catalogue.capabilities(plane.name)
         names = {service.name for service in self.model.virtual_servers}
         for lacking in shortcomings(self.model, capabilities):
             name = lacking.message.partition(": ")[0]
@@ -268,6 +253,20 @@ class Preflight:
                 if self.places.of(*block, keyword) != self.places.of(*block):  # else it is not in there, and the block answers
                     return (*block, keyword)
         return ("global_defs", "lvs_sync_daemon")
+
+
+def _problem_of(command: Command) -> str:
+    """Return why a command cannot be started: for what it is, or for what its first line names."""
+    if problem := problem_of(command):
+        return problem
+    program = command.argv[0]
+    line = (read_beginning(program, FIRST_LINE) or b"").partition(b"\n")[0]
+    if not line.startswith(b"#!"):
+        return ""
+    interpreter = line[2:].replace(b"\t", b" ").strip(b" ").partition(b" ")[0]
+    if interpreter.endswith(b"\r"):
+        return f"{program} has the line ends of Windows"
+    return f"its interpreter {text_of(interpreter)} does not exist" if interpreter and not os.path.exists(interpreter) else ""
 
 
 def _missing_identity(user: str, group: str) -> str:

@@ -8,6 +8,7 @@ import pytest
 
 from relevo.config import Places, compile_text, render
 from relevo.config.files.agreement import Node, look_at_pair
+from relevo.machines.tracker import evaluate
 
 EXAMPLES = Path(__file__).parents[4] / "examples"
 
@@ -207,3 +208,42 @@ def test_a_secret_is_not_shown() -> None:
     text = "\n".join(render(finding, findings.sources) for finding in findings)
     assert "hush" not in text
     assert "rush" not in text
+
+
+def tracking(text: str, *weights: str, more: str = "") -> str:
+    lines = "".join(f"eth{number} weight {weight}\n" for number, weight in enumerate(weights, 1))
+    return changed("interface eth0\n", f"interface eth0\n{more}\ntrack_interface {{\n{lines}}}\n", text)
+
+
+@pytest.mark.parametrize("weight", [-51, -50, -5, 5, 50, 51, 200])
+@pytest.mark.parametrize("reverse", ["", " reverse"])
+def test_a_weight_is_named_when_the_tracker_of_the_daemon_would_leave_the_address(weight: int, reverse: str) -> None:
+    texts = [tracking(text, f"{weight}{reverse}") for text in (ONE, OTHER)]
+    first, second = (
+        sorted(evaluate(instance.priority, instance.tracked, lambda _, up=up: up).priority for up in (0, 1))
+        for text in texts
+        for instance in node("f", text).configuration.vrrp_instances
+    )
+    stays = f"one:9: warning: when 'eth1' fails, 'VI_1' has priority {first[0]} and the other node {second[1]}: the address stays"
+    assert [line for line in said(*texts) if line.startswith("one")] == [stays] * (first[0] >= second[1])
+
+
+def test_weights_that_move_the_address_together_are_notes() -> None:
+    lines = said(tracking(ONE, "-30", "-30"), tracking(OTHER, "-30", "-30"))
+    assert [line.partition(", ")[0] for line in lines] == [
+        "one:9: note: when 'eth1' fails alone",
+        "one:10: note: when 'eth2' fails alone",
+    ]
+
+
+def test_nopreempt_on_one_node_leaves_the_address_with_the_other() -> None:
+    (line,) = said(tracking(ONE, "-60"), tracking(OTHER, "-60", more="nopreempt"))
+    assert line.startswith("one:9: warning: the weight of 'eth1' moves nothing beside nopreempt")
+
+
+def test_an_address_of_one_node_in_both_files_is_named() -> None:
+    bfd = "bfd_instance B {\nneighbor_ip 192.0.2.254\nsource_ip 192.0.2.1\n}\n"
+    assert said(bfd + ONE, bfd + OTHER) == [
+        "other:3: warning: source_ip 192.0.2.1 is the address of the node of one too: only one has it"
+    ]
+    assert said(bfd + ONE, bfd.replace("2.1\n", "2.2\n") + OTHER) == []

@@ -73,7 +73,7 @@ def test_words_that_are_no_addresses_change_places_too():
     [
         ("unicast_peer {\n10.0.0.3\n}", "without unicast_src_ip this node's address is not known"),
         ("unicast_src_ip 10.0.0.3\nunicast_peer {\n10.0.0.3\n}", "the first peer is this node itself"),
-        ("mcast_src_ip 10.0.0.2", "mcast_src_ip is an address of this node: the peer has another one"),
+        ("mcast_src_ip 10.0.0.2", "mcast_src_ip 10.0.0.2 is an address of this node: the peer's file needs another one"),
     ],
 )
 def test_what_only_the_administrator_knows_is_said(body, message):
@@ -148,3 +148,56 @@ WORDS = st.sampled_from(
 @given(st.lists(WORDS, max_size=30).map(" ".join))
 def test_no_text_raises(text):
     peer_of(f"vrrp_instance V {{\n{text}\n}}\n", "f")
+
+
+CHECKED = "virtual_server 10.0.0.1 80 {{\nreal_server 10.0.1.1 80 {{\nTCP_CHECK {{\n{}\n}}\n}}\n}}\n"
+UNICAST = INSTANCE.format("unicast_src_ip 10.0.0.2\nunicast_peer {\n10.0.0.3\n}")
+OF_ONE_NODE = [
+    "web {{\nlisten {} 9112\n}}\n",
+    CHECKED.replace("{}", "bindto {}"),
+    "bfd_instance B {{\nsource_ip {}\n}}\n",
+    "bfd_instance B {{\nneighbor_ip {}\n}}\n",
+    "global_defs {{\nlvs_sync_daemon eth0 V peer {}\n}}\n",
+    "static_ipaddress {{\n{}/24 dev eth0\n}}\n",
+    "static_routes {{\n10.9.0.0/16 via 10.0.0.254 src {}\n}}\n",
+    "local_address_group G {{\n{}\n}}\n",
+]
+
+
+@pytest.mark.parametrize("block", OF_ONE_NODE)
+def test_an_address_of_one_node_is_exchanged_where_the_file_tells_the_other_and_else_named(block):
+    for known in (UNICAST, "global_defs {\ndirectors 10.0.0.2 10.0.0.3\n}\n"):
+        peer = peer_of(known + block.format("10.0.0.2"), "f")
+        assert peer.text.endswith(block.format("10.0.0.3"))
+        assert not peer.findings
+    (message,) = messages(UNICAST + block.format("10.0.7.2"))
+    assert "10.0.7.2" in message
+
+
+@pytest.mark.parametrize("address", ["10.0.0.1", "127.0.0.1", "0.0.0.0", "::"])
+def test_an_address_that_both_nodes_may_have_stays(address):
+    block = f"web {{\nlisten {address}\n}}\n"
+    peer = peer_of(UNICAST + block, "f")
+    assert peer.text.endswith(block)
+    assert not peer.findings
+
+
+def test_names_of_the_node_are_exchanged_and_its_files_named():
+    text = (
+        "global_defs {{\nrouter_id {0}\nsmtp_helo_name {0}.example.com\nnotification_email_from {0}@example.com\n}}\n"
+        "web {{\nhost_name {0}.example.com lb10\ncertificate /etc/lb1.pem\nkey /etc/web.key\n}}\n"
+    )
+    assert peer_of(text.format("lb1"), "f").text == text.format("lb2")
+    assert messages(text.format("lb1")) == [
+        "host_name lb10 may be of this node alone",
+        "certificate /etc/lb1.pem may be of this node alone",
+    ]
+
+
+@pytest.mark.parametrize("body", ["priority 150", "priority 100"])
+def test_a_weight_that_the_new_priorities_outweigh_is_named(body):
+    tracking = body + "\ntrack_interface {{\neth1 weight {}\n}}"
+    assert messages(INSTANCE.format(tracking.format(-20))) == [
+        "when 'eth1' fails, 'V' has priority 130 and the other node 100: the address stays"
+    ]
+    assert messages(INSTANCE.format(tracking.format(-51))) == []

@@ -1,0 +1,67 @@
+"""What is written right, does what keepalived does, and is hardly what its writer wants.
+
+``relevo check`` adds these to the compiler's findings. The compiler itself is silent about them: ``keepalived -t`` passes such a
+file, and so must ours, and a daemon with ``--strict`` that has run with it starts again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from relevo.config.files.remark import Remark
+from relevo.config.files.weights import beside_nopreempt
+from relevo.config.text.diagnostics import Severity
+from relevo.config.text.place import Places
+from relevo.model import Configuration, Forwarding, VrrpInstance
+
+SMTP_PORT: Final = 25
+NAMED: Final = 3
+"""Addresses in a message."""
+
+
+def pitfalls(configuration: Configuration, places: Places, plane: str) -> Iterator[Remark]:
+    """Yield them all; ``plane`` is the data plane, as far as it is known."""
+    for instance in configuration.vrrp_instances:
+        yield from beside_nopreempt(instance)
+        if not instance.accept:
+            yield from _unanswered(instance, configuration, places, plane)
+    yield from _hidden_senders(configuration, plane)
+
+
+def _unanswered(instance: VrrpInstance, configuration: Configuration, places: Places, plane: str) -> Iterator[Remark]:
+    """Yield the addresses that strict mode makes deaf. The rules spare what a data plane in the kernel takes before them."""
+    block = ("vrrp_instance", instance.name)
+    if places.has(*block, "accept"):  # no_accept is meant; of an accept without effect the compiler tells
+        return
+    keys = [key for service in configuration.virtual_servers for key in service.keys] if plane != "proxy" else []
+    if any(key.mark for key in keys):  # only the firewall knows their addresses
+        return
+    served = {key.endpoint.address for key in keys}
+    deaf = [virtual.address for virtual in (*instance.addresses, *instance.excluded_addresses) if virtual.address not in served]
+    if not deaf:
+        return
+    path = (*block, "strict_mode") if places.has(*block, "strict_mode") else ("global_defs", "vrrp_strict")
+    addresses = " ".join(deaf[:NAMED]) + " …" * (len(deaf) > NAMED)
+    message = f"{path[-1]} drops every packet for {addresses} of '{instance.name}': nobody reaches a service of the master there"
+    hint = f"remove {path[-1]}; for an address that is only a gateway, write no_accept into the instance"
+    yield Remark(Severity.WARNING, message, hint, path)
+
+
+def _hidden_senders(configuration: Configuration, plane: str) -> Iterator[Remark]:
+    """Yield the mail servers to which every client is the director."""
+    for service in configuration.virtual_servers:
+        if not any(key.endpoint.port == SMTP_PORT for key in service.keys):
+            continue
+        hiding = (
+            not server.proxy_protocol if plane == "proxy" else server.forwarding is Forwarding.FULLNAT
+            for server in service.possible_servers
+        )
+        if any(hiding):
+            message = (
+                f"{service.name}: with {'the proxy plane' if plane == 'proxy' else 'FULLNAT'} every sender has the director's "
+                "address: a mail server that trusts its own network relays for everybody"
+            )
+            keeps = "proxy_protocol tells it the sender's" if plane == "proxy" else "lb_kind NAT and DR keep the sender's"
+            hint = f"have it neither trust nor ban the directors' addresses; {keeps}"
+            yield Remark(Severity.NOTE, message, hint, ("virtual_server", service.name, "lb_kind"))

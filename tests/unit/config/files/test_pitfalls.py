@@ -1,0 +1,64 @@
+"""What ``relevo check`` says, with ``--offline`` too, of files that are right and hardly meant."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from relevo.config import compile_text
+from tests.unit.config.test_check import INSTANCE, SERVICE, found, places
+
+STRICT = "global_defs {\nvrrp_strict\n%s\n}\n"
+DEAF = "drops every packet for 192.0.2.1 of 'A': nobody reaches a service of the master there"
+SERVED = SERVICE % (80, "NAT", 80, "")
+
+
+def instance(more: str = "") -> str:
+    return INSTANCE % ("A", "eth0", 1, "192.0.2.1", more)
+
+
+def said(tmp_path: Path, text: str) -> list[tuple[str, str]]:
+    assert not compile_text(text, "f").findings, "keepalived -t and relevo run --strict pass the file"
+    return places(found(tmp_path, text, "--offline"), text)
+
+
+@pytest.mark.parametrize(
+    ("text", "word"),
+    [
+        (STRICT % "" + instance(), "vrrp_strict"),
+        (instance("strict_mode"), "strict_mode"),
+        (STRICT % "data_plane proxy" + instance() + SERVED, "vrrp_strict"),
+        (STRICT % "" + instance() + SERVED, ""),
+        (STRICT % "" + instance("no_accept"), ""),
+        (STRICT % "" + instance("version 3\naccept"), ""),
+        (STRICT % "" + instance("state MASTER\npriority 255"), ""),
+        (STRICT % "" + instance("strict_mode off"), ""),
+    ],
+)
+def test_an_address_that_strict_mode_makes_deaf_is_named(tmp_path: Path, text: str, word: str) -> None:
+    assert said(tmp_path, text) == [(word, f"{word} {DEAF}")] * bool(word)
+
+
+@pytest.mark.parametrize(("more", "weight", "count"), [("nopreempt", 2, 1), ("nopreempt", 0, 0), ("", 2, 0)])
+def test_a_weight_beside_nopreempt_is_named(tmp_path: Path, more: str, weight: int, count: int) -> None:
+    text = instance(f"{more}\ntrack_interface {{\neth1 weight {weight}\n}}")
+    message = "the weight of 'eth1' moves nothing beside nopreempt: the address of 'A' stays on a master where it fails"
+    assert said(tmp_path, text) == [("eth1", message)] * count
+
+
+@pytest.mark.parametrize(
+    ("plane", "port", "kind", "server", "count"),
+    [
+        ("ebpf", 25, "FULLNAT", "", 1),
+        ("proxy", 25, "NAT", "", 1),
+        ("proxy", 25, "NAT", "proxy_protocol v2", 0),
+        ("ebpf", 25, "NAT", "", 0),
+        ("ebpf", 80, "FULLNAT", "", 0),
+    ],
+)
+def test_a_mail_server_that_sees_only_the_director_gets_a_note(
+    tmp_path: Path, plane: str, port: int, kind: str, server: str, count: int
+) -> None:
+    findings = found(tmp_path, f"global_defs {{\ndata_plane {plane}\n}}\n" + SERVICE % (port, kind, port, server), "--offline")
+    assert [(finding["severity"], "relays" in finding["message"]) for finding in findings] == [("note", True)] * count

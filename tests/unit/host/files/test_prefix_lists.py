@@ -1,0 +1,77 @@
+"""Lists of prefixes as they are published and saved."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from relevo.host.files.prefix_lists import Tally, parts_of, prefix_of, prefixes_in
+
+
+@pytest.mark.parametrize(
+    ("line", "meant"),
+    [
+        ("192.0.2.7", "192.0.2.7"),
+        ("192.0.2.0/24 ; SBL1", "192.0.2.0/24"),
+        ("192.0.2.0/24;SBL1", "192.0.2.0/24"),
+        ("192.0.2.7 bad host", "192.0.2.7"),
+        ("192.0.2.7 - scanner", "192.0.2.7"),
+        ("192.0.2.7 // scanner", "192.0.2.7"),
+        ("192.0.2.7 2026-01-02", "192.0.2.7"),
+        ("192.0.2.8\t30", "192.0.2.8"),
+        ("192.0.2.0\t9", "192.0.2.0"),
+        ("192.0.2.0 24", "192.0.2.0/24"),
+        ("192.0.2.0 255.255.255.0", "192.0.2.0/24"),
+        ("192.0.2.0/255.255.255.128", "192.0.2.0/25"),
+        ("192.0.2.0\t192.0.2.255\t24\t2514\tSome-Net, Inc.\tES", "192.0.2.0/24"),
+        ("192.000.002.000\t192.000.002.255\t24", "192.0.2.0/24"),
+        ("192.0.2.3-192.0.2.5", "192.0.2.3 192.0.2.4/31"),
+        ("2001:db8::2 - 2001:db8::3 # two", "2001:db8::2/127"),
+        ("2001:db8::/32 documentation", "2001:db8::/32"),
+        ("Start\tEnd\tNetblock", ""),
+        ("# 192.0.2.7", ""),
+    ],
+)
+def test_a_line_means(line: str, meant: str) -> None:
+    tally = Tally()
+    assert list(prefixes_in(line.encode(), tally)) == [prefix_of(word.encode()) for word in meant.split()]
+    assert not tally.wrong
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "<html>",
+        "192.0.2.300",
+        "192.0.2.0/33",
+        "192.0.2.0/",
+        "192.0.2.010",
+        "192.0.2.7 203.0.113.9",
+        "192.0.2.0 255.0.255.0",
+        "192.0.2.0 0.0.0.255",
+        "192.0.2.9-192.0.2.1",
+        "192.0.2.1-9",
+        "192.0.2.1-2001:db8::1",
+        "10.0.0.0 8",
+    ],
+)
+def test_what_could_mean_something_else_is_wrong(line: str) -> None:
+    tally = Tally()
+    assert list(prefixes_in(b"\n" + line.encode(), tally)) == []
+    assert (tally.mistakes(), tally.is_no_list) == ("line 2 has no address or prefix", True)
+
+
+@given(st.lists(st.sampled_from([b"192.0.2.0", b"::", b"/", b"-", b" ", b"24", b"255.255.0.0", b"\xb2", b"\0", b"%", b"#"])))
+def test_no_line_raises(pieces: list[bytes]) -> None:
+    tally = Tally()
+    assert len(list(prefixes_in(b"".join(pieces), tally))) == tally.prefixes
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be"])
+def test_a_list_is_read_however_it_was_saved(tmp_path: Path, encoding: str) -> None:
+    (tmp_path / "list").write_bytes("192.0.2.7\r\n192.0.2.8\r\n".encode(encoding))
+    (lines,) = parts_of(str(tmp_path / "list"))
+    assert lines.splitlines() == [b"192.0.2.7", b"192.0.2.8"]
