@@ -23,6 +23,7 @@ from relevo.planes.ipvs.kernel import Kernel
 from relevo.wire.ipvs_netlink import DaemonState, Timeouts
 from tests.compat.cases import CASES
 from tests.conftest import PATH
+from tests.unit.compat.ipvsadm.test_program import SESSION, replayed
 
 if unavailable_reason():
     pytest.skip(unavailable_reason(), allow_module_level=True)
@@ -99,6 +100,11 @@ def test_the_outcome_equals_the_originals(kernel: Kernel, table: tuple[str, ...]
     if line.startswith("-S"):  # a documented difference: the original does not save thresholds
         out = re.sub(r" -[xy] \d+", "", out)
     assert [(status, out, err), *held] == wanted
+
+
+def test_the_original_answers_as_in_the_session_that_machines_without_ipvs_replay(kernel: Kernel) -> None:
+    clear(kernel)
+    assert replayed(lambda line: theirs(line, "")) == SESSION
 
 
 def test_a_saved_table_is_restored_by_both_programs(kernel: Kernel) -> None:

@@ -9,14 +9,9 @@ import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 import pytest
 
-from relevo.compat.keepalived import program as compat
-from relevo.compat.keepalived.options import LONG, SHORT, UNNEEDED, BadOption, read
-from relevo.compat.keepalived.program import pid_files_of, run_folder
-from relevo.model.process import Processes
 from tests.conftest import program
 
 GOOD = """\
@@ -55,11 +50,6 @@ def test_wrong_options(keepalived: tuple[str, ...], options: tuple[str, ...]) ->
     assert (ours.returncode, ours.stderr.splitlines()[:1]) == (theirs.returncode, theirs.stderr.splitlines()[:1])
 
 
-def test_a_long_option_without_its_value_is_named() -> None:
-    done = run(OURS, "--pid")
-    assert (done.returncode, done.stderr.splitlines()[0]) == (1, "Missing parameter for option --pid")
-
-
 @pytest.mark.parametrize("option", ["-v", "--version", "-h", "--help"])
 def test_version_and_help_go_to_standard_error_with_status_0(keepalived: tuple[str, ...], option: str) -> None:
     theirs, ours = run(keepalived, option), run(OURS, option)
@@ -80,34 +70,6 @@ def test_a_file_is_checked(keepalived: tuple[str, ...], tmp_path: Path, text: st
     file.write_text(text)
     theirs, ours = run(keepalived, option, "-f", str(file)), run(OURS, option, "-f", str(file))
     assert (ours.returncode, theirs.returncode) == (status, status), ours.stderr + theirs.stderr
-
-
-def test_a_missing_file_is_an_error_in_a_check_too(tmp_path: Path) -> None:
-    missing = str(tmp_path / "missing")
-    assert run(OURS, "-t", "-f", missing).returncode == 4, "keepalived: 0"
-    assert run(OURS, "-n", "-f", missing).returncode == 6
-
-
-def test_messages_of_a_check_go_to_a_log_file(tmp_path: Path) -> None:
-    file, log = tmp_path / "k.conf", tmp_path / "log"
-    file.write_text(WRONG)
-    done = run(OURS, f"--config-test={log}", "-f", str(file))
-    assert (done.returncode, done.stderr, done.stdout) == (5, "", "")
-    assert "unknown keyword 'nonsense'" in log.read_text()
-
-
-def test_every_option_is_read() -> None:
-    arguments = read(["-nlD", "-ffile", "-p", "pid", "--vrrp_pid=v", "--config-i", "me", "-tlog", "--dont-fork", "--", "-x"])
-    assert arguments.flags == {"n", "l", "D"}
-    assert arguments.values == {"f": "file", "p": "pid", "r": "v", "i": "me", "t": "log"}
-    assert arguments.rest == ["-x"]
-    assert read(["-t", "-f", "x"]).values == {"t": "", "f": "x"}
-    letters = {kind.rstrip("=?") for kind in LONG.values()}
-    assert set(SHORT) - {":"} == {letter for letter in letters if len(letter) == 1}
-    assert UNNEEDED.keys() <= letters
-    for wrong in ("--no", "--p"):  # several begin so
-        with pytest.raises(BadOption):
-            read([wrong])
 
 
 # -- as a daemon --------------------------------------------------------------------------------------------------------
@@ -199,15 +161,6 @@ def test_several_run_beside_each_other_by_their_pid_files(place: Path) -> None:
     wait_until(lambda: not any(map(alive, pids)))
 
 
-def test_a_pid_file_whose_folder_cannot_be_made_keeps_no_daemon_from_starting(
-    place: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    started: list[Any] = []
-    monkeypatch.setattr(compat, "hand_over", started.append)
-    compat._start(read(["-p", "/proc/none/main"]), str(place / "k.conf"), None)
-    assert started[0].options.pid_files["main"] == Path("/proc/none/main")
-
-
 @pytest.mark.parametrize(("option", "missing"), [("-P", "check"), ("--check", "vrrp")])
 def test_only_one_part_may_run(place: Path, option: str, missing: str) -> None:
     assert run(OURS, option, *files(place)).returncode == 0
@@ -224,28 +177,3 @@ def test_a_dead_worker_is_a_stop_if_it_must_not_be_started_again(place: Path) ->
     main = int((place / "main").read_text())
     os.kill(int((place / "vrrp").read_text()), signal.SIGKILL)
     wait_until(lambda: not alive(main))
-
-
-@pytest.mark.parametrize(
-    ("options", "processes", "main", "director"),
-    [
-        ([], {}, "/run/keepalived.pid", "/run/vrrp.pid"),
-        ([], {"use_pid_dir": True}, "/run/keepalived/keepalived.pid", "/run/keepalived/vrrp.pid"),
-        ([], {"instance": "foo"}, "/run/keepalived/keepalived_foo.pid", "/run/keepalived/vrrp_foo.pid"),
-        ([], {"net_namespace": "blue"}, "/run/keepalived/keepalived.pid", "/run/keepalived/vrrp.pid"),
-        (["-s", "blue"], {}, "/run/keepalived/keepalived.pid", "/run/keepalived/vrrp.pid"),
-        (["-p", "/tmp/p"], {"instance": "foo"}, "/tmp/p", "/run/keepalived/vrrp_foo.pid"),
-    ],
-)
-def test_pid_files_are_where_keepalived_has_them(options: list[str], processes: dict[str, Any], main: str, director: str) -> None:
-    files = pid_files_of(read(options), Processes(**processes))
-    assert (str(files["main"]), str(files["director"])) == (main, director)
-
-
-def test_an_instance_has_a_run_folder_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delenv("RELEVO_RUN_DIR", raising=False)
-    monkeypatch.setattr(os, "geteuid", lambda: 0)
-    assert run_folder(Processes(instance="foo")) == "/run/relevo-foo"
-    assert run_folder(Processes()) is None
-    monkeypatch.setenv("RELEVO_RUN_DIR", "/there")
-    assert run_folder(Processes(instance="foo")) == "/there"

@@ -19,7 +19,8 @@ class Words:
 
     def __init__(self, words: Sequence[str]) -> None:
         self._words = list(words)
-        self._letters = ""  # left of a word such as -Ln
+        self._word = ""  # one such as -Ln: a message names all of it, whichever letter is wrong
+        self._letters = ""  # what is left of it
         self.others: list[str] = []
 
     def command(self) -> str:
@@ -34,7 +35,7 @@ class Words:
                 self._words.insert(0, value)
         else:
             command = COMMAND_LETTERS.get(word[1], "")
-            self._letters = word[2:]
+            self._word, self._letters = word, word[2:]
         if not command:
             raise Usage(TRY_HELP, REFUSED)
         return command
@@ -54,20 +55,20 @@ class Words:
             if word.startswith("--") and len(word) > 2:
                 return self._long(word)
             if word.startswith("-") and len(word) > 1:
-                self._letters = word[1:]
+                self._word, self._letters = word, word[1:]
             else:
                 self.others.append(word)
         letter, self._letters = self._letters[0], self._letters[1:]
         if letter in COMMAND_LETTERS:
-            raise Usage(f"invalid option `-{letter}'")
+            raise Usage(f"invalid option `{self._word}'")
         name = LETTERS.get(letter)
         if name is None:
-            raise Usage(f"-{letter}{self._letters}: unknown option", REFUSED)
+            raise Usage(f"{self._word}: unknown option", REFUSED)
         kind = OPTIONS[name][1]
         if kind == NONE:
             return name, ""
         attached, self._letters = self._letters.removeprefix("="), ""
-        return name, attached or self._argument(f"-{letter}", kind)
+        return name, attached or self._argument(self._word, kind)
 
     def _long(self, word: str) -> tuple[str, str]:
         name, equals, value = word[2:].partition("=")

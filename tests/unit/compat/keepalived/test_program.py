@@ -1,0 +1,174 @@
+"""``relevo-keepalived`` up to where it becomes the daemon: what it answers, and with what it starts one."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import pytest
+from msgspec.structs import asdict
+
+from relevo.compat.keepalived import program
+from relevo.compat.keepalived.options import read
+from relevo.compat.keepalived.program import pid_files_of, run_folder
+from relevo.daemon.launch import Start
+from relevo.daemon.options import Scope
+from relevo.host.files import folders
+from relevo.model.process import PlaneAtStop, Processes
+
+SERVICE = "virtual_server 127.0.9.1 80 {\nprotocol TCP\nreal_server 127.0.0.1 80 {\nTCP_CHECK {\n}\n}\n}\n"
+
+
+class Ran(NamedTuple):
+    status: object
+    out: str
+    err: str
+    start: Start | None
+
+
+Keepalived = Callable[..., Ran]
+
+
+@pytest.fixture
+def keepalived(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> Iterator[Keepalived]:
+    """Runs a command line on a file with a service and a text, on a machine whose /run and /var/lib are in ``tmp_path``."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(program, "PID_FOLDER", str(tmp_path))
+    monkeypatch.setattr(folders, "_runtime_path", lambda given: Path(given or "run"))
+    monkeypatch.setattr(program, "state_directory", lambda given, _: folders.private_directory(Path(given or "state")))
+    monkeypatch.delenv("RELEVO_RUN_DIR", raising=False)
+    monkeypatch.delenv("RELEVO_STATE_DIR", raising=False)
+
+    def run(words: str, text: str = "") -> Ran:
+        parted: list[str] = []
+        started: list[Start] = []
+        monkeypatch.setattr(program, "split", parted.append)
+        monkeypatch.setattr(program, "hand_over", started.append)
+        monkeypatch.setattr(sys, "argv", ["keepalived", "-f", "k.conf", *words.split()])
+        Path("k.conf").write_text(SERVICE + text)
+        with pytest.raises(SystemExit) as end:
+            program.main()
+        assert parted or not started, "only a process that has parted can hand over"
+        return Ran(end.value.code, *capfd.readouterr(), started[0] if started else None)
+
+    umask = os.umask(0o022)
+    yield run
+    os.umask(umask)
+
+
+@pytest.mark.parametrize(
+    ("words", "text", "status", "out", "err"),
+    [
+        ("-v", "", 0, "", "Keepalived v2."),
+        ("-h", "", 0, "", "Usage: keepalived"),
+        ("--signum=RELOAD", "", 0, f"{signal.SIGHUP:d}\n", ""),
+        ("--signum=stop", "", 1, "", "Unknown sigfunc stop"),
+        ("-T", "", 1, "", "md5sum"),
+        ("-Z", "", 1, "", "Unknown option -Z"),
+        ("-t", "", 0, "", ""),
+        ("-t one two", "", 0, "Unexpected argument(s): one two \n", ""),
+        ("-t -x", "", 0, "", "option 'x' has no effect here"),
+        ("-t", "nonsense 5\n", 5, "", "unknown keyword 'nonsense'"),
+        ("-t -i lb1", "@lb1 nonsense 5\n", 5, "", "nonsense"),
+        ("-t -i lb2", "@lb1 nonsense 5\n", 0, "", ""),
+        ("-t", "include later.conf\n", 0, "", "later.conf"),
+        ("-t -f missing", "", 4, "", "missing"),
+        ("-tno/folder", "", 1, "", "Unable to open config-test log file no/folder 2 - "),
+        ("-f missing", "", 6, "", "missing"),
+        ("-u 9z", "", 1, "", "Invalid umask '9z'"),
+    ],
+)
+def test_what_starts_no_daemon(keepalived: Keepalived, words: str, text: str, status: int, out: str, err: str) -> None:
+    ran = keepalived(words, text)
+    assert (ran.status, ran.out, ran.start) == (status, out, None)
+    assert err in ran.err if err else not ran.err
+
+
+def test_messages_of_a_check_are_appended_to_a_log_file_but_not_through_a_link(keepalived: Keepalived) -> None:
+    for _ in range(2):
+        assert keepalived("--config-test=log", "nonsense 5\n") == (5, "", "", None)
+    Path("link").symlink_to("log")
+    assert keepalived("-tlink", "nonsense 5\n").status == 1
+    assert Path("log").read_text().count("unknown keyword 'nonsense'") == 2
+
+
+@pytest.mark.parametrize(
+    ("words", "differences"),
+    [
+        ("-n -l -P -u 027", {"background": False, "console": True, "scope": Scope.VRRP, "umask": 0o027}),
+        ("-m -G -C -u 0x17", {"core_dumps": True, "console": True, "scope": Scope.SERVICES, "umask": 0o027}),
+        ("-M -I -u 535", {"core_dumps": True, "at_stop": PlaneAtStop.KEEP, "umask": 0o027}),
+        ("-R -i lb1 -S local3", {"respawn": False, "config_id": "lb1", "facility": "local3"}),
+    ],
+)
+def test_options_reach_the_daemon(keepalived: Keepalived, words: str, differences: dict[str, object]) -> None:
+    starts: list[Any] = [keepalived(line).start for line in ("", words)]
+    usual, asked = ({**asdict(start), **asdict(start.options), "options": None} for start in starts)
+    assert {name: value for name, value in asked.items() if value != usual[name]} == differences
+
+
+def test_a_file_with_a_mistake_is_run_and_its_dump_has_no_secrets(keepalived: Keepalived, tmp_path: Path) -> None:
+    instance = "vrrp_instance V {\ninterface lo\nvirtual_router_id 1\nauthentication {\nauth_type PASS\nauth_pass sesame\n}\n}\n"
+    ran = keepalived("-d", f"nonsense 5\n{instance}")
+    assert ran.start is not None
+    assert (ran.start.options.file, ran.start.options.in_place_of_keepalived) == (str(tmp_path / "k.conf"), True)
+    assert ("unknown keyword" in ran.err, '"virtual_router_id": 1' in ran.err, "sesame" in ran.err) == (True, True, False)
+
+
+def test_daemons_with_pid_files_or_namespaces_of_their_own_have_folders_of_their_own(
+    keepalived: Keepalived, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def folders_of(words: str) -> tuple[str, str]:
+        start = keepalived(words).start
+        assert start is not None
+        return str(start.options.runtime.relative_to(tmp_path)), str(start.options.state.relative_to(tmp_path))
+
+    assert folders_of("") == folders_of("-p keepalived.pid") == ("run", "state")
+    assert folders_of("-s blue") == ("run-blue", "state/blue")
+    assert folders_of("-p a/router.pid") == folders_of("-p a/router.pid") != folders_of("-p b/router.pid")
+    assert folders_of("-p /proc/none/main")[0].startswith("run-main-"), "a PID file that cannot be written stops nobody"
+    (tmp_path / "state/orders.json").touch()
+    assert folders_of("-s blue") == ("run", "state"), "what a former release has left was its own"
+    monkeypatch.setenv("RELEVO_STATE_DIR", "named")
+    assert folders_of("-s blue") == ("run", "named")
+
+
+@pytest.mark.parametrize(("name", "runs"), [("/usr/sbin/keepalived", True), ("cat", False)])
+def test_a_pid_file_counts_only_while_its_process_is_a_daemon(keepalived: Keepalived, name: str, runs: bool) -> None:
+    with subprocess.Popen([name], executable="cat", stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        assert process.stdin is not None and process.stdout is not None
+        os.write(process.stdin.fileno(), b".")
+        process.stdout.read(1)  # now it has its command line
+        Path("keepalived.pid").write_text(f"{process.pid}\n")
+        ran = keepalived("")
+    assert (ran.status, ran.err) == ((1, f"daemon is already running with PID {process.pid}\n") if runs else (None, ""))
+
+
+@pytest.mark.parametrize(
+    ("options", "processes", "main", "director"),
+    [
+        ([], {}, "/run/keepalived.pid", "/run/vrrp.pid"),
+        ([], {"use_pid_dir": True}, "/run/keepalived/keepalived.pid", "/run/keepalived/vrrp.pid"),
+        ([], {"instance": "foo"}, "/run/keepalived/keepalived_foo.pid", "/run/keepalived/vrrp_foo.pid"),
+        ([], {"net_namespace": "blue"}, "/run/keepalived/keepalived.pid", "/run/keepalived/vrrp.pid"),
+        (["-s", "blue"], {}, "/run/keepalived/keepalived.pid", "/run/keepalived/vrrp.pid"),
+        (["-p", "/tmp/p"], {"instance": "foo"}, "/tmp/p", "/run/keepalived/vrrp_foo.pid"),
+    ],
+)
+def test_pid_files_are_where_keepalived_has_them(options: list[str], processes: dict[str, Any], main: str, director: str) -> None:
+    files = pid_files_of(read(options), Processes(**processes))
+    assert (str(files["main"]), str(files["director"])) == (main, director)
+
+
+def test_an_instance_has_a_run_folder_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("RELEVO_RUN_DIR", raising=False)
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    assert run_folder(Processes(instance="foo")) == "/run/relevo-foo"
+    assert run_folder(Processes()) is None
+    monkeypatch.setenv("RELEVO_RUN_DIR", "/there")
+    assert run_folder(Processes(instance="foo")) == "/there"

@@ -1,0 +1,134 @@
+"""IPVS behind its netlink socket, for machines whose kernel has none. It keeps attributes as they come, and forwards nothing.
+
+It answers as Linux does as far as ``tests/unit/compat/ipvsadm/session.txt`` goes, which a real kernel has to pass too.
+"""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Sequence
+from pathlib import Path
+
+import pytest
+
+from relevo.host.network.netlink import NetlinkError
+from relevo.planes.ipvs import kernel
+from relevo.wire import ipvs_netlink as wire
+from relevo.wire.ipvs_netlink import Command
+from relevo.wire.netlink import attribute, attributes, nested, read_text, read_u32, u32
+
+# The numbers of attributes are those of linux/ip_vs.h.
+SERVICE, SERVER, DAEMON = 1, 2, 3
+SERVICE_KEY, SERVER_KEY = (1, 2, 3, 4, 5), (1, 2)
+SCHEDULER = 6
+NO_CONNECTIONS = u32(7, 0) + u32(8, 0) + u32(9, 0)
+SCHEDULERS = ("rr", "wrr", "wlc", "sh", "mh", "nq")
+
+
+def selected(body: bytes, group: int, kinds: Sequence[int]) -> tuple[tuple[bytes, ...], bytes]:
+    """Return what tells the entry of a request from others, and all its attributes."""
+    entry = attributes(memoryview(body)).get(group, memoryview(b""))
+    return tuple(bytes(attributes(entry).get(kind, b"")) for kind in kinds), bytes(entry)
+
+
+def need(condition: object, otherwise: int) -> None:
+    if not condition:
+        raise NetlinkError(otherwise)
+
+
+class SimulatedIpvs:
+    """Stands in for ``GenericNetlink``. ``told`` has the commands that changed something; each fails with ``error``, if set."""
+
+    def __init__(self) -> None:
+        self.services: dict[object, tuple[bytes, dict[object, bytes]]] = {}
+        self.daemons: dict[object, bytes] = {}
+        self.timeouts = {4: 900, 5: 120, 6: 300}
+        self.told: list[Command] = []
+        self.error = 0
+
+    def ask(self, command: Command, body: bytes = b"", limit_s: float = 0.0) -> memoryview | None:
+        need(not self.error, self.error)
+        key, _ = selected(body, SERVICE, SERVICE_KEY)
+        match command:
+            case Command.GET_INFO:
+                return memoryview(u32(1, 0x010201) + u32(2, 4096))
+            case Command.GET_CONFIG:
+                return memoryview(b"".join(u32(*timeout) for timeout in self.timeouts.items()))
+            case Command.GET_SERVICE:
+                need(key in self.services, errno.ESRCH)
+                return memoryview(nested(SERVICE, self.services[key][0]))
+            case Command.SET_CONFIG:
+                given = attributes(memoryview(body))
+                self.timeouts = {kind: read_u32(given[kind]) or former for kind, former in self.timeouts.items()}
+            case Command.FLUSH:
+                self.services.clear()
+            case Command.ZERO:
+                need(not body or key in self.services, errno.ESRCH)
+            case Command.NEW_DAEMON | Command.DEL_DAEMON:
+                self._daemon(command, body)
+            case Command.NEW_DEST | Command.SET_DEST | Command.DEL_DEST:
+                need(key in self.services, errno.ESRCH)
+                self._server(command, body, self.services[key][1])
+            case _:
+                self._service(command, body)
+        self.told.append(command)
+        return None
+
+    def _service(self, command: Command, body: bytes) -> None:
+        key, service = selected(body, SERVICE, SERVICE_KEY)
+        new = command is Command.NEW_SERVICE
+        need((key in self.services) != new, errno.EEXIST if new else errno.ESRCH)
+        if command is Command.DEL_SERVICE:
+            del self.services[key]
+            return
+        need(read_text(attributes(memoryview(service))[SCHEDULER]) in SCHEDULERS, errno.ENOENT)
+        self.services[key] = service, {} if new else self.services[key][1]
+
+    def _server(self, command: Command, body: bytes, servers: dict[object, bytes]) -> None:
+        key, server = selected(body, SERVER, SERVER_KEY)
+        new = command is Command.NEW_DEST
+        need((key in servers) != new, errno.EEXIST if new else errno.ENOENT)
+        servers[key] = server + NO_CONNECTIONS
+        if command is Command.DEL_DEST:
+            del servers[key]
+
+    def _daemon(self, command: Command, body: bytes) -> None:
+        role, daemon = selected(body, DAEMON, (1,))
+        new = command is Command.NEW_DAEMON
+        need((role in self.daemons) != new, errno.EEXIST if new else errno.ESRCH)
+        usual = wire.Daemon(state=0, interface="", max_length=1472, group="224.0.0.81", port=8848, ttl=1)
+        filled = attributes(attributes(memoryview(wire.encode_daemon(usual)))[DAEMON]) | attributes(memoryview(daemon))
+        self.daemons[role] = b"".join(attribute(kind, bytes(value)) for kind, value in filled.items())
+        if not new:
+            del self.daemons[role]
+
+    def dump(self, command: Command, body: bytes = b"") -> list[memoryview]:
+        need(not self.error, self.error)
+        if command is Command.GET_DAEMON:
+            return [memoryview(nested(DAEMON, daemon)) for daemon in self.daemons.values()]
+        if command is Command.GET_SERVICE:
+            return [memoryview(nested(SERVICE, service)) for service, _ in self.services.values()]
+        _, servers = self.services[selected(body, SERVICE, SERVICE_KEY)[0]]
+        return [memoryview(nested(SERVER, server)) for server in reversed(servers.values())]
+
+    def change(self, changes: Sequence[tuple[Command, bytes]]) -> list[int]:
+        errors = [0] * len(changes)
+        for number, change in enumerate(changes):
+            try:
+                self.ask(*change)
+            except NetlinkError as error:
+                errors[number] = error.errno or 0
+        return errors
+
+    def close(self) -> None:
+        pass
+
+
+def simulate(monkeypatch: pytest.MonkeyPatch, proc: Path) -> SimulatedIpvs:
+    """Have every ``Kernel`` talk to a simulated one. The folder ``proc`` is for its files."""
+    simulated = SimulatedIpvs()
+    monkeypatch.setattr(kernel, "GenericNetlink", lambda family, version: simulated)
+    for reader in ("planes.ipvs.plane", "planes.ipvs.sync", "compat.ipvsadm.tables"):
+        monkeypatch.setattr(f"relevo.{reader}.PROC", proc)
+    monkeypatch.setattr("relevo.planes.ipvs.plane.SYSCTLS", proc)
+    return simulated

@@ -1,0 +1,208 @@
+"""The ipvs plane on a simulated kernel: what it observes, sets and leaves. ``tests/conformance`` sends packets by a real one."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import socket
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from relevo.errors import PlaneError
+from relevo.model import Endpoint, Forwarding, PlaneTimeouts, Protocol, ServiceKey, Sysctl, Tunnel, TunnelChecksum, TunnelKind
+from relevo.model.table import (
+    AddServer,
+    AddService,
+    DeleteServer,
+    EditServer,
+    EditService,
+    Flow,
+    Operation,
+    ServerEntry,
+    ServiceEntry,
+    SyncRole,
+    SyncTask,
+    Traced,
+)
+from relevo.planes.ipvs import convert
+from relevo.planes.ipvs.plane import IpvsPlane
+from relevo.wire import ipvs_sync
+from relevo.wire.ipvs_netlink import Command, Counters, Destination
+from tests.unit.planes.ipvs.simulated import SimulatedIpvs, simulate
+
+WEB = ServiceKey(Protocol.TCP, Endpoint("10.1.0.100", 80))
+DNS = ServiceKey(Protocol.UDP, Endpoint("2001:db8::53", 53))
+FIRST, SECOND = (ServerEntry(endpoint=Endpoint(f"10.2.0.{number}", 8080)) for number in (1, 2))
+MASTER = SyncTask(roles=frozenset({SyncRole.MASTER}), interface="lo", sync_id=51)
+CONNECTIONS = """\
+Pro FromIP   FPrt ToIP     TPrt DestIP   DPrt State       Expires PEName PEData
+TCP 0A010002 CEE8 0A010064 0050 0A020001 1F90 ESTABLISHED     899
+TCP 0A010002 CEE9 0A010064 0050 0A020001 1F90 FIN_WAIT         60
+TCP 0A010002 CEEA 0A010064 0050 0A020001 1F90 SYN_RECV         60
+TCP 0A010003 0000 0A010064 0050 0A020002 1F90 ASSURED           0
+TCP 0A010004 0000 0A010064 FFFF 0A020002 FFFF NONE             30
+IP  0A010005 0000 00000007 0000 0A020002 0000 NONE             30
+SCTP 0A010002 CEE8 0A010064 0050 0A020001 1F90 ESTABLISHED     899
+"""
+
+
+@pytest.fixture(autouse=True)
+def ipvs(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> SimulatedIpvs:
+    (tmp_path / "ip_vs_conn").write_text(CONNECTIONS)
+    return simulate(monkeypatch, tmp_path)
+
+
+def table(plane: IpvsPlane, *operations: Operation) -> dict[ServiceEntry, list[ServerEntry]]:
+    """Return what a plane observes after operations."""
+    assert asyncio.run(plane.apply(operations)) == []
+    return {state.service: [server.server for server in state.servers] for state in asyncio.run(plane.observe())}
+
+
+@pytest.mark.parametrize(
+    "service",
+    [
+        ServiceEntry(key=WEB, scheduler="sh", scheduler_flags=("sh-fallback", "sh-port"), persistence_granularity=32),
+        ServiceEntry(key=WEB, scheduler_flags=("flag-3",), persistence_timeout_s=50, persistence_granularity=24),
+        ServiceEntry(key=DNS, scheduler="mh", scheduler_flags=("mh-port",), one_packet=True, persistence_granularity=64),
+        ServiceEntry(key=ServiceKey.of_mark(7, ipv6=True), persistence_granularity=1),
+    ],
+)
+def test_a_later_daemon_finds_what_a_former_one_has_declared(service: ServiceEntry) -> None:
+    servers = [
+        replace(FIRST, weight=65_535, upper_threshold=10, lower_threshold=5),
+        replace(SECOND, weight=0, forwarding=Forwarding.TUN, tunnel=Tunnel(TunnelKind.GUE, 6080, TunnelChecksum.REMOTE)),
+        ServerEntry(endpoint=Endpoint("2001:db8::1", 53), forwarding=Forwarding.DR),
+    ]
+    table(IpvsPlane(), AddService(service), *(AddServer(service.key, server) for server in servers))
+    assert table(IpvsPlane()) == {service: servers}
+
+
+def test_what_the_kernel_keeps_less_of_is_observed_as_declared_until_another_program_changes_it() -> None:
+    plane, service = IpvsPlane(), ServiceEntry(key=WEB, scheduler="twos", scheduler_flags=("flag-1",))  # which this one lacks
+    server = replace(FIRST, tunnel=Tunnel(TunnelKind.GRE))  # of no meaning for NAT
+    assert table(plane, AddService(service), AddServer(WEB, server)) == {service: [server]}
+    assert [event.grave for event in plane.events()] == [True]
+    assert plane.events() == []
+    table(IpvsPlane(), EditService(ServiceEntry(key=WEB, scheduler="rr")), EditServer(WEB, replace(FIRST, weight=9)))
+    assert [(seen.scheduler, servers) for seen, servers in table(plane).items()] == [("rr", [replace(FIRST, weight=9)])]
+    assert list(table(plane, DeleteServer(WEB, FIRST.endpoint)).values()) == [[]]
+
+
+def test_at_its_end_the_services_of_other_programs_stay() -> None:
+    plane = IpvsPlane()
+    table(IpvsPlane(), AddService(ServiceEntry(key=DNS)))
+    table(plane, AddService(ServiceEntry(key=WEB)))
+    asyncio.run(plane.remove())
+    assert [service.key for service in table(plane)] == [DNS]
+
+
+@pytest.mark.parametrize(("upper", "overloaded"), [(0, False), (5, True), (6, False)])
+def test_a_server_is_overloaded_from_its_upper_threshold_on(upper: int, overloaded: bool) -> None:
+    counted = Destination(
+        address="10.2.0.1", port=80, upper_threshold=upper, active=2, inactive=3, persistent=4, counters=Counters(5, 6, 7, 8, 9)
+    )
+    state = convert.server_state(counted, FIRST)
+    assert (state.overloaded, state.active, state.inactive, state.persistent) == (overloaded, 2, 3, 4)
+    assert [getattr(state.traffic, name) for name in Counters.__struct_fields__[:5]] == [5, 6, 7, 8, 9]
+
+
+def test_time_outs_are_set_with_the_first_use_and_those_not_named_stay() -> None:
+    plane = IpvsPlane(PlaneTimeouts(tcp_s=60))
+    assert asyncio.run(plane.settings()).timeouts == PlaneTimeouts(60, 120, 300)
+    assert asyncio.run(plane.set_timeouts(PlaneTimeouts(udp_s=5))) == ""
+    assert asyncio.run(plane.settings()).timeouts == PlaneTimeouts(60, 120, 5)
+
+
+def test_a_setting_that_is_no_longer_declared_is_as_before_the_first_change(tmp_path: Path) -> None:
+    plane, file = IpvsPlane(), tmp_path / "sync_threshold"
+    file.write_text("3\t50\n")
+    for values in ((1, 10), (2, 20)):
+        assert asyncio.run(plane.set_sysctls([Sysctl("sync_threshold", values)])) == []
+    assert file.read_text() == "2 20"
+    (refusal,) = asyncio.run(plane.set_sysctls([Sysctl("missing", (1,))]))
+    assert ("net.ipv4.vs.missing" in refusal, file.read_text()) == (True, "3 50")
+
+
+def test_an_error_of_the_kernel_is_one_of_the_plane_and_the_next_call_tries_again(ipvs: SimulatedIpvs) -> None:
+    plane, ipvs.error = IpvsPlane(), errno.ENOMEM
+    with pytest.raises(PlaneError, match="Cannot allocate memory"):
+        asyncio.run(plane.observe())
+    ipvs.error = 0
+    assert table(plane) == {}
+
+
+def test_connections_and_templates_are_those_of_the_kernels_list() -> None:
+    listed = asyncio.run(IpvsPlane().connections())
+    assert [(connection.template, connection.mark) for connection in listed] == [(False, 0)] * 3 + [(True, 0)] * 2 + [(True, 7)]
+    first = listed[0]
+    assert (first.client, first.virtual, first.server) == (Endpoint("10.1.0.2", 52968), WEB.endpoint, FIRST.endpoint)
+    assert (first.state, first.expires_s) == ("ESTABLISHED", 899)
+
+
+@pytest.mark.parametrize(("expires", "by"), [("0", Traced.TEMPLATE), ("1", Traced.SCHEDULER)])
+def test_the_kernels_setting_says_whether_a_template_leads_to_a_server_of_weight_0(
+    tmp_path: Path, expires: str, by: Traced
+) -> None:
+    plane, service = IpvsPlane(), ServiceEntry(key=WEB, persistence_timeout_s=50, persistence_granularity=32)
+    (tmp_path / "expire_quiescent_template").write_text(f"{expires}\n")
+    table(plane, AddService(service), AddServer(WEB, FIRST), AddServer(WEB, replace(SECOND, weight=0)))
+    assert asyncio.run(plane.trace(Flow(Endpoint("10.1.0.3", 4000), WEB.endpoint))).by is by
+
+
+def test_sync_daemons_are_started_and_stopped_only_where_the_task_differs(ipvs: SimulatedIpvs) -> None:
+    plane, both = IpvsPlane(), replace(MASTER, roles=frozenset(SyncRole))
+    start, stop = Command.NEW_DAEMON, Command.DEL_DAEMON
+    for task, commands in [
+        (MASTER, [start]),
+        (MASTER, []),
+        (both, [start]),
+        (replace(both, max_length=1400), [stop, stop, start, start]),
+        (replace(MASTER, sync_id=52), [stop, stop, start]),
+        (None, [stop]),
+    ]:
+        ipvs.told.clear()
+        assert (asyncio.run(plane.synchronise(task, print)), ipvs.told) == ("", commands)
+    assert asyncio.run(plane.sync_state(counted=False)) is None
+
+
+def test_the_sync_daemons_of_another_program_are_shown_and_left_alone(tmp_path: Path) -> None:
+    asyncio.run(IpvsPlane().synchronise(MASTER, print))
+    (tmp_path / "ip_vs_conn_sync").write_text("TCP 0A010002 CEE8 0A010064 0050 0A020001 1F90 ESTABLISHED SYNC 899\n")
+    plane = IpvsPlane()
+    asyncio.run(plane.synchronise(None, print))
+    counted, uncounted = (asyncio.run(plane.sync_state(counted=counted)) for counted in (True, False))
+    assert counted is not None and uncounted is not None
+    assert (counted.roles, counted.interface, counted.sync_id, counted.port) == ((SyncRole.MASTER,), "lo", 51, 8848)
+    assert (counted.local, counted.received, uncounted.local, uncounted.received) == (0, 1, None, None)
+
+
+@pytest.mark.parametrize(
+    ("task", "keyword"), [(replace(MASTER, peers=("10.0.0.2",)), "peer"), (replace(MASTER, key_file="key"), "lvs_sync_key")]
+)
+def test_a_task_that_the_kernel_cannot_do_is_not_done_by_half(ipvs: SimulatedIpvs, task: SyncTask, keyword: str) -> None:
+    plane = IpvsPlane()
+    problem = asyncio.run(plane.synchronise(task, print))
+    state = asyncio.run(plane.sync_state(counted=False))
+    assert state is not None
+    assert (keyword in problem, ipvs.told, state.problem, state.roles, state.sync_id) == (True, [], problem, (), 51)
+
+
+def test_before_a_hand_over_a_master_sends_what_a_peer_can_take_over() -> None:
+    plane = IpvsPlane()
+    with socket.socket(type=socket.SOCK_DGRAM) as peer:
+        peer.settimeout(5)
+        peer.bind(("127.0.0.1", 0))
+        task = replace(MASTER, group="127.0.0.1", port=peer.getsockname()[1])
+        for roles, count in (({SyncRole.BACKUP}, 0), ({SyncRole.MASTER}, 4)):
+            asyncio.run(plane.synchronise(replace(task, roles=frozenset(roles)), print))
+            assert asyncio.run(plane.complete_sync()) == count
+        entries = ipvs_sync.decode(peer.recv(2000), 51).entries
+    template = ipvs_sync.TEMPLATE | ipvs_sync.INACTIVE
+    assert [(entry.client_port, entry.state, entry.flags, entry.seconds, entry.mark) for entry in entries] == [
+        (52968, 1, 0, 0, 0),
+        (52969, 4, ipvs_sync.INACTIVE, 0, 0),
+        (0, 1, template, 1, 0),
+        (0, 0, template, 30, 7),
+    ]
