@@ -49,6 +49,11 @@ new EventSource("/live?of=/").onmessage = ({data}) => {
 };
 """
 SERVER = "/server?service=TCP+192.168.6.240%3A80&name=192.168.6.4%3A80"
+COLOUR = 'return getComputedStyle(document.querySelector("#service p")).color'
+EDGES = """
+const cells = [...document.querySelectorAll("td")].filter((cell) => cell.textContent.includes(arguments[0]));
+return cells.map((cell) => cell.getBoundingClientRect().right);
+"""
 
 
 def with_web(folder: Path) -> tuple[str, ...]:
@@ -191,6 +196,29 @@ def test_without_scripts_everything_is_there_in_spanish_too(shown: Cluster) -> N
         assert "192.168.6.5:80 UP" in text(opened)
         opened.find_element("link text", "English").click()
         assert "Real servers" in text(opened)
+
+
+def test_a_phone_shows_reasons_and_that_a_service_lacks_a_server(shown: Cluster) -> None:
+    server = shown.topology.server_at("192.168.6.4")
+    with browser(shown, shown.topology.directors[0]) as opened:
+        sign_in(opened)
+        opened.get(HERE + SERVICE)
+        colour = opened.execute_script(COLOUR)
+        shown.stop_service(server, server.services[0])
+        try:
+            wait_until(lambda: "192.168.6.4:80 DOWN" in text(opened), 20, "the server is out")
+            wait_until(lambda: opened.execute_script(COLOUR) != colour, 5, "the sentence of the service is not green")
+            for width in (320, 400):
+                phone = {"width": width, "height": 800, "deviceScaleFactor": 1, "mobile": False}
+                opened.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", phone)
+                for page in ("/", SERVICE, SERVER, "/events"):
+                    opened.get(HERE + page)
+                    edges = opened.execute_script(EDGES, "connection refused")
+                    assert edges, page
+                    assert max(edges) <= width, page
+        finally:
+            shown.start_service(server, server.services[0])
+        wait_until(lambda: "- UP" in shown.inbox(shown.topology.directors[0])[-1]["text"], 20, "the server is back")
 
 
 @pytest.mark.parametrize("dark", [False, True])

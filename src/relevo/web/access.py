@@ -29,6 +29,7 @@ SAFE: Final = ("GET", "HEAD", "OPTIONS")
 """Methods that change nothing (RFC 9110 §9.2.1)."""
 LOCAL: Final = ("localhost",)
 """Names that lead to the machine of the browser, whoever declares what."""
+_OF_PROXIES: Final = "Have a reverse proxy pass the header Host on (nginx: proxy_set_header Host $host;)"
 
 
 class Right(enum.IntEnum):
@@ -79,16 +80,19 @@ class Access(NamedTuple):
         host = _name(headers.get("host", ""))
         # An address can belong to nobody else; a name leads wherever its owner says.
         if not self.trusted and not _is_address(host) and host not in (*LOCAL, *self.host_names):
-            return Refusal(
-                HTTPStatus.MISDIRECTED_REQUEST, "this node is not known by that name: write host_name into the web block"
-            )
+            unknown = "this node is not known by that name: write host_name into the web block"
+            return Refusal(HTTPStatus.MISDIRECTED_REQUEST, f"{unknown}. {_OF_PROXIES}")
         if method in SAFE:
             return None
         # Browsers say which site sends a request, old ones by Origin alone. Other programs say nothing, and have no cookie.
         site = headers.get("sec-fetch-site", "")
         origin = headers.get("origin", "")
-        foreign = site not in ("", "same-origin", "none") or (origin and _name(origin.partition("://")[2]) != host)
-        return Refusal(HTTPStatus.FORBIDDEN, "another site sends this") if foreign else None
+        if site not in ("", "same-origin", "none"):
+            return Refusal(HTTPStatus.FORBIDDEN, "another site sends this")
+        if origin and _name(origin.partition("://")[2]) != host:  # without TLS, browsers send no Sec-Fetch-Site that would tell
+            either = "another site sends this, or a proxy hides the name that the browser has asked for"
+            return Refusal(HTTPStatus.FORBIDDEN, f"{either}. {_OF_PROXIES}, and write that name as host_name into the web block")
+        return None
 
 
 def _name(host: str) -> str:

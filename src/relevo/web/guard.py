@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 from starlette.datastructures import Headers, MutableHeaders
-from starlette.responses import Response
+from starlette.responses import PlainTextResponse, Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from relevo.errors import ControlError, DaemonFault, NoAnswer, UnknownName
@@ -65,7 +65,9 @@ class Guard:
         headers = Headers(scope=scope)
         refused = self._access.refusal(scope["method"], headers)
         if refused is not None:
-            await failure(*refused)(scope, receive, send_with_headers)
+            is_read = "text/html" in headers.get("accept", "")  # by somebody in a browser, and not by a program
+            answer = PlainTextResponse(f"{refused.reason}.\n", refused.status) if is_read else failure(*refused)
+            await answer(scope, receive, send_with_headers)
             return
         scope["right"] = self._access.right(headers)
         scope["access"] = self._access

@@ -103,6 +103,8 @@ def _describe_type(shape: dict[str, Any], described: Descriptions) -> None:
     for name, field in shape.get("properties", {}).items():
         if described[name]:  # others refer to a type that says it
             field["description"] = described[name]
+        if field.get("minItems") and field.get("default") == []:  # it may be left out, but not be given empty
+            del field["default"]
     # A structure that is sent as an array (``array_like``) has no names there.
     for (name, text), field in zip(described.items(), shape.get("prefixItems", ()), strict=False):
         field.update(title=name, description=text)
@@ -113,7 +115,7 @@ def _describe(operation: Operation, components: dict[str, Any]) -> dict[str, Any
     described: dict[str, Any] = {
         "tags": [operation.group],
         "summary": operation.summary,
-        "operationId": operation.path.strip("/").replace("/", "_"),
+        "operationId": _name_of(operation),
         "responses": {
             "200": _EVENTS if operation is STREAM else {"description": "Done.", "content": _json(operation.gives)},
             **{status: {"$ref": f"#/components/responses/{status}"} for status in _FAILURES},
@@ -137,6 +139,13 @@ def _describe(operation: Operation, components: dict[str, Any]) -> dict[str, Any
         described["responses"]["200"]["headers"] = _TAG
         described["responses"]["304"] = {"description": "The client has this answer already.", "headers": _TAG}
     return described
+
+
+def _name_of(operation: Operation) -> str:
+    """Return the name that generated clients give an operation. Of two with one path, the one that reads has the plain name."""
+    name = operation.path.strip("/").replace("/", "_")
+    shares_path = any(other.path == operation.path and other is not operation for other in OPERATIONS)
+    return f"{name}_change" if shares_path and operation.method != "GET" else name
 
 
 def _query(described: dict[str, Any]) -> dict[str, Any]:

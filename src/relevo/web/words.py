@@ -47,6 +47,15 @@ def preferred(accepted: str) -> str:
 
 
 SPANISH: Final[dict[str, str]] = {
+    # -- states of events
+    "done": "hecho",
+    "refused": "rechazado",
+    "failed": "fallido",
+    "stopping": "parando",
+    "ended": "terminado",
+    "restarted": "reiniciado",
+    "in sync": "sincronizado",
+    "not in sync": "sin sincronizar",
     # -- pages
     "{} ago": "hace {}",
     "Actions": "Acciones",
@@ -100,6 +109,7 @@ SPANISH: Final[dict[str, str]] = {
     "Scheduler": "Planificador",
     "Search": "Buscar",
     "Search everything": "Buscar en todo",
+    "Search this page": "Buscar en esta página",
     "Selected servers": "Servidores elegidos",
     "Send a test alert": "Enviar un aviso de prueba",
     "Servers": "Servidores",

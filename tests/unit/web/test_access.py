@@ -104,6 +104,16 @@ def test_another_site_cannot_use_the_cookie_of_a_browser(headers, status):
     assert [type(request) for request in daemon.asked] == [schema.Reload] * 2 * (status == 200)
 
 
+@pytest.mark.parametrize(("host", "status"), [("127.0.0.1:9165", 403), ("upstream", 421)])
+def test_behind_a_proxy_that_hides_the_name_a_browser_is_told_what_to_do(host, status):
+    asker = Asker(FakeDaemon(), Access(READER, WRITER, ("lb.example.com",)), origin="https://lb.example.com", accept="text/html")
+    answer = asker("/login", "POST", f"token={WRITER}".encode(), host=host)
+    assert (answer.status, answer.headers["content-type"]) == (status, "text/plain; charset=utf-8")
+    assert "proxy_set_header Host $host;" in answer.body
+    assert "host_name" in answer.body
+    assert asker("/login", "POST", f"token={WRITER}".encode(), host="lb.example.com").status == 303
+
+
 def test_who_signs_in_gets_a_cookie_that_no_script_reads():
     asker = Asker(FakeDaemon(), Access(READER, WRITER))
     assert asker("/login", "POST", b"token=wrong").status == 403

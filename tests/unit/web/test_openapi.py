@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import json
 from types import SimpleNamespace
 from typing import Any
 
+import msgspec
 import pytest
 
 from relevo.observe import history
@@ -32,6 +34,20 @@ def test_every_type_field_and_argument_is_described() -> None:
                 f"{path} {parameter['name']}" for parameter in operation.get("parameters", ()) if not parameter["description"]
             ]
     assert {*silent} <= PLAIN
+
+
+def test_every_operation_has_a_name_of_its_own() -> None:
+    names = [operation["operationId"] for methods in document()["paths"].values() for operation in methods.values()]
+    assert sorted(names) == sorted({*names})
+
+
+def test_every_default_is_a_value_that_its_schema_allows() -> None:
+    jsonschema = pytest.importorskip("jsonschema_rs")
+    fields = {f"{name}.{key}": field for name, shape in SCHEMAS.items() for key, field in shape.get("properties", {}).items()}
+    components = {"components": {"schemas": SCHEMAS}}
+    defaults = {name: field for name, field in json.loads(msgspec.json.encode(fields)).items() if "default" in field}
+    assert len(defaults) > 100
+    assert [name for name, field in defaults.items() if not jsonschema.is_valid(field | components, field["default"])] == []
 
 
 @pytest.mark.parametrize("source", [None, "class Event(", ImportError()])

@@ -20,6 +20,8 @@ from tests.unit.observe.test_verdict import NOW, REFUSED, server, service
 FOLDER = Path(web.__file__).parent
 TERMS = {"tls", "not http", "status", "digest", "regex", "number in a file", "bfd session", "agent says"}
 """Failures of checks by the names of their settings, which are the same in Spanish."""
+EVENT_STATES = {"done", "refused", "failed", "started", "stopping", "ended", "restarted", "in sync", "not in sync"}
+"""The states of events that are words, and no names in capitals."""
 SPEAKERS = {"Sentence": (0,), "translate": (0,), "word": (1,), "plain": (1,), "problem": (1, 3)}
 """Functions, and which of their arguments are said."""
 
@@ -42,7 +44,7 @@ def said() -> set[str]:
     reasons = {
         text for text in (*SENTENCES.values(), *Failure, *(kind.advice for kind in Kind)) if re.search("[a-z]{2}", text)
     } - TERMS
-    return words | reasons | set(explain.WAITING.values()) | {label for label, _, _ in pages.PLOTS}
+    return words | reasons | EVENT_STATES | set(explain.WAITING.values()) | {label for label, _, _ in pages.PLOTS}
 
 
 def test_spanish_is_complete_and_has_nothing_that_nobody_says():
