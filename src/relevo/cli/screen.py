@@ -28,10 +28,12 @@ import msgspec
 
 from relevo.api import schema
 from relevo.model import ServerMode
+from relevo.model.problems import Level
 from relevo.observe import explain
+from relevo.observe.alike import foremost
 from relevo.observe.explain import Sentence, span, title
 from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
-from relevo.observe.verdict import Level, verdict
+from relevo.observe.verdict import verdict
 from relevo.web.orders import QUESTIONS, remains_without
 
 
@@ -331,7 +333,7 @@ class Screen(msgspec.Struct):
         if self.error:
             lines.append([(f"no answer for {span(now - self.silent_since)}, what follows is old: {self.error}", Style.BAD)])
         problems = verdict(snapshot).problems  # the worst come first
-        for problem in problems[:MAX_PROBLEMS]:
+        for problem in foremost(problems, MAX_PROBLEMS):
             level = f"{problem.level.upper()} "
             first, *more = wrap(str(problem), max(20, width - len(level))) or [""]
             lines.append([(level, LEVELS[problem.level]), (first, Style.PLAIN)])

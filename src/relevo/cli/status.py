@@ -20,6 +20,9 @@ from relevo.observe.plan import line_of
 @click.option("-L", "--listing", is_flag=True, help="The table of services as ipvsadm -L -n prints it.")
 @click.option("-p", "--problems", is_flag=True, help="Only what is wrong.")
 @click.option("-a", "--all", "everything", is_flag=True, help="Everything, also where it does not fit the terminal.")
+@click.option(
+    "--plugin", is_flag=True, help="For Nagios, Icinga and their kin: a line with performance data, and their statuses."
+)
 @click.argument("name", nargs=-1, shell_complete=completion.everything)
 @run_dir_option
 def status(name: tuple[str, ...], **options: Any) -> None:
@@ -29,6 +32,8 @@ def status(name: tuple[str, ...], **options: Any) -> None:
 
     Exit 0 if all is well, 3 with warnings, 4 when clients feel it, and 1 if the daemon does not answer, or has nothing of that
     name. With --json or --listing exit 0 whenever it answers.
+
+    With --plugin exit 0 if all is well, 1 with warnings, 2 when clients feel it, and 3 whenever that is not known.
     """
     show(*name, **options)
 

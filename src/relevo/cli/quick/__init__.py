@@ -24,7 +24,14 @@ _JSON: Final = {"-j": "as_json", "--json": "as_json"}
 _ASKING: Final = {**_JSON, "--run-dir": "run_dir"}
 OPTIONS: Final = {
     "check": {**_JSON, "--offline": "offline", "--strict": "strict", "-q": "quiet", "--quiet": "quiet"},
-    "status": {**_ASKING, "-p": "problems", "--problems": "problems", "-a": "everything", "--all": "everything"},
+    "status": {
+        **_ASKING,
+        "-p": "problems",
+        "--problems": "problems",
+        "-a": "everything",
+        "--all": "everything",
+        "--plugin": "plugin",
+    },
     "events": {**_ASKING, "-f": "follow", "--follow": "follow"},
 }
 """The options that a usual call has, and the parameter that each sets."""

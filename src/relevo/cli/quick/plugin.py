@@ -1,0 +1,83 @@
+"""``relevo status --plugin``: the verdict as Nagios, Icinga and their kin read it.
+
+::
+
+    RELEVO WARNING - TCP 192.0.2.80:80 lacks servers: 1 of 2 servers fail | problems=1;;;0 masters=1;;;0;1 servers_up=1;;;0;2 …
+
+The form is that of the Monitoring Plugins Development Guidelines: the exit status is the state, the first line says why, and
+performance data follow its ``|``. Everything goes to standard output, as nothing else is read.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from typing import Final, NoReturn
+
+from relevo.cli.output import echo
+from relevo.errors import RelevoError
+from relevo.model.problems import Level
+from relevo.observe.alike import foremost
+from relevo.observe.snapshot import Snapshot
+from relevo.observe.verdict import Verdict, verdict
+
+STATUS: Final = {Level.OK: 0, Level.WARNING: 1, Level.CRITICAL: 2}
+UNKNOWN: Final = 3
+MOST_PROBLEMS: Final = 10
+LONGEST_TEXT: Final = 300
+"""Characters of a problem. Agents such as NRPE cut a long output, and the performance data must come before the cut."""
+
+
+def report(look: Callable[[], Snapshot]) -> NoReturn:
+    """Print the state of the snapshot that ``look`` returns, and end with it."""
+    try:
+        snapshot = look()
+        health = verdict(snapshot)
+        lines, status = _lines(health, snapshot), STATUS[health.level]
+    except RelevoError as error:
+        unknown(f"{error} ({error.hint})" if error.hint else str(error))
+    except Exception as error:  # Python would end with 1, which is read as a warning
+        unknown(f"{type(error).__name__}: {error}")
+    echo("\n".join(lines))
+    sys.exit(status)
+
+
+def unknown(why: str) -> NoReturn:
+    """Say that the state is not known, and end so."""
+    echo(f"RELEVO UNKNOWN - {_text(why)}")
+    sys.exit(UNKNOWN)
+
+
+def _lines(health: Verdict, snapshot: Snapshot) -> list[str]:
+    worst, *others = health.problems or ("all is well",)
+    more = f" (and {len(others)} more)" if others else ""
+    first = f"RELEVO {health.level.upper()} - {_text(str(worst))}{more} | {_performance(health, snapshot)}"
+    return [
+        first,
+        *(f"{problem.level.upper()} {_text(str(problem))}" for problem in foremost(health.problems, MOST_PROBLEMS)[1:]),
+    ]
+
+
+def _performance(health: Verdict, snapshot: Snapshot) -> str:
+    """Return ``label=value;warning;critical;least;most`` of each figure; the unit ``c`` marks a counter."""
+    problems = f"problems={len(health.problems)};;;0"
+    if not all(worker.answered for worker in snapshot.workers):
+        return problems  # its side of the snapshot is empty, and a graph would show zeros
+    instances, services = snapshot.director.instances, snapshot.balancer.services
+    servers = [server for service in services for server in service.servers if not server.sorry]
+    return " ".join(
+        (
+            problems,
+            f"masters={sum(instance.state == 'MASTER' for instance in instances)};;;0;{len(instances)}",
+            f"services_up={sum(service.up for service in services)};;;0;{len(services)}",
+            f"servers_up={sum(server.up for server in servers)};;;0;{len(servers)}",
+            f"active={sum(server.active for service in services for server in service.servers)};;;0",
+            f"connections={sum(service.connections for service in services)}c",
+        )
+    )
+
+
+def _text(text: str) -> str:
+    """Return words of servers and files as one line, in which no ``|`` begins performance data."""
+    line = " ".join(text.replace("|", "/").split())
+    return line if len(line) <= LONGEST_TEXT else f"{line[:LONGEST_TEXT]}..."

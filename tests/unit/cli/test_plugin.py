@@ -1,0 +1,63 @@
+"""``relevo status --plugin`` has the exit statuses and the first line of a monitoring plugin."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from relevo.cli.quick.plugin import report
+from relevo.observe.snapshot import Snapshot, WorkerSnapshot
+from tests.unit.observe.test_verdict import DOWN, NOW, REFUSED, node, server, service
+
+FIGURE = r"[a-z_]+=\d+(c|;;;0(;\d+)?)"
+
+
+def reported(snapshot: Snapshot, capsys: pytest.CaptureFixture[str]) -> tuple[object, list[str]]:
+    with pytest.raises(SystemExit) as end:
+        report(lambda: snapshot)
+    return end.value.code, capsys.readouterr().out.splitlines()
+
+
+@pytest.mark.parametrize(
+    ("shown", "status", "words", "figure"),
+    [
+        (service(server(1), server(2)), 0, "OK - all is well", "servers_up=2;;;0;2"),
+        (service(server(1), server(2, **DOWN)), 1, "WARNING - TCP 192.0.2.80:80 lacks servers", "servers_up=1;;;0;2"),
+        (service(server(1, **DOWN), up=False), 2, "CRITICAL - TCP 192.0.2.80:80 is down", "services_up=0;;;0;1"),
+    ],
+)
+def test_the_level_is_the_exit_status(shown, status, words, figure, capsys):
+    code, (line,) = reported(node(shown), capsys)
+    text, figures = line.split(" | ")
+    assert (code, text.startswith(f"RELEVO {words}")) == (status, True)
+    assert re.fullmatch(f"{FIGURE}( {FIGURE})*", figures)
+    assert figure in figures.split()
+
+
+def test_words_of_a_server_make_no_performance_data_and_no_long_output(capsys):
+    hostile = DOWN | {"checks": (replace(REFUSED, last_result="no | masters=9\nRELEVO OK " * 100),)}
+    services = [service(server(number, **hostile), up=False, address=f"192.0.2.{number}") for number in range(1, 200)]
+    _, lines = reported(node(*services), capsys)
+    assert "masters=9" in lines[0]
+    assert "".join(lines).count("|") == 1
+    assert not any(line.startswith("RELEVO") for line in lines[1:])
+    assert len("\n".join(lines)) < 4000
+
+
+def test_figures_that_a_silent_process_has_are_left_out(capsys):
+    silent = WorkerSnapshot(role="balancer", pid=1, restarts=0, since_at=NOW, answered=False)
+    code, lines = reported(replace(node(), workers=(silent,)), capsys)
+    assert (code, lines[0].split(" | ")[1]) == (2, "problems=1;;;0")
+
+
+@pytest.mark.parametrize("words", ["", "-j", "-L", "--no-such-option", "two names"])
+def test_whatever_is_not_known_is_3(words: str, tmp_path: Path) -> None:
+    argv = [sys.executable, "-m", "relevo", "status", "--plugin", "--run-dir", str(tmp_path), *words.split()]
+    done = subprocess.run(argv, capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stderr) == (3, "")
+    assert re.fullmatch(r"RELEVO UNKNOWN - [^|\n]+\n", done.stdout)
