@@ -10,7 +10,7 @@ They are effects of a node, and messages of a worker, as they are. The superviso
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 
 import msgspec
 
@@ -21,7 +21,7 @@ from relevo.severity import Severity
 
 
 class Symptom(Log, frozen=True, tag=True, kw_only=True):
-    """A line about a condition that ``observe.verdict`` reads from the snapshot: the state holds it, and nobody else has to."""
+    """A line about a condition that needs no ``Hold`` here: ``observe.verdict`` reads it from the state, or another holds it."""
 
     severity: Severity = Severity.WARNING
     kind: Kind
@@ -63,6 +63,16 @@ Say = Callable[[Said], None]
 def hold_if(kind: Kind, subject: str, why: Reason | str | None, level: Level = Level.WARNING, ask: str = "") -> Hold | Release:
     """Return what to say after an attempt: the condition if there is a reason for it, else its end."""
     return Hold(kind, subject, why, level, ask) if why else Release(kind, subject)
+
+
+def hold_these(kind: Kind, reasons: Mapping[str, Reason | str], ask: str = "") -> list[Hold | Release]:
+    """Return what to say after a look at all that may have a condition: these subjects have it for these reasons, no others."""
+    return [*(Hold(kind, subject, why, ask=ask) for subject, why in reasons.items()), Release(kind, but=frozenset(reasons))]
+
+
+def limited(worker: str, lacking: Sequence[str]) -> Hold | Release:
+    """Return what a new worker says of that which the system has refused to give it, or to take from it."""
+    return hold_if(Kind.PROCESS_LIMITED, f"process {worker}", "; ".join(lacking), ask="relevo doctor")
 
 
 def own_fault(what: str, error: BaseException | str) -> Incident:

@@ -24,6 +24,7 @@ from relevo.node.director.effects import (
     AddLink,
     AddRoute,
     Announce,
+    AskWhoHas,
     ClosePort,
     Confirm,
     Effect,
@@ -224,13 +225,13 @@ class Host:
                     advert, envelope = payload, Envelope(source, destination, TTL)
                 self._give(PacketReceived(frozenset((router,)), advert, envelope))
 
-    def hear(self, segment: str, sender: str, address: str) -> None:
-        """Hear that another host has announced an address, on every link of the segment."""
+    def hear(self, segment: str, sender: str, address: str, *, announced: bool = True) -> None:
+        """Hear that another host has announced an address or answered for it, on every link of the segment."""
         if address in self._heard:
             for link in self.kernel.links.values():
                 if link.up and self._segment(link) == segment:
                     hardware_address = sender.encode().ljust(6, b"\0")[:6]  # any will do that differs between hosts
-                    self._give(AddressClaimed(address, link.name, hardware_address))
+                    self._give(AddressClaimed(address, link.name, hardware_address, announced))
 
     def _receives(self, spec: PortSpec, segment: str, source: str, destination: str) -> bool:
         if (":" in source) is not (":" in spec.source):
@@ -241,9 +242,10 @@ class Host:
         # A socket is bound to the index of its link: it is deaf when a link of the same name has taken the place of that.
         if link is None or link.index != spec.link.index or not link.up or self._segments.get(link.name) != segment:
             return False
-        return destination == spec.group or (not spec.group and self._has(destination))
+        return destination == spec.group or (not spec.group and self.has(destination))
 
-    def _has(self, address: str) -> bool:
+    def has(self, address: str) -> bool:
+        """Whether the kernel answers for an address."""
         return is_local_everywhere(address) or any(present.set.address == address for present in self.kernel.addresses)
 
     def _give(self, observed: Input) -> None:
@@ -327,6 +329,9 @@ class Host:
                 present = self.kernel.links.get(link.name)
                 if present is not None and present.up:
                     self.simulation.announce(self, self._segment(present), address)
+            case AskWhoHas(link=link, address=address):
+                if (present := self.kernel.links.get(link.name)) is not None and present.up:
+                    self.simulation.ask(self, self._segment(present), address)
             case SessionChanged():
                 self.sessions.append(effect)
             case HearClaims(addresses=addresses):
@@ -341,7 +346,7 @@ class Host:
                 self.local = effect
 
     def _open(self, router: str, spec: PortSpec) -> PortOpened | PortFailed:
-        if not self._has(spec.source):
+        if not self.has(spec.source):
             return PortFailed(router, f"cannot bind {spec.source}: Cannot assign requested address")
         self._ports[router] = spec
         return PortOpened(router)
@@ -353,7 +358,7 @@ class Host:
             return ""
         if self.firewall:
             return "Operation not permitted"
-        if not self._has(spec.source):
+        if not self.has(spec.source):
             return "Cannot assign requested address"
         if spec.link is None:
             self.simulation.carry(self, "", effect.destination, spec.source, effect.payload)

@@ -8,6 +8,7 @@ from __future__ import annotations
 import heapq
 import random
 from collections.abc import Callable
+from functools import partial
 from itertools import count
 from typing import Final, Protocol
 
@@ -45,8 +46,12 @@ class Member(Protocol):
         """Act on what is due."""
         ...
 
-    def hear(self, segment: str, sender: str, address: str) -> None:
-        """Hear that a host has announced an address."""
+    def hear(self, segment: str, sender: str, address: str, *, announced: bool = True) -> None:
+        """Hear that a host has announced an address, or has answered for it."""
+        ...
+
+    def has(self, address: str) -> bool:
+        """Whether it answers for an address."""
         ...
 
     def deliver(self, segment: str, source: str, destination: str, payload: bytes) -> None:
@@ -94,6 +99,13 @@ class Simulation:
         for host in self.hosts.values():
             if host is not sender and host.name not in lan.cut:
                 self.at(self.now + LATENCY_S, lambda host=host: host.hear(segment, sender.name, address))  # type: ignore[misc]
+
+    def ask(self, asker: Member, segment: str, address: str) -> None:
+        """Have the other hosts of a segment answer that have an address. The neighbours learn nothing by that."""
+        cut = self.segment(segment).cut
+        for host in self.hosts.values():
+            if host is not asker and cut.isdisjoint((host.name, asker.name)) and host.has(address):
+                self.at(self.now + 2 * LATENCY_S, partial(asker.hear, segment, host.name, address, announced=False))
 
     def run(self, until: float) -> Simulation:
         """Process every event up to then."""

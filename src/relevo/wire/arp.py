@@ -37,6 +37,13 @@ def gratuitous_arp(hardware_address: bytes, address: str) -> bytes:
     return (ethernet + body).ljust(_SHORTEST_FRAME, b"\0")
 
 
+def probe(hardware_address: bytes, address: str) -> bytes:
+    """Build the frame that asks who has ``address``, from 0.0.0.0: nobody learns anything by it (RFC 5227 §2.1.1)."""
+    ethernet = BROADCAST + hardware_address + struct.pack("!H", ETHERTYPE)
+    body = _ARP.pack(*_KINDS, _REQUEST, hardware_address, bytes(4), bytes(6), packed_ipv4(address))
+    return (ethernet + body).ljust(_SHORTEST_FRAME, b"\0")
+
+
 def read_claim(body: bytes) -> Claim | None:
     """Return what the sender of an ARP message says of himself; ``None`` if it is none of Ethernet and IPv4, or says nothing."""
     if len(body) < _ARP.size:

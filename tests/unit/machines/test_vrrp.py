@@ -7,6 +7,7 @@ import pytest
 
 from relevo.errors import ImpossibleTransition
 from relevo.machines.events import Log
+from relevo.machines.said import Incident
 from relevo.machines.vrrp import (
     Announce,
     AskGroup,
@@ -31,6 +32,7 @@ from relevo.machines.vrrp import (
 )
 from relevo.machines.vrrp.limits import MAX_SOURCES
 from relevo.model import GarpPolicy, VirtualAddress, VrrpTransport
+from relevo.model.problems import Mishap
 from relevo.severity import Severity
 from tests.unit.machines.exerciser import assert_sound, force, walk
 from tests.unit.machines.routers import (
@@ -290,7 +292,7 @@ def test_a_backup_waits_again_after_each_advert_of_its_own_priority_or_above(pri
 def test_a_tie_is_warned_of_once_a_peer():
     machine = backup()
     warning = f"(VI_1) WARNING - equal priority 100 advert received from {LOW}: the higher address wins"
-    assert machine.receive(heard(100, LOW), 1.0) == [Log(warning, Severity.WARNING)]
+    assert machine.receive(heard(100, LOW), 1.0) == [Incident(warning, kind=Mishap.ADVICE)]
     assert machine.receive(heard(100, LOW), 2.0) == []
     assert len(machine.receive(heard(100, HIGH), 3.0)) == 1
 

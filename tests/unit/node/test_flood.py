@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from relevo.machines.said import Release
 from relevo.machines.vrrp import State
 from relevo.model import Configuration, VrrpTransport
+from relevo.model.problems import Kind
 from relevo.node.director.effects import LimitSenders
 from relevo.node.director.observation import Configure, PacketReceived, PortOpened
 from relevo.node.flood import KNOWN_S, MAX_SENDERS, QUIET_S, SENDER_PER_S, USELESS_PER_S, FloodGuard
@@ -125,13 +127,13 @@ def test_a_backup_in_a_flood_stays_backup_and_hears_its_master():
     assert machine(host).state is State.BACKUP
     assert machine(host).master_address == PEER
     flood = [line for line in texts(host) if "flood" in line]
-    assert flood == [f"(V) a flood of adverts, the last from 10.9.2.3: listening to {PEER} and one in 1024 packets of others"]
+    assert flood == [f"V hears a flood of adverts: the last from 10.9.2.3: listening to {PEER} and one in 1024 packets of others"]
     wait(host, 2.0)
     receive_advert(host, 200)
     for _ in range(12):
         wait(host, 1.0)
         receive_advert(host, 200)
-    assert [line for line in texts(host) if "flood" in line][1:] == ["(V) the flood of adverts has ended"]
+    assert [line for line in texts(host) if "flood" in line][1:] == ["no longer: V hears a flood of adverts"]
     assert machine(host).state is State.BACKUP
 
 
@@ -143,7 +145,7 @@ def test_adverts_of_a_lower_master_that_is_followed_do_not_prolong_a_flood():
         receive_advert(host, 50)
         wait(host, 1.0)
     assert machine(host).state is State.BACKUP
-    assert texts(host)[-1] == "(V) the flood of adverts has ended"
+    assert texts(host)[-1] == "no longer: V hears a flood of adverts"
 
 
 def test_a_master_in_a_flood_of_lower_adverts_yields_to_a_higher_one_that_is_found_among_them():
@@ -166,7 +168,7 @@ def test_a_flood_on_a_socket_that_is_opened_again_is_noticed_again():
         host.reload(file(instance(priority=100, multicast_group=group)))
     wait(host, 1.5)
     forge(host, 2000, vrid=77)
-    assert len([line for line in texts(host) if "a flood" in line]) == 2
+    assert len([line for line in texts(host) if line.startswith("V hears a flood")]) == 2
 
 
 def test_a_filter_that_routers_share_is_lifted_though_the_one_that_got_it_has_gone():
@@ -186,13 +188,13 @@ def test_a_filter_that_routers_share_is_lifted_though_the_one_that_got_it_has_go
     assert not director.hearing.floods.guards
 
 
-def test_a_flood_on_a_socket_whose_routers_have_gone_ends_without_a_word():
+def test_a_flood_on_a_socket_whose_routers_have_gone_ends_without_an_order():
     director = started(instance(), settle=0.5).director
     packet = PacketReceived(frozenset(("V",)), bytes([0x31, 77, 1, 0, 0, 1, 0, 0]), Envelope("10.0.0.77", "224.0.0.18", 255))
     for n in range(USELESS_PER_S + 5):
         director.receive(packet, 10.0 + n / 10_000)
     director.receive(Configure(Configuration(), director.world), 11.0)
-    assert director.expire(30.0) == []
+    assert director.expire(30.0) == [Release(Kind.ADVERTS_FLOOD, "V")]
     assert not director.hearing.floods.guards
 
 

@@ -4,10 +4,16 @@ from hypothesis import given
 from hypothesis import strategies as st
 from scapy.layers.l2 import ARP, Ether
 
-from relevo.wire.arp import ETHERTYPE, Claim, gratuitous_arp, read_claim
+from relevo.wire.arp import ETHERTYPE, Claim, gratuitous_arp, probe, read_claim
 
 MAC = bytes.fromhex("02005e000133")
 ADDRESSES = st.ip_addresses(v=4).map(str)
+
+
+def test_a_probe_asks_from_no_address_and_is_no_claim():
+    frame = Ether(probe(MAC, "192.0.2.9"))
+    assert (frame.dst, frame[ARP].op, frame[ARP].psrc, frame[ARP].pdst) == ("ff:ff:ff:ff:ff:ff", 1, "0.0.0.0", "192.0.2.9")
+    assert read_claim(bytes(frame[ARP])) is None
 
 
 def test_golden_frame():

@@ -5,9 +5,14 @@ from scapy.layers.inet6 import ICMPv6ND_NA, ICMPv6ND_NS, ICMPv6NDOptDstLLAddr, I
 from scapy.layers.l2 import Ether
 
 from relevo.wire.arp import Claim
-from relevo.wire.ndp import neighbour_advertisement, read_claim
+from relevo.wire.ndp import neighbour_advertisement, probe, read_claim
 
 MAC = bytes.fromhex("020000000001")
+
+
+def test_a_probe_is_the_solicitation_that_scapy_would_write():
+    headers = Ether(src="02:00:00:00:00:01", dst="33:33:ff:12:00:09") / IPv6(src="fe80::ff:fe00:1", dst="ff02::1:ff12:9")
+    assert probe(MAC, "fd00::12:9") == bytes(headers / ICMPv6ND_NS(tgt="fd00::12:9") / ICMPv6NDOptSrcLLAddr(lladdr=headers.src))
 
 
 def test_a_router_says_that_it_is_one():

@@ -22,7 +22,9 @@ from relevo.host.files.keys import keys_in
 from relevo.host.network.addresses import AddressTable
 from relevo.host.network.kernel_setting import KernelSetting
 from relevo.host.processes import systemd
+from relevo.machines.said import Symptom
 from relevo.model import Configuration
+from relevo.model.problems import Kind
 from relevo.node.director.effects import InstanceChanged, LocalAddresses, SessionChanged
 from relevo.node.director.observation import HandOverRequested, Observation, PlaneReady, Synced
 from relevo.node.recorder.tape import SIZE
@@ -114,7 +116,9 @@ class DirectorPart(WorkerPart[ToWorker]):
             try:
                 KernelSetting(Path(f"/proc/sys/net/ipv6/conf/{link}/disable_ipv6")).change("0")
             except OSError as error:
-                self.daemon.log(f"{link} may have no IPv6 addresses: {error.filename}: {error.strerror}", Severity.WARNING)
+                # If it forbids them indeed, the kernel refuses the addresses, and that is a condition.
+                text = f"{link} may have no IPv6 addresses: {error.filename}: {error.strerror}"
+                self.say(Symptom(text, kind=Kind.KERNEL_REFUSES))
 
     def _tell_systemd(self) -> None:
         systemd.notify(f"STATUS=master of: {', '.join(sorted(self.masters)) or 'none'}")
@@ -129,7 +133,7 @@ class DirectorPart(WorkerPart[ToWorker]):
                 for key in self._placed & observed.keys():
                     table.remove(observed[key])
         except HostError as error:
-            self.daemon.log(str(error), Severity.ERROR)
+            self.say(Symptom(str(error), severity=Severity.ERROR, kind=Kind.PROCESS_SILENT))
         self._placed = frozenset()
         self.daemon.tell(LocalAddresses(frozenset(), frozenset()))
 

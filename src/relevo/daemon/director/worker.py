@@ -35,9 +35,10 @@ from relevo.host.sockets.bfd_port import BfdPort
 from relevo.host.sockets.claims import PAUSE_S, ClaimListener
 from relevo.host.sockets.undelivered import UndeliveredListener
 from relevo.host.sockets.vrrp_port import NeighbourSender, RawPort, UdpPort, open_port
-from relevo.machines.events import Log
+from relevo.machines.said import Hold, Incident, Symptom, hold_these, limited
 from relevo.model import Configuration
 from relevo.model.auth_hmac import MAX_KEY, MIN_KEY, hmac_secret
+from relevo.model.problems import Kind, Mishap
 from relevo.model.process import DEFAULT_REALTIME_PRIORITY
 from relevo.node.director import effects as do
 from relevo.node.director import observation
@@ -48,7 +49,6 @@ from relevo.node.plan import DirectorBefore, director_steps, rehearse_director
 from relevo.node.recorder.director import DirectorRecorder, DirectorStart
 from relevo.node.recorder.tape import Memory
 from relevo.observe.director import director_snapshot
-from relevo.severity import Severity
 
 MAX_PACKETS = 64
 """Packets read from one socket before timers are checked again."""
@@ -191,17 +191,20 @@ class DirectorWorker:
 
         Where one cannot be used the former one is; an instance that never had any is in FAULT.
         """
-        former, self._keys = self._keys, {}
+        former, self._keys, unusable = self._keys, {}, {}
         for file, key in keys.items():
             error, hint, content = key.error, key.hint, key.key
             if not error and not hmac_secret(content):
                 error, hint = f"{file}: a key has {MIN_KEY} to {MAX_KEY} bytes", "write hex: and twice as many digits"
             if error:
                 goes_on = "; the former key is used" if file in former else ""
-                self._log(f"{error}{goes_on}{f' ({hint})' if hint else ''}", Severity.ERROR)
+                error += f"{goes_on}{f' ({hint})' if hint else ''}"
+                unusable[f"key {file}"] = error
                 content = former.get(file, b"")
             if content:
                 self._keys[file] = content
+        for said in hold_these(Kind.NOT_IN_FORCE, unusable):
+            self.channel.send(said)
 
     def _rehearse(self, asked: Rehearse) -> StepsTaken:
         keys = {**self._keys, **{file: key.key for file, key in asked.keys.items() if not key.error}}
@@ -230,14 +233,14 @@ class DirectorWorker:
         try:
             addresses = self._addresses.addresses({link.index: link.name for link in links.values()})
         except HostError as error:
-            self._log(str(error), Severity.WARNING)
+            self._go_on(error)
             addresses = known.addresses
         if self._routes is None and not has_routes(configuration):
             return World(links, addresses)
         try:
             return World(links, addresses, *self._route_table().listed())
         except HostError as error:
-            self._log(str(error), Severity.WARNING)
+            self._go_on(error)
             return World(links, addresses, known.routes, known.rules)
 
     def _read_packets(self, port: Port) -> None:
@@ -279,6 +282,7 @@ class DirectorWorker:
             do.LimitSenders: self._limit,
             do.HearClaims: self._hear_claims,
             do.Announce: self._announce,
+            do.AskWhoHas: lambda effect: self._neighbours.ask(effect.link, effect.address),
             do.ProbePeer: lambda effect: self._hosts.probe(effect.link, effect.address),
             **dict.fromkeys((do.SendBfd, do.UseBfd), self._speak_bfd),
             **dict.fromkeys((do.AddLink, do.RaiseLink, do.LowerLink, do.RemoveLink), self._change_link),
@@ -330,7 +334,7 @@ class DirectorWorker:
     def _limit(self, effect: do.LimitSenders) -> None:
         port = self._by_router.get(effect.router)
         if port is not None and (reason := port.socket.limit(effect.senders)):
-            self._log(f"({effect.router}) the socket cannot be limited: {reason}", Severity.WARNING)
+            self.channel.send(Symptom(f"({effect.router}) the socket cannot be limited: {reason}", kind=Kind.ADVERTS_FLOOD))
 
     def _hear_claims(self, effect: do.HearClaims) -> None:
         for ipv6 in (False, True):
@@ -342,7 +346,7 @@ class DirectorWorker:
                 if ipv6 in self._claims:
                     self._claims[ipv6].listen_for(wanted)
             except HostError as error:
-                self._log(str(error), Severity.WARNING)
+                self.channel.send(Hold(Kind.PROCESS_LIMITED, "process director", str(error)))
 
     def _hear_undelivered(self, *, ipv6: bool, with_ah: bool) -> None:
         """Hear from now on which unicast peers take no adverts."""
@@ -352,7 +356,7 @@ class DirectorWorker:
             listener = self._undelivered[ipv6, with_ah] = UndeliveredListener(ipv6=ipv6, with_ah=with_ah)
             self._epoll.register(listener.fileno(), _ONCE)
         except HostError as error:
-            self._log(str(error), Severity.WARNING)
+            self.channel.send(Hold(Kind.PROCESS_LIMITED, "process director", str(error)))
 
     def _send(self, effect: do.SendPacket) -> observation.Input | None:
         port = self._by_router.get(effect.router)
@@ -413,8 +417,9 @@ class DirectorWorker:
             self.channel.send(LinkMade(effect.link.name))
         return None
 
-    def _log(self, text: str, severity: Severity) -> None:
-        self.channel.send(Log(text, severity))
+    def _go_on(self, error: HostError) -> None:
+        """Say that the network was not listed this time: the next change of it is another try."""
+        self.channel.send(Incident(str(error), kind=Mishap.GONE_ON))
 
 
 def serve(start: Start, recording: Memory, sock: socket.socket) -> None:
@@ -429,8 +434,7 @@ def serve(start: Start, recording: Memory, sock: socket.socket) -> None:
     worker = DirectorWorker(start, channel, keys, recording)
     worker.realtime = refused or "real-time scheduling"
     libc.settle_memory()
-    for each in lacking:
-        channel.send(Log(each, Severity.WARNING))
+    channel.send(limited("director", lacking))
     channel.send(Ready())
     worker.run()
     sock.setblocking(True)

@@ -16,8 +16,10 @@ from relevo.wire.vrrp import PROTOCOL
 
 _IPV6_RECVERR: Final = 25
 _IP_RECVERR: Final = 11
-_ERROR: Final = struct.Struct("=I")
-"""The first word of ``sock_extended_err`` is the number of the error."""
+_ERROR: Final = struct.Struct("=IBBB")
+"""``sock_extended_err`` begins with the number of the error, its origin, and the type and code of ICMP."""
+_PROHIBITED: Final = frozenset(((2, 3, 9), (2, 3, 10), (2, 3, 13), (3, 1, 1), (3, 1, 5), (3, 1, 6)))
+"""Origin, type and code of what firewalls answer (RFC 1812 §5.2.7.1, RFC 4443 §3.1). Its number is that of a dead host."""
 _ROOM: Final = 128
 MAX_ERRORS: Final = 16
 """Errors read at once: more of them say nothing new."""
@@ -56,9 +58,9 @@ class UndeliveredListener:
                 _, ancillary, _, (destination, *_) = self._socket.recvmsg(0, _ROOM, socket.MSG_ERRQUEUE)
             except OSError:  # nothing left
                 break
-            numbers = [_ERROR.unpack_from(value)[0] for _, _, value in ancillary if len(value) >= _ERROR.size]
-            if numbers:
-                reasons[destination] = _reason(numbers[0])
+            errors = [_ERROR.unpack_from(value) for _, _, value in ancillary if len(value) >= _ERROR.size]
+            if errors:
+                reasons[destination] = Reason(Why.PROHIBITED) if errors[0][1:] in _PROHIBITED else _reason(errors[0][0])
         # An error for which the kernel had no memory is in no queue, but wakes the reader until it is asked for here.
         self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
         return reasons

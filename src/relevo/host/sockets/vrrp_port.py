@@ -274,15 +274,20 @@ class NeighbourSender:
 
     def send(self, link: Link, address: str, *, router: bool = False) -> str:
         """Announce ``address`` on ``link``, of a ``router`` if that is IPv6; return an empty string or the error."""
-        ipv6 = ":" in address
+        if ":" in address:
+            return self._send(link, ndp.ETHERTYPE, ndp.neighbour_advertisement(link.hardware_address, address, router=router))
+        return self._send(link, arp.ETHERTYPE, arp.gratuitous_arp(link.hardware_address, address))
+
+    def ask(self, link: Link, address: str) -> None:
+        """Ask on ``link`` who has ``address``. Where that cannot be sent, no announcement can, which is said."""
+        protocol = ndp if ":" in address else arp
+        self._send(link, protocol.ETHERTYPE, protocol.probe(link.hardware_address, address))
+
+    def _send(self, link: Link, ethertype: int, frame: bytes) -> str:
         try:
             if self._socket is None:  # a node whose adverts travel in UDP may lack the right to open it, and does without
                 self._socket = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0)  # protocol 0: it receives nothing (packet(7))
-            hardware = link.hardware_address
-            frame = (
-                ndp.neighbour_advertisement(hardware, address, router=router) if ipv6 else arp.gratuitous_arp(hardware, address)
-            )
-            self._socket.sendto(frame, (link.name, ndp.ETHERTYPE if ipv6 else arp.ETHERTYPE))
+            self._socket.sendto(frame, (link.name, ethertype))
         except OSError as error:
             return error.strerror or str(error)
         return ""

@@ -48,10 +48,10 @@ class Addresses:
         else:
             self.placed.discard(operation.address.key)
 
-    def refuse(self, refusal: OperationFailed, now: float) -> bool:
-        """Record that the kernel refused an operation, for a retry; return whether the reason is new."""
+    def refuse(self, refusal: OperationFailed, now: float) -> None:
+        """Record that the kernel refused an operation, for a retry."""
         if refusal.adding:
             self.placed.discard(refusal.address.key)
         else:
             self.placed.add(refusal.address.key)
-        return self.refused.add(refusal.address, refusal.reason, now)
+        self.refused.add(refusal.address, refusal.reason, now)

@@ -12,6 +12,7 @@ from typing import ClassVar, Final
 
 import msgspec
 
+from relevo.model.problems import Mishap
 from relevo.node.director.effects import Announce, Effect
 from relevo.node.director.network import virtual_addresses
 from relevo.node.director.observation import AnnouncementFailed, SetAddress, World
@@ -48,7 +49,8 @@ class Announcements:
     def receive(self, failed: AnnouncementFailed, now: float) -> list[Effect]:
         """Report an address that could not be announced."""
         interface, address = failed.interface, failed.address
-        return self._situation.warn_once((interface, address), f"cannot announce {address} on {interface}: {failed.reason}")
+        text = f"cannot announce {address} on {interface}: {failed.reason}"
+        return self._situation.warn_once((interface, address), text, Mishap.GONE_ON)
 
     def deadline(self) -> float | None:
         """Return when the next announcement is due."""

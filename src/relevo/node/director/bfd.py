@@ -10,13 +10,14 @@ from relevo.machines.bfd import BfdMachine, Verdict
 from relevo.machines.bfd import Effect as MachineEffect
 from relevo.machines.events import Log
 from relevo.machines.machine import earliest
+from relevo.machines.said import Hold, Symptom
 from relevo.model import TrackerKind
 from relevo.model.bfd import BfdSession
+from relevo.model.problems import Kind
 from relevo.node.director.effects import BfdEnd, Effect, SendBfd, SessionChanged, UseBfd
 from relevo.node.director.observation import BfdFailed, BfdReceived, Observation
-from relevo.node.director.refusals import Refusals
+from relevo.node.director.refusals import REFUSED_S, Refusals
 from relevo.node.director.situation import Situation
-from relevo.severity import Severity
 from relevo.wire import bfd as wire
 from relevo.wire.bfd import BfdRefusal
 
@@ -79,8 +80,8 @@ class Sessions:
         """Process a packet, or that the sockets cannot be used, which is tried again."""
         if isinstance(observed, BfdReceived):
             return self._take_packet(observed, now)
-        new = self._sockets.add(self._ends, observed.reason, now)
-        return [Log(observed.reason, Severity.ERROR)] if new else []
+        self._sockets.add(self._ends, observed.reason, now)
+        return [Hold(Kind.KERNEL_REFUSES, "the socket of BFD", observed.reason, lasts_s=REFUSED_S)]
 
     def _take_packet(self, received: BfdReceived, now: float) -> list[Effect]:
         packet = wire.decode(received.payload)
@@ -131,7 +132,7 @@ class Sessions:
         for effect in effects:
             if isinstance(effect, Verdict):
                 text = f"BFD_Instance({name}) Entering {'UP' if effect.up else 'DOWN'} state: {effect.reason}"
-                carried += [Log(text, Severity.INFO if effect.up else Severity.WARNING), SessionChanged(name, effect.up)]
+                carried += [Log(text) if effect.up else Symptom(text, kind=Kind.TRACKER_FAILS), SessionChanged(name, effect.up)]
                 self._situation.sources.take(Observation(TrackerKind.BFD, int(effect.up), name))
                 self._situation.unsettled = True
             else:

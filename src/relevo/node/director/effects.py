@@ -132,6 +132,13 @@ class Announce(msgspec.Struct, frozen=True):
     address: str
 
 
+class AskWhoHas(msgspec.Struct, frozen=True):
+    """Ask on ``link`` who else has ``address``, in a way that changes no neighbour's cache; an answer is ``AddressClaimed``."""
+
+    link: Link
+    address: str
+
+
 class Confirm(msgspec.Struct, frozen=True):
     """The answer is ``Confirmed``, after those of the effects before."""
 
@@ -240,6 +247,7 @@ Effect = (
     | AddRoute
     | RemoveRoute
     | Announce
+    | AskWhoHas
     | Confirm
     | InstanceChanged
     | InstanceNoticed

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from relevo.machines.events import Log
 from relevo.machines.machine import earliest
+from relevo.machines.said import Hold, Release
+from relevo.model.problems import Kind
 from relevo.node.director.effects import Effect, LimitSenders
 from relevo.node.director.observation import PacketReceived
 from relevo.node.director.router import Router
 from relevo.node.flood import SAMPLE, FloodGuard
-from relevo.severity import Severity
 
 
 class Floods:
@@ -40,10 +40,10 @@ class Floods:
         assert guard.limited_to is not None
         first = min(packet.routers)
         if not begins:
-            return _limited(first, guard.limited_to)
-        what = f"a flood of adverts, the last from {packet.envelope.source}"
+            return [LimitSenders(first, guard.limited_to)]
+        what = f"the last from {packet.envelope.source}"
         only = f"{', '.join(guard.limited_to) or 'nobody'} and one in {SAMPLE} packets of others"
-        return _limited(first, guard.limited_to, f"{what}: listening to {only}", Severity.WARNING)
+        return [LimitSenders(first, guard.limited_to), Hold(Kind.ADVERTS_FLOOD, first, f"{what}: listening to {only}")]
 
     def deadline(self) -> float | None:
         """Return when ``expire`` must be called next."""
@@ -54,18 +54,16 @@ class Floods:
         effects: list[Effect] = []
         for names, guard in list(self.guards.items()):
             left = sorted(name for name in names if name in routers)
-            if guard.expire(now) and left:
-                effects += _limited(left[0], None, "the flood of adverts has ended")
+            if guard.expire(now):
+                effects += [LimitSenders(left[0], None)] if left else []
+                effects.append(Release(Kind.ADVERTS_FLOOD, min(names)))
             if not left:  # their socket is closed, and its filter gone with it
+                effects += [Release(Kind.ADVERTS_FLOOD, min(names))] if guard.limited_to is not None else []
                 del self.guards[names]
         return effects
 
     def forget(self, router: str) -> list[Effect]:
         """Begin to count anew at a socket that has been opened: one that routers share may still have its filter."""
-        shared = [self.guards.pop(names) for names in list(self.guards) if router in names]
-        return _limited(router, None) if any(guard.limited_to is not None for guard in shared) else []
-
-
-def _limited(router: str, senders: tuple[str, ...] | None, text: str = "", severity: Severity = Severity.INFO) -> list[Effect]:
-    """Return the effects that limit the senders of a router's socket, and a line of the log with ``text``."""
-    return [LimitSenders(router, senders), *([Log(f"({router}) {text}", severity)] if text else [])]
+        shared = {names: self.guards.pop(names) for names in list(self.guards) if router in names}
+        ended = [Release(Kind.ADVERTS_FLOOD, min(names)) for names, guard in shared.items() if guard.limited_to is not None]
+        return [LimitSenders(router, None), *ended] if ended else []

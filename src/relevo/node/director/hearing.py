@@ -6,16 +6,18 @@ from collections import Counter
 from typing import ClassVar
 
 from relevo.machines import vrrp
-from relevo.machines.events import Log
+from relevo.machines.machine import earliest
+from relevo.machines.said import Hold, Incident
 from relevo.machines.vrrp import State
+from relevo.model.problems import Kind, Mishap
 from relevo.node.director import observation
 from relevo.node.director.effects import Effect, HearClaims
 from relevo.node.director.floods import Floods
 from relevo.node.director.network import virtual_addresses
+from relevo.node.director.rivals import Rivals
 from relevo.node.director.router import Router
 from relevo.node.director.situation import Situation
 from relevo.node.director.virtual_routers import VirtualRouters
-from relevo.severity import Severity
 from relevo.wire import vrrp as wire
 from relevo.wire.vrrp import AdvertRefusal
 
@@ -28,6 +30,7 @@ class Hearing:
     def __init__(self, situation: Situation, virtual_routers: VirtualRouters) -> None:
         self.unknown: Counter[str] = Counter()
         self.floods = Floods()
+        self.rivals = Rivals(situation)
         self._situation = situation
         self._routers = virtual_routers
         self._heard: frozenset[str] = frozenset()  # the addresses whose other owners are heard
@@ -70,39 +73,42 @@ class Hearing:
             if router.refuse(advert, source, now) and advert is not AdvertRefusal.OWN:
                 why = advert.value.replace("_", " ")
                 text = f"({name}) advert from {source} dropped: {why}; further ones are only counted"
-                return False, [Log(text, Severity.WARNING)]
+                return False, [Incident(text, kind=Mishap.LEFT_OUT)]
             return False, []
         effects = self._routers.feed(router, vrrp.AdvertReceived(advert, source), now)
         if advert.priority != wire.PRIORITY_STOP and router.machine.state is not State.MASTER:
             router.placing.heard(router.instance, now)
+        elif advert.priority != wire.PRIORITY_STOP:
+            effects += self.rivals.hear_advert(router, source, advert.interval_s, now)
         # Adverts of lower priority than ours are of use only from the master that a backup follows.
         useful = advert.priority >= router.machine.priority or source == router.machine.master_address
-        return useful, [*effects, *self._look_at_clock(router, source)]
+        return useful, [*effects, *self._look_at_clock(router, source, now)]
 
-    def _look_at_clock(self, router: Router, source: str) -> list[Effect]:
+    def _look_at_clock(self, router: Router, source: str, now: float) -> list[Effect]:
         """Warn before a clock differs by so much that signed adverts are dropped: each node would then be master."""
         signing, name = router.instance.auth_hmac, router.instance.name
         if signing is None or abs(router.adverts.signatures.skew_s) <= signing.time_window_s / 2:
             return []
         most = signing.time_window_s
-        text = f"the clock of {source} differs by more than {most / 2:g} s; from {most} s on its adverts are dropped: use NTP"
-        return self._situation.warn_once((source, name), f"({name}) {text}")
+        text = f"the clock of {source} differs by more than {most / 2:g} s; from {most} s on its adverts are dropped"
+        lasts_s = 3 + 3 * router.machine.master_interval_s
+        return self._situation.hold(Hold(Kind.CLOCKS_DIFFER, name, text, lasts_s=lasts_s), now)
 
     def _tell_of_unknown(self, number: int, packet: observation.PacketReceived) -> list[Effect]:
         if not self._situation.configuration.global_defs.log_unknown_vrids or packet.envelope is None:
             return []
         source = packet.envelope.source
-        return self._situation.warn_once((source, str(number)), f"advert of unknown virtual router {number} from {source}")
+        text = f"advert of unknown virtual router {number} from {source}"
+        return self._situation.warn_once((source, str(number)), text, Mishap.LEFT_OUT)
 
     def _take_claim(self, claim: observation.AddressClaimed, now: float) -> list[Effect]:
         """Tell the routers of an address that somebody else uses it."""
         situation, effects = self._situation, list[Effect]()
         if any(link.hardware_address == claim.hardware_address for link in situation.world.links.values()):
             return []  # a loop of the network brings back what this node sends
-        if claim.address in {router.machine.own_address for router in situation.routers.values()}:
-            who = claim.hardware_address.hex(":")
-            text = f"{who} on {claim.interface} uses {claim.address} too, which is this node's own address"
-            effects += situation.warn_once((claim.interface, who), text)
+        # The owner of a virtual address has it as its own, and whoever stands in for the owner is no clone.
+        if claim.address in {router.machine.own_address for router in situation.routers.values()} - situation.virtual():
+            effects += self.rivals.hear_claim(Kind.ADDRESS_TAKEN, claim.address, claim, now)
         for router in situation.routers.values():
             interface = router.instance.interface
             if any(
@@ -110,6 +116,8 @@ class Hearing:
                 for address in virtual_addresses(router.instance)
             ):
                 effects += self._routers.feed(router, vrrp.Claimed(claim.address, claim.hardware_address, claim.announced), now)
+                if router.machine.state is State.MASTER:
+                    effects += self.rivals.hear_claim(Kind.TWO_MASTERS, router.instance.name, claim, now)
         return effects
 
     def match_claims(self) -> list[Effect]:
@@ -126,8 +134,8 @@ class Hearing:
 
     def deadline(self) -> float | None:
         """Return when ``expire`` must be called next."""
-        return self.floods.deadline()
+        return earliest((self.floods.deadline(), self.rivals.deadline()))
 
     def expire(self, now: float) -> list[Effect]:
-        """Listen to everybody again where a flood has ended."""
-        return self.floods.expire(self._situation.routers, now)
+        """Listen to everybody again where a flood has ended, and ask after rivals."""
+        return [*self.floods.expire(self._situation.routers, now), *self.rivals.expire(now)]

@@ -10,9 +10,10 @@ from __future__ import annotations
 
 from typing import ClassVar
 
-from relevo.machines.events import Log
 from relevo.machines.machine import earliest
+from relevo.machines.said import Hold, Incident
 from relevo.machines.vrrp import State
+from relevo.model.problems import Kind, Mishap
 from relevo.node.director import links, observation, routes
 from relevo.node.director.announcements import Announcements
 from relevo.node.director.effects import AddAddress, AddRoute, Effect, LocalAddresses, LowerLink, RemoveAddress, RemoveRoute
@@ -20,11 +21,11 @@ from relevo.node.director.link_delays import LinkDelays
 from relevo.node.director.links import wanted_links
 from relevo.node.director.network import expected_after, resolve, static_network, virtual_addresses
 from relevo.node.director.observation import SetAddress, World, own_addresses
+from relevo.node.director.refusals import REFUSED_S
 from relevo.node.director.router import Router
 from relevo.node.director.routes import Routes
 from relevo.node.director.situation import Situation
 from relevo.node.director.virtual_routers import VirtualRouters
-from relevo.severity import Severity
 
 
 class Interfaces:
@@ -58,18 +59,21 @@ class Interfaces:
                 if raising and name in situation.world.links:
                     lowered = LowerLink(name, situation.world.links[name].index)
                     situation.world = links.expected_after(situation.world, lowered)
-                is_new = situation.links.refuse(observed, now)  # one that was not made or removed is seen at the next look
+                situation.links.refuse(observed, now)  # one that was not made or removed is seen at the next look
+                subject = f"interface {name}"
             case observation.RouteFailed(entry=entry, adding=adding, reason=reason):
                 situation.world = routes.expected_after(situation.world, RemoveRoute(entry) if adding else AddRoute(entry))
-                is_new = self._routes.refused.add(entry, reason, now)
+                self._routes.refused.add(entry, reason, now)
+                subject = f"{type(entry).__name__.lower()} {entry}"
             case observation.OperationFailed(address=address, adding=adding, reason=reason):
                 situation.world = expected_after(situation.world, RemoveAddress(address) if adding else AddAddress(address))
-                is_new = situation.addresses.refuse(observed, now)
+                situation.addresses.refuse(observed, now)
+                subject = f"address {address.address}"
                 if adding:
                     self._tell_of_refusal(address, reason, now)
             case _:
                 raise AssertionError(observed)
-        return [Log(reason, Severity.ERROR)] if is_new else []
+        return situation.hold(Hold(Kind.KERNEL_REFUSES, subject, reason, lasts_s=REFUSED_S), now)
 
     def _use_world(self, world: World, now: float) -> None:
         """Look at the network as it is now: what failed before may work since."""
@@ -154,10 +158,10 @@ class Interfaces:
             put_back = address.key in addresses.lost
             routers = self._announcements.added(address, active, now)
             text = f"address {address.address} was removed by another program: putting it back"
-            return [Log(f"({router.instance.name}) {text}", Severity.WARNING) for router in routers if put_back]
+            return [Incident(f"({router.instance.name}) {text}", kind=Mishap.SET_RIGHT) for router in routers if put_back]
         if address.key not in addresses.placed:
             text = f"removing address {address.address}, which this node has not set: it belongs to the master"
-            return [Log(text, Severity.WARNING)]
+            return [Incident(text, kind=Mishap.SET_RIGHT)]
         return []
 
     def _local_addresses(self, active: list[Router]) -> list[Effect]:

@@ -41,12 +41,12 @@ class Links:
         self._asked.clear()
         self.refused.retry()
 
-    def refuse(self, refusal: LinkFailed, now: float) -> bool:
-        """Record that the kernel refused an operation, for a retry; return whether the reason is new."""
+    def refuse(self, refusal: LinkFailed, now: float) -> None:
+        """Record that the kernel refused an operation, for a retry."""
         self._asked.discard(refusal.name)
         if refusal.raising:
             self._not_raised.add(refusal.name)
-        return self.refused.add(refusal.name, refusal.reason, now)
+        self.refused.add(refusal.name, refusal.reason, now)
 
     def operations(self, world: World, wanted: Mapping[str, tuple[VirtualLink, bool]]) -> list[Operation]:
         """Return the operations from the observed to the ``wanted`` links, by name, each with whether it is to be up."""

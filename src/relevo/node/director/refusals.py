@@ -1,4 +1,4 @@
-"""Operations that the kernel refused: when they are tried again, and whether a reason has been logged."""
+"""Operations that the kernel refused: when they are tried again, and why they were refused."""
 
 from __future__ import annotations
 
@@ -8,13 +8,15 @@ Key = TypeVar("Key")
 
 RETRY_S: Final = 5.0
 """Seconds before refused operations are tried again, unless the network changes before."""
+REFUSED_S: Final = 2.5 * RETRY_S
+"""Seconds for which a refusal is a condition: by then it has worked, or is not wanted any more, unless it was refused again."""
 
 
 class Refusals(Generic[Key]):
     """What was refused, by the address, route, link or socket that it was for; ``reasons`` are the last ones."""
 
     def __init__(self) -> None:
-        self.reasons: dict[Key, str] = {}  # they stay when the operation is tried again: the same refusal is no news
+        self.reasons: dict[Key, str] = {}  # they stay when the operation is tried again
         self.retry_at: float | None = None
         self._waiting: set[Key] = set()
 
@@ -22,13 +24,11 @@ class Refusals(Generic[Key]):
         """Whether an operation waits for its next try."""
         return key in self._waiting
 
-    def add(self, key: Key, reason: str, now: float) -> bool:
-        """Note a refusal; return whether the reason is new."""
+    def add(self, key: Key, reason: str, now: float) -> None:
+        """Note a refusal."""
         self._waiting.add(key)
         self.retry_at = now + RETRY_S
-        new = self.reasons.get(key) != reason
         self.reasons[key] = reason
-        return new
 
     def retry(self) -> None:
         """Let everything be tried again."""

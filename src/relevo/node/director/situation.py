@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from relevo.machines.events import Log
+from relevo.machines.said import Hold, Incident
 from relevo.model import Configuration
+from relevo.model.problems import Kind, Mishap
 from relevo.node.director.addresses import Addresses, AddressKey
 from relevo.node.director.effects import Effect
 from relevo.node.director.links import Links
 from relevo.node.director.observation import World
 from relevo.node.director.router import Router
 from relevo.node.director.sources import Sources
-from relevo.severity import Severity
 
 MAX_WARNED: Final = 4096
 """Keys of warnings that are remembered; with more there are no new ones, because packets can make keys without end."""
@@ -41,15 +41,27 @@ class Situation:
         looks at every router.
         """
         self._warned: dict[tuple[str, str], str] = {}
+        self._held_until: dict[tuple[Kind, str], float] = {}  # until when a condition need not be said again
 
     def virtual(self) -> frozenset[str]:
         """Return every declared virtual address."""
         instances = (router.instance for router in self.routers.values())
         return frozenset(a.address for i in instances for a in (*i.addresses, *i.excluded_addresses))
 
-    def warn_once(self, key: tuple[str, str], text: str) -> list[Effect]:
-        """Return a warning for the log, unless the last one of this ``key`` had the same text."""
+    def warn_once(self, key: tuple[str, str], text: str, kind: Mishap) -> list[Effect]:
+        """Return an incident, unless the last one of this ``key`` had the same text."""
         if self._warned.get(key) == text or (key not in self._warned and len(self._warned) >= MAX_WARNED):
             return []
         self._warned[key] = text
-        return [Log(text, Severity.WARNING)]
+        return [Incident(text, kind=kind)]
+
+    def hold(self, condition: Hold, now: float) -> list[Effect]:
+        """Return a condition that lasts for a time, unless it has just been said: each of a thousand packets may show it."""
+        assert condition.lasts_s is not None
+        key = condition.kind, condition.subject
+        if now < self._held_until.get(key, now):
+            return []
+        if len(self._held_until) >= MAX_WARNED:
+            self._held_until.clear()
+        self._held_until[key] = now + condition.lasts_s / 4
+        return [condition]

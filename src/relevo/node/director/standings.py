@@ -9,7 +9,9 @@ from __future__ import annotations
 from relevo.machines import sync_group, vrrp
 from relevo.machines.events import Log
 from relevo.machines.faults import GROUP_FAULT, Fault
+from relevo.machines.said import Symptom
 from relevo.machines.vrrp import State
+from relevo.model.problems import Kind
 from relevo.model.reason import Reason, Why
 from relevo.node.director.effects import Effect, InstanceNoticed
 from relevo.node.director.groups import judge
@@ -17,7 +19,6 @@ from relevo.node.director.network import with_static_last
 from relevo.node.director.router import Router
 from relevo.node.director.situation import Situation
 from relevo.node.director.virtual_routers import VirtualRouters
-from relevo.severity import Severity
 
 
 class Standings:
@@ -67,7 +68,7 @@ class Standings:
                 effects.append(Log(f"({name}) Changing effective priority from {machine.priority} to {priority}"))
             effects += self._routers.feed(router, vrrp.SetPriority(priority), now)
         if machine.faults != faults:
-            effects += (Log(f"({name}) {fault}", Severity.WARNING) for fault in faults if fault not in machine.faults)
+            effects += (Symptom(f"({name}) {fault}", kind=Kind.INSTANCE_FAULT) for fault in faults if fault not in machine.faults)
             effects += [Log(f"({name}) no longer: {fault}") for fault in machine.faults if fault not in faults]
             effects += self._routers.feed(router, vrrp.SetFaults(faults), now)
         return effects

@@ -20,10 +20,12 @@ from msgspec.structs import replace
 
 from relevo.machines import sync_group, vrrp
 from relevo.machines.events import Log
+from relevo.machines.said import Hold
 from relevo.machines.sync_group import SyncGroupMachine
 from relevo.machines.vrrp import State
 from relevo.model import Configuration, VrrpInstance
 from relevo.model.diff import changes
+from relevo.model.problems import Kind
 from relevo.node.director import observation
 from relevo.node.director.announcements import Announcements
 from relevo.node.director.effects import (
@@ -144,10 +146,9 @@ class VirtualRouters:
                 router.port.begin(f"{reason} ({hint})" if hint else reason, now)
             case observation.SendFailed(destination=destination, reason=reason):
                 router.failed(destination, reason, now)
-                name = router.instance.name
-                effects = self._situation.warn_once(
-                    (name, destination), f"({name}) cannot send adverts to {destination}: {reason}"
-                )
+                # One peer of several, or dont_track_primary, makes no FAULT: then nothing else says it.
+                why, lasts_s = f"cannot send adverts to {destination}: {reason}", 3 + 3 * router.instance.advert_interval_s
+                effects = self._situation.hold(Hold(Kind.CANNOT_SEND, router.instance.name, why, lasts_s=lasts_s), now)
         self.arm(router)
         return effects
 

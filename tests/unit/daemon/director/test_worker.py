@@ -16,7 +16,7 @@ from relevo.daemon.director.worker import DirectorWorker
 from relevo.daemon.messages import Rehearse, Reload
 from relevo.errors import HostError
 from relevo.host.files.keys import Key
-from relevo.machines.events import Log
+from relevo.machines.said import Hold
 from relevo.model import AuthHmac, Configuration, HmacKey, VrrpInstance
 from relevo.node.director.effects import LowerLink, RaiseLink
 from relevo.node.director.observation import LinkFailed
@@ -38,13 +38,13 @@ class Channel:
 
 
 def keys_after(*messages: Any) -> tuple[dict[str, bytes], list[str]]:
-    """Return the keys of a worker that began with ``FORMER``, and its log."""
+    """Return the keys of a worker that began with ``FORMER``, and the reasons of what it holds."""
     with socket.socket() as sock:
         channel = Channel(sock)
         worker = DirectorWorker(Start(Configuration()), cast(Any, channel), {FILE: FORMER}, bytearray(SIZE))
         for message in messages:
             worker._take(message)
-    return worker._keys, [each.text for each in channel.sent if isinstance(each, Log)]
+    return worker._keys, [said.why for said in channel.sent if isinstance(said, Hold)]
 
 
 def test_a_reload_brings_the_key_that_the_file_has_now() -> None:

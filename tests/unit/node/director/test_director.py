@@ -59,7 +59,6 @@ from relevo.node.director.observation import (
     Synced,
     World,
 )
-from relevo.severity import Severity
 from relevo.sim.host import Host
 from relevo.sim.lan import Simulation
 from relevo.wire import ah, auth_hmac, bfd, rtnetlink
@@ -195,13 +194,6 @@ def test_an_address_is_set_with_its_options():
     assert flags == rtnetlink.DEPRECATED | rtnetlink.HOME | rtnetlink.NO_PREFIX_ROUTE
 
 
-def test_another_host_with_this_node_s_own_address_is_named_once():
-    host = started()
-    for _ in range(3):
-        host.hear("eth0", "b", "10.0.0.1")
-    assert texts(host).count("62:00:00:00:00:00 on eth0 uses 10.0.0.1 too, which is this node's own address") == 1
-
-
 @pytest.mark.parametrize(("interface", "own", "said"), [("eth0", False, True), ("eth1", False, False), ("eth0", True, False)])
 def test_who_uses_a_virtual_address_is_another_host_on_its_interface(interface, own, said):
     host = started(settle=30.0)
@@ -316,7 +308,7 @@ def test_a_refused_route_is_said_once_and_tried_again():
     host = started(instance(routes=(ROUTE,)), settle=1.0)
     host.kernel.add_route = lambda entry: "Invalid argument"
     wait(host, 20.0)
-    assert texts(host).count("Invalid argument") == 1
+    assert sum(line.endswith("is refused by the kernel: Invalid argument") for line in texts(host)) == 1
     del host.kernel.add_route
     wait(host, 6.0)
     assert host.kernel.entries == [ROUTE]
@@ -854,7 +846,7 @@ def test_one_destination_of_several_may_be_out_of_reach():
         host._give(SendFailed("V", "10.0.0.3", "No route to host"))
         wait(host, 1.0)
     assert machine(host).state is State.MASTER
-    assert texts(host).count("(V) cannot send adverts to 10.0.0.3: No route to host") == 1
+    assert texts(host).count("V cannot reach its neighbours: cannot send adverts to 10.0.0.3: No route to host") == 1
 
 
 def test_sending_that_works_again_in_between_is_no_fault():
@@ -903,7 +895,7 @@ def test_an_address_that_the_kernel_refuses_is_logged_once_and_retried():
         host.observe()
         wait(host, 6.0)
     assert len(tries) > 3
-    assert texts(host).count("Invalid argument") == 1
+    assert sum(line.endswith("is refused by the kernel: Invalid argument") for line in texts(host)) == 1
     host.kernel.add = add
     wait(host, 6.0)
     assert ("eth0", "10.0.0.9") in addresses(host)
@@ -1011,7 +1003,7 @@ def test_an_address_that_cannot_be_removed_is_still_ours():
     address = next(each.set for each in host.kernel.addresses if each.set.address == "10.0.0.9")
     host._give(OperationFailed(address, False, "Operation not permitted"))
     assert address.key in host.director.situation.addresses.placed
-    assert Severity.ERROR in {line.severity for line in host.log}
+    assert [*map(str, host.conditions())] == ["address 10.0.0.9 is refused by the kernel: Operation not permitted"]
 
 
 def test_answers_for_a_router_that_is_gone_change_nothing():
@@ -1078,8 +1070,10 @@ def test_another_host_with_the_address_that_these_come_from_is_named():
     host.kernel.add(SetAddress(1, "fe80::1", 64))
     host.start(file(instance(**SIX)))
     wait(host, 5.0)
-    host.hear("eth0", "b", "fe80::1")
-    assert texts(host)[-1] == "62:00:00:00:00:00 on eth0 uses fe80::1 too, which is this node's own address"
+    for _ in range(3):
+        host.hear("eth0", "b", "fe80::1")
+        wait(host, 1.0)
+    assert texts(host)[-1] == "fe80::1 is this node's own address, and another host's too: 62:00:00:00:00:00 uses fe80::1 too"
 
 
 def test_unicast_adverts_over_ipv6_come_from_an_address_of_the_peers_kind():
@@ -1162,7 +1156,13 @@ def test_a_clock_that_differs_is_named_before_its_adverts_are_dropped():
         wait(host, 1.0)
         host.deliver("eth0", PEER, "224.0.0.18", signed_advert(host.simulation.now - 3.0))
     warned = [line for line in texts(host) if "clock" in line]
-    assert warned == [f"(V) the clock of {PEER} differs by more than 2.5 s; from 5 s on its adverts are dropped: use NTP"]
+    assert [line.partition(": ")[2] for line in warned] == [
+        f"the clock of {PEER} differs by more than 2.5 s; from 5 s on its adverts are dropped"
+    ]
+    for _ in range(7):
+        wait(host, 1.0)
+        host.deliver("eth0", PEER, "224.0.0.18", signed_advert(host.simulation.now))
+    assert host.conditions() == []
 
 
 def test_signatures_are_introduced_and_keys_replaced_without_a_takeover():

@@ -4,18 +4,17 @@ from __future__ import annotations
 
 import pytest
 
-from relevo.machines.events import Log
+from relevo.model.problems import Mishap
 from relevo.node.director import situation
 from relevo.node.director.observation import World
 from relevo.node.director.situation import Situation
 from relevo.node.director.sources import Sources
-from relevo.severity import Severity
 
 
 def test_packets_that_are_odd_in_ever_new_ways_fill_neither_memory_nor_log(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(situation, "MAX_WARNED", 2)
     node, lines = Situation(World(), Sources({}), ()), []
     for source in ("a", "b", "c", "a"):
-        lines += node.warn_once((source, "V"), f"odd packet of {source}")
-    lines += node.warn_once(("a", "V"), "another one")
-    assert lines == [Log(text, Severity.WARNING) for text in ("odd packet of a", "odd packet of b", "another one")]
+        lines += node.warn_once((source, "V"), f"odd packet of {source}", Mishap.LEFT_OUT)
+    lines += node.warn_once(("a", "V"), "another one", Mishap.LEFT_OUT)
+    assert [line.text for line in lines] == ["odd packet of a", "odd packet of b", "another one"]
