@@ -6,8 +6,10 @@ import contextlib
 import json
 import os
 import re
+import select
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
@@ -22,6 +24,21 @@ from tests.netns.conftest import FILES, Article, on, wait_until
 from tests.size import cell
 
 pytestmark = pytest.mark.slow
+ONE_MAIL_SERVER = """
+global_defs {
+    notification_email { admin@example.com }
+    smtp_server 10.9.0.25
+    smtp_alert
+    webhook file:FOLDER/url
+}
+virtual_server 10.9.0.125 25 {
+    lb_kind FULLNAT
+    protocol TCP
+    delay_loop 5
+    quorum_down "/usr/bin/touch FOLDER/ran"
+    real_server 10.9.0.25 25 { SMTP_CHECK { } }
+}
+"""
 
 
 @pytest.fixture(params=["namespaces", "loopback"])
@@ -120,6 +137,23 @@ def test_the_drill_passes_where_every_director_works_at_the_same_time() -> None:
     outcomes = {each["step"]: (each["passed"], each["measured"]) for each in json.loads(out)}
     assert [(name, measured) for name, (passed, measured) in outcomes.items() if not passed] == [], errors
     assert {"a director dies", "it returns", "another is drained"} <= outcomes.keys()
+
+
+def test_a_mail_server_that_is_alone_and_takes_the_alerts_is_drilled_and_nothing_leaves(tmp_path: Path) -> None:
+    """On the loopback stage, where this machine can be reached."""
+    with socket.create_server(("127.0.0.1", 0)) as chat:
+        (tmp_path / "url").write_text(f"http://127.0.0.1:{chat.getsockname()[1]}/")
+        (tmp_path / "url").chmod(0o600)
+        (tmp_path / "conf").write_text(ONE_MAIL_SERVER.replace("FOLDER", str(tmp_path)))
+        process = lab("drill", "-j", "--speed-up", "20", "--stage", "loopback", str(tmp_path / "conf"))
+        out, errors = process.communicate(timeout=240)
+        assert not select.select([chat], [], [], 0)[0], "the webhook was called"
+    assert process.returncode == 0, errors
+    assert {step["step"]: step["measured"] for step in json.loads(out)}["every mail arrived, once and in order"].startswith(
+        "5 mails"
+    )
+    assert "Left out, so that nothing reaches beyond the lab: quorum_down, webhook." in errors
+    assert not (tmp_path / "ran").exists()
 
 
 def test_a_step_that_fails_makes_the_drill_fail(tmp_path: Path) -> None:
