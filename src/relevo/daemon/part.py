@@ -15,7 +15,7 @@ import asyncio
 import socket
 import time
 from collections.abc import Callable, Coroutine, Mapping
-from pkgutil import resolve_name
+from importlib import import_module
 from typing import Any, Final, TypeVar
 
 import msgspec
@@ -111,7 +111,8 @@ def later(name: str) -> Callable[[Daemon], Part]:
     """Return what makes the part of this class (``module:class``). Who needs none has nothing of its module in memory."""
 
     def make(daemon: Daemon) -> Part:
-        part: Part = resolve_name(name)(daemon)
+        module, _, kind = name.partition(":")
+        part: Part = getattr(import_module(module), kind)(daemon)
         return part
 
     return make

@@ -24,6 +24,8 @@ MAX_CAPABILITY: Final = 63
 _CAPABILITY_VERSION_3: Final = 0x20080522
 _M_ARENA_MAX: Final = -8
 """How many heaps threads may have (mallopt(3))."""
+_GAP_FILLERS: Final = 4096
+"""Chunks of 32 bytes: more than the 80 kB of gaps that the imports leave, and at most 128 kB if there are none."""
 
 _libc = ctypes.CDLL(None, use_errno=True)
 
@@ -89,6 +91,16 @@ def settle_memory() -> None:
         # Otherwise each thread has a heap of its own, which is never given back whole. Ours only wait for the kernel.
         _libc.mallopt(_M_ARENA_MAX, 1)
         _libc.malloc_trim(0)
+
+
+def fill_heap_gaps() -> None:
+    """Use up the small free chunks of the heap, for good. For a process that is about to fork children that last.
+
+    malloc(3) hands those out first, and they lie on some two hundred different pages. Parent and children would each copy every
+    one of these pages for a few bytes. Without gaps they allocate side by side at the end of the heap.
+    """
+    for _ in range(_GAP_FILLERS):
+        _libc.malloc(1)  # the smallest chunk fits every gap, and comes from the smallest one
 
 
 class _CapHeader(ctypes.Structure):

@@ -11,12 +11,11 @@ import os
 import socket
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from relevo.alerts.message import Alert
-from relevo.alerts.outbox import Outbox
 from relevo.daemon import confinement
 from relevo.daemon.channel import AsyncChannel
 from relevo.daemon.mail import ROLE
@@ -26,6 +25,9 @@ from relevo.host.processes.landlock import OWN, READ
 from relevo.machines.events import Log
 from relevo.observe.snapshot import MailSnapshot
 from relevo.severity import Severity
+
+if TYPE_CHECKING:  # the supervisor imports this module, and needs nothing of the queues
+    from relevo.alerts.outbox import Outbox
 
 IDLE_S: Final = 5.0
 """Seconds after which a process without a mail ends."""

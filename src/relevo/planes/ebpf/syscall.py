@@ -198,8 +198,7 @@ class Map:
 
     def batches(self, entries: int) -> Iterator[tuple[bytes, bytes]]:
         """Yield the keys and values of a hash or trie, up to ``entries`` at a time, each in a row."""
-        keys = ctypes.create_string_buffer(self.key_size * entries)
-        values = ctypes.create_string_buffer(self.value_size * entries)
+        keys, values = _untouched_buffer(self.key_size * entries), _untouched_buffer(self.value_size * entries)
         place = ctypes.create_string_buffer(max(8, self.key_size))  # the number of a bucket, or a key: the kernel's own affair
         before, ended = 0, False
         while not ended:
@@ -210,7 +209,7 @@ class Map:
             except FileNotFoundError:  # these are the last ones
                 ended = True
             count = _BATCH.unpack_from(attr.raw)[4]
-            yield keys.raw[: count * self.key_size], values.raw[: count * self.value_size]
+            yield ctypes.string_at(keys, count * self.key_size), ctypes.string_at(values, count * self.value_size)
             before = ctypes.addressof(place)
 
     def chunks(self, entries: int) -> Iterator[tuple[int, memoryview]]:
@@ -250,6 +249,14 @@ class Map:
         length = stride * (left if entries is None else min(entries, left))
         size = (length + mmap.PAGESIZE - 1) // mmap.PAGESIZE * mmap.PAGESIZE
         return mmap.mmap(self.descriptor, size, mmap.MAP_SHARED, mmap.PROT_READ | mmap.PROT_WRITE, offset=stride * first)
+
+
+def _untouched_buffer(size: int) -> ctypes.Array[ctypes.c_char]:
+    """Return a buffer of which only the pages that the kernel fills take memory, and only while it lives.
+
+    ``create_string_buffer`` would write zeros to all of it: a megabyte for reading an empty map, which malloc(3) then keeps.
+    """
+    return (ctypes.c_char * size).from_buffer(mmap.mmap(-1, size, mmap.MAP_PRIVATE))
 
 
 def _padded(size: int) -> int:

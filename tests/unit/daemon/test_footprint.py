@@ -1,0 +1,69 @@
+"""What keeps a director small. ``bench/footprint.py`` measures it on a running one."""
+
+from __future__ import annotations
+
+import ctypes
+import platform
+import subprocess
+import sys
+import tracemalloc
+
+import pytest
+
+from relevo.planes.ebpf import syscall
+
+NOT_IN_THE_SUPERVISOR = (
+    # Of the command line, and of workers that load them after the fork.
+    "aiosmtplib click dns email http jinja2 pyroute2 rich starlette uvicorn",
+    "relevo.alerts.outbox relevo.alerts.spool relevo.machines.mail_queue",
+    "relevo.compat relevo.config relevo.lab relevo.sim relevo.web",
+    # Easily imported for one function, at 100 kB and more each.
+    "argparse difflib json pickle pkgutil shutil statistics tempfile typing_extensions",
+)
+
+
+def printed_by(script: str) -> list[str]:
+    return subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True).stdout.split()
+
+
+def test_the_supervisor_loads_nothing_that_only_others_need():
+    loaded = printed_by("import sys, relevo.daemon.supervisor, relevo.planes.ebpf.plane; print(*sys.modules)")
+    assert sorted(set(loaded) & set(" ".join(NOT_IN_THE_SUPERVISOR).split())) == []
+
+
+def test_reading_a_small_map_in_large_batches_takes_little_memory(monkeypatch: pytest.MonkeyPatch):
+    def answer(_command: int, attr: ctypes.Structure, _what: str) -> int:
+        *addresses, _, descriptor = syscall._BATCH.unpack_from(attr.raw)
+        ctypes.memmove(addresses[2], b"key!", 4)
+        ctypes.memmove(addresses[3], b"v" * 64, 64)
+        syscall._BATCH.pack_into(attr, 0, *addresses, 1, descriptor)
+        raise FileNotFoundError  # ENOENT: this is the last batch
+
+    monkeypatch.setattr(syscall, "_execute", answer)
+    table = syscall.Map.__new__(syscall.Map)
+    table.descriptor, table.key_size, table.value_size = 0, 4, 64
+    tracemalloc.start()
+    try:
+        batches = list(table.batches(16_384))
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert batches == [(b"key!", b"v" * 64)]
+    assert peak < 50_000  # a full batch has a megabyte
+
+
+PAGES_OF_ALLOCATIONS = """
+import ctypes, relevo.daemon.supervisor
+from relevo.host import libc
+malloc = ctypes.CDLL(None).malloc
+malloc.restype = ctypes.c_void_p
+libc.settle_memory()
+libc.fill_heap_gaps()
+print(len({malloc(40) // 4096 for _ in range(1000)}))
+"""
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="the figure is that of glibc's allocator")
+def test_after_the_gaps_are_filled_small_allocations_lie_side_by_side():
+    (pages,) = printed_by(PAGES_OF_ALLOCATIONS)
+    assert int(pages) <= 30  # 48 kB are 12 pages; the gaps are on more than a hundred
