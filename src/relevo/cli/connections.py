@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import re
-from typing import Any
-
 import click
 
 from relevo.api import schema
 from relevo.api.client import ask_daemon
+from relevo.cli.ends import End, EndType, virtual_ends
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo, json_of
 from relevo.model import Protocol
@@ -17,38 +15,10 @@ from relevo.model.table import Connection, ConnectionFilter
 _TITLES = ("Pro", "Expires", "State", "Client", "Virtual", "Server")
 
 
-class End(click.ParamType[tuple[str, int]]):
-    """``ADDRESS``, ``NETWORK/LENGTH``, ``ADDRESS:PORT``, ``[IPV6]:PORT`` or ``:PORT``."""
-
-    name = "end"
-
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> tuple[str, int]:
-        """Return address and port; 0 and an empty string mean any."""
-        if isinstance(value, tuple):  # click converts the default too
-            return value
-        address, port = _split(value)
-        if port > 65_535:
-            self.fail(f"{port} is not a port", param, ctx)
-        try:
-            ConnectionFilter(client=address).test()
-        except ValueError:
-            self.fail(f"'{value}' is not ADDRESS, NETWORK/LENGTH, ADDRESS:PORT, [IPV6]:PORT or :PORT", param, ctx)
-        return address, port
-
-
-def _split(value: str) -> tuple[str, int]:
-    """Return address and port. Without brackets, an address with several colons is one of IPv6, and has no port."""
-    parts = re.fullmatch(r"\[([^\]]*)\](?::(\d{1,6}))?", value) or re.fullmatch(r"([^:]*):(\d{1,6})", value)
-    return (parts[1], int(parts[2] or 0)) if parts else (value, 0)
-
-
-_ANY = ("", 0)
-
-
 @click.command()
-@click.option("--client", type=End(), default=_ANY, help="From this client address, network or port.")
-@click.option("--virtual", type=End(), default=_ANY, help="To this virtual address or port.")
-@click.option("--server", type=End(), default=_ANY, help="Forwarded to this real server.")
+@click.option("--client", type=EndType(), default=End(), help="From this client address, network or port.")
+@click.option("--virtual", type=EndType(or_group=True), default=End(), help="To this virtual address, port or group.")
+@click.option("--server", type=EndType(), default=End(), help="Forwarded to this real server.")
 @click.option("--tcp", "protocol", flag_value="TCP", help="Only TCP.")
 @click.option("--udp", "protocol", flag_value="UDP", help="Only UDP.")
 @click.option("--state", default="", metavar="STATE", help="In this state, as the list shows it.")
@@ -60,9 +30,9 @@ _ANY = ("", 0)
 @click.option("-j", "--json", "as_json", is_flag=True, help="As JSON.")
 @run_dir_option
 def connections(
-    client: tuple[str, int],
-    virtual: tuple[str, int],
-    server: tuple[str, int],
+    client: End,
+    virtual: End | str,
+    server: End,
     protocol: str | None,
     state: str,
     templates: bool | None,
@@ -77,21 +47,27 @@ def connections(
 
     A persistence template is shown as a connection from port 0.
     """
-    matching = ConnectionFilter(
-        protocol=None if protocol is None else Protocol(protocol),
-        client=client[0],
-        client_port=client[1],
-        virtual=virtual[0],
-        virtual_port=virtual[1],
-        server=server[0],
-        server_port=server[1],
-        state=state.upper(),
-        templates=templates,
-    )
-    if drop and not everything and matching == ConnectionFilter():
+    filters = [
+        ConnectionFilter(
+            protocol=Protocol(protocol) if protocol else end.protocol or server.protocol or client.protocol,
+            client=client.address,
+            client_port=client.port,
+            virtual=end.address,
+            virtual_port=end.port,
+            server=server.address,
+            server_port=server.port,
+            state=state.upper(),
+            templates=templates,
+        )
+        for end in virtual_ends(virtual, run_dir)
+    ]
+    if drop and not everything and ConnectionFilter() in filters:
         raise click.UsageError("--drop without a filter would drop every connection: add --all if that is meant")
     # To count them, one is enough: the answer says how many match, and a limit of 0 would list them all.
-    answer = ask_daemon(run_dir, schema.Connections(matching, limit=1 if count else max(0, limit), drop=drop))
+    limit = 1 if count else max(0, limit)
+    answers = [ask_daemon(run_dir, schema.Connections(matching, limit=limit, drop=drop)) for matching in dict.fromkeys(filters)]
+    listed = [connection for answer in answers for connection in answer.connections]
+    answer = schema.ConnectionList(sum(answer.total for answer in answers), listed[: limit or None])
     _show(answer, drop=drop, count=count, as_json=as_json)
 
 

@@ -87,7 +87,9 @@ class Row(NamedTuple):
     @property
     def reason(self) -> str:
         """What an administrator ordered, and the last check."""
-        return "; ".join(filter(None, (explain.ordered(self.server, self.at), str(explain.worst_check(self.server) or ""))))
+        return "; ".join(
+            filter(None, (*map(str, explain.remarks(self.server, self.at)), str(explain.worst_check(self.server) or "")))
+        )
 
     @property
     def is_plain(self) -> bool:

@@ -18,16 +18,19 @@ from datetime import datetime
 from typing import Final
 
 import click
+from msgspec.structs import replace
 
 from relevo.api import schema
 from relevo.api.client import ask_daemon
 from relevo.api.schema import TraceReport
-from relevo.cli.connections import End
+from relevo.cli.ends import End, EndType, mark_of, virtual_ends
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo, json_of
 from relevo.model import Endpoint, Protocol
 from relevo.model.table import Connection, ConnectionFilter, Flow, ServiceState, Trace, Traced
-from relevo.observe.snapshot import Snapshot
+from relevo.observe import explain
+from relevo.observe.names import is_same
+from relevo.observe.snapshot import ServiceSnapshot, Snapshot
 
 EVERY_S: Final = 1.0
 """Between two looks at the connections of a client. A connection that comes and goes in between is not seen."""
@@ -48,16 +51,16 @@ HOW: Final = {
 
 
 @click.command()
-@click.argument("client", type=End(), metavar="CLIENT[:PORT]")
-@click.argument("virtual", type=End(), metavar="ADDRESS:PORT", required=False)
+@click.argument("client", type=EndType(), metavar="CLIENT[:PORT]")
+@click.argument("virtual", type=EndType(or_group=True), metavar="ADDRESS:PORT", required=False)
 @click.option("--udp", is_flag=True, help="A datagram, not a TCP connection.")
 @click.option("--mark", type=click.IntRange(0, 0xFFFFFFFF), default=0, help="With this firewall mark.")
 @click.option("-w", "--watch", is_flag=True, help="Show CLIENT's connections as they come and go, until Ctrl-C.")
 @click.option("-j", "--json", "as_json", is_flag=True, help="As JSON.")
 @run_dir_option
 def trace(
-    client: tuple[str, int],
-    virtual: tuple[str, int] | None,
+    client: End,
+    virtual: End | str | None,
     udp: bool,
     mark: int,
     watch: bool,
@@ -66,26 +69,34 @@ def trace(
 ) -> None:
     """Say which server a connection from CLIENT to ADDRESS:PORT would get now, and why.
 
-    Nothing is opened, and nobody's turn is taken: the next connection gets what this says. Exit 1 if it would get no server.
+    In place of ADDRESS:PORT may stand any name of a virtual server; of a group, each member is traced. Nothing is opened, and
+    nobody's turn is taken: the next connection gets what this says. Exit 1 if it would get no server.
     """
-    if watch:
-        if mark:
-            raise click.UsageError("connections have no mark that --watch could look for")
-        address, port = virtual or ("", 0)
-        matching = ConnectionFilter(
-            protocol=Protocol.UDP if udp else None,
-            client=client[0],
-            client_port=client[1],
-            virtual=address,
-            virtual_port=port,
-            templates=False,
-        )
-        _watch(run_dir, matching, as_json=as_json)
-        return
-    if virtual is None:
+    if virtual is not None and (named := mark_of(virtual)):  # no address matters then
+        virtual, mark = End("::" if ":" in client.address else "0.0.0.0"), named  # noqa: S104 - nothing listens there
+    if watch and mark:
+        raise click.UsageError("connections have no mark that --watch could look for")
+    if virtual is None and not watch:
         raise click.UsageError("add the ADDRESS:PORT that the client connects to, or --watch")
+    ends = virtual_ends(virtual or End(), run_dir)
+    if udp:
+        ends = list(dict.fromkeys(end._replace(protocol=Protocol.UDP) for end in ends))
+    if watch:
+        of_client = ConnectionFilter(client=client.address, client_port=client.port, templates=False)
+        filters = [replace(of_client, protocol=end.protocol, virtual=end.address, virtual_port=end.port) for end in ends]
+        _watch(run_dir, filters, as_json=as_json)
+        return
+    reachable = [end for end in ends if (":" in end.address) is (":" in client.address)]  # a group may have both versions
+    served = [_trace(client, end, mark, run_dir, as_json=as_json) for end in reachable or ends]
+    if not all(served):
+        raise SystemExit(1)
+
+
+def _trace(client: End, virtual: End, mark: int, run_dir: str | None, *, as_json: bool) -> bool:
+    """Print where one connection would go; return whether that is a server."""
+    ends = Endpoint(client.address, client.port), Endpoint(virtual.address, virtual.port)
     try:  # before the daemon is asked: a misprint is wrong usage, and no answer about a connection
-        flow = Flow(Endpoint(*client), Endpoint(*virtual), Protocol.UDP if udp else Protocol.TCP, mark).checked()
+        flow = Flow(*ends, virtual.protocol or Protocol.TCP, mark).checked()
     except ValueError as error:
         raise click.UsageError(str(error)) from None
     report = ask_daemon(run_dir, schema.Trace(flow))
@@ -94,8 +105,7 @@ def trace(
     else:
         for line in lines(flow, report, ask_daemon(run_dir, schema.Status())):
             echo(line)
-    if report.trace.server is None and not report.trace.candidates:
-        raise SystemExit(1)
+    return report.trace.server is not None or bool(report.trace.candidates)
 
 
 def lines(flow: Flow, report: TraceReport, snapshot: Snapshot) -> list[str]:
@@ -105,11 +115,28 @@ def lines(flow: Flow, report: TraceReport, snapshot: Snapshot) -> list[str]:
         service = report.service.service
         persistent = f", persistent {service.persistence_timeout_s} s" if service.persistence_timeout_s else ""
         rows.append(("virtual server", f"{service.key}, {service.scheduler}{persistent}"))
-    rows += [("server", _server(report.trace)), ("why", _why(report))]
-    elsewhere = _master_elsewhere(flow.virtual.address, snapshot)
-    if elsewhere:
-        rows.append(("but", elsewhere))
+    key = str(report.service.service.key) if report.service is not None else f"{flow.protocol.value} {flow.virtual}"
+    virtual = next((known for known in snapshot.balancer.services if is_same(key, explain.title(known))), None)
+    rows += [("server", _server(report.trace)), ("why", _why(report, virtual))]
+    rows += [("not used", text) for text in (_unused(virtual, snapshot.taken_at) if virtual else ())]
+    rows += [("but", text) for text in (_master_elsewhere(flow.virtual.address, snapshot), _firewall(report, snapshot)) if text]
     return [f"  {title:<14}  {text}" if title else text for title, text in rows]
+
+
+def _unused(virtual: ServiceSnapshot, now: float) -> list[str]:
+    """Name the servers that are up, and that the client cannot get."""
+    unused = [real for real in virtual.servers if real.unused and not real.sorry]
+    named = [f"{real.endpoint}: {explain.remarks(real, now)[-1]}" for real in unused[: explain.MAX_NAMED]]
+    return named + ([f"{len(unused) - len(named)} more"] if len(unused) > len(named) else [])
+
+
+def _firewall(report: TraceReport, snapshot: Snapshot) -> str:
+    """Say that the host's firewall comes first, if it is known to drop something: the plane counts, but not by client."""
+    dropped = snapshot.balancer.packets.get("drop_filtered")
+    if not dropped or report.service is None or report.trace.by is Traced.CONNECTION:
+        return ""
+    counted = f"has dropped {dropped} first packets (drop filtered), of whichever clients"
+    return f"the firewall of this host decides first, and {counted}: nft list ruleset"
 
 
 def _server(trace: Trace) -> str:
@@ -119,7 +146,7 @@ def _server(trace: Trace) -> str:
     return f"one of {', '.join(map(str, trace.candidates))}" if trace.candidates else "none"
 
 
-def _why(report: TraceReport) -> str:
+def _why(report: TraceReport, virtual: ServiceSnapshot | None) -> str:
     trace, service = report.trace, report.service
     left = "" if trace.expires_s is None else f"{trace.expires_s:.0f} s"
     match trace.by:
@@ -128,6 +155,8 @@ def _why(report: TraceReport) -> str:
         case Traced.TEMPLATE:
             until = f"for {left}" if trace.expires_s else "while it has connections there"
             return f"persistence: the client was there before, and goes there again {until}"
+        case Traced.NO_SERVICE if virtual is not None and virtual.waits:
+            return "the virtual server takes no connections yet: it waits for the first results of its checks"
         case Traced.NO_SERVICE:
             return "no virtual server has this address and port"
         case Traced.ELSEWHERE:
@@ -136,6 +165,8 @@ def _why(report: TraceReport) -> str:
             return "the client is denied: relevo access forget ends that"
         case Traced.NO_SERVER:
             return _why_none(service)
+        case Traced.SCHEDULER if virtual is not None and virtual.uses_sorry_server:
+            return f"this is the sorry server: the servers have weight {virtual.live_weight}, the quorum is {virtual.quorum}"
         case Traced.SCHEDULER:
             scheduler = service.service.scheduler if service else ""
             text = f"the choice of {scheduler}: {HOW.get(scheduler, 'its own state')}"
@@ -161,18 +192,17 @@ def _why_none(service: ServiceState | None) -> str:
 
 def _master_elsewhere(address: str, snapshot: Snapshot) -> str:
     """Say who has the address if VRRP moves it and it is not here."""
-    for instance in snapshot.director.instances if snapshot.director else ():
-        if address in {virtual.partition("/")[0] for virtual in instance.addresses} and instance.state != "MASTER":
-            master = f"the master is {instance.master_address}" if instance.master_address else "no master is heard"
-            return f"the address is not on this node: {instance.name} is {instance.state}, {master}"
-    return ""
+    if (instance := explain.moved_elsewhere(snapshot, address)) is None:
+        return ""
+    master = f"the master is {instance.master_address}" if instance.master_address else "no master is heard"
+    return f"the address is not on this node: {instance.name} is {instance.state}, {master}"
 
 
-def _watch(run_dir: str | None, matching: ConnectionFilter, *, as_json: bool) -> None:
+def _watch(run_dir: str | None, filters: list[ConnectionFilter], *, as_json: bool) -> None:
     """Print the connections that there are, then what is new and what has gone, a line each."""
     before: dict[tuple[Protocol, Endpoint, Endpoint], Connection] | None = None
     while True:
-        listed = ask_daemon(run_dir, schema.Connections(matching)).connections
+        listed = [seen for matching in filters for seen in ask_daemon(run_dir, schema.Connections(matching)).connections]
         present = {(connection.protocol, connection.client, connection.virtual): connection for connection in listed}
         former = before or {}
         changes = [("open" if before is None else "opened", present[key]) for key in present.keys() - former.keys()]

@@ -52,6 +52,7 @@ class ServiceView(msgspec.Struct, frozen=True):
             quorum=service.quorum,
             live_weight=pool.live_weight(),
             uses_sorry_server=pool.uses_sorry,
+            sorry_server=str(Endpoint(sorry.address, sorry.port or key.endpoint.port)) if (sorry := service.sorry_server) else "",
             waits=service.name in self.balancer.services.first_round.awaited,
             listening=state.listening if state else "",
             refused=state.refused if state else {},

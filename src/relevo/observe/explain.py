@@ -10,14 +10,16 @@ Sentences are for people alone, and may change: programs read the snapshot, whic
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import partial
 from itertools import pairwise
 from typing import Any, Final
 
+from relevo.model.endpoint import Endpoint
 from relevo.model.reason import Reason, Why, in_words, several
 from relevo.model.table import ShieldState
 from relevo.observe.certificates import date
-from relevo.observe.names import is_same
+from relevo.observe.names import is_same, server_and_service
 from relevo.observe.snapshot import (
     BalancerSnapshot,
     BgpRouteSnapshot,
@@ -67,12 +69,11 @@ class Sentence:
 def explain(snapshot: Snapshot, subject: str) -> list[tuple[str, list[Sentence]]]:
     """Return what is known of everything that ``subject`` names: each thing's name, and sentences about it.
 
-    ``subject`` is the name of an instance or a group, an announced prefix, a virtual or a real server, in any spelling.
+    ``subject`` is the name of an instance or a group, an announced prefix, a virtual or a real server, in any spelling. Where
+    nothing has that name, it may be that of a part of one of them, or of something beside them.
     """
-
-    def is_meant(*names: str) -> bool:
-        return any(is_same(subject, name) for name in names if name)
-
+    subject, of_service = server_and_service(subject)
+    is_meant = partial(is_named, is_same, subject)
     now = snapshot.taken_at
     members = {name for group in snapshot.director.groups if is_meant(group.name) for name in group.members}
     routers = [router for router in snapshot.director.instances if router.name in members or is_meant(router.name)]
@@ -80,20 +81,74 @@ def explain(snapshot: Snapshot, subject: str) -> list[tuple[str, list[Sentence]]
     explained = [(router.name, [*instance(router, now)]) for router in routers]
     explained += [(announced.prefix, [*route(announced, now)]) for announced in routes]
     for virtual in snapshot.balancer.services:
-        if is_meant(*names_of_service(virtual)):
+        if of_service and not is_named(is_same, of_service, *names_of_service(virtual)):
+            continue
+        if not of_service and is_meant(*names_of_service(virtual)):
             explained.append((title(virtual), [*service(virtual, snapshot.balancer, now), *elsewhere(snapshot, virtual)]))
         for real in virtual.servers:
-            if is_meant(real.address, real.endpoint):
+            if is_meant(*names_of_server(real, virtual)):
                 explained.append((f"{real.endpoint} of {title(virtual)}", [*server(real, now), *elsewhere(snapshot, virtual)]))
-    return explained
+    return explained or [*_around(snapshot, is_meant)]
+
+
+def _around(snapshot: Snapshot, is_meant: Callable[..., bool]) -> Iterator[tuple[str, list[Sentence]]]:
+    """Explain what has an address or a tracker of that name, a session, or a director."""
+    now = snapshot.taken_at
+    for router in snapshot.director.instances:
+        if is_meant(*names_in_router(router)):
+            yield router.name, [*instance(router, now)]
+    for virtual in snapshot.balancer.services:
+        if is_meant(*names_of_sorry_server(virtual)):
+            sorry = Sentence("It is the sorry server: it answers while the quorum is missing.")
+            unused = Sentence("It is not in the data plane, and gets no connections.")
+            yield f"{virtual.sorry_server} of {title(virtual)}", [sorry, unused]
+    for session in snapshot.director.sessions:
+        if is_meant(session.name, session.neighbour):
+            values = {"state": session.state, "time": span(now - session.since_at), "reason": session.reason}
+            yield session.name, [Sentence("{state} for {time}: {reason}.", **values)]
+    for director in snapshot.balancer.directors:
+        if is_meant(*names_of_director(director.name, director.address)):
+            state = Reason(Why.OF, (director.level, director.why or director.worst)) if director.worst else director.level or "-"
+            said = Sentence("It said {time} ago how it is: {state}.", time=span(now - director.heard_at), state=state)
+            yield f"director {director.name}", [said]
 
 
 # -- names and states in a word ---------------------------------------------------------------------------------------
 
 
+def is_named(match: Callable[[str, str], bool], subject: str, *names: str) -> bool:
+    """Whether a subject matches one of the names that a thing has; an empty one is none."""
+    return any(match(subject, name) for name in names if name)
+
+
 def names_of_service(virtual: ServiceSnapshot) -> tuple[str, ...]:
     """Return what a virtual server can be called. Services with a firewall mark have 0.0.0.0 or :: for an address: no name."""
-    return (title(virtual), virtual.name, virtual.group, "" if virtual.mark else virtual.address)
+    return (title(virtual), virtual.group, "" if virtual.mark else virtual.address)
+
+
+def names_of_server(real: ServerSnapshot, virtual: ServiceSnapshot) -> tuple[str, ...]:
+    """Return what a real server can be called. Logs give it the protocol of its service, and port 0 if the file names none."""
+    return (real.address, f"{virtual.protocol} {real.endpoint}", f"{virtual.protocol} {Endpoint(real.address)}")
+
+
+def names_of_sorry_server(virtual: ServiceSnapshot) -> tuple[str, ...]:
+    """Return what the sorry server can be called, which is none of the servers while the plane does not have it."""
+    address = virtual.sorry_server.rpartition(":")[0]
+    return (address, f"{virtual.protocol} {virtual.sorry_server}", f"{virtual.protocol} {address}:0") if address else ()
+
+
+def names_in_router(router: InstanceSnapshot) -> tuple[str, ...]:
+    """Return the names that a virtual router has in it: its addresses, its masters, its interface and what it tracks."""
+    former = router.took_over.values[:1] if router.took_over else ()
+    addresses = (*router.addresses, *(address.partition("/")[0] for address in router.addresses))
+    trackers = (tracker.name for tracker in router.trackers)
+    return (*addresses, router.own_address, router.master_address, *map(str, former), router.interface, *trackers)
+
+
+def names_of_director(name: str, address: str) -> tuple[str, ...]:
+    """Return what a director is called in logs, events and problems."""
+    names = [known for known in (name, address, name and address and f"{name} ({address})") if known]
+    return (*names, *(f"director {known}" for known in names))
 
 
 def all_names(snapshot: Snapshot) -> Iterator[str]:

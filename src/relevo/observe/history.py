@@ -17,12 +17,14 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from relevo.model.reason import Reason
-from relevo.observe.names import is_part
+from relevo.observe.names import is_part, server_and_service
 
 MAX_SERVER_EVENTS: Final = 10_000
 """Events of real servers that are kept: a rack of ten thousand may fail at once, and must not push out the rest."""
 MAX_OTHER_EVENTS: Final = 2_000
 """Events of everything else that are kept."""
+EXPLAINED: Final = "EXPLAINED"
+"""State in the event of a former master whose cause has become known: the takeovers from it have a better reason now."""
 
 
 class EventKind(enum.StrEnum):
@@ -48,7 +50,7 @@ class Event(msgspec.Struct, frozen=True, kw_only=True):
     """Something that changed."""
 
     number: int
-    """Counts the events of this daemon from 1."""
+    """Counts the events of this daemon from 1; 0 for one of a former daemon."""
     at: float
     """When it happened."""
     kind: EventKind
@@ -69,7 +71,13 @@ def concerns(event: Event, names: Collection[str], kinds: Collection[str]) -> bo
     """Whether an event is of one of these kinds, and about one of these names or parts of names. Without any, all are."""
     if kinds and event.kind not in kinds:
         return False
-    return not names or any(is_part(name, event.name) or is_part(name, event.server) for name in names)
+    return not names or any(_is_about(event, *server_and_service(name)) for name in names)
+
+
+def _is_about(event: Event, name: str, of_service: str) -> bool:
+    if of_service:
+        return is_part(name, event.server) and is_part(of_service, event.name)
+    return is_part(name, event.name) or is_part(name, event.server)
 
 
 class History:

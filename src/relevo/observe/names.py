@@ -1,9 +1,12 @@
 """Names of virtual and real servers: logs and mails have keepalived's spelling, people and other faces a shorter one.
 
-    in logs and mails       elsewhere              also understood
-    [192.0.2.1]:tcp:80      TCP 192.0.2.1:80       192.0.2.1:80, which means that of UDP too
-    [2001:db8::1]:tcp:80    TCP [2001:db8::1]:80   [2001:db8::1]:80
-    FWM 5                   mark 5                 fwmark 5
+    in logs and mails       elsewhere                          also understood
+    [192.0.2.1]:tcp:80      TCP 192.0.2.1:80                   192.0.2.1:80, which means that of UDP too
+    [2001:db8::1]:tcp:80    TCP [2001:db8::1]:80               [2001:DB8:0::1]:80
+    FWM 5                   mark 5                             fwmark 5, FWM 5 IPv6
+    [shop]:0                shop                               [shop]
+    (VI_1), VRRP_Group(G)   VI_1, group G
+    S of VS V               10.0.0.1:80 of TCP 192.0.2.1:80    S · V, as the dashboard has it
 
 Whoever compares names does it here, so that a name can be copied from anywhere.
 """
@@ -12,43 +15,68 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
+from contextlib import suppress
+from functools import lru_cache
+from ipaddress import IPv6Address
 from typing import Final
 
 _IN_LOGS: Final = re.compile(r"\[(?P<address>[^]]+)\]:(?P<protocol>tcp|udp|sctp):(?P<port>\d+)")
 _SHORT: Final = re.compile(r"(?P<protocol>tcp|udp|sctp) +(?P<rest>.+)")
-_MARK: Final = re.compile(r"(?:fwm|fwmark|mark) +(\d+)")
+_MARK: Final = re.compile(r"(?:fwm|fwmark|mark) +(\d+)(?: ipv6)?")
+_IN_BRACKETS: Final = re.compile(r"\[(?P<inside>[^]]+)\](?P<port>:\d+)?")
+_WITH_KIND: Final = re.compile(r"(?:vrrp_group)?\((?P<name>.+)\)|(?:vs|rs|group|bfd) +(?P<rest>.+)")
+_SERVER_OF: Final = re.compile(r"(?P<server>[\[\d]\S*[.:]\S+) +(?:of|·) +(?P<service>.+)")
 
 
-def _plain(name: str) -> tuple[str, str]:
+@lru_cache(maxsize=16)  # one subject is compared with ten thousand names
+def plain(name: str) -> tuple[str, str]:
     """Return the protocol of a name, empty if it has none, and the rest in one spelling."""
     name = name.strip().lower()
+    if kind := _WITH_KIND.fullmatch(name):
+        name = kind["name"] or kind["rest"]
     if logged := _IN_LOGS.fullmatch(name):
         address = f"[{logged['address']}]" if ":" in logged["address"] else logged["address"]
-        return logged["protocol"], f"{address}:{logged['port']}"
+        return logged["protocol"], _unbracketed(f"{address}:{logged['port']}")
     if short := _SHORT.fullmatch(name):
-        return short["protocol"], short["rest"]
+        return short["protocol"], _unbracketed(short["rest"])
     if mark := _MARK.fullmatch(name):
         return "", f"mark {mark[1]}"
-    return "", name
+    return "", _unbracketed(name)
+
+
+def _unbracketed(name: str) -> str:
+    """Return an address of IPv6 in its shortest form, in brackets only before a port, and a group without its own."""
+    bracketed = _IN_BRACKETS.fullmatch(name)
+    inside, port = (bracketed["inside"], bracketed["port"] or "") if bracketed else (name, "")
+    if inside.count(":") > 1:
+        with suppress(ValueError):
+            return f"[{IPv6Address(inside)}]{port}" if port else str(IPv6Address(inside))
+    return inside if port in ("", ":0") else name
+
+
+def server_and_service(subject: str) -> tuple[str, str]:
+    """Return the two names of a real server of one virtual server. Any other subject is the first, and the second is empty."""
+    both = _SERVER_OF.fullmatch(subject.strip())
+    return (both["server"], both["service"]) if both else (subject, "")
 
 
 def spelled(name: str, *, server: bool = False) -> str:
     """Return a name of the log as people read it everywhere else: ``TCP 192.0.2.1:80``, or of a real server without protocol."""
     if not _IN_LOGS.fullmatch(name):
         return f"mark {mark[1]}" if (mark := _MARK.fullmatch(name.lower())) else name
-    protocol, rest = _plain(name)
+    protocol, rest = plain(name)
     return rest if server else f"{protocol.upper()} {rest}"
 
 
 def is_same(subject: str, name: str) -> bool:
     """Whether ``subject`` is another spelling of ``name``; without a protocol it is that of each."""
-    (protocol, text), (present, rest) = _plain(subject), _plain(name)
+    (protocol, text), (present, rest) = plain(subject), plain(name)
     return text == rest and protocol in ("", present)
 
 
 def is_part(subject: str, name: str) -> bool:
     """Whether ``subject`` is a part of ``name``, in whatever spelling."""
-    (protocol, text), (present, rest) = _plain(subject), _plain(name)
+    (protocol, text), (present, rest) = plain(subject), plain(name)
     return text in rest and protocol in ("", present)
 
 
@@ -56,5 +84,5 @@ def similar(subject: str, names: Iterable[str]) -> list[str]:
     """Return the names that may have been meant, the likeliest first."""
     from difflib import get_close_matches  # which a daemon does not need
 
-    by_spelling = {_plain(name)[1]: name for name in names}
-    return [by_spelling[spelling] for spelling in get_close_matches(_plain(subject)[1], by_spelling, cutoff=0.7)]
+    by_spelling = {plain(name)[1]: name for name in names}
+    return [by_spelling[spelling] for spelling in get_close_matches(plain(subject)[1], by_spelling, cutoff=0.7)]

@@ -14,8 +14,16 @@ from msgspec.structs import replace
 
 from relevo.model.condition import Condition
 from relevo.model.problems import Kind
-from relevo.observe.explain import all_names, names_of_service
-from relevo.observe.names import is_part, is_same
+from relevo.observe.explain import (
+    all_names,
+    is_named,
+    names_in_router,
+    names_of_director,
+    names_of_server,
+    names_of_service,
+    names_of_sorry_server,
+)
+from relevo.observe.names import is_part, is_same, server_and_service
 from relevo.observe.snapshot import BgpSnapshot, MailSnapshot, ServiceSnapshot, Snapshot
 from relevo.observe.verdict import shown
 
@@ -25,10 +33,16 @@ OF_PLANE: Final = (Kind.PLANE_FAILED, Kind.PLANE_LIMITED)
 
 def select(snapshot: Snapshot, subject: str, *, parts: bool = True) -> Snapshot | None:
     """Return a snapshot with what ``subject`` names alone: whole names first, else parts of names; ``None`` if nothing has it."""
-    for match in (is_same, is_part) if parts else (is_same,):
-        is_meant = partial(_is_meant, match, subject)
-        selected = _select(snapshot, is_meant)
-        if selected.director.instances or selected.balancer.services or selected.bgp.routes:
+    subject, of_service = server_and_service(subject)
+    if of_service:
+        service = select(snapshot, of_service, parts=parts)
+        return None if service is None else select(service, subject, parts=parts)
+    for match, selection in ((is_same, _select), (is_same, _select_around), (is_part, _select))[: 3 if parts else 2]:
+        is_meant = partial(is_named, match, subject)
+        selected = selection(snapshot, is_meant)
+        director, balancer = selected.director, selected.balancer
+        others = director.sessions or balancer.directors or balancer.silent_directors
+        if director.instances or balancer.services or selected.bgp.routes or others:
             return replace(selected, conditions=_conditions(snapshot, selected, is_meant))
     # The subject of a problem is a name too: "mails", a file. Without its workers the rest would look like an empty file.
     selected = replace(selected, workers=snapshot.workers)
@@ -53,8 +67,42 @@ def _conditions(whole: Snapshot, selected: Snapshot, is_meant: Callable[..., boo
     return tuple(condition for condition in (*whole.conditions, *hidden) if concerns(condition))
 
 
-def _is_meant(match: Callable[[str, str], bool], subject: str, *names: str) -> bool:
-    return any(match(subject, name) for name in names if name)
+def names_in_events(snapshot: Snapshot, subject: str) -> list[str]:
+    """Return the names that events have for what a subject names: those of a member of a group are its group's."""
+    selected = select(snapshot, subject, parts=False)
+    if selected is None:
+        return []
+    names = [router.name for router in selected.director.instances] + [session.name for session in selected.director.sessions]
+    for virtual in selected.balancer.services:
+        if is_named(is_same, subject, *names_of_service(virtual), *names_of_sorry_server(virtual)):
+            names.append(virtual.name)
+        else:
+            names += (
+                f"{name.split()[1]} of {virtual.name}" for real in virtual.servers for name in names_of_server(real, virtual)[1:]
+            )
+    return names
+
+
+def _select_around(snapshot: Snapshot, is_meant: Callable[..., bool]) -> Snapshot:
+    """Select what has an address or a tracker of that name, a session, or a director."""
+    nothing, director, balancer = _select(snapshot, lambda *_: False), snapshot.director, snapshot.balancer
+    heard = [peer for peer in balancer.directors if is_meant(*names_of_director(peer.name, peer.address))]
+    return replace(
+        nothing,
+        director=replace(
+            nothing.director,
+            instances=tuple(router for router in director.instances if is_meant(*names_in_router(router))),
+            sessions=tuple(session for session in director.sessions if is_meant(session.name, session.neighbour)),
+        ),
+        balancer=replace(
+            nothing.balancer,
+            services=tuple(virtual for virtual in balancer.services if is_meant(*names_of_sorry_server(virtual))),
+            directors=tuple(dict.fromkeys([balancer.directors[0], *heard])) if heard else (),  # the first is this node
+            silent_directors=tuple(
+                peer for peer in balancer.silent_directors if is_meant(*names_of_director(peer.name, peer.address))
+            ),
+        ),
+    )
 
 
 def _select(snapshot: Snapshot, is_meant: Callable[..., bool]) -> Snapshot:
@@ -94,5 +142,5 @@ def _service(virtual: ServiceSnapshot, is_meant: Callable[..., bool]) -> Service
     """Return a virtual server that is meant, or that has servers which are: then with these alone."""
     if is_meant(*names_of_service(virtual)):
         return virtual
-    servers = tuple(real for real in virtual.servers if is_meant(real.address, real.endpoint))
+    servers = tuple(real for real in virtual.servers if is_meant(*names_of_server(real, virtual)))
     return replace(virtual, servers=servers) if servers else None

@@ -315,6 +315,8 @@ class ServiceSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Sum of the weights of its servers that are up."""
     uses_sorry_server: bool
     """Whether the sorry server answers its clients."""
+    sorry_server: str = ""
+    """Its address and port, also while it is not used; empty without one."""
     waits: bool = False
     """Whether it takes no connections yet, because checks have had no result (``wait_for_checks``)."""
     listening: str = ""

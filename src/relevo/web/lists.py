@@ -18,7 +18,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from relevo.model.problems import Level
-from relevo.observe.explain import names_of_service, state_of_server, state_of_service, worst_check
+from relevo.observe.explain import names_of_server, names_of_service, state_of_server, state_of_service, worst_check
 from relevo.observe.names import is_part, is_same
 from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot
 from relevo.observe.verdict import verdict
@@ -74,7 +74,7 @@ class ServerRow(msgspec.Struct, frozen=True, kw_only=True):
     weight: int
     """Its weight in the data plane; 0 gets no new connections."""
     reason: str
-    """Who ordered that, and why, or the last result of a check that fails; else empty."""
+    """Who ordered that, and why; why it is not used; or the last result of a check that fails; else empty."""
     counters: Counters | UnsetType = UNSET
     """On request."""
 
@@ -134,7 +134,7 @@ def servers(seen: Seen, asked: SomeServers) -> ServerList:
     if asked.service:
         chosen = {service.name for service in _named(asked.service, seen.services, _names_of_service)}
         matching = [server for server in matching if server.service.name in chosen]
-    matching = _named(asked.name, matching, lambda server: (server.of.endpoint, server.of.address))
+    matching = _named(asked.name, matching, lambda server: names_of_server(server.of, server.service.of))
     matching = [server for server in matching if asked.state in (None, server.state)]
     page, following = _page(matching, asked)
     return ServerList(total=len(matching), next=following, servers=[_server(server, asked) for server in page])
@@ -224,4 +224,6 @@ def _why(real: ServerSnapshot) -> str:
     if real.order:
         by = f" by {real.ordered_by}" if real.ordered_by else ""
         return f"{real.order}{by}{f': {real.order_reason}' if real.order_reason else ''}"
+    if real.unused:
+        return str(real.unused)
     return "" if all(check.up for check in real.checks) else str(worst_check(real) or "")

@@ -18,7 +18,7 @@ from relevo.observe import explain
 from relevo.observe.alike import foremost
 from relevo.observe.explain import title
 from relevo.observe.history import Event
-from relevo.observe.names import is_part
+from relevo.observe.names import is_part, is_same
 from relevo.observe.rates import Sample
 from relevo.observe.selection import select
 from relevo.observe.snapshot import Snapshot
@@ -91,7 +91,7 @@ def _overview(view: View, state: State) -> Content:
 def _service_of(state: State, name: str) -> views.ServiceLine:
     """Return a virtual server by its title, or by the name that logs and mails have."""
     for service in state.snapshot.balancer.services:
-        if name in (title(service), service.name):
+        if name == service.name or is_same(name, title(service)):
             return views.service(service, state.rates.get(title(service), []))
     raise Missing(name)
 
@@ -102,7 +102,7 @@ def _service(view: View, state: State) -> Content:
     number = int(page) if page.isdecimal() and len(page) < 9 else 1  # Python refuses to read numbers of thousands of digits
     values = {
         "service": service,
-        "sentences": list(explain.service(service.of, state.snapshot.balancer, now)),
+        "sentences": [*explain.service(service.of, state.snapshot.balancer, now), *explain.elsewhere(state.snapshot, service.of)],
         "plots": [(translate(label, view.language), views.plot(samples, field), in_bytes) for label, field, in_bytes in PLOTS],
         "page": views.servers(service, number, view.word("find"), now),
         "kept": {"name": view.word("name")},
@@ -119,7 +119,7 @@ def _server(view: View, state: State) -> Content:
     declared = (Endpoint(server.address, server.port), Endpoint(server.address))  # the second where the file names no port
     names = {endpoint.formatted(Protocol(service.of.protocol)) for endpoint in declared}
     events = [event for event in reversed(state.events) if event.name == service.of.name and event.server in names]
-    sentences = list(explain.server(server, now))
+    sentences = [*explain.server(server, now), *explain.elsewhere(state.snapshot, service.of)]
     return server.endpoint, {"server": views.server(server, service, now), "sentences": sentences, "events": events[:FEW]}
 
 

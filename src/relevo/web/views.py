@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from relevo.model.condition import Condition
 from relevo.model.problems import Kind
-from relevo.model.reason import Reason
+from relevo.model.reason import Reason, Why
 from relevo.observe import explain
 from relevo.observe.explain import Sentence, title
 from relevo.observe.rates import Sample
@@ -168,8 +168,10 @@ def worst_first(lines: list[ServiceLine]) -> list[ServiceLine]:
 
 
 def server(real: ServerSnapshot, of: ServiceLine, now: float) -> ServerLine:
-    """Return a line about a real server: who ordered its state, or what its checks say."""
-    return ServerLine(real, of, explain.state_of_server(real), explain.ordered(real, now) or explain.worst_check(real) or "")
+    """Return a line about a real server: who ordered its state and why it is not used, or what its checks say."""
+    remarks = tuple(explain.remarks(real, now))
+    result = Reason(Why.EACH, remarks) if remarks else explain.worst_check(real) or ""
+    return ServerLine(real, of, explain.state_of_server(real), result)
 
 
 def servers(of: ServiceLine, number: int, text: str, now: float) -> Page:

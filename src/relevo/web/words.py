@@ -307,6 +307,7 @@ SPANISH: Final[dict[str, str]] = {
     "The servers that are left answer: it has no sorry server.": (
         "Responden los servidores que quedan: no tiene servidor de disculpas."
     ),
+    "It said {time} ago how it is: {state}.": "Dijo hace {time} cómo está: {state}.",
     "It last took over {time} ago: {reason}.": "Tomó el relevo por última vez hace {time}: {reason}.",
     "It gets no new connections: {reason}.": "No recibe conexiones nuevas: {reason}.",
     "Clients do not come to this node: {name} is {state} here.": "Los clientes no llegan a este nodo: aquí {name} es {state}.",

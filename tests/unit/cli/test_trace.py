@@ -8,7 +8,9 @@ from click.testing import CliRunner
 from relevo.api.schema import TraceReport
 from relevo.cli.trace import lines, trace
 from relevo.model import Endpoint, Protocol, ServiceKey
+from relevo.model.reason import Reason, Why
 from relevo.model.table import Flow, ServerEntry, ServerState, ServiceEntry, ServiceState, Trace, Traced
+from tests.unit.observe.test_verdict import node, server, service
 from tests.unit.web.asking import snapshot
 
 KEY = ServiceKey(Protocol.TCP, Endpoint("192.0.2.80", 80))
@@ -70,3 +72,14 @@ def test_wrong_usage_is_told_before_the_daemon_is_asked(argv: list[str], message
     done = CliRunner().invoke(trace, argv)
     assert done.exit_code == 2
     assert message in done.output
+
+
+def test_the_sorry_server_the_servers_that_it_stands_in_for_and_the_firewall_are_named() -> None:
+    healthy = server(2, in_plane=False, unused=Reason(Why.SORRY_INSTEAD, ("1", "2")))
+    virtual = service(server(1, sorry=True), healthy, up=False, uses_sorry_server=True, quorum=2, live_weight=1)
+    report = TraceReport(Trace(by=Traced.SCHEDULER, server=SERVER), SERVICE)
+    why, unused, but = lines(FLOW, report, node(virtual, balancer={"packets": {"drop_filtered": 7}}))[3:]
+    assert why.endswith("this is the sorry server: the servers have weight 1, the quorum is 2")
+    assert "10.0.0.2:80: the quorum is missing" in unused
+    assert "the firewall of this host decides first, and has dropped 7 first packets" in but
+    assert "firewall" not in "".join(lines(FLOW, report, node(virtual, balancer={"packets": {"pass_filters": 7}})))

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from relevo.model.condition import Condition
 from relevo.model.problems import Kind, Level
+from relevo.observe.explain import explain
 from relevo.observe.names import is_part, is_same, similar
 from relevo.observe.selection import select
 from relevo.observe.snapshot import DirectorSnapshot, SilentDirectorSnapshot, WorkerSnapshot
@@ -29,6 +30,31 @@ def test_marks_and_ipv6_have_spellings_too() -> None:
     assert is_same("mark 5", "FWM 5")
     assert is_same("fwmark 5", "mark 5")
     assert is_same("[2001:db8::1]:tcp:80", "TCP [2001:db8::1]:80")
+
+
+@pytest.mark.parametrize(
+    ("subject", "name"),
+    [
+        ("[shop]:0", "shop"),
+        ("FWM 5 IPv6", "mark 5"),
+        ("VS [2001:DB8:0::1]:tcp:80", "TCP [2001:db8::1]:80"),
+        ("[2001:db8::1]", "2001:db8::1"),
+        ("(VI_1)", "VI_1"),
+        ("VRRP_Group(VG_1)", "VG_1"),
+    ],
+)
+def test_what_a_log_puts_around_a_name_is_no_part_of_it(subject: str, name: str) -> None:
+    assert is_same(subject, name)
+    assert not is_same(subject, name + "0")
+
+
+def test_a_server_of_one_service_is_not_that_of_another() -> None:
+    shown = node(service(server(1), server(2)), service(server(1), port=443, name="[192.0.2.80]:tcp:443"))
+    subject = "[10.0.0.1]:tcp:80 of VS [192.0.2.80]:tcp:443"
+    selected = select(shown, subject)
+    assert selected is not None
+    assert [(virtual.port, len(virtual.servers)) for virtual in selected.balancer.services] == [(443, 1)]
+    assert [name for name, _ in explain(shown, subject)] == ["10.0.0.1:80 of TCP 192.0.2.80:443"]
 
 
 def test_a_part_is_found_and_a_misprint_has_a_suggestion() -> None:

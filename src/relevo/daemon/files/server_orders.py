@@ -24,7 +24,7 @@ from relevo.host.files.configuration_file import without_waiting
 from relevo.host.files.files import write_at_once
 from relevo.machines.server_health import MAX_WEIGHT
 from relevo.model import Configuration, Endpoint, ServerMode, ServerOrder, VirtualServer
-from relevo.observe.names import is_same
+from relevo.observe.names import is_same, plain, server_and_service
 from relevo.octets import in_one_line
 from relevo.severity import Severity
 
@@ -140,7 +140,7 @@ def _servers_of(request: schema.Server, configuration: Configuration) -> list[tu
         for service in services
         for server in service.real_servers
     ]
-    requested = {name.strip() for name in request.server.split(",")}
+    requested = {plain(server_and_service(name)[0])[1] for name in request.server.split(",")}
     # All or none: a misprint in the middle would leave half of a rack in service.
     if missing := requested.difference(*(names for _, _, names in servers)):
         unchanged = "nothing is changed: " if missing != requested else ""
@@ -153,7 +153,7 @@ def _is_meant(service: VirtualServer, name: str) -> bool:
     """Whether an administrator means this service by a name: that of the log, of its group, or an address and port."""
     if name == "all":
         return True
-    names = (service.name, service.group, *(str(key.endpoint) for key in service.keys if not key.mark))
+    names = (service.name, service.group, *map(str, service.keys))
     return any(is_same(name, known) for known in names if known)
 
 

@@ -1,0 +1,46 @@
+"""What the counters of a data plane mean, for ``relevo status`` and the reference of the metrics (``bpf/reasons.h``)."""
+
+from __future__ import annotations
+
+from typing import Final
+
+MEANINGS: Final = {
+    "pass_not_ip": "no IP packet: left to the kernel",
+    "pass_not_ours": "for no service and no connection: left to the kernel",
+    "pass_malformed": "broken headers: the kernel counts and drops them",
+    "pass_martian": "from a source that no client can have: left to the kernel",
+    "pass_protocol": "neither TCP nor UDP: left to the kernel",
+    "pass_no_connection": "TCP without a connection: the kernel answers with a reset",
+    "pass_closed": "another node has the address of the service",
+    "pass_ftp_data": "from port 20, which gets no server, as in IPVS",
+    "pass_local": "the server is this node",
+    "pass_slow": "XDP leaves them to the program at TC",
+    "pass_filters": "first packets of connections, shown to the firewall of this host before they are balanced: no loss",
+    "refused_no_destination": "the service had no server for them",
+    "refused_ttl": "their time to live was over",
+    "refused_too_big": "larger than the MTU; the sender was told",
+    "refused_orphan": "the server of their connection was removed; the client got a reset",
+    "refused_with_reset": "the service had no server for them; the client got a reset",
+    "refused_stranger": "the shield asked an unknown client to prove its address",
+    "drop_table_full": "the table of connections was full",
+    "drop_no_local_port": "FULLNAT had no free local port towards the server",
+    "drop_no_route": "there was no route to the server, or back to the client",
+    "drop_forwarding_off": "the kernel may not forward: net.ipv4.ip_forward",
+    "drop_fragment": "fragments without a first one, or without room to wait for it",
+    "drop_rewrite": "the kernel refused to change them",
+    "drop_orphan": "the server of their connection was removed",
+    "drop_reply_limit": "a refusal was due, but too many were sent in that second",
+    "drop_too_big": "larger than the MTU, and the sender may not be told",
+    "drop_filtered": "first packets of connections that the firewall of this host did not let in: nft list ruleset",
+    "drop_not_yet": "they came in the moment between a takeover and the opening of the service; clients send them again",
+    "drop_proof": "resets by which clients proved their address to the shield: no loss",
+    "drop_denied": "from a denied source: relevo access",
+    "drop_source_rate": "their source opened too many connections a second: src_conn_rate",
+    "drop_source_open": "their source had too many connections: src_conn_cur",
+    "again_held": "fragments that waited for their first one",
+    "again_released": "first fragments for which others had waited",
+    "again_cut": "larger than the MTU, and sent on in fragments",
+    "count_evicted": "new connections that took the place of a closed or half-open one",
+    "count_sync_lost": "connections that the other directors got late, or never",
+    "count_template_full": "clients for whose persistence there was no room",
+}
