@@ -1,33 +1,41 @@
 """``make quick``: style and types of what has changed, and the nearest tests, for as long as a person likes to wait.
 
 Changed is what differs from the last commit, on a branch from where it left main. ``tests/unit`` mirrors the source: the nearest
-tests are those in the folder of a module, among them those that import it themselves, then those that reach it through others.
+tests are those whose path has the names of a module's, among them those that import it themselves, then those that reach it
+through others. Names and imports only guess. So the changed statements tell when they run, and tests that run them get the time.
 """
 
 from __future__ import annotations
 
 import ast
+import mmap
 import re
 import subprocess
 import sys
 import time
-from bisect import bisect_right
-from collections import defaultdict
-from itertools import takewhile
+from collections import defaultdict, deque
+from collections.abc import Iterator, Sequence
+from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from pathlib import Path
-from typing import Any, Final
+from types import CodeType, ModuleType
+from typing import Final
 
 import click
-import coverage
 import grimp
 import pytest
 
-TESTS_S: Final = 6.0
-"""Seconds after which no further test begins."""
+TESTS_S: Final = 7.5
+"""Seconds from the start after which no further test begins."""
+TURN_S: Final = 0.25
+"""Seconds that a file may spend in vain before the next nearest has its turn."""
+CASES_S: Final = 0.05
+"""The same for the cases of one test, within its file."""
+USEFUL: Final = 0.25
+"""What a second counts in which the change runs: something, since a thousand cases of one test find less than ten tests."""
 HANGS_S: Final = 30
 """Seconds after which a test hangs: its place is printed, and the run ends."""
-TYPES_S: Final = 2.0
-"""Seconds for which the types are waited for after the tests."""
+TYPES_S: Final = 9.0
+"""Seconds from the start until which the types are waited for."""
 MOST_FILES: Final = 20
 """Files with tests that are loaded, which takes time too."""
 FOLDERS: Final = ("unit", "sim", "conformance", "ebpf", "compat", "netns")
@@ -90,59 +98,122 @@ def name_of(file: str) -> str:
 
 
 def common_names(test: str, file: str) -> int:
-    """Return how much of its path ``tests/unit/wire/test_dns.py`` has in common with ``src/relevo/wire/dns.py``."""
-    mirrored = test.removeprefix("tests/").removeprefix("unit/").replace("test_", "").split("/")
-    return sum(1 for _ in takewhile(lambda names: names[0] == names[1], zip(mirrored, file.split("/")[2:], strict=False)))
-
-
-class Patience:
-    """Begins no test after ``TESTS_S``."""
-
-    def __init__(self) -> None:
-        self.ends_at = 0.0
-        self.left_out = 0
-
-    def pytest_collection_finish(self) -> None:
-        self.ends_at = time.monotonic() + TESTS_S
-
-    @pytest.hookimpl(tryfirst=True)
-    def pytest_runtest_protocol(self, item: Any) -> bool | None:
-        if time.monotonic() < self.ends_at:
-            return None
-        self.left_out += 1
-        return True
+    """Return how many names ``tests/unit/wire/test_dns.py`` has in common with ``src/relevo/wire/dns.py``."""
+    return len(set(name_of(test).replace("test_", "").split(".")[1:]) & set(name_of(file).split(".")[1:]))
 
 
 class Witness:
-    """Knows the modules of which no changed statement has run. It looks no longer than it must: tests take twice the time."""
+    """Imports the changed modules with ``__ran__[number of the module] = 1`` before each changed statement.
+
+    Tracing would double the time of the tests. The memory is shared, so that it hears of processes that they fork too.
+    """
 
     def __init__(self, change: Change) -> None:
-        modules = [file for file in change if file.startswith("src/") and file.endswith(".py")]
-        self.trace = coverage.Coverage(data_file=None, config_file=False, include=[*modules, "none"], messages=False)
-        self.unseen: Change = {}
-        for file in modules:
-            path, statements, *_ = self.trace.analysis2(file)
-            begun = {statements[max(0, bisect_right(statements, line) - 1)] for line in change[file] if statements}
-            if begun and begun <= lines_of_functions(file):  # the others run when the module is imported
-                self.unseen[path] = begun
+        self._files = [file for file in change if file.startswith("src/") and file.endswith(".py")]
+        self._ran = mmap.mmap(-1, len(self._files) + 1)  # of no bytes there is none
+        self._code: dict[str, CodeType] = {}
+        self.unseen: set[str] = set()
+        """The modules of which no changed statement has run."""
+        for number, file in enumerate(self._files):
+            tree = ast.parse(Path(file).read_text(), file)
+            functions = [node for node in ast.walk(tree) if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)]
+            inner = [node for function in functions for node in ast.walk(function) if isinstance(node, ast.stmt)]
+            changed = {innermost(inner, line) for line in change[file]}
+            if None in changed:  # a constant or a field runs with the import, and may matter to every function
+                changed.update(functions)
+            elif changed:
+                self.unseen.add(file)
+            # Of a function it is the calls that count, not its definition.
+            mark(tree, {node.body[0] if node in functions else node for node in changed}, f"__ran__[{number}] = 1")
+            self._code[name_of(file)] = compile(tree, str(Path(file).absolute()), "exec", dont_inherit=True)
 
-    def pytest_collection_finish(self) -> None:
-        if self.unseen:
-            self.trace.start()
+    def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
+        """Be a finder of ``sys.meta_path``. Nothing of the marked code gets into ``__pycache__``."""
+        spec = PathFinder.find_spec(name, path) if name in self._code else None
+        if spec is not None and spec.origin is not None:
+            code, ran = self._code[name], self._ran
 
-    def pytest_runtest_logfinish(self) -> None:
-        if self.unseen:
-            seen = self.trace.get_data()
-            self.unseen = {path: lines for path, lines in self.unseen.items() if lines.isdisjoint(seen.lines(path) or ())}
-            if not self.unseen:
-                self.trace.stop()
+            class Loader(SourceFileLoader):
+                def exec_module(self, module: ModuleType) -> None:
+                    vars(module)["__ran__"] = ran
+                    exec(code, vars(module))
+
+            spec.loader = Loader(name, spec.origin)
+        return spec
+
+    def has_run(self) -> bool:
+        """Whether anything of the change has run since the last question."""
+        ran = {file for number, file in enumerate(self._files) if self._ran[number]}
+        self._ran[:] = bytes(len(self._ran))
+        self.unseen -= ran
+        return bool(ran)
 
 
-def lines_of_functions(file: str) -> set[int]:
-    functions = (
-        node for node in ast.walk(ast.parse(Path(file).read_text())) if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
-    )
-    return {line for function in functions for line in range(function.body[0].lineno, (function.end_lineno or 0) + 1)}
+def innermost(statements: list[ast.stmt], line: int) -> ast.stmt | None:
+    """Return the statement that a line belongs to. A docstring is none: that of a function belongs to the function."""
+    around = [node for node in statements if node.lineno <= line <= (node.end_lineno or 0) and not is_docstring(node)]
+    return max(around, key=lambda node: (node.lineno, -node.col_offset), default=None)
+
+
+def is_docstring(node: ast.stmt) -> bool:
+    return isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant)
+
+
+def mark(tree: ast.Module, marked: set[ast.stmt | None], text: str) -> None:
+    """Put a statement before some others."""
+    for node in list(ast.walk(tree)):
+        for block in (getattr(node, name, None) for name in ("body", "orelse", "finalbody")):
+            for place, statement in reversed(list(enumerate(block))) if isinstance(block, list) else ():
+                if statement in marked:
+                    (added,) = ast.increment_lineno(ast.parse(text), statement.lineno - 1).body
+                    block.insert(place + is_docstring(statement), added)  # a docstring is one only while it comes first
+
+
+class Turns:
+    """Runs tests until ``ends_at``. Files take turns, the nearest first, and in a file its tests; who runs the change, longer."""
+
+    def __init__(self, witness: Witness, ends_at: float) -> None:
+        self._witness, self._ends_at = witness, ends_at
+        self._spent: dict[object, float] = defaultdict(float)  # by file, and by test
+        self.left_out = 0
+
+    def pytest_runtestloop(self, session: pytest.Session) -> bool | None:
+        if session.testsfailed:
+            return None  # a file cannot be loaded, which pytest says
+        self.left_out = len(session.items)
+        self._witness.has_run()  # with an import
+        items = self._in_turns(session.items)
+        item = next(items, None)
+        while item is not None and not session.shouldfail and (begun := time.monotonic()) < self._ends_at:
+            following = next(items, None)  # pytest must know it beforehand, to keep the fixtures that it needs too
+            item.config.hook.pytest_runtest_protocol(item=item, nextitem=following)
+            seconds = (time.monotonic() - begun) * (USEFUL if self._witness.has_run() else 1)
+            self._spent[item.path] += seconds
+            self._spent[function_of(item)] += seconds
+            self.left_out -= 1
+            item = following
+        return True
+
+    def _in_turns(self, items: list[pytest.Item]) -> Iterator[pytest.Item]:
+        files: dict[Path, dict[str, deque[pytest.Item]]] = defaultdict(lambda: defaultdict(deque))
+        for item in items:
+            files[item.path][function_of(item)].append(item)
+        rank = {path: number for number, path in enumerate(files)}
+        while files:
+            # In whole turns, of which the first of equals wins: each change of the file makes its fixtures anew.
+            path = min(files, key=lambda path: rank[path] + self._spent[path] // TURN_S)
+            tests = files[path]
+            test = min(tests, key=lambda test: self._spent[test] // CASES_S)
+            yield tests[test].popleft()
+            if not tests[test]:
+                del tests[test]
+            if not tests:
+                del files[path]
+
+
+def function_of(item: pytest.Item) -> str:
+    """Return the name of a test without that of its case."""
+    return item.nodeid.partition("[")[0]
 
 
 def say(text: str, status: int = 0) -> int:
@@ -151,14 +222,16 @@ def say(text: str, status: int = 0) -> int:
 
 
 def main() -> int:
-    change = find_change()
+    begun, change = time.monotonic(), find_change()
     if not change:
         return say("nothing has changed", NOT_COVERED)
     tests = nearest_tests(change)
     say(f"for {TESTS_S:g} s the nearest tests of {len(change)} changed files, then their style, and all types")
     tools = Path(sys.executable).parent
     types = subprocess.Popen([tools / "mypy", "--no-error-summary"], stdout=subprocess.PIPE, text=True)  # beside the tests
-    patience, witness = Patience(), Witness(change)
+    witness = Witness(change)
+    sys.meta_path.insert(0, witness)
+    turns = Turns(witness, begun + TESTS_S)
     options = (
         "-q",
         "-x",
@@ -173,25 +246,25 @@ def main() -> int:
     )
     try:
         if tests:
-            status = pytest.main([*options, "-o", "faulthandler_exit_on_timeout=true", *tests[:MOST_FILES]], [patience, witness])
+            status = pytest.main([*options, "-o", "faulthandler_exit_on_timeout=true", *tests[:MOST_FILES]], [turns])
             if status not in (pytest.ExitCode.OK, pytest.ExitCode.NO_TESTS_COLLECTED):  # all of them may be slow
                 return 1
         texts = [file for file in change if file.endswith(".py")]
         for style in (["check", "--quiet"], ["format", "--check", "--quiet"]):
             if texts and subprocess.run([tools / "ruff", *style, *texts], check=False).returncode:
                 return say("the style is another: make format", 1)
-        output, _ = types.communicate(timeout=TYPES_S)
+        output, _ = types.communicate(timeout=max(0.1, begun + TYPES_S - time.monotonic()))
         if types.returncode:
             return say(f"types do not fit:\n{output}", 1)
     except subprocess.TimeoutExpired:
         say("the types are not known yet: the first time all modules are read")
     finally:
         types.kill()
-    for path in witness.unseen:
-        say(f"no test has run what is changed in {Path(path).relative_to(Path.cwd())}")
+    for file in sorted(witness.unseen):
+        say(f"no test has run what is changed in {file}")
     if not tests or len(witness.unseen) == len(change):
         return say("nothing of the change is covered: make test", NOT_COVERED)
-    return say(f"well as far as it goes; not run: {patience.left_out} tests, and {len(tests[MOST_FILES:])} files: make test")
+    return say(f"well as far as it goes; not run: {turns.left_out} tests, and {len(tests[MOST_FILES:])} files: make test")
 
 
 if __name__ == "__main__":

@@ -5,10 +5,14 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from importlib.util import module_from_spec
 from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
 
+from relevo.host.processes.fork import fork
 from tests import quick
 
 ROOT = Path(__file__).parents[3]
@@ -72,3 +76,56 @@ def test_what_it_says(project: Path, former: str, latter: str, status: int, said
 def test_the_tests_of_a_module_come_before_those_that_reach_it_through_others() -> None:
     nearest = quick.nearest_tests({"src/relevo/wire/vrrp.py": {1}})
     assert nearest[0] == "tests/unit/wire/test_vrrp.py"
+
+
+MODULE = """\
+LIMIT = 3
+
+
+def sign(number):
+    "Say which."
+    if number > LIMIT:
+        return "large"
+    elif number < 0:
+        return str(
+            "negative"
+        )
+    return "small"
+"""
+
+
+@pytest.mark.parametrize(("line", "running"), [(1, [9, -1, 1]), (5, [9, -1, 1]), (7, [9]), (8, [-1, 1]), (10, [-1]), (12, [1])])
+def test_a_changed_line_tells_when_it_runs_also_in_a_forked_process(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, line: int, running: list[int]
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("src").mkdir()
+    Path("src/signs.py").write_text(MODULE)
+    witness = quick.Witness({"src/signs.py": {line}})
+    spec: Any = witness.find_spec("signs", [str(tmp_path / "src")])
+    signs = module_from_spec(spec)
+    spec.loader.exec_module(signs)
+
+    def runs_it(number: int) -> bool:
+        os.waitpid(fork(lambda: signs.sign(number), "sign", []), 0)
+        return witness.has_run()
+
+    assert [number for number in (9, -1, 1) if runs_it(number)] == running
+    assert (signs.sign.__doc__, signs.sign(-1)) == ("Say which.", "negative")
+
+
+def test_tests_that_run_the_change_get_the_time_that_a_nearer_file_would_spend_in_vain(monkeypatch: pytest.MonkeyPatch) -> None:
+    ran: list[str] = []
+    hook = SimpleNamespace(pytest_runtest_protocol=lambda item, nextitem: ran.append(item.path))
+    items = [
+        SimpleNamespace(path=file, nodeid=f"{file}::test[{case}]", config=SimpleNamespace(hook=hook))
+        for file in ("near", "far")
+        for case in range(100)
+    ]
+    witness: Any = SimpleNamespace(has_run=lambda: ran[-1:] == ["far"])
+    session: Any = SimpleNamespace(items=items, testsfailed=0, shouldfail=False)
+    monkeypatch.setattr(quick, "time", SimpleNamespace(monotonic=lambda: len(ran) / 10))
+    turns = quick.Turns(witness, ends_at=6.0)
+    turns.pytest_runtestloop(session)
+    assert (ran[0], len(ran), turns.left_out) == ("near", 60, 140)
+    assert ran.count("far") > 2 * ran.count("near")
