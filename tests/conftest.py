@@ -8,6 +8,7 @@ import socket
 import subprocess
 import sys
 from collections import Counter
+from collections.abc import Iterator
 from itertools import groupby
 from pathlib import Path
 
@@ -15,7 +16,7 @@ import pytest
 from hypothesis import settings
 
 from relevo.host import libc
-from relevo.lab.namespaces import bring_up, netlink, unavailable_reason
+from relevo.lab.namespaces import NetworkNamespaces, bring_up, netlink, unavailable_reason
 
 settings.register_profile("any-pace", deadline=None)  # a busy machine is no failure
 settings.load_profile("any-pace")
@@ -89,6 +90,12 @@ def program(name: str) -> str:
     return found
 
 
+def shell(line: str) -> str:
+    """Return what a command prints whose words have no blanks; skip the test without its program."""
+    name, *words = line.split()
+    return subprocess.run([program(name), *words], check=True, capture_output=True, text=True).stdout
+
+
 def free_ports(count: int, kind: socket.SocketKind = socket.SOCK_STREAM) -> list[int]:
     """Return ports of 127.0.0.1 that are free."""
     socks = [socket.socket(socket.AF_INET, kind) for _ in range(count)]
@@ -113,6 +120,21 @@ def namespaces(namespace_refusal: str) -> None:
         pytest.skip(f"no network namespaces: {namespace_refusal}")
     if os.geteuid() != 0:
         pytest.skip("not root: runs again inside a user namespace, see test_as_user")
+
+
+@pytest.fixture
+def lone_host(namespaces: None) -> Iterator[None]:
+    """This process is in a namespace of its own, with lo, and eth0 and eth1 on one cable."""
+    made = NetworkNamespaces()
+    try:
+        made.make("here")
+        with made.inside("here"), netlink() as net:
+            net.link("add", ifname="eth0", kind="veth", peer={"ifname": "eth1"})
+            for name in ("lo", "eth0", "eth1"):
+                bring_up(net, name)
+            yield
+    finally:
+        made.close()
 
 
 @pytest.fixture(scope="session")

@@ -17,7 +17,7 @@ from relevo.planes.port import Refused
 from tests.conformance.hosts import Host, HostSuite
 from tests.conformance.selftest import Stage
 from tests.conformance.suite import REFUSED, RESET, TCP, UDP, Lack, Link, PlaneSuite
-from tests.unit.proxy.rig import (
+from tests.unit.planes.proxy.rig import (
     RELAYS,
     VIRTUAL,
     Backend,

@@ -11,7 +11,6 @@ import pytest
 
 from relevo.daemon.files.configuration import compile_file
 from relevo.lab.cluster import Cluster
-from relevo.lab.namespaces import NetworkNamespaces, bring_up, netlink
 from relevo.lab.topology import Host
 from relevo.planes import catalogue
 from tests.netns.standing import FILES, Standing, build
@@ -123,18 +122,3 @@ def article(namespaces: None, standing: Clusters) -> Iterator[Article]:
             return run_all(lent.enter_context(borrowed(standing, "namespaces", files, speed_up)))
 
         yield run
-
-
-@pytest.fixture
-def lone_host() -> Iterator[None]:
-    """This process is in a namespace of its own, with lo, and eth0 and eth1 on one cable."""
-    made = NetworkNamespaces()
-    try:
-        made.make("here")
-        with made.inside("here"), netlink() as net:
-            net.link("add", ifname="eth0", kind="veth", peer={"ifname": "eth1"})
-            for name in ("lo", "eth0", "eth1"):
-                bring_up(net, name)
-            yield
-    finally:
-        made.close()

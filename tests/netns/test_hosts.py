@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from relevo.host.network.packet_rules import Filters
 from tests.netns.conftest import wait_until
 from tests.netns.test_daemon import daemon, folder, no_daemon_is_left, relevo
 
@@ -60,25 +59,3 @@ def test_rules_that_a_plane_passes_by_are_named_in_all_four_places(folder: Path,
     }
     relevo(folder, "stop")  # a signal would keep the table for a next start
     assert {place: [word for word in SAID if word not in text] for place, text in told.items()} == {place: [] for place in told}
-
-
-@pytest.mark.parametrize(
-    ("begin", "end"),
-    [
-        ("iptables-legacy -A INPUT -s 203.0.113.9 -j DROP", "iptables-legacy -F INPUT"),
-        ("nft add table ip t { chain c { type filter hook input priority 0; policy drop; }; }", "nft delete table ip t"),
-        ("sysctl -qw net.ipv4.conf.all.rp_filter=1", "sysctl -qw net.ipv4.conf.all.rp_filter=0"),
-    ],
-    ids=["iptables", "nftables", "sources"],
-)
-def test_what_may_drop_packets_is_noticed(begin: str, end: str) -> None:
-    """A table of iptables stays when its rules go."""
-    filters = Filters()
-    try:
-        assert not filters.present()
-        subprocess.run(begin.split(), check=True)
-        assert filters.present()
-        subprocess.run(end.split(), check=True)
-        assert filters.present() is begin.startswith("iptables")
-    finally:
-        filters.close()

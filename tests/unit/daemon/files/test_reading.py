@@ -22,7 +22,7 @@ from relevo.daemon.files.configuration import compile_file
 from relevo.daemon.files.reading import read_apart
 from relevo.daemon.options import Options
 from relevo.errors import ConfigurationError
-from tests.unit.proxy.rig import wait_until
+from tests.unit.planes.proxy.rig import wait_until
 
 ARTICLE = Path(__file__).parents[4] / "examples" / "article" / "master.conf"
 SOURCE = Path(__file__).parents[4] / "src" / "relevo"

@@ -9,9 +9,6 @@ import pytest
 from relevo.host.network.interfaces import Interfaces
 from relevo.host.network.neighbours import Neighbours
 from tests.conftest import program
-from tests.netns.conftest import lone_host
-
-__all__ = ["lone_host"]
 
 
 @pytest.mark.namespaces

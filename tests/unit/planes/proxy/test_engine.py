@@ -15,7 +15,7 @@ from relevo.model import Endpoint, PlaneTimeouts, Protocol, ServiceKey
 from relevo.model.table import AddServer, AddService, DeleteService, ServerEntry, ServiceEntry, ServiceState
 from relevo.planes.proxy.engine import AWAY_TCP_S, CONNECT_TIMEOUT_S, Engine
 from relevo.planes.user_space import IDLE
-from tests.unit.proxy.rig import (
+from tests.unit.planes.proxy.rig import (
     CLIENT,
     SERVERS,
     VIRTUAL,

@@ -10,7 +10,7 @@ import pytest
 
 from relevo.model import Protocol, ServiceKey
 from relevo.model.table import DeleteServer, DeleteService
-from tests.unit.proxy.rig import SERVERS, DatagramBackend, Process, refusing, wait_until
+from tests.unit.planes.proxy.rig import SERVERS, DatagramBackend, Process, refusing, wait_until
 
 UDP = Protocol.UDP
 

@@ -20,7 +20,7 @@ from relevo.planes.proxy.client import ProxyPlane
 from relevo.planes.proxy.engine import SPARE_DESCRIPTORS
 from relevo.planes.proxy.messages import Apply, ListConnections, Observe, Reply, decode_reply, encode, pack
 from relevo.wire.framing import LENGTH_SIZE, MAX_BODY, body_size
-from tests.unit.proxy.rig import Backend, Process, dial, echo, proxy_process, read_all, read_exactly, read_line, wait_until
+from tests.unit.planes.proxy.rig import Backend, Process, dial, echo, proxy_process, read_all, read_exactly, read_line, wait_until
 
 Make = Callable[..., Backend]
 DEEP = b"\x82\xa4type\xa7Observe\xa1x" + b"\x91" * 100_000 + b"\x01"

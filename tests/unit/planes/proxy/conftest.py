@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from tests.unit.proxy.rig import RELAYS, Backend, Process, proxy_process
+from tests.unit.planes.proxy.rig import RELAYS, Backend, Process, proxy_process
 
 
 @pytest.fixture(params=RELAYS)

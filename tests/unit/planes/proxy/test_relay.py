@@ -18,7 +18,18 @@ import pytest
 
 from relevo.planes.proxy.pipes import PipePool
 from relevo.planes.proxy.relay import Relay
-from tests.unit.proxy.rig import SERVERS, Backend, Process, dial, echo, read_all, read_exactly, read_line, reset, wait_until
+from tests.unit.planes.proxy.rig import (
+    SERVERS,
+    Backend,
+    Process,
+    dial,
+    echo,
+    read_all,
+    read_exactly,
+    read_line,
+    reset,
+    wait_until,
+)
 
 Make = Callable[..., Backend]
 BULK = 32 << 20

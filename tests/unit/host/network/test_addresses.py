@@ -11,9 +11,10 @@ from pathlib import Path
 import pytest
 
 from relevo.errors import HostError
-from relevo.host.network.addresses import AddressTable
+from relevo.host.network.addresses import AddressTable, local_addresses, local_networks
 from relevo.node.director.observation import SetAddress
 from relevo.wire import rtnetlink
+from relevo.wire.netlink import Fault, Malformed
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
@@ -66,6 +67,50 @@ def test_only_links_that_forward_are_routers(table: tuple[AddressTable, int], fo
     assert addresses.forwards_ipv6(9999) is False
 
 
+@pytest.mark.parametrize("promotes", ["0", "1", "cannot be read"])
+def test_the_others_of_its_network_survive_an_address(
+    table: tuple[AddressTable, int], monkeypatch: pytest.MonkeyPatch, promotes: str
+) -> None:
+    def unreadable(*_: object) -> int:
+        raise Malformed(Fault.MISSING, "setting")
+
+    addresses, index = table
+    setting = Path("/proc/sys/net/ipv4/conf/eth0/promote_secondaries")
+    Path("/proc/sys/net/ipv4/conf/all/promote_secondaries").write_text("0")
+    setting.write_text(before := "1" if promotes == "1" else "0")
+    if not promotes.isdigit():
+        monkeypatch.setattr(rtnetlink, "ipv4_setting", unreadable)
+    first, second = SetAddress(index, "10.9.0.1", 24), SetAddress(index, "10.9.0.2", 24, label="eth0:vip")
+
+    def listed() -> list[tuple[SetAddress, bool]]:
+        return [(seen.set, seen.secondary) for seen in addresses.addresses({index: "eth0"}) if "10.9." in seen.set.address]
+
+    for address in (first, second, second):  # what is there already is no error
+        addresses.add(address)
+    assert listed() == [(first, False), (second, True)]
+    addresses.remove(first, (second,))
+    addresses.remove(first)  # nor what is gone
+    assert (listed(), setting.read_text().strip()) == ([(second, False)], before)
+
+
+def test_a_refusal_says_what_to_do(table: tuple[AddressTable, int]) -> None:
+    addresses, index = table
+    Path("/proc/sys/net/ipv6/conf/eth0/disable_ipv6").write_text("1")
+    with pytest.raises(HostError, match="cannot add fd09::1/64") as refused:
+        addresses.add(SetAddress(index, "fd09::1", 64))
+    assert "disable_ipv6" in refused.value.hint
+
+
+def test_the_networks_of_a_node_are_those_in_which_it_has_neighbours(table: tuple[AddressTable, int]) -> None:
+    addresses, index = table
+    declared = {"10.9.0.1": 24, "10.8.0.0": 31, "10.7.0.1": 32, "169.254.0.1": 16, "fd09::1": 64}
+    for address, length in declared.items():
+        addresses.add(SetAddress(index, address, length))
+    assert local_addresses() >= {*declared, "127.0.0.1"}
+    assert set(map(str, local_networks())) == {"10.9.0.0/24", "10.8.0.0/31", "fd09::/64"}
+
+
+@pytest.mark.slow
 def test_what_is_there_all_the_time_is_listed_while_others_come_and_go(table: tuple[AddressTable, int]) -> None:
     addresses, index = table
     stay = {f"10.9.{number // 200}.{number % 200 + 1}" for number in range(900)}

@@ -11,7 +11,7 @@ import pytest
 
 from relevo.planes.proxy import compiled
 from relevo.planes.proxy.objects import MACHINES, object_file
-from tests.unit.proxy.rig import library_of
+from tests.unit.planes.proxy.rig import library_of
 
 
 def test_another_machine_relays_in_python(monkeypatch: pytest.MonkeyPatch) -> None:

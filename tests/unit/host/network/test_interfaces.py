@@ -1,0 +1,73 @@
+"""Interfaces as the kernel has them, and its word that something has changed."""
+
+from __future__ import annotations
+
+import asyncio
+import select
+import socket
+from contextlib import closing
+
+import pytest
+
+from relevo.host.network.changes import PAUSE_S, Changes
+from relevo.host.network.interfaces import Interfaces, change_monitor, drain, watch_routes
+from relevo.host.network.netlink import ROUTE
+from relevo.model.routes import PROTOCOL
+from tests.conftest import shell
+from tests.unit.daemon.house import until
+
+pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("lone_host")]
+
+IPV4_ADDRESSES = 0x10
+
+
+def test_an_interface_is_up_with_a_carrier_and_has_neighbours_with_arp() -> None:
+    shell("ip link add left address 02:00:00:00:00:07 type veth peer right")
+    shell("ip link set left up")
+    shell("ip link set right arp off")
+    with closing(Interfaces()) as interfaces:
+        links = [interfaces.find(name) for name in ("lo", "left", "right", "missing")]
+    states = [link and (link.raised, link.up, link.neighbours) for link in links]
+    assert states == [(True, True, False), (True, False, True), (False, False, False), None]
+    assert links[1] is not None
+    assert (links[1].index, links[1].hardware_address.hex()) == (socket.if_nametoindex("left"), "020000000007")
+
+
+@pytest.mark.parametrize("routes_too", [False, True])
+def test_a_monitor_hears_of_links_and_addresses_and_on_request_of_rules_and_our_routes(routes_too: bool) -> None:
+    shell("ip link del eth0")  # its carrier and its addresses would come at any time
+    with change_monitor() as monitor:
+        if routes_too:
+            watch_routes(monitor)
+        for change, heard in (
+            ("link set lo mtu 9000", True),
+            ("-4 rule add from 10.1.0.0/16 table 5", routes_too),
+            ("-6 rule add from fd01::/64 table 5", routes_too),
+            (f"route add blackhole 10.2.0.0/16 proto {PROTOCOL}", routes_too),
+            (f"route add blackhole fd02::/64 proto {PROTOCOL}", routes_too),
+            ("route add blackhole 10.3.0.0/16", False),
+            ("address add 10.0.0.1/32 dev lo", True),
+            ("address add fd00::1/128 dev lo", True),
+        ):
+            drain(monitor)
+            shell(f"ip {change}")
+            assert bool(select.select([monitor], [], [], 5 if heard else 0)[0]) is heard, change
+
+
+def test_changes_that_come_together_are_one_call_and_the_beginning_is_one_too() -> None:
+    calls: list[None] = []
+    changes = Changes(ROUTE, IPV4_ADDRESSES, lambda: calls.append(None))
+
+    async def follow() -> None:
+        for burst in (1, 2):
+            changes.follow()
+            assert len(calls) == burst
+            for host in (1, 2):
+                shell(f"ip address add 10.0.{burst}.{host}/32 dev eth0")
+            await until(lambda burst=burst: len(calls) > burst)
+        changes.close()
+        shell("ip address add 10.0.3.1/32 dev eth0")
+        await asyncio.sleep(2 * PAUSE_S)
+
+    asyncio.run(follow())
+    assert len(calls) == 3

@@ -1,0 +1,29 @@
+"""Why a module of the kernel is not loaded."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import pytest
+
+from relevo.host.network import modules
+
+
+@pytest.mark.parametrize(
+    ("user", "script", "reason"),
+    [
+        (0, 'test "$*" = "-q ip_vs"', ""),
+        (0, "exit 1", "this kernel has no module ip_vs"),
+        (0, "echo not signed >&2; exit 1", "not signed"),
+        (0, "", "there is no modprobe"),
+        (1000, "true", "only root may load modules"),
+    ],
+)
+def test_the_reason(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, user: int, script: str, reason: str) -> None:
+    monkeypatch.setattr(modules, "PATH", str(tmp_path))
+    monkeypatch.setattr(os, "geteuid", lambda: user)
+    if script:
+        (tmp_path / "modprobe").write_text(f"#!/bin/sh\n{script}\n")
+        (tmp_path / "modprobe").chmod(0o755)
+    assert modules.load("ip_vs") == reason

@@ -1,0 +1,52 @@
+"""Landlock: what a process can still do with files and to other processes."""
+
+from __future__ import annotations
+
+import errno
+import os
+from pathlib import Path
+
+import pytest
+
+from relevo.host import libc
+from relevo.host.processes import landlock
+from tests.forked import errno_of, in_child
+
+pytestmark = pytest.mark.skipif(not landlock.version(), reason="the kernel has no Landlock")
+
+
+def test_each_path_keeps_the_rights_of_its_rule_and_no_others(tmp_path: Path) -> None:
+    rules = {
+        "read": landlock.READ,
+        "write": landlock.WRITE,
+        "own": landlock.OWN,
+        "one/file": landlock.OWN,
+        "missing": landlock.OWN,
+    }
+    folders = [tmp_path / name for name in ("read", "write", "own", "one", "other")]
+    for folder in folders:
+        folder.mkdir()
+        (folder / "file").touch()
+
+    def possible(folder: Path) -> str:
+        file = folder / "file"
+        attempts = {
+            "list": lambda: os.listdir(folder),
+            "read": file.read_bytes,
+            "write": lambda: file.write_bytes(b""),
+            "make": (folder / "new").touch,
+            "link": lambda: (folder / "link").symlink_to(file),
+            "remove": file.unlink,
+        }
+        return " ".join(name for name, attempt in attempts.items() if not errno_of(attempt))
+
+    def restricted() -> tuple[list[str], int | None]:
+        ruleset = landlock.prepare((tmp_path / name, access) for name, access in rules.items())
+        assert ruleset is not None
+        libc.no_new_privileges()
+        landlock.restrict(ruleset)
+        return [*map(possible, folders)], errno_of(os.kill, os.getppid(), 0)
+
+    files, signalling = in_child(restricted)
+    assert files == ["list read", "list read write", "list read write make remove", "read write", ""]
+    assert signalling == (errno.EPERM if landlock.version() >= 6 else 0)
