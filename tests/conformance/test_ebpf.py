@@ -116,7 +116,7 @@ class Director:
 
     def events(self) -> list[str]:
         """What has been told since the last call, if something is lost by it."""
-        return [notice.text for notice in self.plane.events() if notice.grave]
+        return [notice.text for notice in self.plane.events() if notice.about]
 
 
 @pytest.fixture(scope="module")
@@ -189,7 +189,7 @@ class TestEbpfSelftest(SelftestSuite):
         assert "would delete the routes that routers advertise on veth10" in notice
         assert director.lo_forwards() == ["0", "0"]
         director.run(director.plane.observe)
-        assert director.events() == [], "it is told once"
+        assert director.events() == [notice], "it is told as long as it lasts"
         stage.switch("director", "ipv6/conf/veth10/accept_ra", 2)
         director.run(director.plane.observe)
         assert director.lo_forwards() == ["0", "1"]

@@ -617,17 +617,14 @@ def test_insert_into_a_full_table_reports_no_room(director: Director) -> None:
 
 def warnings(director: Director) -> list[str]:
     asyncio.run(director.plane.observe())
-    return [notice.text for notice in director.plane.events() if notice.grave]
+    return [notice.text for notice in director.plane.events() if notice.about]
 
 
-def test_a_full_table_is_reported_once_a_minute(director: Director, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_full_table_is_reported_as_long_as_it_drops(director: Director) -> None:
     warnings(director)
-    director.plane._reported_at = -1e9
     with_a_full_table(director)
     (line,) = warnings(director)
-    assert re.fullmatch(r"ebpf: \d+ new connections dropped, the table is full: raise connection_table_size", line)
+    assert re.fullmatch(r"\d+ new connections dropped, the table is full: raise connection_table_size", line)
     director.run(syn(port=33_333))
-    assert warnings(director) == []
-    director.plane._reported_at -= 60
-    assert warnings(director) == ["ebpf: 1 new connections dropped, the table is full: raise connection_table_size"]
+    assert warnings(director) == ["1 new connections dropped, the table is full: raise connection_table_size"]
     assert warnings(director) == []

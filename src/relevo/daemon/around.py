@@ -18,10 +18,11 @@ from relevo.host.network.kernel_setting import KernelSetting
 from relevo.host.processes import track_processes
 from relevo.host.processes.run_command import run_command
 from relevo.host.processes.scripts import prepare
+from relevo.machines.said import Hold, Incident, Release, hold_if
 from relevo.model import Configuration, Script
 from relevo.model.configuration import Firewall as FirewallSettings
+from relevo.model.problems import Kind, Mishap
 from relevo.node.director.effects import LocalAddresses
-from relevo.severity import Severity
 
 NETWORK_NAMESPACES: Final = "/run/netns"
 """Where ip-netns(8) keeps namespaces by name."""
@@ -61,15 +62,16 @@ class PidFiles(Part):
         if isinstance(news, Started) and (file := self.daemon.options.pid_files.get(news.name)) is not None:
             try:
                 write_pid_file(file, news.pid)
+                self.say(Release(Kind.NOT_IN_FORCE, f"PID file {file}"))
             except HostError as error:
-                self.daemon.log(str(error), Severity.ERROR)
+                self.say(Hold(Kind.NOT_IN_FORCE, f"PID file {file}", str(error)))
 
     async def end(self) -> None:
         for file in self.daemon.options.pid_files.values():
             try:
                 remove_pid_file(file)
             except OSError as error:
-                self.daemon.log(f"the PID file {file} cannot be removed: {error.strerror}", Severity.WARNING)
+                self.say(Incident(f"the PID file {file} cannot be removed: {error.strerror}", kind=Mishap.AT_STOP))
 
 
 class Scripts(Part):
@@ -77,23 +79,24 @@ class Scripts(Part):
 
     async def open(self) -> None:
         processes = self.daemon.configuration.global_defs.processes
-        await self._run(processes.startup_script, processes.startup_script_timeout_s)
+        if failure := await self._run(processes.startup_script, processes.startup_script_timeout_s):
+            self.say(Hold(Kind.NOTIFY_FAILED, "startup_script", failure))  # until a restart: nothing else runs it again
 
     async def end(self) -> None:
         processes = self.daemon.configuration.global_defs.processes
-        await self._run(processes.shutdown_script, processes.shutdown_script_timeout_s)
+        if failure := await self._run(processes.shutdown_script, processes.shutdown_script_timeout_s):
+            self.say(Incident(failure, kind=Mishap.AT_STOP))
 
-    async def _run(self, script: Script | None, limit_s: float) -> None:
+    async def _run(self, script: Script | None, limit_s: float) -> str:
+        """Run a script; return why it failed, or nothing."""
         if script is None:
-            return
+            return ""
         try:
             command = prepare(script, self.daemon.configuration.global_defs)
         except HostError as error:
-            self.daemon.log(f"script {script.argv[0]}: not run: {error}", Severity.WARNING)
-            return
+            return f"script {script.argv[0]}: not run: {error}"
         result = await run_command(command.argv, limit_s=limit_s, identity=command.identity)
-        if not result.succeeded:
-            self.daemon.log(f"script {script.argv[0]}: {result.reason}", Severity.WARNING)
+        return "" if result.succeeded else f"script {script.argv[0]}: {result.reason}"
 
 
 class LocalReports(Part):
@@ -105,13 +108,15 @@ class LocalReports(Part):
 
     def match(self, configuration: Configuration) -> None:
         """Follow ``disable_local_igmp``."""
-        if not configuration.global_defs.disable_local_igmp:
-            self._setting.restore()
-            return
+        problem = ""
         try:
-            self._setting.change("0")
+            if configuration.global_defs.disable_local_igmp:
+                self._setting.change("0")
+            else:
+                self._setting.restore()
         except OSError as error:
-            self.daemon.log(f"disable_local_igmp: cannot write {IGMP_REPORTS}: {error.strerror}", Severity.WARNING)
+            problem = f"cannot write {IGMP_REPORTS}: {error.strerror}"
+        self.say(hold_if(Kind.NOT_IN_FORCE, "disable_local_igmp", problem))
 
     async def end(self) -> None:
         self._setting.restore()
@@ -125,6 +130,7 @@ class Firewall(Part):
         self._local: frozenset[str] = frozenset()
         self._dropped: frozenset[str] = frozenset()
         self._settings = FirewallSettings()  # with which those are dropped
+        self._failed = False
         self._changing = asyncio.Lock()
 
     def start(self) -> None:
@@ -143,14 +149,16 @@ class Firewall(Part):
     async def _match(self) -> None:
         async with self._changing:
             addresses, settings, former = self._to_drop(), self.daemon.configuration.global_defs.firewall, self._settings
-            if addresses == self._dropped and (settings == former or not addresses):
+            if addresses == self._dropped and (settings == former or not addresses) and not self._failed:
                 return
             problems = [await firewall.apply(settings, addresses)]
             if self._dropped and settings.table != former.table:  # afterwards: no packet passes in between
                 problems.append(await firewall.apply(former, frozenset()))
             self._dropped, self._settings = addresses, settings
-            for problem in filter(None, problems):
-                self.daemon.log(f"no_accept: {problem}", Severity.ERROR)
+            self._failed = any(problems) and bool(addresses)  # a reload tries it again
+            self.say(hold_if(Kind.NOT_IN_FORCE, "no_accept", "; ".join(filter(None, problems)) if self._failed else ""))
+            if not addresses and any(problems):
+                self.say(Incident(f"no_accept: {'; '.join(filter(None, problems))}", kind=Mishap.GONE_ON))
 
     def _to_drop(self) -> frozenset[str]:
         return frozenset(

@@ -18,7 +18,7 @@ from typing import Any, Final, Generic, TypeVar
 import msgspec
 
 from relevo.machines.events import Log
-from relevo.severity import Severity
+from relevo.machines.said import own_fault
 from relevo.wire.framing import Deframer, Unreadable, decoder, frame
 
 MAX_UNSENT: Final = 16 << 20
@@ -59,7 +59,7 @@ class Unpacker(Generic[M]):
         except Unreadable as error:
             if self._refuse is None:
                 raise
-            self._refuse(Log(f"a message that is not for this worker: {error}", Severity.ERROR))
+            self._refuse(own_fault("a message that is not for this worker", str(error)))
             return None
         return message
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -13,7 +12,10 @@ from relevo.daemon import confinement
 from relevo.daemon.balancer import ROLES
 from relevo.errors import PlaneError
 from relevo.host.processes.fork import end, fork_connected
+from relevo.machines.events import Log
+from relevo.machines.said import Incident, Say, hold_if
 from relevo.model import Configuration
+from relevo.model.problems import Kind, Mishap
 from relevo.planes import catalogue
 from relevo.planes.port import Plane
 from relevo.severity import Severity
@@ -27,9 +29,9 @@ _DONE: Final = "\0"
 class PlaneChooser:
     """Chooses. ``refused`` are the planes that the system did not accept when the present one was chosen, and why."""
 
-    def __init__(self, runtime: Path, log: Callable[[str, int], None]) -> None:
+    def __init__(self, runtime: Path, say: Say) -> None:
         self._runtime = runtime
-        self._log = log
+        self._say = say
         self.refused: dict[str, str] = {}
 
     async def choose(self, configuration: Configuration) -> catalogue.Choice:
@@ -47,9 +49,11 @@ class PlaneChooser:
                 refused = {choice.name: reason}
                 choice = catalogue.choose(configuration, refused)
         self.refused = refused
-        self._log(f"data plane: {choice.name} ({choice.reason})", Severity.WARNING if refused else Severity.NOTICE)
+        self._say(Log(f"data plane: {choice.name} ({choice.reason})", Severity.NOTICE))
+        self._say(hold_if(Kind.PLANE_LIMITED, f"data plane {choice.name}", choice.reason if refused else "", ask="relevo doctor"))
+        # What this plane never does is no change and no fault: check, doctor and status name it as long as it is so.
         for message in catalogue.lacking(choice.name, configuration):
-            self._log(message, Severity.WARNING)
+            self._say(Incident(message, kind=Mishap.ADVICE))
         return choice
 
 

@@ -22,12 +22,13 @@ from relevo.machines.check import Weight
 from relevo.machines.events import Log, QuorumChanged, ServerChanged
 from relevo.machines.machine import Rule, Table, earliest, find_rule, ignored
 from relevo.machines.pool_entries import desired
+from relevo.machines.said import Symptom
 from relevo.machines.server_health import ServerHealth
 from relevo.model import Endpoint, RealServer, ServerMode, ServerOrder, VirtualServer
 from relevo.model.diff import CheckName
+from relevo.model.problems import Kind
 from relevo.model.reason import Reason, Why, in_words
 from relevo.model.table import Desired
-from relevo.severity import Severity
 
 
 class State(enum.StrEnum):
@@ -342,7 +343,7 @@ class PoolMachine:
         event = self._changed(server, False, check, reason, transition=False)
         most = f"max_unavailable {self.service.max_unavailable}%"
         text = f"Keeping service {event.server} of VS {event.service}, which fails ({reason}): {most}"
-        return [Log(text, Severity.WARNING), event]
+        return [Symptom(text, kind=Kind.SERVERS_DOWN), event]
 
     def _weight_line(self, health: ServerHealth, before: int) -> Log:
         server = health.server.endpoint.formatted(self.service.protocol)
@@ -357,7 +358,9 @@ class PoolMachine:
         weight, up = self._live_weight, self.state is State.UP
         line = Log(f"Gained quorum {quorum}+{hysteresis}={quorum + hysteresis} <= {weight} for VS {name}")
         if not up:
-            line = Log(f"Lost quorum {quorum}-{hysteresis}={quorum - hysteresis} > {weight} for VS {name}", Severity.WARNING)
+            line = Symptom(
+                f"Lost quorum {quorum}-{hysteresis}={quorum - hysteresis} > {weight} for VS {name}", kind=Kind.SERVICE_DOWN
+            )
         return [line, QuorumChanged(name, up, weight)]
 
     # -- the quorum --------------------------------------------------------------------------------------------

@@ -26,10 +26,11 @@ from typing import Final
 import msgspec
 
 from relevo.machines.events import Log
+from relevo.machines.said import Symptom
 from relevo.model import Configuration, VirtualServer
 from relevo.model.discovery import Answer, FoundServer, PartialAnswer, Source
+from relevo.model.problems import Kind
 from relevo.node.found_servers import count_same, real_server, useful
-from relevo.severity import Severity
 
 LEAVING_S: Final = 60.0
 """Seconds for the connections of a server that is no longer named."""
@@ -270,7 +271,7 @@ class Discovered:
         left = (
             "it has no servers from there" if not count else f"its {count} servers stay" if whole else f"{count} servers are used"
         )
-        return [Log(f"VS {service.declared.name}: {source}: {problem}; {left}", Severity.WARNING)]
+        return [Symptom(f"VS {service.declared.name}: {source}: {problem}; {left}", kind=Kind.SOURCE_UNUSABLE)]
 
     def lacks(self) -> bool:
         """Whether a service has no servers only because a source has not answered yet."""

@@ -17,12 +17,13 @@ import msgspec
 
 from relevo.machines.events import Log
 from relevo.machines.machine import earliest
+from relevo.machines.said import Hold, Incident, Release, Said, Symptom
 from relevo.machines.track_process import ProcessMachine
 from relevo.machines.track_script import ScriptMachine, Verdict
 from relevo.model import Configuration, Script, TrackerKind, TrackFile, TrackProcess, VrrpScript
+from relevo.model.problems import Kind, Mishap
 from relevo.node.director.observation import Observation
 from relevo.node.director.sources import SourceKey, declared_sources, tracked_services
-from relevo.severity import Severity
 
 MIN_NUMBER: Final = -(2**31)
 MAX_NUMBER: Final = 2**31
@@ -56,7 +57,7 @@ class WatchProcesses(msgspec.Struct, frozen=True):
     processes: tuple[TrackProcess, ...]
 
 
-Effect = Log | Observation | RunScript | StopScript | WatchFiles | WatchProcesses
+Effect = Said | Observation | RunScript | StopScript | WatchFiles | WatchProcesses
 
 
 class Trackers:
@@ -106,9 +107,9 @@ class Trackers:
                 former = machine.script
                 machine.reconfigure(script, now)
                 effects += self._stop(name) if former.script != script.script else []
+        effects += [Release(Kind.CHECK_NOT_RUN, f"vrrp_script {name}") for name in sorted(self._unusable - unusable.keys())]
         for name, reason in unusable.items():
-            if name not in self._unusable:
-                effects.append(Log(f"VRRP_Script({name}) is not tracked: {reason}", Severity.WARNING))
+            effects.append(Hold(Kind.CHECK_NOT_RUN, f"vrrp_script {name}", reason, ask="relevo check"))
             effects += self._observe(TrackerKind.SCRIPT, name, None)  # so that no instance waits for its first result
         self._unusable = set(unusable)
         return effects
@@ -133,14 +134,14 @@ class Trackers:
     def _line(name: str, verdict: Verdict) -> Log:
         if verdict.up:
             return Log(f"VRRP_Script({name}) succeeded")
-        return Log(f"VRRP_Script({name}) failed ({verdict.reason})", Severity.WARNING)
+        return Symptom(f"VRRP_Script({name}) failed ({verdict.reason})", kind=Kind.TRACKER_FAILS)
 
     # -- files, processes and services -------------------------------------------------------------------------
 
     def file_read(self, name: str, number: int) -> list[Effect]:
         """Process the number in a file. A missing file counts as 0."""
         if not MIN_NUMBER <= number <= MAX_NUMBER:
-            return [Log(f"track_file {name}: the number is out of range: ignored", Severity.WARNING)]
+            return [Incident(f"track_file {name}: the number is out of range: ignored", kind=Mishap.LEFT_OUT)]
         return self._observe(TrackerKind.FILE, name, number)
 
     def _configure_processes(self, declared: tuple[TrackProcess, ...]) -> list[Effect]:
@@ -164,7 +165,7 @@ class Trackers:
         name, up = machine.process.name, bool(machine.up)
         log = Log(f"Quorum gained for tracked process {name}: {machine.count} running")
         if not up:
-            log = Log(f"Quorum lost for tracked process {name}: {machine.count} running", Severity.WARNING)
+            log = Symptom(f"Quorum lost for tracked process {name}: {machine.count} running", kind=Kind.TRACKER_FAILS)
         is_news = not up or (TrackerKind.PROCESS, name) in self.observed  # processes that run at the start are none
         return [*([log] if is_news else []), *self._observe(TrackerKind.PROCESS, name, up)]
 

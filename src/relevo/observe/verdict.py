@@ -19,8 +19,7 @@ import msgspec
 from msgspec.structs import replace
 
 from relevo.model.condition import Condition
-from relevo.model.problems import Kind
-from relevo.model.problems import Level as Level  # noqa: PLC0414
+from relevo.model.problems import Kind, Level
 from relevo.model.reason import Reason, Why, in_words, several
 from relevo.model.table import SyncRole, SyncState
 from relevo.observe.alike import MANY, together
@@ -93,6 +92,10 @@ def _node(snapshot: Snapshot) -> Iterator[Condition]:
             yield Condition.of(Level.WARNING, Kind.SOURCE_UNUSABLE, f"{source.source} of {source.service}", source.problem)
     if snapshot.bgp.error:
         yield Condition.of(Level.CRITICAL, Kind.ROUTES_FAIL, snapshot.bgp.daemon, snapshot.bgp.error)
+    for route in snapshot.bgp.routes:
+        if route.reason in ("different", "flapping"):  # the other reasons are meant, or are problems themselves
+            ask = f"relevo explain {route.prefix}"
+            yield Condition.of(Level.WARNING, Kind.ROUTE_UNHEARD, route.prefix, route.detail, since_at=route.since_at, ask=ask)
 
 
 def _alerts(what: str, queue: MailSnapshot) -> Iterator[Condition]:

@@ -87,10 +87,14 @@ class Refused(msgspec.Struct, frozen=True):
 
 
 class PlaneEvent(msgspec.Struct, frozen=True):
-    """A line for the log; ``grave`` when service or data was lost."""
+    """A line for the log, or something that is wrong: then ``about`` says with what, and ``felt`` whether clients feel it.
+
+    What is wrong comes again with each ``observe``, as long as it lasts.
+    """
 
     text: str
-    grave: bool = False
+    about: str = ""
+    felt: bool = False
 
 
 class ConnectionSync(Protocol):

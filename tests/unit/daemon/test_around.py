@@ -28,7 +28,9 @@ def test_a_pid_file_that_cannot_be_written_is_named_and_stops_nothing(tmp_path):
     house = House(tmp_path)
     house.options = replace(house.options, pid_files={"director": tmp_path / "none" / "vrrp.pid"})
     PidFiles(house).hear(Started("director", 7))
-    assert house.lines == [f"cannot write {tmp_path}/none/vrrp.pid: No such file or directory"]
+    assert [held.reason for held in house.ledger.present()] == [
+        f"cannot write {tmp_path}/none/vrrp.pid: No such file or directory"
+    ]
 
 
 NO_ACCEPT = """

@@ -9,6 +9,7 @@ from relevo.daemon.plane import PlaneChooser, refusal
 from relevo.errors import PlaneError
 from relevo.model import Configuration, Endpoint, GlobalDefs, Protocol, VirtualServer
 from relevo.planes import catalogue
+from tests.unit.said import Heard
 
 SERVED = Configuration(virtual_servers=(VirtualServer(endpoint=Endpoint("192.0.2.1", 80), protocol=Protocol.TCP),))
 OWNER = (os.getuid(), os.getgid())
@@ -43,20 +44,22 @@ def lines(monkeypatch):
     """The log of a system that has eBPF and no IPVS, until it is tried."""
     monkeypatch.setattr(catalogue, "_unavailable_reason", lambda name: "no ipvs" if name == "ipvs" else "")
     monkeypatch.setattr(catalogue, "make", lambda *_: Loaded(refuse))
-    return []
+    return Heard()
 
 
 def test_where_the_kernel_refuses_the_programs_the_proxy_serves_and_the_log_says_why(tmp_path, lines):
-    chooser = PlaneChooser(tmp_path, lambda text, _: lines.append(text))
+    chooser = PlaneChooser(tmp_path, lines)
     assert asyncio.run(chooser.choose(Configuration())).name == "ebpf", "nothing is served: nothing is loaded"
     assert lines == []
     assert asyncio.run(chooser.choose(SERVED)).name == "proxy"
-    assert lines == ["data plane: proxy (auto: no ipvs; no ebpf: tc.bpf.o: rejected; relevo_tc: invalid func unknown#255)"]
+    why = "auto: no ipvs; no ebpf: tc.bpf.o: rejected; relevo_tc: invalid func unknown#255"
+    assert lines[0] == f"data plane: proxy ({why})"
+    assert lines.held == [f"data plane proxy does not do all that the file asks for: {why}"]
     assert catalogue.choose(SERVED, chooser.refused).name == "proxy", "a reload must not ask for another plane"
 
 
 def test_the_plane_that_the_file_names_is_the_one_or_none(tmp_path, lines):
     named = Configuration(virtual_servers=SERVED.virtual_servers, global_defs=GlobalDefs(plane="ebpf"))
     with pytest.raises(PlaneError, match=r"^data_plane ebpf: tc\.bpf\.o: rejected; relevo_tc: invalid func unknown#255$"):
-        asyncio.run(PlaneChooser(tmp_path, lambda text, _: lines.append(text)).choose(named))
+        asyncio.run(PlaneChooser(tmp_path, lines).choose(named))
     assert lines == []

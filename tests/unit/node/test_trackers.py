@@ -3,6 +3,7 @@
 import pytest
 
 from relevo.machines.events import Log
+from relevo.machines.said import Hold, Release, Symptom
 from relevo.model import (
     Configuration,
     Endpoint,
@@ -17,10 +18,10 @@ from relevo.model import (
     VrrpInstance,
     VrrpScript,
 )
+from relevo.model.problems import Kind
 from relevo.node import trackers as node
 from relevo.node.director.observation import Observation
 from relevo.node.trackers import MAX_NUMBER, RunScript, StopScript, WatchFiles, WatchProcesses
-from relevo.severity import Severity
 
 COMMAND = Script(("/bin/check",))
 CHK = VrrpScript(name="chk", script=COMMAND, interval_s=2.0, timeout_s=1.0)
@@ -68,7 +69,7 @@ def test_a_verdict_is_a_line_and_an_observation_and_the_same_again_is_nothing():
     assert run(trackers, "", 0.0) == [Log("VRRP_Script(chk) succeeded"), Observation(TrackerKind.SCRIPT, 1, "chk")]
     assert run(trackers, "", 2.0) == []
     assert run(trackers, "timed out", 4.0) == [
-        Log("VRRP_Script(chk) failed (timed out)", Severity.WARNING),
+        Symptom("VRRP_Script(chk) failed (timed out)", kind=Kind.TRACKER_FAILS),
         Observation(TrackerKind.SCRIPT, 0, "chk"),
     ]
     assert trackers.observed == {(TrackerKind.SCRIPT, "chk"): 0}
@@ -80,17 +81,17 @@ def test_init_fail_is_observed_before_the_first_run():
     assert observations(trackers.configure(file(scripts=(changed,)), {}, 0.0)) == [(TrackerKind.SCRIPT, "chk", 0)]
 
 
-def test_a_script_that_cannot_run_is_not_tracked_and_said_once():
+def test_a_script_that_cannot_run_is_not_tracked_and_a_condition_until_it_can():
     trackers = node.Trackers()
     unusable = {"chk": "/bin/check: No such file or directory"}
     effects = trackers.configure(file(scripts=(CHK,)), unusable, 0.0)
     assert effects == [
-        Log("VRRP_Script(chk) is not tracked: /bin/check: No such file or directory", Severity.WARNING),
+        Hold(Kind.CHECK_NOT_RUN, "vrrp_script chk", "/bin/check: No such file or directory", ask="relevo check"),
         Observation(TrackerKind.SCRIPT, None, "chk"),
     ]
-    assert trackers.configure(file(scripts=(CHK,)), unusable, 1.0) == []
+    assert trackers.configure(file(scripts=(CHK,)), unusable, 1.0) == effects[:1]
     assert trackers.deadline() is None
-    trackers.configure(file(scripts=(CHK,)), {}, 2.0)  # it was installed meanwhile
+    assert Release(Kind.CHECK_NOT_RUN, "vrrp_script chk") in trackers.configure(file(scripts=(CHK,)), {}, 2.0)  # installed
     assert trackers.deadline() == 2.0
 
 
@@ -142,7 +143,7 @@ def test_processes_are_counted_and_changes_of_the_quorum_observed():
     assert trackers.processes_counted("web", 2, 0.0) == [Observation(TrackerKind.PROCESS, 1, "web")]
     assert trackers.processes_counted("web", 1, 0.0) == []
     assert trackers.processes_counted("web", 0, 0.0) == [
-        Log("Quorum lost for tracked process web: 0 running", Severity.WARNING),
+        Symptom("Quorum lost for tracked process web: 0 running", kind=Kind.TRACKER_FAILS),
         Observation(TrackerKind.PROCESS, 0, "web"),
     ]
     assert trackers.processes_counted("other", 7, 0.0) == []

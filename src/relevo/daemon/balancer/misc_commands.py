@@ -11,10 +11,11 @@ from relevo.daemon.balancer.messages import CancelCheck, CheckEnded, RunCheck
 from relevo.errors import HostError
 from relevo.host.processes.run_command import CommandResult, Outcome, run_command
 from relevo.host.processes.scripts import Command, prepare, problem_of
+from relevo.machines.said import Say, hold_if
 from relevo.model import Configuration, Script
 from relevo.model.checks import MiscCheck
 from relevo.model.diff import check_names
-from relevo.severity import Severity
+from relevo.model.problems import Kind
 
 STARTS_AT_ONCE: Final = 4
 """Commands that are started before the supervisor does other things."""
@@ -25,22 +26,21 @@ MAX_RUNNING: Final = 256
 
 
 class MiscCommands:
-    """Runs commands; ``send`` gets the answers for the balancer, ``log`` the lines."""
+    """Runs commands; ``send`` gets the answers for the balancer, ``say`` hears of those that cannot run."""
 
-    def __init__(self, send: Callable[[CheckEnded], None], log: Callable[[str, int], None]) -> None:
+    def __init__(self, send: Callable[[CheckEnded], None], say: Say) -> None:
         self._send = send
-        self._log = log
+        self._say = say
         self._defaults = Configuration().global_defs
         self._checks: dict[tuple[str, str, int], MiscCheck] = {}
         self._running: dict[int, asyncio.Task[None]] = {}
         self._starting = asyncio.Semaphore(STARTS_AT_ONCE)
         self._slots = asyncio.Semaphore(MAX_RUNNING)
-        self._complained: set[Script] = set()
+        self._unusable: set[str] = set()
 
     def configure(self, configuration: Configuration) -> None:
         """Use the checks of a configuration from now on."""
         self._defaults = configuration.global_defs
-        self._complained.clear()
         self._checks = {
             (service.name, str(server.endpoint), name.number): check
             for service in configuration.virtual_servers
@@ -48,6 +48,8 @@ class MiscCommands:
             for name, check in check_names(server)
             if isinstance(check, MiscCheck)
         }
+        for script in self._unusable - {_name(check.script) for check in self._checks.values()}:
+            self._note(script, "")
 
     def handle(self, request: RunCheck | CancelCheck) -> None:
         """Run the command of a check once, or end one whose result nobody needs."""
@@ -94,19 +96,24 @@ class MiscCommands:
             del self._running[number]
 
     def _prepared(self, script: Script) -> Command | None:
-        """Return what to run; ``None`` if that cannot be run, which is said once."""
+        """Return what to run; ``None`` if that cannot be run."""
         try:
             command = prepare(script, self._defaults)
             problem = problem_of(command)
         except HostError as error:
             problem = str(error)
-        if not problem:
-            return command
-        if script not in self._complained:
-            self._complained.add(script)
-            text = f"MISC_CHECK cannot run: {problem}. Its servers count as up, as in keepalived"
-            self._log(text, Severity.WARNING)
-        return None
+        self._note(_name(script), problem)
+        return None if problem else command
+
+    def _note(self, script: str, problem: str) -> None:
+        if bool(problem) != (script in self._unusable):
+            self._unusable ^= {script}
+            why = problem and f"{problem}. Its servers count as up, as in keepalived"
+            self._say(hold_if(Kind.CHECK_NOT_RUN, script, why, ask="relevo check"))
+
+
+def _name(script: Script) -> str:
+    return f"MISC_CHECK {script.argv[0]}"
 
 
 def _answer(number: int, result: CommandResult) -> CheckEnded:

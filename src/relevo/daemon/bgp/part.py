@@ -21,11 +21,12 @@ from relevo.daemon.part import Daemon
 from relevo.daemon.processes import GivenUp, WorkerPart
 from relevo.errors import HostError
 from relevo.host.processes.lifeline import Lifeline
+from relevo.machines.said import Hold, Release, hold_if
 from relevo.model import Configuration
 from relevo.model.bgp import Bgp, BgpRoute, RoutingDaemon
+from relevo.model.problems import Kind, Level
 from relevo.node.balancer.bgp import RouteChanged, Withheld
 from relevo.observe.snapshot import BgpRouteSnapshot, BgpSnapshot
-from relevo.severity import Severity
 
 
 class BgpPart(WorkerPart[ToWorker]):
@@ -60,14 +61,15 @@ class BgpPart(WorkerPart[ToWorker]):
 
     def _match_lifeline(self) -> None:
         """Hold an interface, where the daemon's routes can depend on one."""
+        problem = ""
         if self._declared.daemon is RoutingDaemon.EXABGP:
             self._close()
         elif self._lifeline is None:
             try:
                 self._lifeline = Lifeline(f"{self._declared.control} {self._declared.file}")
             except HostError as error:
-                text = f"{error}: BGP routes stay if all processes of this daemon are killed at once"
-                self.daemon.log(text, Severity.WARNING)
+                problem = f"{error}: BGP routes stay if all processes of this daemon are killed at once"
+        self.say(hold_if(Kind.PROCESS_LIMITED, "process bgp", problem))
 
     def _close(self) -> None:
         """Remove the interface: whoever did not withdraw the routes when he was told does so now."""
@@ -107,8 +109,9 @@ class BgpPart(WorkerPart[ToWorker]):
         if self._lifeline is not None and not self._lifeline.is_up:
             try:
                 self._lifeline.raise_up()
+                self.say(Release(Kind.ROUTES_FAIL))
             except HostError as error:
-                self.daemon.log(f"{error}: no BGP route can be announced", Severity.ERROR)
+                self.say(Hold(Kind.ROUTES_FAIL, self._declared.daemon, f"{error}: no BGP route can be announced", Level.CRITICAL))
             self.send(AnnounceRoutes(self._routes()))
 
     def _change(self, message: RouteChanged) -> None:

@@ -24,8 +24,9 @@ from relevo.daemon.messages import Ready, Stop
 from relevo.errors import SpeakerError, SpeakerRefusal
 from relevo.host.processes.landlock import OWN
 from relevo.machines.events import Log
+from relevo.machines.said import Hold, Incident, Symptom, limited
 from relevo.model.bgp import Bgp, BgpRoute, RoutingDaemon
-from relevo.severity import Severity
+from relevo.model.problems import Kind, Mishap
 from relevo.speakers.port import Present, Speaker
 
 LOOK_S: Final = 2.0
@@ -143,7 +144,8 @@ class BgpWorker:
             if actual != desired and not refusal and not self._waits(desired, actual):
                 if self._done == desired:
                     difference = _difference(actual, desired)
-                    self._log(f"{self.speaker.name} was changed by somebody else: {difference}; set right")
+                    text = f"{self.speaker.name} was changed by somebody else: {difference}; set right"
+                    self.channel.send(Incident(text, kind=Mishap.SET_RIGHT))
                 refusal = await self._announce(desired)
                 actual = await self.speaker.routes()
                 self._failed = _FailedAttempt.after(self._failed, desired, actual, asyncio.get_running_loop().time())
@@ -181,34 +183,36 @@ class BgpWorker:
         odd, self.speaker.odd = self.speaker.odd, set()
         for line in sorted(odd - self._odd)[: MAX_ODD - len(self._odd)]:
             self._odd.add(line)
-            self._log(f"{self.speaker.name} says what is not understood, and left out: {line[:200]!r}")
+            text = f"{self.speaker.name} says what is not understood, and left out: {line[:200]!r}"
+            self.channel.send(Incident(text, kind=Mishap.LEFT_OUT))
 
     def _tell(self, error: str, present: Present) -> None:
         """Report what has changed, and log it."""
         former, self._report = self._report, SpeakerReport(error, present)
         if error != former.error:
-            self._log(error or f"{self.speaker.name} takes our routes again", Severity.WARNING if error else Severity.INFO)
+            self.channel.send(
+                Symptom(error, kind=Kind.ROUTES_FAIL) if error else Log(f"{self.speaker.name} takes our routes again")
+            )
         if self._report != former:
             self.channel.send(self._report)
         if not error:
             self._look_at_neighbours(former.present, present)
 
     def _look_at_neighbours(self, former: Present, present: Present) -> None:
-        """Say who is told a route since now, and which route nobody is told although there are neighbours."""
+        """Say who is told a route since now, and which route no neighbour is told."""
         now = asyncio.get_running_loop().time()
         untold = {}
         for prefix in sorted(route.prefix for route in present.routes):
             names = present.told.get(prefix, ())
             if names and set(names) - set(former.told.get(prefix, ())):
-                self._log(f"{prefix} is announced to {' and '.join(names)}", Severity.INFO)
-            elif not names and any(present.neighbours.values()):
+                self.channel.send(Log(f"{prefix} is announced to {' and '.join(names)}"))
+            elif not names and present.neighbours:
                 untold[prefix] = self._untold.get(prefix, now)
-                if now - LOOK_S < untold[prefix] + TOLD_S <= now:  # in the look after that time, not in each
-                    self._log(f"{prefix} is announced to nobody: does {self.speaker.name}'s export filter let it?")
         self._untold = untold
-
-    def _log(self, text: str, severity: Severity = Severity.WARNING) -> None:
-        self.channel.send(Log(text, severity))
+        connected = any(present.neighbours.values())
+        why = f"does {self.speaker.name}'s export filter let it?" if connected else "no neighbour is connected"
+        for prefix in (prefix for prefix, since in untold.items() if now - since >= TOLD_S):
+            self.channel.send(Hold(Kind.ROUTE_UNHEARD, prefix, why, ask=f"relevo explain {prefix}", lasts_s=2.5 * LOOK_S))
 
 
 def _text_of(error: SpeakerError) -> str:
@@ -240,8 +244,7 @@ def serve(start: Start, sock: socket.socket) -> None:
     speaker = speaker_of(declared, start.interface)  # before it is confined: ExaBGP's makes a socket
     speaker.expect(declared.routes)
     files = [(folder, OWN)] if folder.exists() else []
-    for problem in [*problems, *confinement.confine(ROLE, files, group=_group_of(declared))]:
-        channel.send(Log(problem, Severity.WARNING))
+    channel.send(limited("bgp", [*problems, *confinement.confine(ROLE, files, group=_group_of(declared))]))
     asyncio.run(BgpWorker(speaker, channel, start.routes).run())
 
 

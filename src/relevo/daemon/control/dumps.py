@@ -16,8 +16,10 @@ import msgspec
 
 from relevo.daemon.part import Part
 from relevo.host.files.files import write_at_once
+from relevo.machines.said import Incident
 from relevo.model import Configuration
 from relevo.model.configuration import DumpFiles
+from relevo.model.problems import Mishap
 from relevo.observe import keepalived
 from relevo.observe.snapshot import Snapshot
 from relevo.severity import Severity
@@ -84,4 +86,4 @@ class Dumps(Part):
             write_at_once(path, content, FILE_MODE)
             self.daemon.log(f"wrote {path}", Severity.NOTICE)
         except OSError as error:
-            self.daemon.log(f"cannot write {path}: {error.strerror}", Severity.ERROR)
+            self.say(Incident(f"cannot write {path}: {error.strerror}", severity=Severity.ERROR, kind=Mishap.NOT_WRITTEN))

@@ -9,7 +9,6 @@ The declared configuration plus the discovered servers is the one that the daemo
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import socket
 import threading
 import time
@@ -33,18 +32,21 @@ from relevo.host.files.files import read_token, write_at_once
 from relevo.host.processes.run_command import output_of
 from relevo.host.processes.scripts import prepare
 from relevo.machines.events import Log
+from relevo.machines.said import Incident, hold_if, hold_these
 from relevo.model import Configuration
 from relevo.model.discovery import Answer, FoundServer, PartialAnswer, Source, SourceKind, partly
+from relevo.model.problems import Kind, Level, Mishap
 from relevo.node.balancer.inputs import UseConfiguration
 from relevo.node.discovery import Discovered
 from relevo.observe.snapshot import SourceSnapshot
-from relevo.severity import Severity
 
 PAUSE_S: Final = 1.0
 """Seconds between two changes of the servers: with ten thousand of them each takes a tenth of a second."""
 COMMAND_LIMIT_S: Final = 30.0
 FIRST_S: Final = 5.0
 """Seconds that a first start waits for servers: without them a service would refuse its first clients."""
+WRITE_AGAIN_S: Final = 5.0
+"""Seconds until servers are written again that the disk has not taken."""
 TOKENS_S: Final = 30.0
 """Seconds between two looks at the files with tokens."""
 
@@ -54,6 +56,7 @@ Known = dict[str, dict[str, tuple[FoundServer, ...]]]
 class DiscoveryPart(WorkerPart[ToWorker]):
     """Holds the discovered servers, on disk too. The others hear of a change at most once in ``PAUSE_S``."""
 
+    missed = Level.WARNING
     entry, says, hears = ENTRY, FromWorker, ToWorker
 
     def __init__(self, daemon: Daemon) -> None:
@@ -69,7 +72,6 @@ class DiscoveryPart(WorkerPart[ToWorker]):
         self._named: set[Source] = set()  # commands that have named servers by name
         self._heard = asyncio.Event()
         self._tokens: dict[str, str] = {}  # by file
-        self._unreadable: dict[str, str] = {}  # why, by file
         self._reading: asyncio.TimerHandle | None = None
         self._waking: asyncio.TimerHandle | None = None
         self._used_at = 0.0
@@ -108,7 +110,7 @@ class DiscoveryPart(WorkerPart[ToWorker]):
                     self._heard.clear()
                     await self._heard.wait()
         except TimeoutError:
-            self.daemon.log(f"no answer about real servers within {FIRST_S:g} s: going on without them", Severity.WARNING)
+            self.say(Incident(f"no answer about real servers within {FIRST_S:g} s: going on without them", kind=Mishap.GONE_ON))
         self._change()
         balancer.awaits_servers = False
         balancer.start()
@@ -160,7 +162,7 @@ class DiscoveryPart(WorkerPart[ToWorker]):
 
     def _tell(self, lines: list[Log]) -> None:
         for line in lines:
-            self.daemon.log(line.text, line.severity)
+            self.say(line)
 
     # -- changes -----------------------------------------------------------------------------------------------
 
@@ -189,14 +191,21 @@ class DiscoveryPart(WorkerPart[ToWorker]):
     async def _save(self) -> None:
         """Write the servers, while others go on: a disk may take seconds. Of what changes meanwhile the last is written."""
         while self._known is not self._written:
-            await asyncio.to_thread(self._write)
+            problem = await asyncio.to_thread(self._write)
+            self.say(hold_if(Kind.STATE_NOT_KEPT, "state folder", problem))
+            if problem:
+                await asyncio.sleep(WRITE_AGAIN_S)
 
-    def _write(self) -> None:
+    def _write(self) -> str:
+        """Write the servers; return why that failed, or nothing."""
         with self._lock:
             if (known := self._known) is not self._written:
-                with contextlib.suppress(OSError):  # a next daemon begins without them
+                try:
                     write_at_once(self._file, msgspec.json.encode(known), 0o600)
+                except OSError as error:
+                    return f"{self._file}: {error.strerror}"
                 self._written = known
+        return ""
 
     # -- tokens ------------------------------------------------------------------------------------------------
 
@@ -208,10 +217,9 @@ class DiscoveryPart(WorkerPart[ToWorker]):
             try:
                 tokens[file] = read_token(file)
             except HostError as error:
-                unreadable[file] = str(error)
-                if self._unreadable.get(file) != str(error):
-                    self.daemon.log(str(error), Severity.WARNING)
-        self._unreadable = unreadable
+                unreadable[f"token {file}"] = str(error)
+        for said in hold_these(Kind.NOT_IN_FORCE, unreadable):
+            self.say(said)
         if tokens != self._tokens:
             self._tokens = tokens
             self.send(Tokens(tokens))

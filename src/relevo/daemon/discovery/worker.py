@@ -18,9 +18,8 @@ from relevo.daemon.messages import Ready, Stop
 from relevo.discovery.names import with_addresses
 from relevo.discovery.port import RETRY_S, Token, Watch, checked
 from relevo.host.processes.landlock import READ
-from relevo.machines.events import Log
+from relevo.machines.said import limited
 from relevo.model.discovery import Answer, Source, SourceKind
-from relevo.severity import Severity
 
 PAUSE_S: Final = 0.2
 """Seconds between two messages about a source: one that changes a thousand times a second is heard five times."""
@@ -112,8 +111,7 @@ def serve(start: Start, sock: socket.socket) -> None:
     files = [(folder, READ) for folder in {folder for path in (*lists, *authorities) for folder in _folders(path)}]
     if any(source.kind is SourceKind.DNS for source in sources):
         import_module("dns.rdata").load_all_types()  # the modules cannot be read later
-    for problem in confinement.confine(ROLE, files):
-        channel.send(Log(problem, Severity.WARNING))
+    channel.send(limited("discovery", confinement.confine(ROLE, files)))
     asyncio.run(DiscoveryWorker(watches, start.tokens, channel).run())
 
 

@@ -18,7 +18,9 @@ from typing import Final
 from relevo.daemon.part import Daemon, Part
 from relevo.host.files.watched_files import FileWatcher, read_beginning
 from relevo.host.files.written_text import as_utf_8
+from relevo.machines.said import Incident, Release, hold_if
 from relevo.model import Configuration
+from relevo.model.problems import Kind, Mishap
 from relevo.model.process import ReloadSettings
 from relevo.severity import Severity
 
@@ -38,7 +40,6 @@ class ScheduledReload(Part):
         self._settings = ReloadSettings()
         self._watcher: FileWatcher | None = None
         self._timer: asyncio.TimerHandle | None = None
-        self._complaint = ""
         self.at: float | None = None
 
     def match(self, configuration: Configuration) -> None:
@@ -102,13 +103,11 @@ class ScheduledReload(Part):
     def _read(self) -> float | None:
         line = _first_line(self._settings.time_file)
         if line is None:
-            self._complaint = ""
+            self.say(Release(Kind.NOT_IN_FORCE))
             return None
         at = reload_time(line, self._clock())
-        complaint = at if isinstance(at, str) else ""
-        if complaint and complaint != self._complaint:
-            self.daemon.log(f"reload_time_file {self._settings.time_file}: {complaint}", Severity.WARNING)
-        self._complaint = complaint
+        complaint = f"{self._settings.time_file}: {at}" if isinstance(at, str) else ""
+        self.say(hold_if(Kind.NOT_IN_FORCE, "reload_time_file", complaint))
         return None if isinstance(at, str) else at
 
     def _fire(self) -> None:
@@ -120,7 +119,7 @@ class ScheduledReload(Part):
             except FileNotFoundError:
                 pass
             except OSError as error:
-                self.daemon.log(f"reload_time_file {path} cannot be removed: {error.strerror}", Severity.WARNING)
+                self.say(Incident(f"reload_time_file {path} cannot be removed: {error.strerror}", kind=Mishap.NOT_WRITTEN))
         self.daemon.log("The time of reload_time_file has come", Severity.NOTICE)
         self.daemon.begin(self.daemon.reload(), "reload")
 

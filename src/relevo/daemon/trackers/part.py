@@ -18,12 +18,13 @@ from relevo.host.processes.run_command import CommandResult, Outcome, run_comman
 from relevo.host.processes.scripts import Command, prepare, problem_of
 from relevo.host.processes.track_processes import ProcessWatcher
 from relevo.machines.events import Log, QuorumChanged
+from relevo.machines.said import Hold, Incident, Release
 from relevo.model import Configuration, TrackerKind, TrackFile
+from relevo.model.problems import Mishap
 from relevo.node.balancer.effects import ServiceFound
 from relevo.node.director.effects import SessionChanged
 from relevo.node.director.observation import Observation
 from relevo.node.trackers import Effect, RunScript, StopScript, Trackers, WatchFiles, WatchProcesses
-from relevo.severity import Severity
 
 SWEEP_S: Final = 1.0
 """Seconds between two looks at what the kernel does not report."""
@@ -62,7 +63,7 @@ class TrackersPart(Part):
             try:
                 track_files.write_first_number(file, starting=self.daemon.starting)
             except HostError as error:
-                self.daemon.log(f"track_file {file.name}: {error}", Severity.WARNING)
+                self.say(Incident(f"track_file {file.name}: {error}", kind=Mishap.NOT_WRITTEN))
         self._execute(self.trackers.configure(configuration, unusable, time.monotonic()))
 
     def hear(self, news: object) -> None:
@@ -111,8 +112,8 @@ class TrackersPart(Part):
     def _execute(self, effects: list[Effect]) -> None:
         for effect in effects:
             match effect:
-                case Log(text=text, severity=severity):
-                    self.daemon.log(text, severity)
+                case Log() | Hold() | Release():
+                    self.say(effect)
                 case Observation():
                     self.daemon.tell(effect)
                 case RunScript():

@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
+from relevo.errors import HostError
 from relevo.host.network.kernel_setting import KernelSetting
 
 SETTING: Final = Path("/proc/sys/net/ipv4/ping_group_range")
@@ -18,7 +19,7 @@ class EchoRange:
         self._setting = KernelSetting(SETTING)
 
     def allow(self, group: int) -> str:
-        """Let a group send echo requests; return what was done, empty if nothing was needed, or why it cannot."""
+        """Let a group send echo requests; return what was done, empty if nothing was needed. ``HostError`` if it cannot."""
         try:
             text = self._setting.read()
             first, last = map(int, text.split())
@@ -28,7 +29,7 @@ class EchoRange:
                 first = last = group
             self._setting.change(f"{min(first, group)}\t{max(last, group)}")
         except (OSError, ValueError) as error:
-            return f"PING_CHECK: {SETTING} does not allow echo requests of group {group}, and cannot be changed: {error}"
+            raise HostError(f"{SETTING} does not allow echo requests of group {group}, and cannot be changed: {error}") from error
         return f"PING_CHECK: {SETTING} was {' '.join(text.split())}, and allows group {group} now, until the stop"
 
     def restore(self) -> None:

@@ -22,9 +22,10 @@ from msgspec.structs import replace
 
 from relevo.machines.events import Log
 from relevo.machines.pool import PoolMachine, State
+from relevo.machines.said import Symptom
 from relevo.model.address_index import AddressIndex
 from relevo.model.bgp import Announcement, Bgp, BgpRoute
-from relevo.severity import Severity
+from relevo.model.problems import Kind
 
 QUIET_S: Final = 1.0
 """Seconds without a packet after which the traffic of a node that leaves has moved."""
@@ -59,6 +60,8 @@ class Withheld(enum.StrEnum):
 
 UNDECIDED: Final = frozenset((Withheld.STARTING, Withheld.FIRST_CHECKS))
 """What is not known yet withdraws nothing: a balancer that was started again finds the routes of the former one."""
+CAUSES: Final = {Withheld.QUORUM: Kind.SERVICE_DOWN, Withheld.DATA_PLANE: Kind.PLANE_FAILED}
+"""The conditions that a withheld route follows from. With another reason it is a condition itself."""
 
 
 class Reason(msgspec.Struct, frozen=True):
@@ -276,5 +279,6 @@ class BgpRoutes:
         if withdrawn and not is_meant:  # an address that moves between nodes is no flapping route
             state.withdrawn_at.append(now)
         word = "Withdrawing" if withdrawn else "Not announcing"
-        severity = Severity.INFO if is_meant else Severity.WARNING
-        return [Log(f"{word} {prefix}: {decision.text}", severity), RouteChanged(prefix, None, decision.why, decision.text)]
+        text = f"{word} {prefix}: {decision.text}"
+        line = Log(text) if is_meant else Symptom(text, kind=CAUSES.get(decision.why, Kind.ROUTE_UNHEARD))
+        return [line, RouteChanged(prefix, None, decision.why, decision.text)]

@@ -21,11 +21,12 @@ import msgspec
 from msgspec.structs import replace
 
 from relevo.machines.events import Log
+from relevo.machines.said import Hold, Incident, Symptom
 from relevo.model import Configuration
+from relevo.model.problems import Kind, Mishap
 from relevo.model.reason import Reason
 from relevo.model.table import Desired, ServiceState
 from relevo.node.director.effects import DirectorChanged
-from relevo.severity import Severity
 from relevo.wire.hello import MAX_MASTERS, MAX_NAME, MAX_NAMED, MAX_TEXT, Hello, shortened
 
 HELLO_S: Final = 1.0
@@ -58,7 +59,7 @@ class SendHello(msgspec.Struct, frozen=True):
     hello: Hello
 
 
-Effect = Log | SendHello | DirectorChanged
+Effect = Log | Hold | SendHello | DirectorChanged
 
 
 class Peer(msgspec.Struct):
@@ -149,6 +150,7 @@ class Cluster(msgspec.Struct):
     _lost: dict[str, Peer] = msgspec.field(default_factory=dict)  # former peers, whose messages stay old
     _announces_differing: bool = False
     _told: set[str] = msgspec.field(default_factory=set)  # silent directors that were told of
+    _refusal_due: dict[str, float] = msgspec.field(default_factory=dict)  # when it is said again that one is not understood
     _number: int = 0
     _next_at: float | None = None
     _counted: int = 0  # connections at the last message
@@ -230,7 +232,7 @@ class Cluster(msgspec.Struct):
             del self.peers[address]
         self._lost |= lost
         return [
-            Log(f"director {peer.hello.name} ({address}) is not heard any more", Severity.WARNING)
+            Symptom(f"director {peer.hello.name} ({address}) is not heard any more", kind=Kind.DIRECTOR_SILENT)
             for address, peer in lost.items()
         ]
 
@@ -252,24 +254,31 @@ class Cluster(msgspec.Struct):
             why=self.standing.why,  # beside the words, for releases that read no values
         )
 
-    def hear(self, address: str, message: Hello | str, now: float) -> list[Log | DirectorChanged]:
+    def hear(self, address: str, message: Hello | str, now: float) -> list[Effect]:
         """Take what another director says, or why that is refused. One message after another counts, and none twice."""
         if isinstance(message, str):
-            self.refused[message] += 1
-            is_first = self.refused[message] == 1
-            return [Log(f"director {address} is not understood: {message}", Severity.WARNING)] if is_first else []
+            return self._refuse(address, message, now)
         former = self.peers.get(address) or self._lost.get(address)
         # The start comes first: a daemon that was started again counts from 1.
         if former is not None and (message.started_at, message.number) <= (former.hello.started_at, former.hello.number):
             self.refused["old"] += 1
             return []
-        effects: list[Log | DirectorChanged] = [*self._take(address, message, now)]
+        effects: list[Effect] = [*self._take(address, message, now)]
         if address in self.silent:
             del self.silent[address]
             if address in self._told:
                 self._told.remove(address)
                 effects.append(DirectorChanged(address, message.name, heard=True))
         return effects
+
+    def _refuse(self, address: str, why: str, now: float) -> list[Effect]:
+        """Count a message that is not understood. Of a director that is silent otherwise, that is the cause: another key."""
+        self.refused[why] += 1
+        if address in self._told and now >= self._refusal_due.get(address, now):
+            self._refusal_due[address] = now + HELLO_S  # anybody can send such messages by the thousand
+            name = self.silent[address][0] if address in self.silent else ""
+            return [Hold(Kind.DIRECTOR_SILENT, f"director {name or address}", f"it is not understood: {why}", lasts_s=SILENT_S)]
+        return [Incident(f"director {address} is not understood: {why}", kind=Mishap.LEFT_OUT)] if self.refused[why] == 1 else []
 
     def _take(self, address: str, hello: Hello, now: float) -> list[Log]:
         """Keep a new message; return what has changed since the last one."""

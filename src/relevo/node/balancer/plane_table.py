@@ -8,10 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from copy import copy
-from typing import ClassVar
+from typing import ClassVar, Final
 
 from relevo.machines.events import Log
+from relevo.machines.said import Symptom, hold_if
 from relevo.model import Configuration, PlaneTimeouts, ServiceKey, Sysctl
+from relevo.model.problems import Kind
 from relevo.model.sysctls import DRAINS
 from relevo.model.table import Desired, Operation, ServiceState, SyncRole, SyncTask
 from relevo.node.balancer.effects import Effect, MatchTable
@@ -21,7 +23,9 @@ from relevo.node.balancer.services import Services
 from relevo.node.balancer.shields import ShieldWatch
 from relevo.node.balancer.table import reconcile
 from relevo.node.director.observation import PlaneReady
-from relevo.severity import Severity
+
+MAX_NAMED: Final = 3
+"""Refusals of the plane that a condition names."""
 
 
 class PlaneTable:
@@ -40,6 +44,7 @@ class PlaneTable:
         self._services = services
         self._ours: set[ServiceKey] | None = None  # of a shared table: what this daemon has ever declared; ``None`` at first
         self._problems: set[str] = set()
+        self._refused = ""
         self._shields = ShieldWatch()
         self._timeouts: PlaneTimeouts | None = None  # those that the plane has
         self._sysctls: tuple[Sysctl, ...] = ()
@@ -61,7 +66,7 @@ class PlaneTable:
                 return [MatchTable()] if changed else []
             case PlaneFailed(reason=reason):
                 new, self.error = reason != self.error, reason
-                return [Log(reason, Severity.WARNING)] if new else []
+                return [Symptom(reason, kind=Kind.PLANE_FAILED)] if new else []
             case TableMatched():
                 return [*self._note_match(observed), *self._shields.follow(observed.observed, now)]
         raise AssertionError(observed)
@@ -72,12 +77,16 @@ class PlaneTable:
             self.manual.forget(operation)
         effects: list[Effect] = [Log("the data plane answers again")] if self.error else []
         self.error = ""
-        problems = {f"data plane refused {type(operation).__name__}: {reason}" for operation, reason in matched.refused}
-        problems |= {state.listening for state in matched.observed if state.cannot_listen}
+        refused = [f"it refused {type(operation).__name__}: {reason}" for operation, reason in matched.refused]
+        why = "; ".join(sorted(set(refused))[:MAX_NAMED])
+        if why != self._refused:
+            self._refused = why
+            effects.append(hold_if(Kind.PLANE_LIMITED, "data plane", why, ask="relevo status --listing"))
+        symptoms = {state.listening: Kind.SERVICE_DOWN for state in matched.observed if state.cannot_listen}
         if matched.problem:
-            problems.add(f"connection synchronisation: {matched.problem}")
-        effects += [Log(problem, Severity.WARNING) for problem in sorted(problems - self._problems)]
-        self._problems = problems
+            symptoms[f"connection synchronisation: {matched.problem}"] = Kind.SYNC_FAILS
+        effects += [Symptom(text, kind=kind) for text, kind in sorted(symptoms.items()) if text not in self._problems]
+        self._problems = set(symptoms)
         if not self.ready and not self._services.first_round.awaited:
             self.ready = True
             effects.append(PlaneReady())  # from now on this node may take virtual addresses

@@ -23,8 +23,10 @@ from relevo.machines.events import Log
 from relevo.machines.machine import earliest
 from relevo.machines.pool import CheckVerdict, CheckWeight, Grown, PoolMachine, State
 from relevo.machines.pool import Effect as PoolEffect
+from relevo.machines.said import Symptom
 from relevo.model import Configuration, Endpoint, ServerOrder, VirtualServer
 from relevo.model.diff import CheckName, changes
+from relevo.model.problems import Kind
 from relevo.model.reason import Reason
 from relevo.node.balancer.checks import CheckRunner, Checks
 from relevo.node.balancer.effects import AbandonProbe, Effect, MatchTable, ServerFound, ServiceFound, StartProbe
@@ -33,7 +35,6 @@ from relevo.node.balancer.inputs import Input, Orders, ProbeFinished
 from relevo.node.director.effects import LocalAddresses
 from relevo.node.director.observation import Observation
 from relevo.node.director.sources import tracked_services
-from relevo.severity import Severity
 
 Found = Mapping[str, Mapping[Endpoint, Mapping[CheckName, Reason]]]
 Weights = Mapping[str, Mapping[Endpoint, Mapping[CheckName, Weight]]]
@@ -258,10 +259,11 @@ class Services:
         server, attempt = self._server_name(runner), runner.check.attempt
         if up:
             return [Log(f"{attempt} to {server} success.")]
-        lines: list[Effect] = [Log(f"{attempt} to {server} failed ({reason}).", Severity.WARNING)]
+        lines: list[Effect] = [Symptom(f"{attempt} to {server} failed ({reason}).", kind=Kind.SERVERS_DOWN)]
         if retry := runner.machine.timing.retry:
             tries = f"{retry} {'retry' if retry == 1 else 'retries'}"
-            lines.append(Log(f"Check on service {server} for VS {runner.key.service} failed after {tries}.", Severity.WARNING))
+            text = f"Check on service {server} for VS {runner.key.service} failed after {tries}."
+            lines.append(Symptom(text, kind=Kind.SERVERS_DOWN))
         return lines
 
     def _failure_line(self, runner: CheckRunner, number: int, reason: Reason | None) -> list[Effect]:

@@ -10,8 +10,9 @@ from typing import Final
 import msgspec
 
 from relevo.machines.events import Log
+from relevo.machines.said import Symptom
+from relevo.model.problems import Kind
 from relevo.model.table import ServiceState
-from relevo.severity import Severity
 
 SAID_EVERY_S: Final = 60.0
 MAX_NAMED: Final = 3
@@ -65,7 +66,7 @@ class ShieldWatch:
         present = frozenset(self._present)
         if present != self._said and now - self._said_at >= SAID_EVERY_S:
             changes = [*(present - self._said), *((name, ENDS[state]) for name, state in self._said - present)]
-            effects.append(Log(_line(changes), Severity.WARNING))
+            effects.append(Symptom(_line(changes), kind=Kind.UNDER_ATTACK))
             self._said, self._said_at = present, now
         return effects
 

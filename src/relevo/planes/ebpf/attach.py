@@ -95,8 +95,10 @@ class Attacher:
                 attachment = msgspec.structs.replace(attachment, ahead=self._ahead(device, attachment))
             self.attachments[device.index] = attachment
             self._describe(device, "xdp" in attachment.hooks)
-            if former is None or str(former) != str(attachment):
-                events.append(PlaneEvent(f"ebpf: {attachment}", grave=bool(attachment.ahead)))
+            if attachment.ahead:
+                events.append(PlaneEvent(str(attachment), about=attachment.interface))
+            elif former is None or str(former) != str(attachment):
+                events.append(PlaneEvent(f"ebpf: {attachment}"))
         for index in self.attachments.keys() - {device.index for device in present}:
             events.append(PlaneEvent(f"ebpf: {self.attachments[index].interface} was removed"))
             self._forget(index)

@@ -56,7 +56,7 @@ class AnySource:
 
 
 def allow_look_ups(families: Iterable[int]) -> list[PlaneEvent]:
-    """Enable forwarding on ``lo`` for each family (4, 6) where the system does not forward; return grave events for failures."""
+    """Enable forwarding on ``lo`` for each family (4, 6) where the system does not forward; return an event for each failure."""
     return [event for family in sorted(families) if (event := _allow(family)) is not None]
 
 
@@ -67,15 +67,15 @@ def _allow(family: int) -> PlaneEvent | None:
             return None
         if family == 6 and (interface := advertised_route()):
             return PlaneEvent(
-                f"ebpf: IPv6 forwarding is off and is not enabled on lo: the kernel would delete the routes that routers "
+                f"IPv6 forwarding is off and is not enabled on lo: the kernel would delete the routes that routers "
                 f"advertise on {interface}; set net.ipv6.conf.{interface}.accept_ra to 2, or net.ipv6.conf.all.forwarding to 1",
-                grave=True,
+                about=f"IPv{family}",
             )
         switch.write_text("1", encoding="ascii")
     except OSError as error:
         return PlaneEvent(
-            f"ebpf: IPv{family} forwarding is off, and net.ipv{family}.conf.lo.forwarding cannot be set to 1: {error.strerror}",
-            grave=True,
+            f"IPv{family} forwarding is off, and net.ipv{family}.conf.lo.forwarding cannot be set to 1: {error.strerror}",
+            about=f"IPv{family}",
         )
     return None
 

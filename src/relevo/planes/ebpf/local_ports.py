@@ -50,8 +50,8 @@ class LocalPorts:
             if ours not in reserved.split(","):
                 self._reserved.change(",".join(filter(None, (reserved, ours))))
         except OSError as error:
-            text = f"ebpf: {what}: connections of this node may fail. Leave it {SHARE.start} and above ({error.strerror})"
-            return SHARE, PlaneEvent(text, grave=True)
+            text = f"{what}: connections of this node may fail. Leave it {SHARE.start} and above ({error.strerror})"
+            return SHARE, PlaneEvent(text, about="FULLNAT")
         return SHARE, PlaneEvent(f"ebpf: {what}: it gets {ours}, by net.ipv4.ip_local_reserved_ports")
 
     def restore(self) -> None:

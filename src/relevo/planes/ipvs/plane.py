@@ -113,6 +113,9 @@ class IpvsPlane(NoLists):
             entry = convert.entry_of(service, key)
             declared = self._declared.get(key)
             if declared is not None and _matches(declared, entry):
+                if entry.scheduler == FALLBACK != declared.scheduler:
+                    text = f"the kernel has no scheduler '{declared.scheduler}': {key} is served by {FALLBACK}"
+                    self._events.append(PlaneEvent(text, about=f"lb_algo {declared.scheduler}"))
                 entry = declared
             servers = tuple(
                 convert.server_state(destination, self._server_entry(key, destination))
@@ -154,8 +157,6 @@ class IpvsPlane(NoLists):
                 if errors[number]:
                     continue  # it has not even that one
                 served.add(entry.key)
-                text = f"the kernel has no scheduler '{entry.scheduler}': {entry.key} is served by {FALLBACK}"
-                self._events.append(PlaneEvent(text, grave=True))
             elif error == errno.ESRCH and isinstance(operation, AddServer) and operation.key in served:
                 (errors[number],) = kernel.change([command_of(operation)])  # the service was not there yet
 

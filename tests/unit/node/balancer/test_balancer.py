@@ -6,6 +6,7 @@ import pytest
 from relevo.machines.check import Failure, Result, Weight
 from relevo.machines.events import Log, QuorumChanged, ServerChanged
 from relevo.machines.pool import CheckVerdict, State
+from relevo.machines.said import Hold, Release, Symptom
 from relevo.model import (
     Configuration,
     Endpoint,
@@ -32,6 +33,7 @@ from relevo.model import (
 from relevo.model.checks import AgentCheck, BfdCheck, CheckTiming, FileCheck, MiscCheck
 from relevo.model.diff import CheckName
 from relevo.model.plan import Do
+from relevo.model.problems import Kind
 from relevo.model.sysctls import DRAINS
 from relevo.model.table import (
     AddServer,
@@ -48,7 +50,6 @@ from relevo.node.balancer.effects import AbandonProbe, MatchTable, ServerFound, 
 from relevo.node.balancer.inputs import Masters, Orders, PlaneFailed, ProbeFinished, TableMatched, UseConfiguration
 from relevo.node.director.effects import LocalAddresses
 from relevo.node.director.observation import Observation, PlaneReady
-from relevo.severity import Severity
 from relevo.sim.services import ServiceHost
 from tests.unit.reasons import because
 
@@ -365,18 +366,19 @@ def test_the_plane_is_ready_once_and_each_problem_is_logged_once():
     others = (listening, state(OTHER, listening="no server"))
     refused = ((operation, "no room"),)
     first = balancer.receive(TableMatched(others, (operation,), refused, "no such interface"), 0.0)
-    warnings = [
-        "cannot listen on 192.0.2.1:80: in use",
-        "connection synchronisation: no such interface",
-        "data plane refused AddService: no room",
+    assert first == [
+        Hold(Kind.PLANE_LIMITED, "data plane", "it refused AddService: no room", ask="relevo status --listing"),
+        Symptom("cannot listen on 192.0.2.1:80: in use", kind=Kind.SERVICE_DOWN),
+        Symptom("connection synchronisation: no such interface", kind=Kind.SYNC_FAILS),
+        PlaneReady(),
     ]
-    assert first == [*(Log(text, Severity.WARNING) for text in warnings), PlaneReady()]
     assert balancer.receive(TableMatched((listening,), (operation,), refused, "no such interface"), 5.0) == []
+    assert balancer.receive(TableMatched((), (), (), ""), 10.0) == [Release(Kind.PLANE_LIMITED, "data plane")]
 
 
 def test_a_plane_that_does_not_answer_is_logged_once_and_its_return_too():
     balancer = Balancer(lambda: 0.0)
-    assert balancer.receive(PlaneFailed("no answer"), 0.0) == [Log("no answer", Severity.WARNING)]
+    assert balancer.receive(PlaneFailed("no answer"), 0.0) == [Symptom("no answer", kind=Kind.PLANE_FAILED)]
     assert balancer.receive(PlaneFailed("no answer"), 0.0) == []
     assert not balancer.table.ready
     assert balancer.receive(TableMatched(()), 0.0) == [Log("the data plane answers again"), PlaneReady()]

@@ -4,14 +4,15 @@ import msgspec
 import pytest
 
 from relevo.machines.events import Log
+from relevo.machines.said import Symptom
 from relevo.model import Endpoint, Protocol, ServiceKey, VirtualAddress, VrrpInstance
 from relevo.model.bgp import GRACEFUL_SHUTDOWN, Announcement, Bgp, BgpRoute
 from relevo.model.discovery import Discovery
+from relevo.model.problems import Kind
 from relevo.model.table import ServerEntry, ServerState, ServiceEntry, ServiceState, Traffic
 from relevo.node.balancer.bgp import Drained, RouteChanged, Withheld
 from relevo.node.balancer.inputs import Leave, PlaneFailed, RoutesPresent, TableMatched
 from relevo.node.director.effects import LocalAddresses
-from relevo.severity import Severity
 from tests.unit.node.balancer.test_balancer import NAME, Story, at, server, service
 
 PREFIX = "192.0.2.1/32"
@@ -139,7 +140,7 @@ def test_an_address_that_vrrp_has_elsewhere_is_not_announced():
 def test_a_plane_that_is_silent_for_a_moment_changes_nothing_and_for_longer_withdraws():
     story = announced().wait(2.0)
     balancer, now = story.host.balancer, story.host.now
-    assert announce(balancer, None, now) == [Log("no answer", Severity.WARNING)]
+    assert announce(balancer, None, now) == [Symptom("no answer", kind=Kind.PLANE_FAILED)]
     changes = announce(balancer, None, now + 1.0)
     assert RouteChanged(PREFIX, None, Withheld.DATA_PLANE, "no answer") in changes
 

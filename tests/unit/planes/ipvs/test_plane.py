@@ -83,7 +83,7 @@ def test_what_the_kernel_keeps_less_of_is_observed_as_declared_until_another_pro
     plane, service = IpvsPlane(), ServiceEntry(key=WEB, scheduler="twos", scheduler_flags=("flag-1",))  # which this one lacks
     server = replace(FIRST, tunnel=Tunnel(TunnelKind.GRE))  # of no meaning for NAT
     assert table(plane, AddService(service), AddServer(WEB, server)) == {service: [server]}
-    assert [event.grave for event in plane.events()] == [True]
+    assert [event.text for event in plane.events()] == [f"the kernel has no scheduler 'twos': {WEB} is served by wlc"]
     assert plane.events() == []
     table(IpvsPlane(), EditService(ServiceEntry(key=WEB, scheduler="rr")), EditServer(WEB, replace(FIRST, weight=9)))
     assert [(seen.scheduler, servers) for seen, servers in table(plane).items()] == [("rr", [replace(FIRST, weight=9)])]

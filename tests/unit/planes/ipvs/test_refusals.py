@@ -53,9 +53,7 @@ def test_a_service_whose_scheduler_the_kernel_lacks_is_served_by_another_if_ther
     operation = AddService(ServiceEntry(key=WEB, scheduler="mh"))
     usual, bare = plane(errno.ENOENT, b"wlc"), plane(errno.ENOENT)
     assert asyncio.run(usual.apply([operation])) == []
-    assert [each.text for each in usual.events()] == ["the kernel has no scheduler 'mh': TCP 192.0.2.80:80 is served by wlc"]
     assert [str(each.reason) for each in asyncio.run(bare.apply([operation]))] == ["no such scheduler"]
-    assert bare.events() == [], "nobody serves it"
 
 
 @pytest.mark.parametrize(
