@@ -15,6 +15,7 @@ from manual import IPVSADM, KEEPALIVED, STATUSES, commands, has_columns, options
 
 from relevo import __version__
 from relevo.cli.commands import COMMANDS
+from relevo.observe.packets import MEANINGS
 from relevo.observe.snapshot import Snapshot
 from relevo.web import openapi
 from relevo.web.metrics import exposition
@@ -86,7 +87,9 @@ def metric_page() -> str:
         (f"`{name}`", kinds.get(name, ""), ", ".join(f"`{label}`" for label in labels.get(name, ())), meaning)
         for name, meaning in re.findall(r"^# HELP (\S+) (.*)$", exported, re.MULTILINE)
     ]
-    return METRICS_HEAD + table("metric, kind, labels, meaning", rows)
+    reasons = table("reason, packets", [(f"`{reason}`", meaning) for reason, meaning in MEANINGS.items()])
+    packets = "\n## Reasons of `relevo_plane_packets_total`\n\nThe eBPF plane counts these.\n\n"
+    return METRICS_HEAD + table("metric, kind, labels, meaning", rows) + packets + reasons
 
 
 def sample_of(kind: Any) -> Any:

@@ -13,7 +13,7 @@ from typing import TypeVar
 
 import msgspec
 
-from relevo.api.schema import ANSWERS, RequestRefusal, _Request, limit_s
+from relevo.api.schema import ANSWERS, RequestRefusal, _Request, changes, limit_s
 from relevo.errors import ControlError, NoAnswer
 from relevo.host.files.folders import SOCKET_NAME, directory_of_daemon
 
@@ -41,6 +41,10 @@ def ask(run_dir: Path, request: _Request[A], timeout_s: float | None = None) -> 
 
 def ask_raw(path: Path, request: _Request[A], timeout_s: float | None = None) -> bytes:
     """Return the line with which the daemon at ``path`` answers."""
+    if changes(request) and not request.by:  # the daemon sees the user alone, who is root behind sudo
+        from relevo.host.processes.caller import caller
+
+        request = msgspec.structs.replace(request, by=caller().encode(errors="replace").decode())  # a name may be no UTF-8
     limit = max(0.001, limit_s(request) if timeout_s is None else timeout_s)  # 0 would mean to wait for ever
     with socket.socket(socket.AF_UNIX) as sock:
         ends = time.monotonic() + limit  # of the whole: a daemon that sends a byte now and then does not keep anybody

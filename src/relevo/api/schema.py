@@ -264,12 +264,17 @@ class Events(_Request[EventList], frozen=True):
 
     With ``wait_s`` the answer comes when there is one, or after this time, at most a minute. ``started_at`` is that of the answer
     from which the number is: another daemon answers with its events from the first.
+
+    Without ``after``, ``since_at`` and ``until_at`` leave out what happened at other times. With one of them the events that
+    former daemons have kept come first, with the number 0.
     """
 
     after: int | None = None
     started_at: float | None = None
     limit: int = 1000
     wait_s: float = 0.0
+    since_at: float | None = None
+    until_at: float | None = None
 
 
 class Recording(msgspec.Struct, frozen=True):
@@ -339,7 +344,7 @@ CALL_S: Final = 30.0
 """Seconds that a request to the plane, or a reload, may take: listing a million connections takes seconds."""
 
 
-def changes(request: Request) -> bool:
+def changes(request: _Request[Any]) -> bool:
     """Whether a request changes something: these are logged, with who asked."""
     match request:
         case Connections(drop=drop):

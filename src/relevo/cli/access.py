@@ -8,7 +8,6 @@ import click
 
 from relevo.api import schema
 from relevo.api.client import ask_daemon
-from relevo.cli.caller import caller
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo, json_of
 
@@ -39,7 +38,7 @@ def access(action: str | None, prefix: tuple[str, ...], limit: int | None, as_js
     if limit is None:
         limit = 0 if action else SHOWN
     prefixes = {name: list(prefix) if name == action else [] for name in ACTIONS}
-    request = schema.Access(deny=prefixes["deny"], allow=prefixes["allow"], forget=prefixes["forget"], limit=limit, by=caller())
+    request = schema.Access(deny=prefixes["deny"], allow=prefixes["allow"], forget=prefixes["forget"], limit=limit)
     listings = ask_daemon(run_dir, request)
     if as_json:
         echo(json_of(listings))

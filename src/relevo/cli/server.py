@@ -12,7 +12,6 @@ import msgspec
 from relevo.api import schema
 from relevo.api.client import ask_daemon
 from relevo.cli import completion
-from relevo.cli.caller import caller
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo
 from relevo.errors import ControlError
@@ -65,7 +64,7 @@ def server(
     """
     if (weight is not None) is not (mode == ServerMode.WEIGHT):
         raise click.UsageError("'weight' needs a number, and nothing else has one")
-    request = schema.Server(service, server, ServerMode(mode), weight or 0, keep, reason, by=caller())
+    request = schema.Server(service, server, ServerMode(mode), weight or 0, keep, reason)
     orders = ask_daemon(run_dir, request).servers
     for order in orders:
         echo(f"{order.server} of {order.service}: {order}")

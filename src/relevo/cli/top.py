@@ -16,11 +16,9 @@ from pathlib import Path
 from typing import Any, Final
 
 import click
-import msgspec
 
 from relevo.api import schema
 from relevo.api.client import ask
-from relevo.cli.caller import caller
 from relevo.cli.options import run_dir_option
 from relevo.cli.screen import Screen, Style
 from relevo.errors import ControlError
@@ -88,7 +86,7 @@ def _look(run_dir: Path, delay: float, news: News) -> None:
 def _send(run_dir: Path, request: schema.Server, news: News) -> None:
     """Give an order, in a thread for the same reason."""
     try:
-        orders = ask(run_dir, msgspec.structs.replace(request, by=caller())).servers
+        orders = ask(run_dir, request).servers
     except ControlError as error:
         news.put((str(error), Style.BAD))
     else:

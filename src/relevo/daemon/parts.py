@@ -35,6 +35,7 @@ from relevo.daemon.around import Firewall, LocalReports, PidFiles, Scripts
 from relevo.daemon.conditions import ConditionsPart
 from relevo.daemon.confinement import Role, kept_by_supervisor
 from relevo.daemon.control.dumps import Dumps
+from relevo.daemon.control.kept_events import KeptEvents
 from relevo.daemon.control.part import ControlPart
 from relevo.daemon.files.reading import COMPILER
 from relevo.daemon.files.scheduled_reload import ScheduledReload
@@ -46,6 +47,7 @@ PARTS: Final = (
     Entry("PID files", PidFiles),
     Entry("scripts", Scripts),  # startup_script runs before all the others start, shutdown_script after they have ended
     Entry("control socket", ControlPart),  # answers while the others end
+    Entry("events", KeptEvents),  # the director begins with what former daemons have kept
     Entry("dumps", Dumps),
     Entry("alerts", AlertsPart, roles=(mail.ROLE,)),  # what the others say at their end is sent too
     Entry("scheduled reload", ScheduledReload),

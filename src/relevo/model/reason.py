@@ -50,6 +50,7 @@ class Why(enum.StrEnum):
     MASTER_HIGHER = "master_higher", "{} has priority {}"
     STALLED = "stalled", "this process was stalled for {}: another has taken over"
     HANDED_OVER = "handed_over", "handed over to {}"
+    HANDED_OVER_TO_BY = "handed_over_to_by", "handed over to {} by {}"
     RECONFIGURED = "reconfigured", "{} changed"
     AWAITS_TRACKER = "awaits_tracker", "waits for the first result of {}"
     # -- of how a master went: what this node can know
@@ -90,6 +91,9 @@ class Why(enum.StrEnum):
     OVERLOADED = "overloaded", "it has reached its uthreshold of {} connections"
     OUTWEIGHED = "outweighed", "lb_algo {} prefers {}, which has more weight"
     STANDS_BY = "stands_by", "it is the sorry server, and the quorum is there"
+    # -- of the clock
+    SET_FORWARD = "set_forward", "forward by {}: earlier events have its former times"
+    SET_BACK = "set_back", "back by {}: earlier events have its former times"
     # -- of a problem
     SERVERS_FAIL = "servers_fail", "{} of {} servers fail"
     SERVERS_ORDERED_OUT = "servers_ordered_out", "{} taken out by relevo server"

@@ -11,7 +11,8 @@ allows and what it forbids. So a check in Python needs the same in the schema.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import time
+from collections.abc import Collection, Mapping
 from ipaddress import ip_address, ip_network
 from typing import Annotated, Any, ClassVar, Final, Literal
 
@@ -23,6 +24,7 @@ from relevo.model import Endpoint, Protocol, ServerMode
 from relevo.model.problems import Level
 from relevo.model.table import ConnectionFilter, Flow
 from relevo.observe.history import MAX_OTHER_EVENTS, MAX_SERVER_EVENTS, Event, EventKind, concerns
+from relevo.observe.times import Period, period
 from relevo.observe.verdict import Verdict
 from relevo.web.seen import ServerStatus, ServiceStatus
 
@@ -42,6 +44,17 @@ Instance = Annotated[str, Meta(min_length=1, max_length=256, examples=["VI_1"])]
 Host = Annotated[str, Meta(max_length=64, extra_json_schema={"anyOf": [{"format": "ipv4"}, {"format": "ipv6"}]})]
 Address = Annotated[str, Meta(max_length=64, examples=["10.0.0.0/8"], extra_json_schema={"anyOf": [{"const": ""}, *_PREFIX]})]
 Prefix = Annotated[str, Meta(max_length=64, extra_json_schema={"anyOf": _PREFIX})]
+_TIME: Final = (
+    r"^(|now|today|yesterday|((today|yesterday) )?([01]?[0-9]|2[0-3]):[0-5][0-9]|[0-9]{1,4}[smhdw]|[0-9]{10}(\.[0-9]+)?)$"
+)
+Time = Annotated[
+    str,
+    Meta(
+        max_length=64,
+        examples=["2h"],
+        extra_json_schema={"anyOf": [{"format": "date-time"}, {"format": "date"}, {"pattern": _TIME}]},
+    ),
+]
 Prefixes = Annotated[list[Prefix], Meta(min_length=1, max_length=4096, examples=[["198.51.100.0/24"]])]
 
 
@@ -89,9 +102,9 @@ class SomeEvents(Arguments, frozen=True):
         """Whether some events are left out."""
         return bool(self.name or self.kind)
 
-    def concerns(self, event: Event) -> bool:
-        """Whether an event is meant."""
-        return concerns(event, [self.name] if self.name else (), [self.kind] if self.kind else ())
+    def concerns(self, event: Event, other_names: Collection[str] = ()) -> bool:
+        """Whether an event is meant; ``other_names`` are those that events have for ``name``."""
+        return concerns(event, [self.name, *other_names] if self.name else (), [self.kind] if self.kind else ())
 
 
 class After(SomeEvents, frozen=True):
@@ -105,6 +118,22 @@ class After(SomeEvents, frozen=True):
     """How many at the most."""
     wait_s: Annotated[float, Meta(ge=0, le=30)] = 0.0
     """Seconds that the answer waits for an event, if there is none."""
+    since: Time = ""
+    """From this time on: ISO 8601, Unix seconds, ``2h`` ago, or ``3:12`` and ``yesterday`` in the zone of the node. Without
+    ``after``, the events of former daemons come too."""
+    until: Time = ""
+    """Up to the end of this second, minute or day."""
+
+    def __post_init__(self) -> None:
+        for word in (self.since, self.until):
+            period(word, "", time.time())  # msgspec makes its ValueError one of the arguments
+
+    def period(self) -> Period:
+        """Return the time that is meant now; one that ends before it begins has nothing in it."""
+        try:
+            return period(self.since, self.until, time.time())
+        except ValueError:
+            return Period(1.0, 0.0)
 
 
 class Counted(Arguments, frozen=True):

@@ -10,20 +10,24 @@ A new page is a row of ``KINDS``, a function here, and its templates. It is kept
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
+from datetime import timedelta, timezone
 from typing import Any, Final, NamedTuple
 
 from relevo.model import Endpoint, Protocol
 from relevo.observe import explain
 from relevo.observe.alike import foremost
 from relevo.observe.explain import title
-from relevo.observe.history import Event
-from relevo.observe.names import is_part, is_same
+from relevo.observe.history import Event, concerns
+from relevo.observe.names import is_same
 from relevo.observe.rates import Sample
-from relevo.observe.selection import select
+from relevo.observe.selection import names_in_events, select
 from relevo.observe.snapshot import Snapshot
+from relevo.observe.times import period
 from relevo.observe.verdict import Verdict, verdict
 from relevo.web import views
+from relevo.web.port import RECENT
 from relevo.web.wiring import wiring
 from relevo.web.words import translate
 
@@ -143,16 +147,26 @@ def _search(view: View, state: State) -> Content:
 
 def _events_with(text: str, state: State) -> list[Event]:
     """Return the events that have a text somewhere, or the name of a thing in another spelling; the latest first."""
-    lower = text.lower()
+    lower, names = text.lower(), [text, *(names_in_events(state.snapshot, text) if text else ())]
     return [
         event
         for event in reversed(state.events)
-        if lower in f"{event.name} {event.server} {event.state} {event.reason}".lower() or is_part(text, event.name)
+        if lower in f"{event.name} {event.server} {event.state} {event.reason}".lower() or concerns(event, names, ())
     ]
 
 
 def _events(view: View, state: State) -> Content:
-    return translate("Events", view.language), {"events": _events_with(view.word("find"), state), "kept": {}}
+    since, until, east = view.word("since"), view.word("until"), view.word("zone")  # minutes east of Greenwich
+    zone = timezone(timedelta(minutes=int(east))) if re.fullmatch(r"-?[0-9]{1,3}", east) else None
+    values: dict[str, Any] = {"since": since, "until": until, "mistake": "", "events": [], "incomplete": False}
+    try:
+        meant = period(since, until, state.snapshot.taken_at, zone)
+    except ValueError as error:
+        values["mistake"] = str(error)
+    else:
+        values["events"] = [event for event in _events_with(view.word("find"), state) if meant.has(event.at)]
+        values["incomplete"] = len(state.events) >= RECENT and meant.since_at < state.events[0].at
+    return translate("Events", view.language), values
 
 
 def _wiring(view: View, state: State) -> Content:
@@ -172,6 +186,6 @@ KINDS: Final = {
     "/search": Kind(("found", "latest"), _search),
     "/service": Kind(("service", "find", "servers", "latest"), _service),
     "/server": Kind(("server", "latest"), _server),
-    "/events": Kind(("find", "latest"), _events),
+    "/events": Kind(("period", "latest"), _events),
     "/wiring": Kind(("wiring",), _wiring),
 }

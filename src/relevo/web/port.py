@@ -19,7 +19,7 @@ from starlette.requests import HTTPConnection
 from relevo.api import schema
 from relevo.api.schema import ANSWERS, Request, _Request
 from relevo.errors import ControlError
-from relevo.observe.history import Event
+from relevo.observe.history import EXPLAINED, Event
 from relevo.observe.snapshot import Snapshot
 from relevo.web.seen import Seen
 
@@ -125,14 +125,17 @@ class News:
         return [event for event in self._recent if event.number > after]
 
     async def _ask(self) -> None:
-        request = schema.Events(limit=RECENT)
+        request = everything = schema.Events(limit=RECENT, since_at=0.0)  # with those of former daemons
         while True:
             try:
                 answer = await ask(self._daemon, request)
             except ControlError:
                 await asyncio.sleep(RETRY_S)
                 continue
-            if answer.started_at != self.started_at:
+            if request is not everything and any(event.state == EXPLAINED for event in answer.events):
+                request = everything  # earlier ones have a better reason now
+                continue
+            if answer.started_at != self.started_at or request is everything:
                 self._recent.clear()
                 self.started_at = answer.started_at
             self._recent += answer.events

@@ -27,7 +27,8 @@ def _iso(at: float) -> str:
 
 
 def _clock(at: float) -> str:
-    return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(at))
+    """Return a time for a reader without scripts, whose zone is not known: so it names that of the node."""
+    return time.strftime("%Y-%m-%d %H:%M:%S %Z", time.localtime(at))
 
 
 def _number(value: float) -> str:

@@ -52,12 +52,18 @@ SPANISH: Final[dict[str, str]] = {
     "refused": "rechazado",
     "failed": "fallido",
     "stopping": "parando",
+    "had died": "había muerto",
+    "set": "ajustado",
     "ended": "terminado",
     "restarted": "reiniciado",
     "in sync": "sincronizado",
     "not in sync": "sin sincronizar",
     # -- pages
     "{} ago": "hace {}",
+    "This page has the latest events alone: relevo events --since has older ones.": (
+        "Esta página solo tiene los últimos eventos: relevo events --since tiene los anteriores."
+    ),
+    "Until": "Hasta",
     "Actions": "Acciones",
     "Address": "Dirección",
     "Addresses": "Direcciones",
@@ -399,6 +405,9 @@ SPANISH: Final[dict[str, str]] = {
     "this process was stalled for {}: another has taken over": "este proceso estuvo parado {}: otro ha tomado el relevo",
     "{} has only priority {}": "{} solo tiene prioridad {}",
     "{} has priority {}": "{} tiene prioridad {}",
+    "forward by {}: earlier events have its former times": "adelantado {}: los eventos anteriores conservan la hora de antes",
+    "back by {}: earlier events have its former times": "atrasado {}: los eventos anteriores conservan la hora de antes",
+    "handed over to {} by {}": "cedido a {} por {}",
     "handed over to {}": "cedido a {}",
     "interface {} is down": "la interfaz {} está caída",
     "interface {} does not exist": "la interfaz {} no existe",

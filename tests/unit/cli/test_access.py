@@ -25,13 +25,12 @@ FOUND = Listings(
 def asked(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
     requests: list[Any] = []
     monkeypatch.setattr(access, "ask_daemon", lambda _, request: requests.append(request) or FOUND)
-    monkeypatch.setattr(access, "caller", lambda: "anna")
     return requests
 
 
 def test_it_changes_and_shows_what_is_listed(asked: list[Any]) -> None:
     done = CliRunner().invoke(access.access, ["deny", "192.0.2.0/24", "192.0.2.7", "--limit", "2"])
-    assert asked == [schema.Access(deny=["192.0.2.0/24", "192.0.2.7"], limit=2, by="anna")]
+    assert asked == [schema.Access(deny=["192.0.2.0/24", "192.0.2.7"], limit=2)]
     assert done.stdout.splitlines() == [
         "2 denied, 1 always allowed",
         f"  deny   {'192.0.2.0/24':<39}  {17:>12}  from a file",
@@ -43,4 +42,4 @@ def test_an_action_needs_a_prefix(asked: list[Any]) -> None:
     assert CliRunner().invoke(access.access, ["deny"]).exit_code == 2
     assert CliRunner().invoke(access.access, []).exit_code == 0
     assert CliRunner().invoke(access.access, ["forget", "::/0"]).exit_code == 0
-    assert asked == [schema.Access(limit=20, by="anna"), schema.Access(forget=["::/0"], limit=0, by="anna")]
+    assert asked == [schema.Access(limit=20), schema.Access(forget=["::/0"], limit=0)]

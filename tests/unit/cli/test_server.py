@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pwd
 from pathlib import Path
 from typing import Any
 
@@ -9,8 +10,9 @@ import pytest
 from click.testing import CliRunner, Result
 
 from relevo.api import schema
-from relevo.cli import caller, server
+from relevo.cli import server
 from relevo.errors import ControlError
+from relevo.host.processes import caller
 from relevo.model import ServerMode, ServerOrder
 from relevo.observe.snapshot import Snapshot
 from tests.unit.observe.test_verdict import node, service
@@ -40,14 +42,13 @@ class Daemon:
 def run(monkeypatch: pytest.MonkeyPatch, shown: Snapshot | None, *words: str) -> tuple[Daemon, Result]:
     daemon = Daemon(shown)
     monkeypatch.setattr(server, "ask_daemon", daemon.answer)
-    monkeypatch.setattr(server, "caller", lambda: "anna")
     return daemon, CliRunner().invoke(server.server, words)
 
 
 @pytest.mark.parametrize("flag", ["-m", "--reason", "--message"])
-def test_the_daemon_is_told_who_asks_and_why(flag: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_daemon_is_told_why(flag: str, monkeypatch: pytest.MonkeyPatch) -> None:
     daemon, _ = run(monkeypatch, node(), SERVICE, SERVER, "drain", flag, "disk swap")
-    assert daemon.asked[0] == schema.Server(SERVICE, SERVER, ServerMode.DRAIN, reason="disk swap", by="anna")
+    assert daemon.asked[0] == schema.Server(SERVICE, SERVER, ServerMode.DRAIN, reason="disk swap")
 
 
 def test_the_answer_says_what_remains(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -93,7 +94,8 @@ UNSET = str(caller.NOBODY)
 
 
 @pytest.mark.parametrize(
-    ("login", "sudo", "name"), [("0", "ben", "root"), (UNSET, "ben", "ben"), (UNSET, "", "root"), ("", "", "root")]
+    ("login", "sudo", "name"),
+    [("0", "ben", "ben"), ("1", "ben", pwd.getpwuid(1).pw_name), (UNSET, "ben", "ben"), (UNSET, "", "root"), ("", "", "root")],
 )
 def test_who_calls_is_who_logged_in(login: str, sudo: str, name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "loginuid").write_text(login)

@@ -205,7 +205,7 @@ def test_a_browser_that_comes_back_names_the_same_daemon():
         async def after(self, *_: object) -> tuple[float, list[Event]]:
             return began, [Event(number=7, at=NOW, kind=EventKind.INSTANCE, name="VI_1", state="MASTER")]
 
-    sent = asyncio.run(anext(Events(FakeDaemon(), News()).happening(SomeEvents(), None, None)))
+    sent = asyncio.run(anext(Events(FakeDaemon(), News(), None).happening(SomeEvents(), None, None)))
     shown, number = sent.partition(b"id: ")[2].partition(b"\n")[0].split(b":")
     assert (float(shown), number) == (began, b"7")
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable
 from typing import Any
 
@@ -13,8 +14,10 @@ from relevo.api import schema
 from relevo.observe.history import EventKind, History
 from relevo.web.arguments import After, SomeEvents
 from relevo.web.events import Events
-from relevo.web.port import News
-from tests.unit.web.asking import NOW, FakeDaemon
+from relevo.web.pages import KINDS, State, View
+from relevo.web.port import Feed, News
+from tests.unit.web.asking import NOW, Asker, FakeDaemon, snapshot
+from tests.unit.web.test_app import ALL
 
 
 class Remembering(FakeDaemon):
@@ -33,7 +36,8 @@ class Remembering(FakeDaemon):
         self.happened.set()
 
     async def ask(self, request: schema.Request) -> bytes:
-        assert isinstance(request, schema.Events)
+        if not isinstance(request, schema.Events):
+            return await super().ask(request)
         while request.wait_s and request.after == self.history.last:
             self.happened.clear()
             await self.happened.wait()
@@ -45,7 +49,7 @@ def run(test: Callable[[Remembering, Events], Any]) -> Any:
     async def work() -> Any:
         daemon = Remembering()
         async with asyncio.timeout(10):
-            return await test(daemon, Events(daemon, News(daemon)))
+            return await test(daemon, Events(daemon, News(daemon), Feed(daemon)))
 
     return asyncio.run(work())
 
@@ -54,6 +58,9 @@ def run(test: Callable[[Remembering, Events], Any]) -> Any:
     ("asked", "numbers"),
     [
         (After(), [1, 2, 3, 4, 5]),
+        (After(since=f"{NOW:.0f}"), [1, 2, 3, 4, 5]),
+        (After(since=f"{NOW + 1:.0f}"), []),
+        (After(until=f"{NOW - 1:.0f}"), []),
         (After(kind=EventKind.INSTANCE), [5]),
         (After(name="192.0.2.80:80"), [1, 2, 3, 4]),
         (After(name="10.0.0.2", kind=EventKind.SERVER), [2]),
@@ -89,3 +96,17 @@ def test_a_stream_leaves_out_what_is_not_meant() -> None:
         return await anext(stream)
 
     assert run(test).startswith(b"id: 1800000000.0:6\ndata: {")
+
+
+def test_a_time_that_is_none_is_refused_with_examples() -> None:
+    answer = Asker(FakeDaemon(), ALL)("/api/v1/events?since=lunch")
+    assert answer.status == 400
+    assert "'lunch' is no time: write 3:12" in answer.body
+
+
+@pytest.mark.parametrize(("east", "shown"), [(0, True), (60, False)])
+def test_the_page_reads_times_in_the_zone_of_the_reader(east: int, shown: bool) -> None:
+    minute = time.strftime("%Y-%m-%dT%H:%M", time.gmtime(NOW))
+    view = View("/events", (("since", minute), ("until", minute), ("zone", str(east))), "en", may_change=False)
+    _, values = KINDS["/events"].content(view, State(snapshot(), {}, Remembering().history.latest(1)))
+    assert bool(values["events"]) is shown

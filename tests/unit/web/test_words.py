@@ -20,7 +20,19 @@ from tests.unit.observe.test_verdict import NOW, REFUSED, server, service
 FOLDER = Path(web.__file__).parent
 TERMS = {"tls", "not http", "status", "digest", "regex", "number in a file", "bfd session", "agent says"}
 """Failures of checks by the names of their settings, which are the same in Spanish."""
-EVENT_STATES = {"done", "refused", "failed", "started", "stopping", "ended", "restarted", "in sync", "not in sync"}
+EVENT_STATES = {
+    "done",
+    "refused",
+    "failed",
+    "started",
+    "stopping",
+    "ended",
+    "restarted",
+    "in sync",
+    "not in sync",
+    "had died",
+    "set",
+}
 """The states of events that are words, and no names in capitals."""
 SPEAKERS = {"Sentence": (0,), "translate": (0,), "word": (1,), "plain": (1,), "problem": (1, 3)}
 """Functions, and which of their arguments are said."""

@@ -6,6 +6,7 @@ daemon. By ``started_at`` it knows whose number it is asked for; who has followe
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
@@ -19,6 +20,8 @@ from relevo.errors import ControlError
 from relevo.observe.history import Event, concerns
 from relevo.observe.names import spelled
 
+LINES: Final = 100
+"""Events that are printed unless a number or a period is given."""
 WAIT_S: Final = 25.0
 """Seconds that one question of ``--follow`` waits."""
 RETRY_S: Final = 1.0
@@ -27,27 +30,58 @@ RETRY_S: Final = 1.0
 
 def events(
     *names: str,
-    lines: int = 100,
+    lines: int | None = None,
+    since: str = "",
+    until: str = "",
     kinds: Collection[str] = (),
     follow: bool = False,
     as_json: bool = False,
     run_dir: str | None = None,
 ) -> None:
     """Print the last events that concern ``names``, and with ``follow`` all that come, for ever."""
-    for batch in _events(run_dir, follow):
-        concerned = [event for event in batch if concerns(event, names, kinds)]
+    request = _of_period(since, until) if since or until else schema.Events(limit=0)  # all, because they are chosen by name here
+    if lines is None:
+        lines = 0 if since or until else LINES
+    meant = (*names, *_other_names(names, run_dir))
+    for batch in _events(run_dir, request, follow):
+        concerned = [event for event in batch if concerns(event, meant, kinds)]
         for event in concerned[-lines:]:  # [-0:] is all of them
             echo(json_of(event) if as_json else line_of(event), styled=True)
         lines = 0  # the limit is for what the daemon has kept, not for what comes
 
 
-def _events(run_dir: str | None, follow: bool) -> Iterator[Sequence[Event]]:
+def _of_period(since: str, until: str) -> schema.Events:
+    from relevo.observe.times import period  # it loads the calendar
+
+    since_at, until_at = period(since, until, time.time())
+    return schema.Events(limit=0, since_at=since_at if since else None, until_at=until_at if until else None)
+
+
+def _other_names(names: Collection[str], run_dir: str | None) -> list[str]:
+    """Return what events call the things that have these names now: a member of a group goes by its group."""
+    if not names:
+        return []
+    from relevo.observe.selection import names_in_events
+
+    try:
+        snapshot = ask_daemon(run_dir, schema.Status())
+    except ControlError:  # a worker hangs, and the events may say why
+        return []
+    return [other for name in names for other in names_in_events(snapshot, name)]
+
+
+def _events(run_dir: str | None, request: schema.Events, follow: bool) -> Iterator[Sequence[Event]]:
     """Yield the events that the daemon has kept; with ``follow`` also those that come, for ever."""
-    answer = ask_daemon(run_dir, schema.Events(limit=0))  # all, because they are chosen by name here
+    answer = ask_daemon(run_dir, request)
+    since_at = -math.inf if request.since_at is None else request.since_at
+    until_at = math.inf if request.until_at is None else request.until_at
     last = 0
     while True:
-        yield answer.events
+        # A daemon of a former release knows no periods.
+        yield [event for event in answer.events if since_at <= event.at <= until_at]
         last = answer.events[-1].number if answer.events else last
+        if last:  # what follows is new, whatever the clock says by then
+            since_at = -math.inf
         if not follow:
             return
         answer = _next(run_dir, schema.Events(after=last, started_at=answer.started_at, wait_s=WAIT_S))

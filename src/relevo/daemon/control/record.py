@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections.abc import Awaitable, Callable
 from typing import Final
 
 from relevo.api import schema
-from relevo.model.reason import Reason
-from relevo.observe.history import EventKind, History
+from relevo.daemon.clock import Clock
+from relevo.daemon.control.event_files import EventFiles
+from relevo.model.reason import Reason, Why
+from relevo.observe.explain import span
+from relevo.observe.history import Event, EventKind, History
 from relevo.observe.rates import EVERY_S, Rates
 from relevo.observe.snapshot import Snapshot
 
@@ -26,23 +30,51 @@ RAREST_S: Final = 60.0
 
 
 class Record:
-    """The history, those who wait for its next event, and the rates."""
+    """The history, those who wait for its next event, and the rates. ``keep`` puts an event into the ``files``."""
 
     def __init__(self) -> None:
         self.history = History()
         self.rates = Rates()
         self.started_at = time.time()
+        self.files: EventFiles | None = None
+        self.keep: Callable[[Event], None] = lambda _: None
         self._next = asyncio.Event()
+        self._clock = Clock()
+        self._offset = self._clock.offset
 
     def add(self, kind: EventKind, name: str, state: str, reason: str | Reason = "", server: str = "") -> None:
         """Keep an event that happened now, and answer those who wait for one."""
-        self.history.add(time.time(), kind, name, state, reason, server)
+        self._note_clock()
+        self.keep(self.history.add(time.time(), kind, name, state, reason, server))
         self._next.set()
         self._next = asyncio.Event()
+
+    def amend(self, instance: str, former: Reason, reason: Reason) -> None:
+        """Give the transition of an instance the better reason that is known now."""
+        if (event := self.history.amend(instance, former, reason)) is not None:
+            self.keep(event)
+
+    def _note_clock(self) -> None:
+        """Say that the clock has been set. Events keep their times, as the lines of the log do; their numbers have the order."""
+        if step_s := self._clock.offset - self._offset:
+            self._offset = self._clock.offset
+            why = Reason(Why.SET_FORWARD if step_s > 0 else Why.SET_BACK, (span(abs(step_s)),))
+            self.add(EventKind.DAEMON, "clock", "set", why)
+
+    def _in_period(self, request: schema.Events, limit: int) -> list[Event]:
+        since_at = -math.inf if request.since_at is None else request.since_at
+        until_at = math.inf if request.until_at is None else request.until_at
+        events = [event for event in self.history.latest(MAX_EVENTS) if since_at <= event.at <= until_at]
+        if self.files is not None and len(events) < limit:
+            events = self.files.earlier(since_at, until_at) + events
+        return events[-limit:]
 
     async def answer(self, request: schema.Events) -> schema.EventList:
         """Return the events that a request asks for."""
         limit = min(max(request.limit, 0) or MAX_EVENTS, MAX_EVENTS)
+        self._note_clock()
+        if request.after is None and (request.since_at is not None or request.until_at is not None):
+            return schema.EventList(self.started_at, self._in_period(request, limit))
         if request.after is None:
             return schema.EventList(self.started_at, self.history.latest(limit))
         known = request.started_at in (None, self.started_at) and request.after <= self.history.last

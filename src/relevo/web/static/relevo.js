@@ -17,9 +17,15 @@ const span = (seconds) => { // as explain.py says it
   return next ? `${first} ${Math.floor((seconds % size) / next[1])} ${next[0]}` : first;
 };
 const skew = page.now - Date.now() / 1000; // the browser's clock may be wrong
+const two = (number) => String(number).padStart(2, "0");
+const day = (date) => `${date.getFullYear()}-${two(date.getMonth() + 1)}-${two(date.getDate())}`;
+const clock = (date) => [date.getHours(), date.getMinutes(), date.getSeconds()].map(two).join(":");
 const age = () => {
+  const now = Date.now() / 1000 + skew, today = day(new Date(now * 1000));
   for (const time of document.querySelectorAll("time[data-at]")) {
-    const text = time.dataset.form.replace("{}", span(Date.now() / 1000 + skew - time.dataset.at));
+    const date = new Date(time.dateTime), whole = `${day(date)} ${clock(date)}`, ago = span(now - time.dataset.at);
+    const text = time.dataset.form.replace("{}", ago).replace("{clock}", day(date) === today ? clock(date) : whole);
+    if (time.title !== whole) time.title = whole;
     if (time.textContent !== text) time.textContent = text; // a selection ends where a text is set, even to the same
   }
 };
@@ -118,5 +124,8 @@ addEventListener("keydown", (event) => {
   event.preventDefault();
   document.getElementById("search").focus();
 });
+addEventListener("formdata", ({target, formData}) => { // "3:12" is that of the reader
+  if (target.id === "when") formData.set("zone", -new Date().getTimezoneOffset());
+}, true);
 setInterval(age, 1000);
 age();

@@ -1,4 +1,4 @@
-"""Who calls a command: the person, where that is known, for orders that others will see."""
+"""Who calls a command: the person, where that is known, for requests that others will see."""
 
 from __future__ import annotations
 
@@ -18,9 +18,10 @@ def caller() -> str:
         user = int(LOGIN.read_text())
     except (OSError, ValueError):  # a kernel without audit has no such file
         user = NOBODY
+    # Where root itself has logged in, sudo may still know a person.
+    if user in (NOBODY, 0) and (name := os.environ.get("SUDO_USER") or os.environ.get("DOAS_USER")):
+        return name
     if user == NOBODY:
-        if name := os.environ.get("SUDO_USER"):
-            return name
         user = os.getuid()
     try:
         return pwd.getpwuid(user).pw_name

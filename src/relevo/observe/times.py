@@ -1,0 +1,94 @@
+"""Times as people write them, for ``--since`` and ``--until``.
+
+    3:12, 03:12:07             the last time that the clock showed this
+    today, yesterday           that day; with a time after it, that time of it
+    2h, 90s, 1d 6h, 5 min ago  so long ago
+    2027-01-10, 2027-01-10 03:12, 2027-01-10T03:12:07+01:00
+    1800000000                 Unix seconds, as JSON has them
+
+A word means all of its day, minute or second: ``--until 3:12`` includes 3:12:59.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from datetime import UTC, date, datetime, time, timedelta, tzinfo
+from typing import Final, NamedTuple
+
+EXAMPLES: Final = "3:12, yesterday, 'yesterday 22:00', 2h, 2027-01-10 or 2027-01-10T03:12:00Z"
+_UNITS: Final = {
+    **dict.fromkeys(("s", "sec", "second", "seconds"), 1),
+    **dict.fromkeys(("m", "min", "minute", "minutes"), 60),
+    **dict.fromkeys(("h", "hour", "hours"), 3600),
+    **dict.fromkeys(("d", "day", "days"), 86400),
+    **dict.fromkeys(("w", "week", "weeks"), 7 * 86400),
+}
+_DAYS_AGO: Final = {"today": 0, "yesterday": 1, "hoy": 0, "ayer": 1}
+"""The dashboard speaks Spanish too."""
+_AMOUNT: Final = r"(\d{1,9}(?:\.\d{1,9})?) ?([a-z]+) ?"
+_MOMENT: Final = (
+    r"(?P<day>\d{4}-\d\d-\d\d|today|yesterday|hoy|ayer)?[ t]?"
+    r"(?:(?P<hour>\d\d?):(?P<minute>\d\d)(?::(?P<second>\d\d)(?P<fraction>\.\d{1,9})?)? ?(?P<zone>z|utc|[-+]\d\d(?::?\d\d)?)?)?"
+)
+
+
+class Period(NamedTuple):
+    """From ``since_at`` to ``until_at``, in Unix seconds."""
+
+    since_at: float = -math.inf
+    until_at: float = math.inf
+
+    def has(self, at: float) -> bool:
+        """Whether a time is in it."""
+        return self.since_at <= at <= self.until_at
+
+
+def period(since: str, until: str, now: float, zone: tzinfo | None = None) -> Period:
+    """Return what two words mean in a zone, by default that of this process; either may be empty. ``ValueError`` says why not."""
+    since_at = _meant(since, now, zone).since_at if since else -math.inf
+    until_at = _meant(until, now, zone).until_at if until else math.inf
+    if until_at < since_at and re.match(r"\d\d?:", until.strip()):  # from 3:00 to 3:30, asked at 3:15
+        until_at = _meant(f"today {until}", now, zone).until_at
+    if until_at < since_at:
+        raise ValueError(f"'{until}' is before '{since}'")
+    return Period(since_at, until_at)
+
+
+def _meant(word: str, now: float, zone: tzinfo | None) -> Period:
+    text = " ".join(word.lower().split())
+    if text == "now":
+        return Period(now, now)
+    if re.fullmatch(r"@?\d{9,11}(\.\d+)?", text):
+        return Period(float(text.lstrip("@")), float(text.lstrip("@")))
+    try:
+        if re.fullmatch(rf"-?(?:{_AMOUNT})+", ago := text.removesuffix(" ago")):
+            at = now - sum(float(number) * _UNITS[unit] for number, unit in re.findall(_AMOUNT, ago))
+            return Period(at, at)
+        if (moment := re.fullmatch(_MOMENT, text)) and (moment["day"] or moment["hour"]):
+            return _moment(moment, now, zone)
+    except (KeyError, ValueError, OverflowError, OSError):  # no unit, no day of the calendar, or beyond its end
+        pass
+    raise ValueError(f"'{word[:64]}' is no time: write {EXAMPLES}")
+
+
+def _moment(moment: re.Match[str], now: float, zone: tzinfo | None) -> Period:
+    if named := moment["zone"]:
+        zone = UTC if named in ("z", "utc") else time.fromisoformat(f"00:00{named}").tzinfo
+    word = moment["day"] or "today"
+    today = datetime.fromtimestamp(now, zone).date()
+    day = today - timedelta(days=_DAYS_AGO[word]) if word in _DAYS_AGO else date.fromisoformat(word)
+
+    def at(day: date, clock: time) -> float:
+        return datetime.combine(day, clock, zone).timestamp()  # by the calendar: where summer time begins, a day has 23 hours
+
+    if not moment["hour"]:
+        return Period(at(day, time.min), at(day, time.max))
+    clock = time(int(moment["hour"]), int(moment["minute"]), int(moment["second"] or 0))
+    if not moment["day"] and at(day, clock) > now:
+        day -= timedelta(days=1)
+    fraction = moment["fraction"] or ""
+    length_s = 10.0 ** (1 - len(fraction)) if fraction else 1.0 if moment["second"] else 60.0
+    # Where summer time ends, the clock shows an hour twice: both times are meant.
+    first, last = sorted(at(day, clock.replace(fold=fold)) + float(fraction or 0) for fold in (0, 1))
+    return Period(first, max(first, last + length_s - 1e-6))
