@@ -8,7 +8,8 @@ import random
 
 import pytest
 
-from tests.sim.worlds import RETRIED_S, SETTLED_S, Run, configuration, format_story, step
+from tests.sim.random_configurations import configuration
+from tests.sim.worlds import RETRIED_S, SETTLED_S, Run, format_story, step
 from tests.size import seeds
 
 SEEDS = seeds(200, 12_000)

@@ -19,7 +19,8 @@ from relevo.node.recorder.replayed_director import ReplayedDirector
 from relevo.sim.services import ServiceHost
 from tests.recordings import decisions, segments
 from tests.sim import test_balancer_confluence as services
-from tests.sim.worlds import SETTLED_S, Run, configuration, step
+from tests.sim.random_configurations import configuration
+from tests.sim.worlds import SETTLED_S, Run, step
 from tests.size import seeds, sized
 
 LATER = range(sized(20, 1500))

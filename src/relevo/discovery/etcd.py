@@ -1,10 +1,14 @@
-"""Keys below a prefix in etcd: a list, then a watch from its revision, by the JSON gateway.
+"""Discovers real servers in etcd: the value of each key below a prefix is a server, or a list of servers.
 
-The gateway writes keys and values in Base64, and numbers of 64 bits as text:
+    etcdctl put /web/1 10.0.0.1:80
 
-    ─▶ POST /v3/kv/range  {"key": "L3dlYi8=", "range_end": "L3dlYjA="}                      all below /web/
+``watch`` lists the keys, then follows their changes from the revision of that list, and starts over when the watch ends. It uses
+etcd's JSON gateway, which writes keys and values in Base64, and 64-bit numbers as text:
 
+    ─▶ POST /v3/kv/range  {"key": "L3dlYi8=", "range_end": "L3dlYjA="}                      all keys below /web/
     ◀─ {"header": {"revision": "7"}, "kvs": [{"key": "L3dlYi8x", "value": "MTAuMC4wLjE6ODA="}]}
+    ─▶ POST /v3/watch     {"create_request": {"key": …, "range_end": …, "start_revision": "8"}}
+    ◀─ {"result": {"events": [{"type": "DELETE", "kv": {"key": "L3dlYi8x"}}]}}              a line for each change
 """
 
 from __future__ import annotations
@@ -22,52 +26,63 @@ from relevo.host.sockets.http_client import request
 from relevo.model.discovery import Answer, PartialAnswer, Source, partly
 
 TOKEN_S: Final = 100.0
-"""Seconds after which a token is shown again: etcd forgets one that nobody shows for 300 (``--auth-token-ttl``)."""
+"""Seconds after which a watch starts over, which keeps its token alive: etcd drops one unused for 300 (``--auth-token-ttl``)."""
 HAS_LEADER: Final = {"Grpc-Metadata-hasleader": "true"}
-"""Has a member answer only while it has a leader, and end a watch when it has none (``WithRequireLeader`` of etcd's client)."""
+"""Makes a member that has lost its leader fail instead of serving stale data (``WithRequireLeader`` of etcd's client)."""
 
 Values = dict[str, Answer | None]
-"""What each key names; ``None`` for what is no entry."""
+"""The parsed value of each key, by the key in Base64; ``None`` for a key that is to be ignored."""
 
 
 async def watch(source: Source, token: Token) -> AsyncIterator[Answer]:
-    """Yield the servers after every change. Each value is a server, or a list of some."""
-    account, patience, trouble = Account(source, token), Patience(token), ""
+    """Yield all servers below the prefix, at first and after every change. Errors are yielded too, and retried for ever."""
+    account = Account(source, token)
+    patience = Patience(token)
+    last_error = ""
     while True:
-        listed: Answer = ""  # servers, or why there are none
+        answer: Answer = ""
         try:
             async with asyncio.timeout(LIMIT_S):
-                values, revision = await _list(source, account)
+                entries, revision = await _list(source, account)
             account.accepted = True
             patience.succeed()
-            servers = {entry["key"]: _read(entry) for entry in values}
-            listed = _all(servers)
-            yield partly(listed, trouble) if isinstance(listed, tuple) else listed
-            async for events in gathered(_changes(source, account, revision + 1)):
-                trouble = ""  # what ended the last watch holds until this one has begun
-                for event in filter(None, events):
-                    if event.get("type") == "DELETE":
-                        servers.pop(event["kv"]["key"], None)
-                    else:
-                        servers[event["kv"]["key"]] = _read(event["kv"])
-                listed = _all(servers)
-                yield listed
+            values = {entry["key"]: _parse_value(entry) for entry in entries}
+            answer = _merge(values)
+            # The last error stands until a watch runs again: the list may succeed every time while the watch keeps failing.
+            yield partly(answer, last_error) if isinstance(answer, tuple) else answer
+
+            async for events in gathered(_events(source, account, revision + 1)):
+                last_error = ""
+                _apply(events, values)
+                answer = _merge(values)
+                yield answer
             await asyncio.sleep(PAUSE_S)
         except FAILURES as error:
-            if isinstance(error, Refused) and account.forget():
-                continue  # the token has expired
-            trouble = reason_of(error)
-            yield partly(listed, trouble) if isinstance(listed, tuple) else trouble
+            if isinstance(error, Refused) and account.drop_token():
+                continue  # the token has only expired: log in again at once
+            last_error = reason_of(error)
+            yield partly(answer, last_error) if isinstance(answer, tuple) else last_error
             await patience.rest(error)
 
 
-def _read(entry: dict[str, Any]) -> Answer | None:
-    """Return the servers in a value, or what is wrong with it.
+# -- from keys to servers ----------------------------------------------------------------------------------------------
 
-    Locks have keys beside others, which are empty and leased (``concurrency.Mutex`` of etcd's client).
-    """
+
+def _apply(events: list[dict[str, Any]], values: Values) -> None:
+    """Update ``values`` from the events of a watch."""
+    for event in events:
+        if not event:  # the watch has started
+            continue
+        if event.get("type") == "DELETE":
+            values.pop(event["kv"]["key"], None)
+        else:
+            values[event["kv"]["key"]] = _parse_value(event["kv"])
+
+
+def _parse_value(entry: dict[str, Any]) -> Answer | None:
+    """Return the servers in the value of a key, or an error text; ``None`` for the key of a lock."""
     value = b64decode(entry.get("value", ""))
-    if not value and entry.get("lease", "0") != "0":
+    if not value and entry.get("lease", "0") != "0":  # a lock is an empty key with a lease (etcd's ``concurrency.Mutex``)
         return None
     try:
         return read_listing(value)
@@ -75,7 +90,8 @@ def _read(entry: dict[str, Any]) -> Answer | None:
         return str(error)
 
 
-def _all(values: Values) -> Answer:
+def _merge(values: Values) -> Answer:
+    """Return the servers of all keys as one answer. A bad value costs only its own key, which the answer names."""
     findings = Findings()
     for key, value in sorted(values.items()):
         place = f"key {b64decode(key).decode('utf-8', 'replace')}"
@@ -93,59 +109,20 @@ def _all(values: Values) -> Answer:
         return str(error)
 
 
-class Account:
-    """What etcd wants to see: a token as it is, or one that it gives for ``NAME:PASSWORD``, and another when that has expired."""
-
-    def __init__(self, source: Source, token: Token) -> None:
-        self._source = source
-        self._token = token
-        self._issued: dict[str, str] = {}  # the token of etcd by the account that it was issued for, one at the most
-        self.accepted = False
-
-    async def headers(self) -> dict[str, str]:
-        """Return the header with a token; ``Refused`` if the account does not exist."""
-        shown = self._token()
-        name, colon, password = shown.partition(":")
-        if not shown:
-            return HAS_LEADER
-        if colon and shown not in self._issued:
-            answer = await _ask(self._source, "auth/authenticate", {"name": name, "password": password}, HAS_LEADER, password)
-            self._issued = {shown: answer["token"]}
-        return {**HAS_LEADER, "Authorization": self._issued[shown] if colon else shown}
-
-    def forget(self) -> bool:
-        """Forget the token of an account; return whether it was one that had been accepted."""
-        expired, self._issued, self.accepted = self.accepted and bool(self._issued), {}, False
-        return expired
-
-
-def _range(prefix: str) -> dict[str, str]:
-    """Return the range of all keys that begin with a prefix: up to the prefix with its last byte one higher."""
-    key = prefix.encode()  # no byte of UTF-8 is 255
-    return {"key": b64encode(key).decode(), "range_end": b64encode(key[:-1] + bytes((key[-1] + 1,))).decode()}
-
-
-async def _ask(source: Source, path: str, question: dict[str, str], headers: dict[str, str], *secrets: str) -> dict[str, Any]:
-    url, body = f"{source.at.rstrip('/')}/v3/{path}", json.dumps(question).encode()
-    async with request(url, method="POST", headers=headers, body=body, authority=source.authority) as answer:
-        if answer.status != 200:
-            error = await refusal(answer, *secrets)
-            raise Refused(str(error)) if path.startswith("auth/") and answer.status == 400 else error  # a wrong password
-        document: dict[str, Any] = json.loads(await answer.read())
-    return document
+# -- requests ----------------------------------------------------------------------------------------------------------
 
 
 async def _list(source: Source, account: Account) -> tuple[list[dict[str, Any]], int]:
+    """Return the entries below the prefix, and the revision of the store at which they were read."""
     headers = await account.headers()
-    document = await _ask(source, "kv/range", _range(source.name), headers, headers.get("Authorization", ""))
+    document = await _post(source, "kv/range", _key_range(source.name), headers, secret=headers.get("Authorization", ""))
     return document.get("kvs", []), int(document["header"]["revision"])
 
 
-async def _changes(source: Source, account: Account, revision: int) -> AsyncIterator[dict[str, Any]]:
-    """Yield events from a revision on, first an empty one. The end means that it is time to list again."""
-    url = f"{source.at.rstrip('/')}/v3/watch"
-    body = json.dumps({"create_request": {**_range(source.name), "start_revision": str(revision)}}).encode()
-    headers = await account.headers()
+async def _events(source: Source, account: Account, revision: int) -> AsyncIterator[dict[str, Any]]:
+    """Yield an empty event when the watch has started, then each event from ``revision`` on. End when a new list is due."""
+    body = json.dumps({"create_request": {**_key_range(source.name), "start_revision": str(revision)}}).encode()
+    url, headers = _url(source, "watch"), await account.headers()
     async for document in changes(url, method="POST", headers=headers, body=body, authority=source.authority, lasts_s=TOKEN_S):
         if "error" in document:
             error = document["error"]
@@ -153,10 +130,68 @@ async def _changes(source: Source, account: Account, revision: int) -> AsyncIter
         result = document.get("result", {})
         if result.get("canceled"):
             reason = result.get("cancel_reason", "")
-            if result.get("compact_revision", "0") != "0" or not reason:  # the revision is forgotten (``etcdctl compact``)
+            if result.get("compact_revision", "0") != "0" or not reason:  # ``etcdctl compact`` has discarded the revision
                 return
-            raise (Refused if "token" in reason else ValueError)(reason)
+            if "token" in reason:
+                raise Refused(reason)
+            raise ValueError(reason)
         if result.get("created"):
             yield {}
         for event in result.get("events", ()):
             yield event
+
+
+async def _post(source: Source, path: str, fields: dict[str, str], headers: dict[str, str], *, secret: str) -> dict[str, Any]:
+    """Make one request and return its JSON response. ``secret`` is masked if an error message repeats it."""
+    url, body = _url(source, path), json.dumps(fields).encode()
+    async with request(url, method="POST", headers=headers, body=body, authority=source.authority) as response:
+        if response.status != 200:
+            error = await refusal(response, secret)
+            if path.startswith("auth/") and response.status == 400:  # etcd's status for a wrong password
+                raise Refused(str(error))
+            raise error
+        document: dict[str, Any] = json.loads(await response.read())
+    return document
+
+
+def _url(source: Source, path: str) -> str:
+    return f"{source.at.rstrip('/')}/v3/{path}"
+
+
+def _key_range(prefix: str) -> dict[str, str]:
+    """Return the range of the keys that begin with ``prefix``: it ends at the prefix with its last byte raised by one."""
+    first = prefix.encode()
+    end = first[:-1] + bytes((first[-1] + 1,))  # no overflow: UTF-8 has no byte 255
+    return {"key": b64encode(first).decode(), "range_end": b64encode(end).decode()}
+
+
+class Account:
+    """Authenticates requests. The configured credential is a token, or ``NAME:PASSWORD``, for which etcd issues a token."""
+
+    def __init__(self, source: Source, credential: Token) -> None:
+        self._source = source
+        self._credential = credential
+        self._issued: dict[str, str] = {}  # credential → token; one entry at most, so a changed password logs in anew
+        self.accepted = False
+        """Whether a request with the present token has succeeded."""
+
+    async def headers(self) -> dict[str, str]:
+        """Return the headers of a request, after logging in if necessary; ``Refused`` for a wrong name or password."""
+        credential = self._credential()
+        if not credential:
+            return HAS_LEADER
+        if ":" not in credential:
+            return {**HAS_LEADER, "Authorization": credential}
+        if credential not in self._issued:
+            name, _, password = credential.partition(":")
+            login = {"name": name, "password": password}
+            response = await _post(self._source, "auth/authenticate", login, HAS_LEADER, secret=password)
+            self._issued = {credential: response["token"]}
+        return {**HAS_LEADER, "Authorization": self._issued[credential]}
+
+    def drop_token(self) -> bool:
+        """Drop the issued token after a refusal; return whether it had worked before, and so has merely expired."""
+        expired = self.accepted and bool(self._issued)
+        self._issued = {}
+        self.accepted = False
+        return expired

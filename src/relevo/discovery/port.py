@@ -1,7 +1,10 @@
-"""The port of a source: it yields all servers of a service whenever they may be others, or why it does not know them.
+"""The interface of a discovery source, and what all sources share: retries, error texts, and validation of their answers.
 
-A source is a module here with a function ``watch``, which is a ``Watch``. What all sources need is below: patience with a server
-that refuses, reasons in words, and answers that the supervisor can read.
+A source is a module of this package with a function ``watch``. It yields all servers of a service whenever they may have changed,
+or an error text. A source that must be polled needs no more than this::
+
+    def watch(source: Source, token: Token) -> AsyncIterator[Answer]:
+        return every(source, token, partial(fetch_servers, source))
 """
 
 from __future__ import annotations
@@ -21,79 +24,104 @@ from relevo.model.secret import MASK
 from relevo.node.discovery import MAX_FOUND, normal, too_many
 
 LIMIT_S: Final = 10.0
-"""Seconds for an answer that is not waited for on purpose."""
+"""Timeout of a request that is not a watch, in seconds."""
 USUAL_S: Final = 10.0
-"""Seconds between two questions to a source that does not tell of changes."""
+"""The default polling interval in seconds."""
 RETRY_S: Final = 2.0
-"""Seconds before a source that failed is asked again."""
+"""Seconds before a failed request is repeated."""
 REFUSED_S: Final = (5.0, 55.0, 300.0)
-"""Seconds before a token that was refused is shown again: four times in the ten minutes in which fail2ban allows five."""
+"""Back-off after refused credentials, in seconds: four attempts in the ten minutes in which fail2ban allows five."""
 MAX_TEXT: Final = 300
-"""Characters of what is wrong: a server may say megabytes, which would all be logged."""
+"""Characters of an error text that are kept: a server may send megabytes, which would all be logged."""
 LONGEST_REFUSAL: Final = 4096
-"""Bytes that are read of what a server says in place of an answer."""
+"""Bytes of an error response that are searched for a message."""
 
 Token = Callable[[], str]
-"""Returns what a source wants to see, empty if nothing: it may be another one each time."""
+"""Returns the present credential of a source, empty if it has none. It may change between calls."""
 
 Watch = Callable[[Source, Token], AsyncIterator[Answer]]
-"""Asks a source for as long as somebody listens."""
+"""The signature of ``watch``: it yields answers until it is cancelled."""
 
 FAILURES: Final = (OSError, ValueError, KeyError, TypeError, AttributeError, h11.ProtocolError)
-"""What a source that is away, lies or talks nonsense raises; a TimeoutError is an OSError."""
+"""The errors of a server that is unreachable or sends malformed data. ``TimeoutError`` is an ``OSError``."""
 
 
 class Refused(ValueError):
-    """The server takes neither the credentials nor, with the same ones, the next question."""
+    """The server has refused the credentials. Repeating the request with the same ones is pointless."""
 
 
-async def refusal(answer: Response, *shown: str) -> ValueError:
-    """Return what a server says in place of an answer, without what it was ``shown``: it may repeat that."""
-    text = (await answer.read())[:LONGEST_REFUSAL].decode("utf-8", "replace").strip()
-    try:
-        status = json.loads(text)  # etcd and Kubernetes name the reason so; Consul writes it as text
-        text = str(status.get("message") or status.get("error") or "") if isinstance(status, dict) else ""
-    except ValueError:
-        text = "" if text.startswith("<") else text.partition("\n")[0]  # a page is for people
-    for secret in filter(None, shown):
-        text = text.replace(secret, MASK)
-    if not text and "location" in answer.headers:
-        text = "it is somewhere else"
-    reason = f"status {answer.status}{f': {text}' if text else ''}"
-    return (Refused if answer.status == HTTPStatus.UNAUTHORIZED else ValueError)(reason)
+async def every(source: Source, token: Token, ask: Callable[[], Awaitable[Answer]]) -> AsyncIterator[Answer]:
+    """Poll a source: yield the result of ``ask``, or its error as a text, once in each interval."""
+    patience = Patience(token)
+    while True:
+        try:
+            async with asyncio.timeout(LIMIT_S):
+                answer = await ask()
+            patience.succeed()
+        except Refused as error:
+            yield reason_of(error)
+            await patience.rest(error)
+            continue
+        except FAILURES as error:
+            answer = reason_of(error)
+        yield answer
+        await asyncio.sleep(pause_of(source))
+
+
+def pause_of(source: Source) -> float:
+    """Return the polling interval of a source in seconds."""
+    return source.every_s or USUAL_S
 
 
 class Patience:
-    """Waits before a source that failed is asked again; longer and longer if it would be shown a token that it has refused."""
+    """The pause after a failed request. It grows while the server keeps refusing the credentials."""
 
     def __init__(self, token: Token) -> None:
         self._token = token
         self._refused = 0
 
     def succeed(self) -> None:
-        """Note that a source has answered."""
+        """Reset the back-off after a successful request."""
         self._refused = 0
 
     async def rest(self, error: BaseException) -> None:
-        """Wait, at most until the token is another one."""
-        shown, clock = self._token(), asyncio.get_running_loop().time
+        """Wait before the next attempt. A changed credential ends a long pause early."""
+        credential, clock = self._token(), asyncio.get_running_loop().time
         begun = clock()
         await asyncio.sleep(RETRY_S)
-        if not isinstance(error, Refused) or not shown:
+        if not isinstance(error, Refused) or not credential:
             return
         limit_s = REFUSED_S[min(self._refused, len(REFUSED_S) - 1)]
         self._refused += 1
-        while self._token() == shown and clock() < begun + limit_s:
+        while self._token() == credential and clock() < begun + limit_s:
             await asyncio.sleep(RETRY_S)
 
 
-def pause_of(source: Source) -> float:
-    """Return the seconds between two questions."""
-    return source.every_s or USUAL_S
+async def refusal(response: Response, *secrets: str) -> ValueError:
+    """Return the exception for an HTTP error, with the server's message, in which ``secrets`` are masked."""
+    message = _error_message(await response.read())
+    for secret in filter(None, secrets):
+        message = message.replace(secret, MASK)
+    if not message and "location" in response.headers:
+        message = "it is somewhere else"
+    reason = f"status {response.status}: {message}" if message else f"status {response.status}"
+    return Refused(reason) if response.status == HTTPStatus.UNAUTHORIZED else ValueError(reason)
+
+
+def _error_message(body: bytes) -> str:
+    """Return the message in the body of an HTTP error: etcd and Kubernetes send JSON, Consul a line of text."""
+    text = body[:LONGEST_REFUSAL].decode("utf-8", "replace").strip()
+    try:
+        document = json.loads(text)
+    except ValueError:
+        return "" if text.startswith("<") else text.partition("\n")[0]  # HTML has no line worth logging
+    if not isinstance(document, dict):
+        return ""
+    return str(document.get("message") or document.get("error") or "")
 
 
 def reason_of(error: BaseException) -> str:
-    """Return in words what is wrong."""
+    """Return the text by which the log and the status describe one of the ``FAILURES``."""
     if isinstance(error, TimeoutError):
         return "no answer"
     if isinstance(error, h11.LocalProtocolError):
@@ -106,9 +134,9 @@ def reason_of(error: BaseException) -> str:
 
 
 def checked(answer: Answer) -> Answer:
-    """Return an answer as the supervisor can read and show it: a source may say anything.
+    """Return an untrusted answer in a form that is safe to send and log: printable, limited in size, without duplicates.
 
-    What cannot be a server has its text in place of the address, by which the log names it.
+    An invalid server stays in the answer, with its text in place of its address, so that the log can name it.
     """
     if isinstance(answer, str):
         return readable(answer)
@@ -124,39 +152,22 @@ def checked(answer: Answer) -> Answer:
 
 
 def _checked(server: FoundServer) -> FoundServer:
+    valid = normal(server)
+    if valid is not None:
+        return valid
     weight = "" if server.weight is None else f" {server.weight}"
-    return normal(server) or FoundServer(readable(f"{Endpoint(str(server.address), server.port)}{weight}"))
+    return FoundServer(readable(f"{Endpoint(str(server.address), server.port)}{weight}"))
 
 
 def readable(text: str) -> str:
-    """Return a text that fits into a line and into every message."""
-    return "".join(c if c.isprintable() else ascii(c)[1:-1] for c in text[:MAX_TEXT])
+    """Return ``text`` cut to ``MAX_TEXT`` characters, with unprintable characters escaped."""
+    return "".join(char if char.isprintable() else ascii(char)[1:-1] for char in text[:MAX_TEXT])
 
 
 def weighted(servers: Iterable[FoundServer], usual: int) -> tuple[FoundServer, ...]:
-    """Return the servers; the weights are the file's if all have the ``usual`` one of their source, which nobody chose.
-
-    Else 0 is little, not nothing (RFC 2782, "Weight").
-    """
+    """Return the servers with the weights to use. ``usual`` is the weight that the source gives by default."""
     servers = tuple(servers)
-    if all(server.weight in (None, usual) for server in servers):
+    if all(server.weight in (None, usual) for server in servers):  # no weight was chosen there: the configuration decides
         return tuple(FoundServer(server.address, server.port) for server in servers)
+    # In a source, weight 0 means "rarely" (RFC 2782, "Weight"). In the data plane it would mean "never".
     return tuple(FoundServer(server.address, server.port, max(server.weight or 0, 1)) for server in servers)
-
-
-async def every(source: Source, token: Token, ask: Callable[[], Awaitable[Answer]]) -> AsyncIterator[Answer]:
-    """Ask every ``every_s``."""
-    patience = Patience(token)
-    while True:
-        try:
-            async with asyncio.timeout(LIMIT_S):
-                answer = await ask()
-            patience.succeed()
-        except Refused as error:
-            yield reason_of(error)
-            await patience.rest(error)
-            continue
-        except FAILURES as error:
-            answer = reason_of(error)
-        yield answer
-        await asyncio.sleep(pause_of(source))

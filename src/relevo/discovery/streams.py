@@ -1,4 +1,10 @@
-"""Answers that do not end: a JSON document in each line, as etcd and Kubernetes send changes."""
+"""Streaming HTTP responses with a JSON document in each line, by which etcd and Kubernetes report changes.
+
+``changes`` yields the documents one by one, and ``gathered`` batches them::
+
+    async for documents in gathered(changes(url, headers=headers)):
+        ...
+"""
 
 from __future__ import annotations
 
@@ -14,11 +20,11 @@ from relevo.host.sockets.http_client import Response, request
 
 MAX_LINE: Final = 4 << 20
 LIST_AGAIN_S: Final = 300.0
-"""Seconds after which a watch ends, to begin with a new list: what it should have said and did not is in there."""
+"""Seconds after which a watch is ended. The caller then lists anew, which repairs any change that the watch has missed."""
 PAUSE_S: Final = 1.0
-"""Seconds between a watch that ended and the next list."""
+"""Seconds between the end of a watch and the next list."""
 TOGETHER_S: Final = 0.2
-"""Seconds in which changes are gathered: a busy cluster has hundreds a second, and each answer names all servers."""
+"""Seconds for which changes are batched: a busy cluster has hundreds a second, and each answer names all servers."""
 
 T = TypeVar("T")
 
@@ -32,56 +38,60 @@ async def changes(
     authority: str = "",
     lasts_s: float = LIST_AGAIN_S,
 ) -> AsyncIterator[dict[str, Any]]:
-    """Yield each document of an answer, first an empty one: it has begun. ``ValueError`` for another status or no document."""
+    """Yield an empty document when the response has begun, then each of its documents, for ``lasts_s`` at most.
+
+    ``ValueError`` for an error status, or for a line that is not a JSON object.
+    """
     async with contextlib.AsyncExitStack() as connection:
         async with asyncio.timeout(LIMIT_S):
-            asked = request(url, method=method, headers=headers, body=body, authority=authority)
-            answer = await connection.enter_async_context(asked)
-        if answer.status == HTTPStatus.GONE:  # what happened since the list is forgotten
+            connecting = request(url, method=method, headers=headers, body=body, authority=authority)
+            response = await connection.enter_async_context(connecting)
+        if response.status == HTTPStatus.GONE:  # the server has discarded the changes since the list: list anew
             return
-        if answer.status != HTTPStatus.OK:
-            raise await refusal(answer, headers.get("Authorization", "").rpartition(" ")[2])
+        if response.status != HTTPStatus.OK:
+            raise await refusal(response, headers.get("Authorization", "").rpartition(" ")[2])
         yield {}
         until = asyncio.get_running_loop().time() + lasts_s
-        documents = _documents(answer)
+        documents = _documents(response)
         with contextlib.suppress(TimeoutError, StopAsyncIteration):
             while True:
-                async with asyncio.timeout_at(until):  # not around the `yield`: whoever takes a document may take his time
+                async with asyncio.timeout_at(until):  # not around the `yield`, where it would cancel the consumer
                     document = await anext(documents)
                 yield document
 
 
 async def gathered(events: AsyncIterator[T]) -> AsyncIterator[list[T]]:
-    """Yield what comes: the first at once, then all of ``TOGETHER_S`` together."""
+    """Yield events in batches: the first event at once, then at most one batch every ``TOGETHER_S``."""
     waiting: list[T] = []
-    news = asyncio.Event()
+    wake_up = asyncio.Event()
 
     async def read() -> None:
         try:
             async for event in events:
                 waiting.append(event)
-                news.set()
+                wake_up.set()
         finally:
-            news.set()  # the end is news too
+            wake_up.set()  # the loop below must notice the end too
 
     reading = asyncio.create_task(read())
     try:
         while waiting or not reading.done():
-            await news.wait()
-            news.clear()
+            await wake_up.wait()
+            wake_up.clear()
             if waiting:
                 batch = waiting.copy()
                 waiting.clear()
                 yield batch
                 await asyncio.sleep(TOGETHER_S)
-        await reading  # raises what ended it
+        await reading  # raises the error that ended the stream, if any
     finally:
         reading.cancel()
 
 
-async def _documents(answer: Response) -> AsyncIterator[dict[str, Any]]:
+async def _documents(response: Response) -> AsyncIterator[dict[str, Any]]:
+    """Yield the JSON object in each complete line of a response."""
     rest = b""
-    async for piece in answer.body:
+    async for piece in response.body:
         *lines, rest = (rest + piece).split(b"\n")
         if len(rest) > MAX_LINE:
             raise ValueError("a line without an end")

@@ -1,20 +1,23 @@
-"""Synchronisation between directors that share a key: which of the other directors' connections this node has.
+"""The state machine of authenticated connection synchronisation: it knows whether this node has every master's connections.
 
-::
+A master multicasts its connections in numbered ``Entries`` messages, called batches here. A backup that starts, or misses a
+batch, requests a resync: the master's whole table. Each director has a random session id, and a handshake proves that it is
+live::
 
     backup                                      master
-      │ ─── hello ────────────────────────────▶  │   who is this? It may be a recording.
-      │ ◀──────── hello, I have heard: backup ── │   The backup's session is random and new: only a live master can name it.
-      │ ─── hello, I have heard: master ──────▶  │   Now the master has its proof too.
+      │ ─── hello ────────────────────────────▶  │   Not trusted yet: it could be a replayed packet.
+      │ ◀──────── hello, seen: backup ────────── │   Only a live master can repeat the backup's new session id.
+      │ ─── hello, seen: master ──────────────▶  │   The same proof in the other direction.
       │ ─── resync request ───────────────────▶  │
-      │ ◀─────────── entries 41, 42, 43 … ────── │   The whole table, between the entries of new connections.
-      │ ◀─────────── resync: 41 to 90 ────────── │   The backup has all of them, or it requests another resync.
-      │ ─── hello, I have: master up to 90 ───▶  │   A planned hand-over waits for this.
+      │ ◀─────────── batches 41, 42, 43 … ────── │   The whole table, mixed with new connections.
+      │ ◀─────────── resync end: 41 to 90 ────── │   If one of these is missing, the backup requests another resync.
+      │ ─── hello, seen: master up to 90 ─────▶  │   The acknowledgement. A planned hand-over waits for it.
 
-From then on the backup is in sync, as long as no number is missing. Each hello of the master says how many messages of entries it
-has sent, so that a backup misses a lost one even if it was the last.
+The backup then stays in sync until a batch is missing. Every hello carries the sender's count of batches, so the loss of the last
+batch is noticed too.
 
-The machine does no cryptography and reads no table: the caller authenticates messages, sends them and runs syncs.
+``SyncPeers`` classifies each message as a ``Symbol``, and runs the action that ``TRANSITIONS`` has for the sender's state.
+``Peer`` does the counting for one sender. The caller authenticates and sends the messages, and reads the connection table.
 """
 
 from __future__ import annotations
@@ -47,15 +50,15 @@ from relevo.wire.sync_messages import MAX_SEEN, Body, Entries, Hello, Message, R
 
 HELLO_S: Final = 1.0
 PEER_TIMEOUT_S: Final = 3.5
-"""A director without a message for so long is forgotten: three hellos were lost, or it is gone."""
+"""A peer that is silent for this long is forgotten: three hellos were lost, or it is gone."""
 RESYNC_RETRY_S: Final = 3.0
-"""After so long without a sync under way, the request or the end of the resync is taken for lost."""
+"""If the master runs no sync for this long, the request or the end of the resync counts as lost."""
 MAX_PEERS: Final = MAX_SEEN
-"""A hello names every director: one for which there is no room would never be verified."""
+"""A hello must list every peer, because a peer that is not listed is never verified."""
 MAX_GAPS: Final = 65_536
-"""Gaps between received messages that are kept. A resync with more has to be repeated in any case."""
+"""Limits the memory for gaps between received batches. A resync with more gaps has to be repeated anyway."""
 MAX_PAST_SESSIONS: Final = 1024
-"""Sessions of forgotten directors whose last sequence number is kept, to recognise a replay of them."""
+"""How many forgotten sessions keep their last sequence number, so that a replay of their messages is recognised."""
 REPLAY_WINDOW: Final = 1024
 """How many sequence numbers below the highest are accepted, each once (an anti-replay window as in RFC 4303 §3.4.3)."""
 _ALL_RECEIVED: Final = (1 << REPLAY_WINDOW) - 1
@@ -63,85 +66,8 @@ _ALL_RECEIVED: Final = (1 << REPLAY_WINDOW) - 1
 UNVERIFIED, PEER, SYNCING, SYNCED = State
 
 
-class Peer(msgspec.Struct):
-    """Another director, by session. Messages have a sequence number each; messages of entries are also counted by themselves."""
-
-    session: bytes
-    source: str
-    heard_at: float
-    state: State = UNVERIFIED
-    sent: int = 0
-    """How many messages of entries it has sent."""
-    acked: int = 0
-    """The number of our messages of entries that it has without a gap."""
-    received_up_to: int | None = None
-    """Each message of entries up to this number was received, or sent before the resync began. ``None``: no resync has ended."""
-    out_of_order: NumberRuns = msgspec.field(default_factory=NumberRuns)
-    """The numbers received above the first gap. Until a resync has ended these are all."""
-    requested_at: float | None = None
-    """When a resync was requested, or was last known to be under way; ``None`` if this node waits for none."""
-    resync_last: int | None = None
-    """The last message of the requested resync; ``None`` until its end is received."""
-    greeted: bool = False
-    """Whether it has had an answer at once, and not only with the next periodic hello."""
-    highest_sequence: int = 0
-    replay_bits: int = 0
-    """A bit for each sequence number in the replay window that was received; the lowest stands for the highest number."""
-
-    def is_new(self, sequence: int) -> bool:
-        """Mark a sequence number as received; return whether it was not yet."""
-        ahead = sequence - self.highest_sequence
-        if ahead > 0:
-            # Not shifted by more than the window: a number may be 2^64 ahead, and Python would make an integer of as many bits.
-            self.replay_bits = (self.replay_bits << min(ahead, REPLAY_WINDOW) | 1) & _ALL_RECEIVED
-            self.highest_sequence = sequence
-            return True
-        if -ahead >= REPLAY_WINDOW:
-            return False
-        bit = 1 << -ahead
-        if self.replay_bits & bit:
-            return False
-        self.replay_bits |= bit
-        return True
-
-    def record(self, number: int) -> None:
-        """Record that a message of entries was received."""
-        if len(self.out_of_order) < MAX_GAPS and (self.received_up_to is None or number > self.received_up_to):
-            self.out_of_order.add(number)
-        self._advance()
-
-    def reset(self) -> None:
-        """Discard what is known of received messages."""
-        self.received_up_to = self.resync_last = self.requested_at = None
-        self.out_of_order.clear()
-
-    def end_resync(self, first: int, last: int) -> None:
-        """Record that the resync consists of the messages ``first`` to ``last``."""
-        self.resync_last = last
-        self.received_up_to = max(self.received_up_to or 0, first - 1)
-        self.out_of_order.drop_below(self.received_up_to + 1)
-        self._advance()
-
-    def _advance(self) -> None:
-        if self.received_up_to is None:
-            return
-        last = self.out_of_order.take(self.received_up_to + 1)
-        if last is not None:
-            self.received_up_to = last
-
-    @property
-    def resync_complete(self) -> bool:
-        """Whether every message of the resync has been received."""
-        return self.resync_last is not None and self.received_up_to is not None and self.received_up_to >= self.resync_last
-
-    @property
-    def lag(self) -> int:
-        """The number of messages of entries that it has sent and this node has not received."""
-        return max(0, self.sent - (self.received_up_to or 0))
-
-
 class SyncPeers:
-    """The directors that share a key. ``session`` must be random, and new for every machine."""
+    """This node's side of the protocol, for all peers. ``session`` must be random, and new for every instance."""
 
     def __init__(self, session: bytes, sync_id: int, now: float) -> None:
         self.session = session
@@ -149,18 +75,18 @@ class SyncPeers:
         self.peers: dict[bytes, Peer] = {}
         self.master = self.backup = False
         self.in_sync = False
-        self.sent = 0
+        self.sent = 0  # batches
         self._sequence = 0
         self._hello_at = now
-        self._past_sessions: dict[bytes, int] = {}  # forgotten directors: session → highest sequence number
-        self._running: StartSync | None = None
-        self._pending: StartSync | None = None
-        self._first = 1  # the number of the first message of the running sync
+        self._past_sessions: dict[bytes, int] = {}  # the highest sequence number of each forgotten session
+        self._running: StartSync | None = None  # the sync that this node is sending
+        self._pending: StartSync | None = None  # the sync that follows it
+        self._first_batch = 1  # of the running sync
 
-    # -- the shape every machine has ---------------------------------------------------------------------------
+    # -- inputs and timers -------------------------------------------------------------------------------------
 
     def receive(self, event: Input, now: float) -> list[Effect]:
-        """Take an input; return what must be done, in order."""
+        """Process an input; return the effects, in order."""
         match event:
             case MessageReceived():
                 return self._receive_message(event, now)
@@ -170,13 +96,15 @@ class SyncPeers:
             case SetRoles(master=master, backup=backup):
                 return self._set_roles(master, backup, now)
             case PrepareHandover():
-                complete = self.sent > 0 and self.all_acked  # that all have nothing says nothing about the table
-                return self._queue_sync(StartSync(full=not complete, half_open=True))
+                # With no batch sent, "all acknowledged" is true but proves nothing: the peers may lack the whole table.
+                up_to_date = self.sent > 0 and self.all_acked
+                return self._queue_sync(StartSync(full=not up_to_date, half_open=True))
             case SyncComplete(done=done):
                 return self._end_sync(done)
 
     def _set_roles(self, master: bool, backup: bool, now: float) -> list[Effect]:
-        became_backup, self.backup = backup and not self.backup, backup
+        became_backup = backup and not self.backup
+        self.backup = backup
         effects: list[Effect] = []
         if became_backup:
             for peer in self.peers.values():
@@ -191,28 +119,21 @@ class SyncPeers:
         return self._hello_at
 
     def expire(self, now: float) -> list[Effect]:
-        """Send a hello, and forget directors that have timed out."""
+        """Forget silent peers, and send the periodic hello."""
         if now < self._hello_at:
             return []
         self._hello_at = now + HELLO_S
-        for peer in [peer for peer in self.peers.values() if now - peer.heard_at > PEER_TIMEOUT_S]:
-            self._forget(peer)
+        for peer in list(self.peers.values()):
+            if now - peer.heard_at > PEER_TIMEOUT_S:
+                self._forget(peer)
         return [self._hello(), *self._update_in_sync()]
 
     @property
     def all_acked(self) -> bool:
-        """Whether every verified director has acknowledged all messages of entries."""
+        """Whether every verified peer has acknowledged every batch."""
         return all(peer.acked >= self.sent for peer in self.peers.values() if peer.state is not UNVERIFIED)
 
-    # -- messages ----------------------------------------------------------------------------------------------
-
-    def _send(self, body: Body) -> Send:
-        self._sequence += 1
-        return Send(Message(self.session, self.sync_id, self._sequence, body))
-
-    def _hello(self) -> Send:
-        seen = tuple((peer.session, peer.received_up_to or 0) for peer in self.peers.values())
-        return self._send(Hello(self.master, self.sent, seen, self._running is not None))
+    # -- receiving and sending ---------------------------------------------------------------------------------
 
     def _receive_message(self, received: MessageReceived, now: float) -> list[Effect]:
         message = received.message
@@ -228,20 +149,15 @@ class SyncPeers:
                 return [Refused(PeerRefusal.TOO_MANY)]
             peer = self.peers[message.session] = Peer(message.session, received.source, now)
             peer.highest_sequence = self._past_sessions.pop(message.session, 0)
-            peer.replay_bits = _ALL_RECEIVED  # whatever it sent before it was forgotten is old
+            peer.replay_bits = _ALL_RECEIVED  # no message from before the session was forgotten is accepted again
         if not peer.is_new(message.sequence):
             return [Refused(PeerRefusal.REPLAYED)]
         peer.heard_at, peer.source = now, received.source
-        return self._step(peer, self._classify(peer, message.body), message.body, now) + self._update_in_sync()
-
-    def _step(self, peer: Peer, symbol: Symbol, body: Body | None, now: float) -> list[Effect]:
-        rule = find_rule(self.TRANSITIONS, peer.state, symbol, peer.source)
-        effects = rule.action(self, peer, body, now)
-        assert peer.state in rule.targets, f"{symbol} led to {peer.state}"
-        return effects
+        symbol = self._classify(peer, message.body)
+        return self._step(peer, symbol, message.body, now) + self._update_in_sync()
 
     def _classify(self, peer: Peer, body: Body) -> Symbol:
-        """Record the numbers in a message; return its symbol, which depends on what is missing then."""
+        """Update the peer's counters from a message, and return the message's symbol."""
         match body:
             case Hello(master=master, sent=sent, seen=seen):
                 peer.sent = sent
@@ -253,7 +169,7 @@ class SyncPeers:
                     return Symbol.HELLO_PEER
                 return Symbol.HELLO_LAG if peer.lag else Symbol.HELLO_CURRENT
             case Entries(number=number):
-                if peer.state is not UNVERIFIED and self.backup:  # else it is not imported, and stays missing
+                if peer.state is not UNVERIFIED and self.backup:  # otherwise the batch is not imported, and stays missing
                     peer.record(number)
                     peer.sent = max(peer.sent, number)
                 return Symbol.ENTRIES
@@ -262,61 +178,81 @@ class SyncPeers:
             case ResyncEnd(first=first, last=last, full=full):
                 if peer.state is SYNCING:
                     if not full:
-                        return Symbol.RESYNC_GAP  # of a hand-over: the full sync that we requested is still to come
+                        return Symbol.RESYNC_GAP  # a partial sync for a hand-over; the requested full sync is still to come
                     peer.end_resync(first, last)
                 return Symbol.RESYNC_COMPLETE if (peer.received_up_to or 0) >= last else Symbol.RESYNC_GAP
 
-    # -- actions -----------------------------------------------------------------------------------------------
+    def _step(self, peer: Peer, symbol: Symbol, body: Body | None, now: float) -> list[Effect]:
+        """Run the action of ``TRANSITIONS`` for the peer's state and the symbol."""
+        rule = find_rule(self.TRANSITIONS, peer.state, symbol, peer.source)
+        effects = rule.action(self, peer, body, now)
+        assert peer.state in rule.targets, f"{symbol} led to {peer.state}"
+        return effects
+
+    def _hello(self) -> Send:
+        seen = tuple((peer.session, peer.received_up_to or 0) for peer in self.peers.values())
+        return self._send(Hello(self.master, self.sent, seen, self._running is not None))
+
+    def _send(self, body: Body) -> Send:
+        self._sequence += 1
+        return Send(Message(self.session, self.sync_id, self._sequence, body))
+
+    # -- actions of the transition table -----------------------------------------------------------------------
 
     def _refuse(self, peer: Peer, _: object, now: float) -> list[Effect]:
         return [Refused(PeerRefusal.UNVERIFIED)]
 
     def _reply_hello(self, peer: Peer, _: object, now: float) -> list[Effect]:
         peer.state = UNVERIFIED
-        if peer.greeted:
-            return []  # the next periodic hello names its session too: recordings must not make us send at their pace
-        peer.greeted = True
-        return [self._hello()]
+        return self._greet(peer)
 
     def _accept_peer(self, peer: Peer, _: object, now: float) -> list[Effect]:
-        greeted, peer.greeted = peer.greeted, True
         peer.state = PEER
         peer.requested_at = None
-        return [] if greeted else [self._hello()]
+        return self._greet(peer)
 
     def _accept_master(self, peer: Peer, _: object, now: float) -> list[Effect]:
-        greeted, peer.greeted = peer.greeted, True
         peer.state = SYNCING
-        hello: list[Effect] = [] if greeted else [self._hello()]
-        return hello + self._request_resync(peer, now)
+        return self._greet(peer) + self._request_resync(peer, now)
+
+    def _greet(self, peer: Peer) -> list[Effect]:
+        """Answer a new peer at once, but only once: replayed hellos must not set the pace of our sending."""
+        if peer.greeted:
+            return []  # the periodic hello lists its session too
+        peer.greeted = True
+        return [self._hello()]
 
     def _request_resync(self, peer: Peer, now: float) -> list[Effect]:
         if not self.backup:
             return []
-        peer.reset()  # whatever is missing comes with the resync, so counting begins with its first message
+        peer.reset()  # the resync brings everything that is missing, so counting starts again
         peer.requested_at = now
         return [self._send(ResyncRequest(peer.session))]
 
     def _wait_or_request(self, peer: Peer, hello: Hello, now: float) -> list[Effect]:
+        """On a hello of a master with which this node is not in sync: request a resync, unless waiting will do."""
         if peer.requested_at is None:
-            if self.backup and peer.received_up_to is not None and not peer.lag:  # the missing message was only late
+            if self.backup and peer.received_up_to is not None and not peer.lag:  # the missing batch was only late
                 peer.state = SYNCED
                 return []
             return self._request_resync(peer, now)
-        # The sync is for our request, or for an earlier one, after which ours follows. It may take longer than many hellos, and
-        # another request at each of them would keep the master sending its table for ever.
+        # The running sync answers our request, or ours comes next. It may outlast many hellos, and a new request at each hello
+        # would keep the master sending its table for ever.
         if hello.sync_running:
             peer.requested_at = now
             return []
-        incomplete = peer.resync_last is not None  # it has ended, with messages missing
-        return self._request_resync(peer, now) if incomplete or now - peer.requested_at > RESYNC_RETRY_S else []
+        ended_with_gaps = peer.resync_last is not None
+        if ended_with_gaps or now - peer.requested_at > RESYNC_RETRY_S:
+            return self._request_resync(peer, now)
+        return []
 
     def _import(self, peer: Peer, entries: Entries, now: float) -> list[Effect]:
         if not self.backup:
             return []
         effects: list[Effect] = [Import(entries.ipvs_message)]
-        complete = peer.requested_at is not None and peer.resync_complete  # the end of the resync came before this one
-        return effects + (self._complete_resync(peer, entries, now) if complete else [])
+        if peer.requested_at is not None and peer.resync_complete:  # ``ResyncEnd`` has overtaken this batch
+            effects += self._complete_resync(peer, entries, now)
+        return effects
 
     def _complete_resync(self, peer: Peer, _: object, now: float) -> list[Effect]:
         peer.state, peer.requested_at, peer.resync_last = SYNCED, None, None
@@ -339,25 +275,29 @@ class SyncPeers:
             return []
         return self._queue_sync(StartSync(full=True, half_open=False))
 
+    # -- syncs that this node sends ----------------------------------------------------------------------------
+
     def _queue_sync(self, sync: StartSync) -> list[Effect]:
-        """Start a sync, or after the running one another for everybody who asked meanwhile: they have missed its beginning."""
+        """Start a sync. Requests during a running sync have missed its beginning: they are merged into one that follows it."""
         self._pending = sync.merge(self._pending)
         return self._start_sync() if self._running is None else []
 
     def _start_sync(self) -> list[Effect]:
         if self._pending is None:
             return []
-        self._running, self._pending, self._first = self._pending, None, self.sent + 1
+        self._running, self._pending = self._pending, None
+        self._first_batch = self.sent + 1
         return [self._running]
 
     def _end_sync(self, done: bool) -> list[Effect]:
         full = done and self._running is not None and self._running.full
         self._running = None
-        return [self._send(ResyncEnd(self._first, self.sent, full)), *self._start_sync()]
+        return [self._send(ResyncEnd(self._first_batch, self.sent, full)), *self._start_sync()]
 
-    # -- shared ------------------------------------------------------------------------------------------------
+    # -- the set of peers --------------------------------------------------------------------------------------
 
     def _update_in_sync(self) -> list[Effect]:
+        """Report a change of ``in_sync``: there is a verified master, and this node has the connections of every master."""
         masters = [peer.state for peer in self.peers.values() if peer.state in (SYNCING, SYNCED)]
         in_sync = bool(masters) and all(state is SYNCED for state in masters)
         if in_sync == self.in_sync:
@@ -417,3 +357,84 @@ class SyncPeers:
         **ignored(SYNCED, Symbol.HELLO_CURRENT, Symbol.RESYNC_GAP),
     }
     """(state of a director, symbol) → action and possible next states."""
+
+
+class Peer(msgspec.Struct):
+    """What this node knows of one session of another director.
+
+    There are two counters. Every message has a sequence number, against replays. Batches also have a batch number, against loss.
+    """
+
+    session: bytes
+    source: str
+    """The address from which its last message came."""
+    heard_at: float
+    state: State = UNVERIFIED
+    sent: int = 0
+    """How many batches the peer has sent."""
+    acked: int = 0
+    """How many of this node's batches the peer has received without a gap."""
+    received_up_to: int | None = None
+    """No batch up to this number is missing here. ``None`` until a resync has ended."""
+    out_of_order: NumberRuns = msgspec.field(default_factory=NumberRuns)
+    """The batches received beyond the first gap; all received batches until a resync has ended."""
+    requested_at: float | None = None
+    """When a resync was requested, or last seen running. ``None`` if this node is not waiting for a resync."""
+    resync_last: int | None = None
+    """The last batch of the requested resync. ``None`` until its ``ResyncEnd`` arrives."""
+    greeted: bool = False
+    """Whether the peer has had its one immediate hello."""
+    highest_sequence: int = 0
+    replay_bits: int = 0
+    """The replay window: bit n is set if sequence number ``highest_sequence - n`` was received."""
+
+    def is_new(self, sequence: int) -> bool:
+        """Mark a sequence number as received; return false if it is a replay, or too old to tell."""
+        ahead = sequence - self.highest_sequence
+        if ahead > 0:
+            # The shift is capped: a number may be 2^64 ahead, and Python would try to make an integer of that many bits.
+            self.replay_bits = (self.replay_bits << min(ahead, REPLAY_WINDOW) | 1) & _ALL_RECEIVED
+            self.highest_sequence = sequence
+            return True
+        if -ahead >= REPLAY_WINDOW:
+            return False
+        bit = 1 << -ahead
+        if self.replay_bits & bit:
+            return False
+        self.replay_bits |= bit
+        return True
+
+    def record(self, number: int) -> None:
+        """Record that the batch with this number was received."""
+        if len(self.out_of_order) < MAX_GAPS and (self.received_up_to is None or number > self.received_up_to):
+            self.out_of_order.add(number)
+        self._advance()
+
+    def reset(self) -> None:
+        """Forget which batches were received."""
+        self.received_up_to = self.resync_last = self.requested_at = None
+        self.out_of_order.clear()
+
+    def end_resync(self, first: int, last: int) -> None:
+        """Record that the resync consisted of the batches ``first`` to ``last``, which make all earlier batches needless."""
+        self.resync_last = last
+        self.received_up_to = max(self.received_up_to or 0, first - 1)
+        self.out_of_order.drop_below(self.received_up_to + 1)
+        self._advance()
+
+    def _advance(self) -> None:
+        if self.received_up_to is None:
+            return
+        last = self.out_of_order.take(self.received_up_to + 1)
+        if last is not None:
+            self.received_up_to = last
+
+    @property
+    def resync_complete(self) -> bool:
+        """Whether every batch of the resync has been received."""
+        return self.resync_last is not None and self.received_up_to is not None and self.received_up_to >= self.resync_last
+
+    @property
+    def lag(self) -> int:
+        """How many batches the peer has sent beyond ``received_up_to``."""
+        return max(0, self.sent - (self.received_up_to or 0))

@@ -1,6 +1,10 @@
-"""Inputs of a director: observations of links, addresses, packets and answers, as values.
+"""The inputs of a director: everything that it learns about the outside world, as immutable values.
 
-Those with ``tag=True`` are also messages between processes, by the names of their types.
+The worker process turns each event into one of these values, and executes the effects that come back (``effects.py``)::
+
+    effects = director.receive(NetworkObserved(world), now)
+
+``Input`` at the end lists them all. A class with ``tag=True`` is also sent between processes, under the name of the class.
 """
 
 from __future__ import annotations
@@ -14,20 +18,133 @@ from relevo.model.reason import Reason
 from relevo.model.routes import Route, Rule
 from relevo.wire.vrrp import Envelope
 
+# -- the network of this host, as the kernel reports it ----------------------------------------------------------------
+
+
+class Link(msgspec.Struct, frozen=True):
+    """A network interface."""
+
+    name: str
+    index: int
+    up: bool
+    """Whether it is administratively up and has a carrier."""
+    hardware_address: bytes = bytes(6)
+    neighbours: bool = True
+    """Whether it uses ARP or neighbour discovery."""
+    # The remaining fields are set only for a macvlan or ipvlan.
+    kind: str = ""
+    base: int = 0
+    """The index of the parent interface."""
+    mode: int = 0
+    """The mode of a macvlan, as the kernel numbers it."""
+    raised: bool = True
+    """Whether it is administratively up, with or without a carrier."""
+
+
+class SetAddress(msgspec.Struct, frozen=True):
+    """An IP address on an interface, with the attributes that a configuration can set (ip-address(8))."""
+
+    index: int
+    """The index of the interface."""
+    address: str
+    prefix_length: int
+    label: str = ""
+    """Empty if there is no label, or if it equals the name of the interface."""
+    broadcast: str = ""
+    scope: int = 0
+    flags: int = 0
+    """Bits of ``wire.rtnetlink.OPTIONS``."""
+    peer: str = ""
+
+    @property
+    def key(self) -> tuple[int, str, int]:
+        """The fields by which the kernel tells addresses apart."""
+        return (self.index, self.address, self.prefix_length)
+
+
+class ObservedAddress(msgspec.Struct, frozen=True):
+    """An address with the state that the kernel has given it."""
+
+    set: SetAddress
+    secondary: bool = False
+    """Whether the kernel removes it together with the primary address of its subnet."""
+    tentative: bool = False
+    """Whether IPv6 duplicate address detection is still running or has failed. Such an address cannot be used."""
+
+
+class World(msgspec.Struct, frozen=True):
+    """The network of this host at one moment."""
+
+    links: dict[str, Link] = msgspec.field(default_factory=dict)
+    """The interfaces by name."""
+    addresses: tuple[ObservedAddress, ...] = ()
+    """Every address, in the kernel's order."""
+    routes: tuple[Route, ...] = ()
+    """Only the routes that Relevo has set; likewise ``rules``."""
+    rules: tuple[Rule, ...] = ()
+
+    def is_up(self, name: str) -> bool:
+        """Whether the interface exists and is up."""
+        link = self.links.get(name)
+        return link is not None and link.up
+
+    def on(self, index: int) -> tuple[SetAddress, ...]:
+        """Return the addresses of the interface with this index."""
+        return tuple(address.set for address in self.addresses if address.set.index == index)
+
+    def usable(self, index: int | None = None) -> tuple[str, ...]:
+        """Return the possible source addresses of the interface with this index, or of all interfaces, the best first."""
+        candidates = []
+        for observed in self.addresses:
+            if not observed.tentative and (index is None or observed.set.index == index):
+                candidates.append(observed.set)
+        # Global scope is 0 and sorts first. Addresses of link scope are a last resort: other programs add and remove them.
+        candidates.sort(key=lambda candidate: candidate.scope)
+        return tuple(candidate.address for candidate in candidates)
+
+
+def own_addresses(world: World, virtual: frozenset[str]) -> tuple[SetAddress, ...]:
+    """Return the host's own addresses: all but the ``virtual`` ones."""
+    return tuple(address.set for address in world.addresses if address.set.address not in virtual)
+
+
+def is_local_everywhere(address: str) -> bool:
+    """Whether ``address`` is a loopback address. Every host has it already, so it is never set on an interface."""
+    return address.startswith("127.") or (":" in address and ip_address(address).is_loopback)
+
+
+# -- orders, and news from the other processes -------------------------------------------------------------------------
+
+
+class Configure(msgspec.Struct, frozen=True):
+    """Use this configuration, at the start or after a reload. ``world`` contains the interfaces that it names."""
+
+    configuration: Configuration
+    world: World
+
+
+class HandOverRequested(msgspec.Struct, frozen=True, tag=True):
+    """``relevo failover``: hand ``instance`` over to another node; with ``back``, allow preemption by priority again."""
+
+    instance: str
+    back: bool = False
+
+
+class StopRequested(msgspec.Struct, frozen=True):
+    """Stop gracefully; a second request stops immediately."""
+
 
 class Observation(msgspec.Struct, frozen=True, tag=True):
-    """A tracker has this ``value`` now: 0 or 1 for down and up, or the number in a file; ``None`` if it cannot be observed.
-
-    Repeating it changes nothing.
-    """
+    """The present value of a tracker: a script, file, process or the like. Repeating a value has no effect."""
 
     kind: TrackerKind
     value: int | None
+    """0 for down and 1 for up, or the number in a tracked file; ``None`` if the tracker cannot be observed."""
     name: str
 
 
 class PlaneReady(msgspec.Struct, frozen=True, tag=True):
-    """Whether the data plane can serve the virtual addresses: it has the desired table for the first time."""
+    """Whether the data plane has received its first complete table, and so can serve the virtual addresses."""
 
     ready: bool = True
 
@@ -38,114 +155,45 @@ class Synced(msgspec.Struct, frozen=True, tag=True):
     synced: bool
 
 
-class Link(msgspec.Struct, frozen=True):
-    """An interface as it is now. ``up`` means administratively up and with carrier; ``neighbours``: it uses ARP or ND.
-
-    Of a macvlan or ipvlan there is more: its ``kind``, the index of its ``base``, the ``mode`` of a macvlan, and whether it is
-    ``raised`` (administratively up).
-    """
-
-    name: str
-    index: int
-    up: bool
-    hardware_address: bytes = bytes(6)
-    neighbours: bool = True
-    kind: str = ""
-    base: int = 0
-    mode: int = 0
-    raised: bool = True
-
-
-class SetAddress(msgspec.Struct, frozen=True):
-    """An address on an interface, with the attributes that a configuration can set.
-
-    ``label`` and ``broadcast`` are empty for none; a label that is the interface's name counts as none. ``flags`` are those of
-    ``wire.rtnetlink.OPTIONS``.
-    """
-
-    index: int
-    address: str
-    prefix_length: int
-    label: str = ""
-    broadcast: str = ""
-    scope: int = 0
-    flags: int = 0
-    peer: str = ""
-
-    @property
-    def key(self) -> tuple[int, str, int]:
-        """Return the identity of the address in the kernel: interface index, address and prefix length."""
-        return (self.index, self.address, self.prefix_length)
-
-
-class ObservedAddress(msgspec.Struct, frozen=True):
-    """An address as the kernel lists it. The kernel removes ``secondary`` ones together with the primary of their subnet.
-
-    A ``tentative`` IPv6 address cannot be used: the kernel still looks for duplicates, or has found one.
-    """
-
-    set: SetAddress
-    secondary: bool = False
-    tentative: bool = False
-
-
-class World(msgspec.Struct, frozen=True):
-    """The observed network: links by name, every address in the kernel's order, and the routes and rules of this program."""
-
-    links: dict[str, Link] = msgspec.field(default_factory=dict)
-    addresses: tuple[ObservedAddress, ...] = ()
-    routes: tuple[Route, ...] = ()
-    rules: tuple[Rule, ...] = ()
-
-    def is_up(self, name: str) -> bool:
-        """Whether the link exists and is up."""
-        link = self.links.get(name)
-        return link is not None and link.up
-
-    def on(self, index: int) -> tuple[SetAddress, ...]:
-        """Return the addresses of the link with this index."""
-        return tuple(address.set for address in self.addresses if address.set.index == index)
-
-    def usable(self, index: int | None = None) -> tuple[str, ...]:
-        """Return the addresses that packets can have as their source: those of the link with this index, or of all.
-
-        Those that are for the link alone come last: other programs add and remove them there.
-        """
-        usable = [a.set for a in self.addresses if not a.tentative and (index is None or a.set.index == index)]
-        return tuple(address.address for address in sorted(usable, key=lambda address: address.scope))
-
-
-# -- inputs of the director ---------------------------------------------------------------------------------------------
-
-
-class Configure(msgspec.Struct, frozen=True):
-    """Use this configuration; ``world`` has the links that it names."""
-
-    configuration: Configuration
-    world: World
+# -- events of the network ---------------------------------------------------------------------------------------------
 
 
 class NetworkObserved(msgspec.Struct, frozen=True):
-    """Links or addresses changed to ``world``."""
+    """Interfaces or addresses have changed; ``world`` is the new state."""
 
     world: World
 
 
 class PacketReceived(msgspec.Struct, frozen=True):
-    """The socket of ``routers`` received a packet; ``envelope`` is ``None`` if its IP header is broken."""
+    """A VRRP packet has arrived."""
 
     routers: frozenset[str]
+    """The names of the virtual routers that share the socket."""
     payload: bytes
     envelope: Envelope | None
+    """The fields of its IP header; ``None`` if the header is malformed."""
 
 
 class AddressClaimed(msgspec.Struct, frozen=True):
-    """Somebody else used ``address`` on ``interface``, or ``announced`` it; ``hardware_address`` is his."""
+    """Another host, with this ``hardware_address``, has used ``address`` on ``interface``."""
 
     address: str
     interface: str
     hardware_address: bytes
     announced: bool = True
+    """Whether the host has announced the address, rather than merely used it."""
+
+
+class BfdReceived(msgspec.Struct, frozen=True):
+    """A BFD packet has arrived from ``source``, with this ``ttl`` in its IP header."""
+
+    source: str
+    ttl: int
+    payload: bytes
+    multihop: bool = False
+
+
+# -- results of the director's effects ---------------------------------------------------------------------------------
 
 
 class PortOpened(msgspec.Struct, frozen=True):
@@ -171,11 +219,11 @@ class SendFailed(msgspec.Struct, frozen=True):
 
 
 class Confirmed(msgspec.Struct, frozen=True):
-    """The effects before ``Confirm`` are done; those that failed have had their answers."""
+    """The reply to ``Confirm``: all earlier effects have been executed, and their failures have been reported."""
 
 
 class AnnouncementFailed(msgspec.Struct, frozen=True):
-    """An address could not be announced."""
+    """The gratuitous ARP or neighbour advertisement for an address could not be sent."""
 
     address: str
     interface: str
@@ -183,7 +231,7 @@ class AnnouncementFailed(msgspec.Struct, frozen=True):
 
 
 class PeersMissed(msgspec.Struct, frozen=True):
-    """Adverts did not reach these unicast peers, each with the reason."""
+    """Adverts did not reach some unicast peers. ``reasons`` has the cause for each peer's address."""
 
     reasons: dict[str, Reason]
 
@@ -197,7 +245,7 @@ class OperationFailed(msgspec.Struct, frozen=True):
 
 
 class LinkFailed(msgspec.Struct, frozen=True):
-    """The kernel refused to make, change or remove the link ``name``; ``raising``: to set it up."""
+    """The kernel refused to create, change or remove the interface ``name``, or, with ``raising``, to set it up."""
 
     name: str
     reason: str
@@ -212,30 +260,10 @@ class RouteFailed(msgspec.Struct, frozen=True):
     reason: str
 
 
-class BfdReceived(msgspec.Struct, frozen=True):
-    """A BFD packet arrived from ``source``; ``ttl`` is what was left of its time to live."""
-
-    source: str
-    ttl: int
-    payload: bytes
-    multihop: bool = False
-
-
 class BfdFailed(msgspec.Struct, frozen=True):
     """Packets of BFD sessions cannot be sent or received."""
 
     reason: str
-
-
-class HandOverRequested(msgspec.Struct, frozen=True, tag=True):
-    """Hand ``instance`` over to another node; with ``back``, allow preemption by priority again."""
-
-    instance: str
-    back: bool = False
-
-
-class StopRequested(msgspec.Struct, frozen=True):
-    """Stop gracefully; a second request stops immediately."""
 
 
 Input = (
@@ -260,13 +288,3 @@ Input = (
     | HandOverRequested
     | StopRequested
 )
-
-
-def is_local_everywhere(address: str) -> bool:
-    """Whether ``address`` is a loopback address: every node has it, so it is not set on an interface."""
-    return address.startswith("127.") or (":" in address and ip_address(address).is_loopback)
-
-
-def own_addresses(world: World, virtual: frozenset[str]) -> tuple[SetAddress, ...]:
-    """Return the machine's own addresses: those that are not ``virtual``."""
-    return tuple(address.set for address in world.addresses if address.set.address not in virtual)
