@@ -13,7 +13,7 @@ import msgspec
 from relevo.errors import ControlError, DaemonFault, NoAnswer, RelevoError, UnknownName
 from relevo.model import PlaneTimeouts, ServerMode, ServerOrder, ServiceKey
 from relevo.model.access import Listings
-from relevo.model.plan import Step
+from relevo.model.plan import Consequence, Step
 from relevo.model.process import PlaneAtStop
 from relevo.model.table import Connection, ConnectionFilter, Flow, Operation, PlaneSettings, ServiceState, SyncState
 from relevo.model.table import Trace as PlaneTrace
@@ -64,6 +64,17 @@ class Done(msgspec.Struct, frozen=True):
     """Always true: a request that fails has another answer."""
 
 
+class WentBack(msgspec.Struct, frozen=True):
+    """The former configuration, which is in use again."""
+
+    used_at: float
+    """When it first came into use."""
+    copy: str
+    """A copy of its main file."""
+    file: str
+    """The daemon's file. It is as it was, and the next reload or restart reads it."""
+
+
 class Reloaded(msgspec.Struct, frozen=True):
     """What a reload did."""
 
@@ -71,6 +82,12 @@ class Reloaded(msgspec.Struct, frozen=True):
     """What was done, in order."""
     problems: list[str] = []
     """What went wrong in doing it."""
+    changes: list[Difference] | None = None
+    """What the file says differently. A former release does not say it, nor its ``findings``."""
+    findings: list[str] = []
+    """What is wrong with the file, or worth a note."""
+    went_back: WentBack | None = None
+    """After ``reloadformer``."""
 
 
 class Reload(_Request[Reloaded], frozen=True):
@@ -87,13 +104,22 @@ class ReloadPlan(msgspec.Struct, frozen=True):
     steps: list[Step] = []
     """What would be done, in order."""
     problems: list[str] = []
-    """What is not known."""
+    """Why steps may be missing."""
+    findings: list[str] = []
+    """What is wrong with the file, or worth a note."""
+    consequences: list[Consequence] | None = None
+    """What the changes mean for clients. A former release does not say it, nor its ``findings``."""
 
 
 class Plan(_Request[ReloadPlan], frozen=True):
-    """Return what a reload would do if the configuration file were ``file`` (empty: the daemon's own). Nothing changes."""
+    """Return what a reload would do if the configuration file were ``file`` (empty: the daemon's own). Nothing changes.
+
+    With ``former`` it is the plan of ``reloadformer``. With ``ask_checks``, new and changed checks are asked once.
+    """
 
     file: str = ""
+    former: bool = False
+    ask_checks: bool = False
 
 
 class Stop(_Request[Done], frozen=True):

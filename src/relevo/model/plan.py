@@ -1,10 +1,12 @@
-"""What a reload does: its operations in order, and what clients lose by them."""
+"""What a reload does: its operations in order, and what it means for clients."""
 
 from __future__ import annotations
 
 import enum
 
 import msgspec
+
+from relevo.model.reason import Reason
 
 
 class Do(enum.StrEnum):
@@ -48,4 +50,26 @@ class Step(msgspec.Struct, frozen=True):
     detail: str = ""
     """What changes; may be empty."""
     breaks: str = ""
-    """What clients lose by it; empty if nothing."""
+    """What clients lose by it; empty if nothing is known of that."""
+
+
+class Certainty(enum.StrEnum):
+    """What is known of a change, the gravest first."""
+
+    HAPPENS = "happens"
+    """Clients notice it."""
+    NOT_KNOWN = "not known"
+    """It depends on what this node cannot see."""
+    HARMLESS = "harmless"
+    """It is known that clients lose nothing by it."""
+
+
+class Consequence(msgspec.Struct, frozen=True):
+    """What changes of a file mean for clients."""
+
+    certainty: Certainty
+    """What is known of it."""
+    subjects: tuple[str, ...]
+    """The settings, checks or files that it is said of."""
+    why: Reason
+    """What follows from them, or what that depends on."""

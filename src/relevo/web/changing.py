@@ -29,7 +29,8 @@ from relevo.web.body import body_of
 from relevo.web.frame import Frame, language_of, local, to_login, word
 from relevo.web.guard import may
 from relevo.web.orders import Form, Remains, order, what_remains
-from relevo.web.port import Daemon, Feed, who
+from relevo.web.plan import agreed_to, shown
+from relevo.web.port import Daemon, Feed, ask, who
 from relevo.web.words import say
 
 REMEMBERED: Final = 256
@@ -61,7 +62,9 @@ class Changing:
         if change is None:
             return self._frame.problem(request, "Change", HTTPStatus.BAD_REQUEST, "Nothing was selected.", back)
         try:
-            remains = await self._remains(asked)
+            # Checks are asked only for somebody who may reload: to look sends nothing to any server.
+            plan = await self._plan(asked, ask_checks=may(request.scope, Right.WRITE))
+            remains = await self._remains(asked, plan)
         except ControlError as error:
             return self._frame.unreachable(request, error)
         said = [say(sentence, language_of(request)) for sentence in (change.question, *remains.sentences)]
@@ -70,7 +73,8 @@ class Changing:
         fields = [(name, value) for name, values in asked.items() if name not in OURS for value in values]
         fields += [("back", back), ("once", secrets.token_urlsafe(9)), ("known", remains.decisive)]
         why = asked.get("reason", [""])[0] if asked["do"] == ["server"] else None
-        return self._frame.plain(request, "Change", "confirm", said=said, fields=fields, back=back, why=why)
+        planned = {"plan": None} if plan is None else shown(plan, language_of(request))
+        return self._frame.plain(request, "Change", "confirm", said=said, fields=fields, back=back, why=why, **planned)
 
     async def _do(self, request: Request) -> Response:
         """Do what somebody is sure of; if it would now leave something else than he was told, ask again."""
@@ -91,14 +95,19 @@ class Changing:
             return self._frame.problem(request, "Change", HTTPStatus.CONFLICT, str(error), back)
         return RedirectResponse(back, HTTPStatus.SEE_OTHER)
 
-    async def _remains(self, asked: Form) -> Remains:
+    async def _plan(self, asked: Form, *, ask_checks: bool = False) -> schema.ReloadPlan | None:
+        return await ask(self._daemon, schema.Plan(ask_checks=ask_checks)) if asked["do"][0] == "reload" else None
+
+    async def _remains(self, asked: Form, plan: schema.ReloadPlan | None) -> Remains:
         """Say what a change would leave; most leave everything."""
+        if plan is not None:
+            return agreed_to(plan)
         return what_remains(asked, await self._feed.snapshot()) if asked["do"] == ["server"] else Remains([], "")
 
     async def _is_agreed(self, asked: Form) -> bool:
         """Whether somebody is sure, and what he was told is still true. A form of a former release does not say what that was."""
         return asked.get("sure") == ["yes"] and (
-            "known" not in asked or asked["known"] == [(await self._remains(asked)).decisive]
+            "known" not in asked or asked["known"] == [(await self._remains(asked, await self._plan(asked))).decisive]
         )
 
     async def _once(self, name: str, request: schema.Request) -> None:

@@ -43,7 +43,7 @@ def order(asked: Form) -> Change | None:
             question = Sentence("Let this node take {instance} back?", instance=instance)
             return Change(schema.Failover(instance, back=True), question)
         case {"do": "reload"}:
-            return Change(schema.Reload(), Sentence("Read the configuration again? A file with mistakes changes nothing."))
+            return Change(schema.Reload(), Sentence("Read the configuration again?"))
         case {"do": "alert"}:
             return Change(schema.TestAlert(), Sentence("Send an alert that says only that alerts arrive?"))
     return None

@@ -58,6 +58,88 @@ SPANISH: Final[dict[str, str]] = {
     "restarted": "reiniciado",
     "in sync": "sincronizado",
     "not in sync": "sin sincronizar",
+    # -- the plan of a reload
+    "whether clients notice it is not known": "no se sabe si los clientes lo notan",
+    "clients notice nothing of it": "los clientes no notan nada",
+    "only clients of the dashboard and the API notice: they connect anew": (
+        "solo lo notan los clientes del panel y de la API: se conectan de nuevo"
+    ),
+    "a plan runs no script": "un plan no ejecuta ningún script",
+    "it decides which clients are kept out": "decide qué clientes quedan fuera",
+    "all nodes must agree on {}: until they do, two may be master": (
+        "todos los nodos deben coincidir en {}: hasta entonces puede haber dos maestros"
+    ),
+    "all nodes need the same addresses, and no other host may have one": (
+        "todos los nodos necesitan las mismas direcciones, y ninguna otra máquina puede tener una"
+    ),
+    "all nodes must agree on it: until they do, a takeover may end connections": (
+        "todos los nodos deben coincidir: hasta entonces un relevo puede cortar conexiones"
+    ),
+    "all directors must agree on it: until they do, they may not hear each other": (
+        "todos los directores deben coincidir: hasta entonces puede que no se oigan"
+    ),
+    "it takes its addresses unless it hears a master with the same settings": (
+        "toma sus direcciones si no oye a un maestro con los mismos ajustes"
+    ),
+    "its addresses are served only if another node has it": "sus direcciones solo se atienden si otro nodo la tiene",
+    "its result may move the addresses; {}": "su resultado puede mover las direcciones; {}",
+    "no master is heard, and the addresses may move; {}": "no se oye a ningún maestro, y las direcciones pueden moverse; {}",
+    "the addresses do not leave this node for it": "las direcciones no dejan este nodo por ello",
+    "this node leaves the addresses to {}, which has priority {}": "este nodo deja las direcciones a {}, que tiene prioridad {}",
+    "the addresses move to {}, last heard with priority {}, if it preempts; {}": (
+        "las direcciones pasan a {}, oído por última vez con prioridad {}, si desplaza al maestro; {}"
+    ),
+    "the addresses move if a backup has more than {}, and backups are not heard; {}": (
+        "las direcciones se mueven si un respaldo tiene más de {}, y a los respaldos no se les oye; {}"
+    ),
+    "this node takes the addresses from {}, which has priority {}; {}": (
+        "este nodo quita las direcciones a {}, que tiene prioridad {}; {}"
+    ),
+    "this node may take the addresses from {}, which has priority {}; {}": (
+        "este nodo puede quitar las direcciones a {}, que tiene prioridad {}; {}"
+    ),
+    "open connections end then": "entonces se cortan las conexiones abiertas",
+    "open connections go on if they are synchronised, but for those of FULLNAT": (
+        "las conexiones abiertas siguen si están sincronizadas, salvo las de FULLNAT"
+    ),
+    "it ends no connection, and refuses none": "no corta ninguna conexión, ni rechaza ninguna",
+    "a client's next connection may get another server": "la próxima conexión de un cliente puede ir a otro servidor",
+    "it gets no more clients, and its open connections may end": (
+        "no recibe más clientes, y sus conexiones abiertas pueden cortarse"
+    ),
+    "nobody serves it here any more, and its open connections may end": (
+        "aquí ya no lo atiende nadie, y sus conexiones abiertas pueden cortarse"
+    ),
+    "with lb_kind {} a server needs {}, which no check shows": (
+        "con lb_kind {} un servidor necesita {}, y eso no lo muestra ninguna comprobación"
+    ),
+    "its route to the clients through the master": "su ruta hacia los clientes a través del maestro",
+    "the virtual address without ARP, on one network with the directors": (
+        "la dirección virtual sin ARP, en la misma red que los directores"
+    ),
+    "the virtual address, and the end of a tunnel": "la dirección virtual y el extremo de un túnel",
+    "to serve clients that all have the director's address": "atender a clientes que tienen todos la dirección del director",
+    "asked once, and passed": "se ha probado una vez, y pasa",
+    "asked once, and failed ({}): the server is out of service while that lasts": (
+        "se ha probado una vez, y falla ({}): el servidor queda fuera de servicio mientras dure"
+    ),
+    "every one of its servers fails a check": "todos sus servidores fallan una comprobación",
+    "asked once ({}): an agent may change the weight": "se ha probado una vez ({}): un agente puede cambiar el peso",
+    "cannot be asked before the reload ({})": "no se puede probar antes de la recarga ({})",
+    "asked once, and had no result when the plan stopped waiting": (
+        "se ha probado una vez, y no había resultado cuando el plan dejó de esperar"
+    ),
+    "not asked: if it fails, the server leaves the service": "sin probar: si falla, el servidor deja el servicio",
+    "the server gets clients even if this check would fail": "el servidor recibe clientes aunque esta comprobación fallase",
+    "What happens": "Lo que pasa",
+    "Not known from here": "Lo que no se sabe desde aquí",
+    "What does no harm": "Lo que no hace daño",
+    "Findings of the file": "Hallazgos en el fichero",
+    "Changes": "Cambios",
+    "Operations": "Operaciones",
+    "and {} more": "y {} más",
+    "The reload would be refused: {reason}": "La recarga sería rechazada: {reason}",
+    "The file says what is in use.": "El fichero dice lo que está en uso.",
     # -- pages
     "{} ago": "hace {}",
     "This page has the latest events alone: relevo events --since has older ones.": (
@@ -172,9 +254,7 @@ SPANISH: Final[dict[str, str]] = {
     "Put {server} back into service, as its checks say?": "¿Devolver {server} al servicio, según sus comprobaciones?",
     "Hand {instance} over to another node?": "¿Ceder {instance} a otro nodo?",
     "Let this node take {instance} back?": "¿Dejar que este nodo recupere {instance}?",
-    "Read the configuration again? A file with mistakes changes nothing.": (
-        "¿Leer otra vez la configuración? Un fichero con errores no cambia nada."
-    ),
+    "Read the configuration again?": "¿Leer la configuración de nuevo?",
     "Send an alert that says only that alerts arrive?": "¿Enviar un aviso que solo dice que los avisos llegan?",
     "Open connections there: {active}.": "Conexiones abiertas allí: {active}.",
     "{count} servers remain, with weight {weight}.": "Quedan {count} servidores, con peso {weight}.",

@@ -11,7 +11,7 @@ from relevo import web
 from relevo.machines.check import Failure
 from relevo.model.problems import Kind
 from relevo.model.reason import SENTENCES, Reason
-from relevo.observe import explain
+from relevo.observe import explain, plan
 from relevo.observe.snapshot import BalancerSnapshot
 from relevo.web import pages
 from relevo.web.words import SPANISH, preferred, say
@@ -56,6 +56,7 @@ def said() -> set[str]:
     reasons = {
         text for text in (*SENTENCES.values(), *Failure, *(kind.advice for kind in Kind)) if re.search("[a-z]{2}", text)
     } - TERMS
+    words |= {*plan.HEADINGS.values(), plan.MORE}
     return words | reasons | EVENT_STATES | set(explain.WAITING.values()) | {label for label, _, _ in pages.PLOTS}
 
 

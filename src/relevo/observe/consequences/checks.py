@@ -1,0 +1,91 @@
+"""Health checks that a file adds or changes: which of them are asked once, and what their answers mean."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from typing import Final, NamedTuple
+
+from relevo.machines.check import Failure, Result
+from relevo.model import Check, Configuration, HttpCheck, RealServer, VirtualServer
+from relevo.model.checks import AgentCheck, AskedCheck, MiscCheck
+from relevo.model.diff import check_names
+from relevo.model.plan import Certainty, Consequence
+from relevo.model.reason import Reason, Why
+from relevo.observe.consequences.change import Change, Situation
+
+MAX_ASKED: Final = 64
+"""Checks that a plan asks, all at once: an edit of a template may change ten thousand, and a plan is to be no flood."""
+
+
+class ChangedCheck(NamedTuple):
+    """A check that is new, or another than before."""
+
+    service: VirtualServer
+    server: RealServer
+    check: Check
+
+
+def changed_checks(former: Configuration, new: Configuration, *, other_tls_files: bool) -> list[ChangedCheck]:
+    """Return the checks whose results so far say nothing of those after a reload."""
+    known = {
+        (service.name, server.endpoint): server.checks for service in former.virtual_servers for server in service.real_servers
+    }
+    other_tls = other_tls_files or former.tls != new.tls
+    return [
+        ChangedCheck(service, server, check)
+        for service in new.virtual_servers
+        for server in service.real_servers
+        for check in server.checks
+        if check not in known.get((service.name, server.endpoint), ())
+        or (other_tls and isinstance(check, HttpCheck) and check.tls)
+    ]
+
+
+def to_ask(changed: list[ChangedCheck]) -> tuple[AskedCheck, ...]:
+    """Return the checks to ask. No script is among them: a file that is only planned runs nothing on this node."""
+    return tuple(dict.fromkeys(check for _, _, check in changed if isinstance(check, AskedCheck)))[:MAX_ASKED]
+
+
+def answered(changed: list[ChangedCheck], answers: Mapping[Check, Result | None]) -> Iterator[Consequence]:
+    """Yield what the ``answers`` mean. A check that is not among them was not asked; ``None`` did not end in time."""
+    failing: set[tuple[str, str]] = set()
+    for service, server, check in changed:
+        certainty, why = _meaning(check, answers)
+        yield Consequence(certainty, (f"{service.name} {server.endpoint} {check.name}",), why)
+        if why.kind == Why.CHECK_FAILS:
+            failing.add((service.name, str(server.endpoint)))
+    failed = Counter(name for name, _ in failing)
+    for name, servers in {service.name: len(service.real_servers) for service, _, _ in changed}.items():
+        if failed[name] == servers:
+            yield Consequence(Certainty.HAPPENS, (name,), Reason(Why.ALL_FAIL))
+
+
+def _meaning(check: Check, answers: Mapping[Check, Result | None]) -> tuple[Certainty, Reason]:
+    if check not in answers:
+        return Certainty.NOT_KNOWN, Reason(Why.SCRIPT_NOT_RUN if isinstance(check, MiscCheck) else Why.NOT_ASKED)
+    result = answers[check]
+    if result is None:
+        return Certainty.NOT_KNOWN, Reason(Why.STILL_WAITS)
+    if isinstance(check, AgentCheck) and result.failure is not Failure.AGENT:  # it may set the weight; silence changes nothing
+        return Certainty.NOT_KNOWN, Reason(Why.AGENT_ANSWERED, (result.reason or result.detail,))
+    if result.reason is None:
+        return Certainty.HARMLESS, Reason(Why.CHECK_PASSES)
+    if result.local:  # the reload may bring what is missing: the address to ask from, or the right to send pings
+        return Certainty.NOT_KNOWN, Reason(Why.CANNOT_ASK, (result.reason,))
+    return Certainty.HAPPENS, Reason(Why.CHECK_FAILS, (result.reason,))
+
+
+def asked(_: Change, __: Situation) -> list[Consequence]:
+    """Say nothing of a setting of a check: the answer of the check does."""
+    return []
+
+
+def comes_or_goes(change: Change, _: Situation) -> list[Consequence]:
+    """Judge a check that is removed; one that is added is asked."""
+    return change.means(Certainty.NOT_KNOWN, Why.UNCHECKED) if change.after is None else []
+
+
+def by_name(server: RealServer) -> dict[str, Check]:
+    """Return the checks of a server as a reload finds them again."""
+    return {f"{kind} {number + 1}" if number else kind: check for (kind, number), check in check_names(server)}

@@ -1,0 +1,230 @@
+"""What changes of a file mean. That clients then meet it is shown by ``tests/netns/test_promises.py``."""
+
+from __future__ import annotations
+
+import msgspec
+import pytest
+from msgspec.structs import replace
+
+from relevo.config import compile_text
+from relevo.machines.check import Failure, Result
+from relevo.model import Configuration
+from relevo.model.plan import Certainty
+from relevo.model.reason import Reason, Why
+from relevo.observe import consequences
+from relevo.observe.consequences import checks
+from relevo.observe.consequences.change import Situation
+from relevo.observe.consequences.rules import RULES
+from relevo.observe.snapshot import TrackerSnapshot
+from tests.unit.web.asking import snapshot
+
+HAPPENS, NOT_KNOWN, HARMLESS = Certainty
+FILE = """
+global_defs {
+  router_id A
+}
+vrrp_instance V {
+  interface eth0
+  virtual_router_id 1
+  priority 100
+  virtual_ipaddress { 10.0.0.1 }
+}
+virtual_server 10.0.0.1 80 {
+  lb_algo wrr
+  lb_kind NAT
+  protocol TCP
+  real_server 10.0.0.5 80 { weight 1
+    HTTP_GET { url { path / } } }
+  real_server 10.0.0.6 80 { weight 2
+    HTTP_GET { url { path / } } }
+}
+"""
+SERVICE = "[10.0.0.1]:tcp:80"
+MASTER = replace(snapshot().director.instances[0], name="V")
+BACKUP = replace(MASTER, state="BACKUP", master_address="10.0.0.2", master_priority=150)
+
+
+def model(text):
+    return compile_text(text, "f").configuration
+
+
+def situation(former, new, running=MASTER, plane="ebpf", services=(SERVICE,)):
+    return Situation(former, new, plane, {"V": running}, frozenset(services))
+
+
+def foreseen(old, new, file=FILE, breaks=False, **known):
+    assert old in file
+    judged = consequences.of_settings(situation(model(file), model(file.replace(old, new)), **known))
+    return consequences.together(judged, operations_break=breaks)
+
+
+def only(old, new, **known):
+    (consequence,) = foreseen(old, new, **known)
+    return consequence.certainty, str(consequence.why)
+
+
+# -- what has no rule ----------------------------------------------------------------------------------------------------
+
+
+def grown(value):
+    """Return a value as it would be if its type had one more setting, off and on."""
+    kind = msgspec.defstruct("Grown", [("patience", bool, False)], bases=(type(value),), frozen=True, kw_only=True)
+    return kind, *(kind(**msgspec.structs.asdict(value), patience=on) for on in (False, True))
+
+
+def declarations(value):
+    if isinstance(value, msgspec.Struct):
+        yield value
+        value = msgspec.structs.astuple(value)
+    if isinstance(value, tuple):
+        for part in value:
+            yield from declarations(part)
+
+
+def test_a_setting_that_is_added_to_any_declaration_is_not_known(monkeypatch):
+    whole = model(FILE + "web {\n listen 127.0.0.1\n}\n")
+    tried = [value for value in declarations(whole) if type(value) in RULES]
+    assert len({type(value) for value in tried}) > 10
+    for value in tried:
+        kind, off, on = grown(value)
+        monkeypatch.setitem(RULES, kind, RULES[type(value)])
+        ((rule, change),) = consequences._changes(off, on, "", ())
+        assert [(told.certainty, told.subjects) for told in rule(change, situation(whole, whole))] == [(NOT_KNOWN, ("patience",))]
+
+
+def test_every_rule_is_for_a_setting_that_exists():
+    assert [(kind, field) for kind, rules in RULES.items() for field in rules if field not in kind.__struct_fields__] == []
+
+
+def test_a_keyword_without_a_rule_is_named():
+    (consequence,) = foreseen("router_id A", "router_id A\n lvs_timeouts tcp 5")
+    assert (consequence.certainty, consequence.subjects) == (NOT_KNOWN, ("global_defs lvs_timeouts",))
+
+
+def test_another_content_of_a_file_is_judged_by_what_it_is_for():
+    same = situation(Configuration(), Configuration())
+    purposes = ("web", "access", "auth_hmac", "of next year")
+    certainties = [told.certainty for purpose in purposes for told in consequences.of_file(purpose, "/f", same)]
+    assert certainties == [HARMLESS, NOT_KNOWN, NOT_KNOWN, NOT_KNOWN]
+
+
+# -- virtual routers -----------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("line", "keyword"),
+    [
+        ("advert_int 5", "advert_int"),
+        ("version 3", "version"),
+        ("authentication { auth_type PASS\n auth_pass hush }", "auth_pass"),
+        ("unicast_peer { 10.0.0.2 }", "unicast_peer"),
+    ],
+)
+def test_what_both_nodes_must_share_is_named(line, keyword):
+    certainty, said = only("priority 100", f"priority 100\n {line}")
+    assert (certainty, keyword in said, "two may be master" in said, "hush" in said) == (NOT_KNOWN, True, True, False)
+
+
+def test_backups_of_version_3_follow_another_interval():
+    assert (
+        only("advert_int 1", "advert_int 5", file=FILE.replace("priority", "version 3\n advert_int 1\n priority"))[0] == HARMLESS
+    )
+
+
+PREEMPTED = replace(MASTER, why=Reason(Why.MASTER_LOWER, ("10.0.0.2", "80")))
+TRACKING = replace(BACKUP, priority=140, trackers=(TrackerSnapshot(kind="script", name="s", weight=40, contribution=40),))
+
+
+@pytest.mark.parametrize(
+    ("running", "new", "certainty", "says"),
+    [
+        (MASTER, "priority 200", HARMLESS, "do not leave"),
+        (MASTER, "priority 99", NOT_KNOWN, "if a backup has more than 99"),
+        (PREEMPTED, "priority 90", NOT_KNOWN, "if a backup has more than 90"),
+        (PREEMPTED, "priority 70", HAPPENS, "move to 10.0.0.2, last heard with priority 80"),
+        (BACKUP, "priority 149", HARMLESS, "leaves the addresses to 10.0.0.2"),
+        (BACKUP, "priority 150", NOT_KNOWN, "may take"),
+        (BACKUP, "priority 151", HAPPENS, "takes the addresses from 10.0.0.2, which has priority 150; open connections end"),
+        (BACKUP, "priority 151\n nopreempt", HARMLESS, "leaves the addresses"),
+        (TRACKING, "priority 120", HAPPENS, "takes the addresses"),
+        (replace(BACKUP, why=Reason(Why.HANDED_OVER, ("10.0.0.2",))), "priority 151", NOT_KNOWN, "may take"),
+        (replace(BACKUP, state="FAULT"), "priority 151", NOT_KNOWN, "may move"),
+    ],
+)
+def test_a_priority_is_judged_by_those_that_were_heard(running, new, certainty, says):
+    judged, said = only("priority 100", new, running=running)
+    assert judged == certainty
+    assert says in said
+
+
+@pytest.mark.parametrize(("plane", "says"), [("ebpf", "go on if they are synchronised"), ("proxy", "open connections end")])
+def test_connections_survive_a_move_only_where_they_are_synchronised(plane, says):
+    synced = FILE.replace("router_id A", "lvs_sync_daemon eth0 V")
+    assert says in only("priority 100", "priority 90", file=synced, plane=plane)[1]
+
+
+# -- services ------------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("kind", "needs"), [("DR", "address without ARP"), ("TUN", "tunnel"), ("FULLNAT", "all have the director's address")]
+)
+def test_another_lb_kind_says_once_what_the_servers_need(kind, needs):
+    (consequence,) = foreseen("lb_kind NAT", f"lb_kind {kind}")
+    assert (consequence.certainty, len(consequence.subjects)) == (NOT_KNOWN, 2)
+    assert needs in str(consequence.why)
+
+
+def test_a_weight_is_harmless_only_where_the_balancer_has_rehearsed_it_and_nothing_breaks():
+    assert only("weight 2", "weight 0")[0] == HARMLESS
+    assert only("weight 2", "weight 0", services=())[0] == NOT_KNOWN
+    assert foreseen("weight 2", "weight 0", breaks=True) == []
+    assert only("weight 2", "weight 0", file=FILE.replace("wrr", "mh"))[0] == NOT_KNOWN
+    assert "route to the clients" in only("weight 0", "weight 2", file=FILE.replace("weight 2", "weight 0"))[1]
+
+
+def test_a_service_that_goes_is_noticed_also_without_a_connection():
+    assert [told.certainty for told in foreseen("10.0.0.1 80", "10.0.0.1 81")] == [HAPPENS, NOT_KNOWN]
+
+
+# -- checks --------------------------------------------------------------------------------------------------------------
+
+
+def changed(old, new):
+    return checks.changed_checks(model(FILE), model(FILE.replace(old, new)), other_tls_files=False)
+
+
+@pytest.mark.parametrize(
+    ("result", "certainty", "says"),
+    [
+        (Result(), HARMLESS, "passed"),
+        (Result(Failure.STATUS, "500"), HAPPENS, "500"),
+        (Result(Failure.LOCAL, "no address", local=True), NOT_KNOWN, "cannot be asked"),
+        (None, NOT_KNOWN, "no result"),
+    ],
+)
+def test_the_answer_of_a_changed_check_is_shown(result, certainty, says):
+    edited = changed("path /", "path /health")
+    first, second = checks.answered(edited, {checks.to_ask(edited)[0]: result})
+    assert (first.certainty, first.subjects) == (certainty, (f"{SERVICE} 10.0.0.5:80 HTTP_GET",))
+    assert says in str(first.why)
+    assert (second.certainty, second.why.kind) == (NOT_KNOWN, Why.NOT_ASKED)
+
+
+def test_a_service_whose_servers_all_fail_is_named():
+    edited = changed("path /", "path /health")
+    *_, last = checks.answered(edited, dict.fromkeys(checks.to_ask(edited), Result(Failure.STATUS, "500")))
+    assert (last.subjects, last.why.kind) == ((SERVICE,), Why.ALL_FAIL)
+
+
+def test_no_script_is_run_and_only_so_many_checks_are_asked():
+    scripted = changed("HTTP_GET { url { path / } }", "MISC_CHECK { misc_path /bin/true }")
+    assert checks.to_ask(scripted) == ()
+    assert {told.why.kind for told in checks.answered(scripted, {})} == {Why.SCRIPT_NOT_RUN}
+    servers = "".join(f"real_server 10.0.1.{number} 80 {{ TCP_CHECK {{ }} }}\n" for number in range(1, 200))
+    assert len(checks.to_ask(changed("protocol TCP", f"protocol TCP\n{servers}"))) == checks.MAX_ASKED
+
+
+def test_checks_that_stay_are_not_asked_unless_their_certificates_change():
+    secure = model(FILE.replace("HTTP_GET", "SSL_GET", 1))
+    assert [len(checks.changed_checks(secure, secure, other_tls_files=other)) for other in (False, True)] == [0, 1]
