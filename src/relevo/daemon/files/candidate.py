@@ -40,7 +40,8 @@ async def read_candidate(file: str, options: Options, present: Configuration, pl
     except PlaneError as error:
         return Reading(error=str(error))
     refusal = _fixed_setting(present, configuration)
-    if chosen != plane and present.virtual_servers:  # their connections are in the present plane
+    # Their connections are in the present plane. A file for which the balancer ends needs none, whichever `auto` would choose.
+    if chosen != plane and present.virtual_servers and (configuration.virtual_servers or configuration.directors.addresses):
         refusal = f"the data plane cannot change from {plane} to {chosen} while running; restart instead"
     return msgspec.structs.replace(reading, configuration=configuration, error=refusal)
 

@@ -16,6 +16,7 @@ from relevo.compat.ipvsadm.program import Program
 from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.table import ServerEntry, ServerState, ServiceEntry, ServiceState, Traffic
 from tests.unit.growth import grows_evenly
+from tests.unit.running import FIRST, SECOND, VIRTUAL, Running, connection, relevo
 
 RATES = """\
 Prot LocalAddress:Port                 CPS    InPPS   OutPPS    InBPS   OutBPS
@@ -59,3 +60,40 @@ def test_each_of_many_services_is_listed_at_the_same_cost(monkeypatch: pytest.Mo
         return lambda: listed("--nosort")
 
     assert grows_evenly(listing, times=3)
+
+
+def test_the_table_of_a_running_daemon_is_changed_as_the_kernels(
+    running: Running, served_port: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("RELEVO_RUN_DIR", str(running.run_dir))
+    manual = f"-t 127.0.41.101:{served_port}"
+
+    def ipvsadm(line: str) -> str:
+        ran = relevo("ipvsadm", *line.split())
+        assert bool(ran.status) == bool(ran.err)
+        return ran.out + ran.err
+
+    declared = ipvsadm("-Sn")
+    for line in (f"-A {manual}", f"-E {manual} -s rr -p 9", f"-a {manual} -r {FIRST} -m", f"-a {manual} -r {SECOND} -m"):
+        assert ipvsadm(line) == ""
+    assert ipvsadm(f"-e {manual} -r {FIRST} -m -w 3") + ipvsadm(f"-d {manual} -r {SECOND}") + ipvsadm("--set 70 0 90") == ""
+    assert ipvsadm("-Sn") == f"{declared}-A {manual} -s rr -p 9\n-a {manual} -r {FIRST}:{served_port} -m -w 3\n"
+    assert ipvsadm("-L --timeout").split()[-3::2] == ["70", "90"]
+    with connection("127.0.41.101", served_port):
+        assert ipvsadm(f"-Ln {manual} --persistent-conn").split()[-4:] == ["3", "1", "1", "0"]
+        (line,) = (line for line in ipvsadm("-Lnc").splitlines() if "ESTABLISHED" in line)
+        assert line.split()[-2:] == [manual[3:], f"{FIRST}:{served_port}"]
+    for zero, connections in ((f"-Z -t {VIRTUAL}:{served_port}", "1"), ("-Z", "0")):
+        assert (ipvsadm(zero), ipvsadm(f"-Ln {manual} --stats").split()[-5]) == ("", connections)
+    assert ipvsadm(f"-D {manual}") + ipvsadm("-L --daemon") + ipvsadm(f"-Z {manual}") == "No such service\n"
+    for impossible in (
+        f"-A {manual} -p --pe sip",
+        "-A --sctp-service 127.0.41.101:80",
+        "--start-daemon master",
+        "--stop-daemon master",
+    ):
+        assert ipvsadm(impossible) != ""
+    assert running.relevo("status", "-L").out == ipvsadm("-Ln")
+    assert ipvsadm("-Ln --nosort").split()[-5] == f"{FIRST}:{served_port}", "the newest comes first"
+    assert ipvsadm(f"-A {manual}") + ipvsadm("-C") == ""
+    assert manual not in ipvsadm("-Sn")

@@ -1,0 +1,78 @@
+"""A whole daemon in a network namespace: what it sets in the kernel, keeps there, and takes away."""
+
+from __future__ import annotations
+
+import os
+import signal
+from pathlib import Path
+
+import pytest
+
+from tests.conftest import shell
+from tests.unit.running import Running, until
+
+pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("lone_host")]
+
+FILE = """
+    global_defs {
+        disable_local_igmp
+    }
+    vrrp_instance V {
+        interface eth0
+        version 3
+        virtual_router_id 41
+        advert_int 0.05
+        %s
+        virtual_ipaddress {
+            10.4.0.100/24
+        }
+        virtual_routes {
+            10.5.0.0/16 via 10.4.0.9
+        }
+        virtual_rules {
+            from 10.4.0.100 table 5 priority 77
+        }
+    }
+"""
+IGMP = Path("/proc/sys/net/ipv4/igmp_link_local_mcast_reports")
+
+
+def placed() -> list[bool]:
+    """Return whether the kernel has the address, the route and the rule."""
+    return [text in shell(f"ip {what}") for what, text in (("addr", "10.4.0.100/24"), ("route", "10.5.0.0/16"), ("rule", "77:"))]
+
+
+@pytest.mark.parametrize(("keyword", "link"), [("", "eth0"), ("use_vmac", "vrrp.41")])
+def test_a_master_has_what_it_declares_while_it_has_a_carrier_and_leaves_nothing(tmp_path: Path, keyword: str, link: str) -> None:
+    shell("ip addr add 10.4.0.1/24 dev eth0")
+    with Running(tmp_path, FILE % keyword) as daemon:
+        until(lambda: all(placed()), "all is placed")
+        assert IGMP.read_text() == "0\n"
+        for removal in (f"addr del 10.4.0.100/24 dev {link}", "rule del priority 77"):
+            shell(f"ip {removal}")
+            until(lambda: all(placed()), f"{removal} is undone")
+        shell("ip link set eth0 down")
+        daemon.becomes("FAULT")
+        until(lambda: not any(placed()), "all is removed")
+    assert (any(placed()), "vrrp.41" in shell("ip link"), IGMP.read_text()) == (False, False, "1\n")
+
+
+def test_of_two_on_a_cable_one_has_the_address_also_while_its_director_is_replaced(tmp_path: Path) -> None:
+    def holders() -> list[str]:
+        return [line.split()[1] for line in shell("ip -o addr").splitlines() if "10.4.0.100/" in line]
+
+    text = FILE[: FILE.index("virtual_routes")] + "}\n"
+    for number in (0, 1):
+        shell(f"ip addr add 10.4.0.{number + 1}/24 dev eth{number}")
+        Path(f"/proc/sys/net/ipv4/conf/eth{number}/accept_local").write_text("1")  # both ends are in one namespace
+        Path(f"/proc/sys/net/ipv4/conf/eth{number}/rp_filter").write_text("2")
+    with Running(tmp_path / "2", (text % "").replace("eth0", "eth1")) as second:
+        second.becomes("MASTER")
+        with Running(tmp_path / "1", text % "priority 200") as first:
+            (director,) = first.becomes("MASTER").workers
+            until(lambda: holders() == ["eth0"], "the first has it")
+            assert second.becomes("BACKUP").director.instances[0].master_address == "10.4.0.1"
+            os.kill(director.pid, signal.SIGKILL)
+            first.shows(lambda snapshot: snapshot.workers[0].restarts and snapshot.director.instances[0].state == "MASTER")
+            until(lambda: holders() == ["eth0"], "the first has it")
+        until(lambda: holders() == ["eth1"], "the second has it")

@@ -1,0 +1,220 @@
+"""A whole daemon on loopback addresses, as any user may run it: what its parts do together."""
+
+from __future__ import annotations
+
+import errno
+import http.client
+import json
+import os
+import pwd
+import signal
+import socket
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from relevo.api import schema
+from relevo.errors import ControlError
+from relevo.model import ServerMode
+from relevo.observe.snapshot import Snapshot
+from tests.conftest import free_ports
+from tests.forked import errno_of
+from tests.unit.running import FIRST, SECOND, VIRTUAL, Running, connection, instance, real_server, relevo, servers, service, until
+
+
+@pytest.fixture
+def port(served_port: int) -> int:
+    return served_port
+
+
+def workers(snapshot: Snapshot) -> dict[str, int]:
+    return {worker.role: worker.pid for worker in snapshot.workers if worker.answered}
+
+
+def test_clients_get_the_servers_that_pass_their_checks_and_are_not_taken_out(tmp_path: Path, port: int) -> None:
+    def served() -> set[str]:
+        with connection(VIRTUAL, port) as (_, one), connection(VIRTUAL, port) as (_, other):
+            return {one, other}
+
+    with Running(tmp_path, service(port, FIRST, SECOND)) as daemon:
+        snapshot = daemon.shows(lambda snapshot: servers(snapshot) == {FIRST: True, SECOND: False})
+        assert (served(), snapshot.balancer.plane, snapshot.pid) == ({FIRST}, "proxy", daemon.pid)
+        with real_server(SECOND, port):
+            daemon.shows(lambda snapshot: servers(snapshot)[SECOND])
+            assert served() == {FIRST, SECOND}
+            daemon.ask(schema.Server(f"{VIRTUAL}:{port}", f"{FIRST}:{port}", ServerMode.DRAIN))
+            daemon.shows(lambda snapshot: snapshot.balancer.services[0].servers[0].weight == 0)
+            assert served() == {SECOND}
+        events = daemon.ask(schema.Events()).events
+        assert [event.state for event in events if SECOND in event.server][:2] == ["DOWN", "UP"]
+    assert not any(Path(f"/proc/{pid}").exists() for pid in workers(snapshot).values())
+    assert not (daemon.run_dir / "control.sock").exists()
+
+
+def test_a_reload_does_what_its_plan_says_and_a_refused_one_nothing(tmp_path: Path, port: int) -> None:
+    with Running(tmp_path, instance(port) + service(port, FIRST, check="")) as daemon:
+        before = daemon.becomes("MASTER")
+        with connection(VIRTUAL, port):
+            for wrong in ("instance other\n", "global_defs {\ndata_plane memory\n}\n", "vrrp_instance W {\n"):
+                with pytest.raises(ControlError):
+                    daemon.reload(instance(port) + service(port, SECOND) + wrong)
+                assert daemon.ask(schema.Plan()).refused == daemon.ask(schema.Status()).reload_error != ""
+            daemon.file.write_text(
+                instance(port).replace("priority 151", "priority 152") + service(port, FIRST, SECOND, check="")
+            )
+            plan = daemon.ask(schema.Plan())
+            assert servers(daemon.ask(schema.Status())) == {FIRST: True}
+            assert daemon.ask(schema.Reload()).steps == plan.steps != []
+            after = daemon.ask(schema.Status())
+            assert daemon.ask(schema.Connections()).total == 1
+    assert (servers(after), after.director.instances[0].priority) == ({FIRST: True, SECOND: True}, 152)
+    assert (workers(after), after.reload_error, after.reloaded_at > before.reloaded_at) == (workers(before), "", True)
+
+
+def test_workers_come_and_go_with_what_the_file_needs_and_systemd_hears_of_each_step(
+    tmp_path: Path, port: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+        systemd.bind(str(tmp_path / "systemd"))
+        systemd.settimeout(5)
+        monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "systemd"))
+
+        def hears(*words: str) -> None:
+            for word in words:
+                until(lambda word=word: systemd.recv(200).decode().startswith(word))
+
+        with Running(tmp_path, "") as daemon:
+            hears("READY=1")
+            with pytest.raises(ControlError, match="no virtual server"):
+                daemon.ask(schema.Connections())
+            for text, roles in ((service(port, FIRST), {"balancer", "proxy"}), (instance(port), {"director"})):
+                daemon.file.write_text(text)
+                os.kill(daemon.pid, signal.SIGHUP)
+                hears("RELOADING=1", "READY=1")
+                daemon.shows(lambda snapshot, roles=roles: {worker.role for worker in snapshot.workers} == roles)
+            daemon.ask(schema.Stop())
+            hears("STOPPING=1")
+            daemon.ended()
+
+
+def test_a_dead_worker_has_a_successor_that_goes_on_where_it_was(tmp_path: Path, port: int) -> None:
+    with Running(tmp_path, instance(port) + service(port, FIRST, SECOND)) as daemon:
+        daemon.becomes("MASTER")
+        former = workers(daemon.shows(lambda snapshot: servers(snapshot) == {FIRST: True, SECOND: False}))
+        known = daemon.ask(schema.Events()).events[-1].number
+        for pid in former.values():
+            os.kill(pid, signal.SIGKILL)
+        daemon.shows(lambda snapshot: len({*workers(snapshot).values()} - {*former.values()}) == 3 and servers(snapshot)[FIRST])
+        with connection(VIRTUAL, port) as (_, server):
+            assert (server, daemon.becomes("MASTER").workers[0].restarts) == (FIRST, 1)
+        assert not {event.state for event in daemon.ask(schema.Events(after=known)).events} & {"BACKUP", "UP"}
+
+
+def test_a_master_hands_over_takes_back_and_leaves_to_its_peer_at_its_end(tmp_path: Path, port: int) -> None:
+    with Running(tmp_path / "2", instance(port, node=2)) as second:
+        with Running(tmp_path / "1", instance(port)) as first:
+            first.becomes("MASTER")
+            second.shows(lambda snapshot: snapshot.director.instances[0].master_priority == 151)
+            assert [second.relevo("failover", name).status for name in ("V", "nonesuch")] == [1, 1]
+            assert first.relevo("failover", "V") == (0, "V is handed over\n", "")
+            first.becomes("BACKUP")
+            second.becomes("MASTER")
+            assert first.relevo("failover", "V", "--back") == (0, "priorities decide about V again\n", "")
+            second.becomes("BACKUP")
+        assert second.becomes("MASTER").director.instances[0].priority_zero_received
+
+
+def test_trackers_and_scripts_of_checks_reach_those_that_depend_on_them(tmp_path: Path, port: int) -> None:
+    weight, well = tmp_path / "weight", tmp_path / "well"
+    trackers = f"""
+        global_defs {{
+            script_user {pwd.getpwuid(os.getuid()).pw_name}
+        }}
+        track_file weight {{
+            file {weight}
+            init_file 2
+        }}
+        vrrp_script well {{
+            script "/bin/test -e {well}"
+            interval 0.1
+            weight 10
+        }}
+        vrrp_track_process tests {{
+            process "{Path("/proc/self/comm").read_text().strip()}"
+            weight 20
+        }}
+    """
+    tracking = "track_file {\nweight\n}\ntrack_script {\nwell\n}\ntrack_process {\ntests\n}"
+    check = f'MISC_CHECK {{\nmisc_path "/bin/test -e {well}"\n}}'
+    with Running(tmp_path, trackers + instance(port, tracking) + service(port, FIRST, check=check)) as daemon:
+        daemon.shows(lambda snapshot: snapshot.director.instances[0].priority == 151 + 2 + 20 and not servers(snapshot)[FIRST])
+        weight.write_text("-5\n")
+        well.touch()
+        daemon.shows(lambda snapshot: snapshot.director.instances[0].priority == 151 - 5 + 10 + 20 and servers(snapshot)[FIRST])
+
+
+def test_scripts_run_before_and_after_all_else_and_signals_have_private_files_written(tmp_path: Path, port: int) -> None:
+    settings = f"""
+        global_defs {{
+            script_user {pwd.getpwuid(os.getuid()).pw_name}
+            startup_script "/bin/touch {tmp_path}/started"
+            shutdown_script "/bin/touch {tmp_path}/stopped"
+            process_name lb-main
+            umask 027
+            state_dump_file {tmp_path}/
+            stats_dump_file {tmp_path}/counters
+        }}
+    """
+    with Running(tmp_path, settings + instance(port)) as daemon:
+        daemon.becomes("MASTER")
+        assert ((tmp_path / "started").exists(), (tmp_path / "stopped").exists()) == (True, False)
+        assert {"Name:\tlb-main", "Umask:\t0027"} <= {*Path(f"/proc/{daemon.pid}/status").read_text().splitlines()}
+        for number, name, content in (
+            (signal.SIGUSR1, "keepalived.data", "State = MASTER"),
+            (signal.SIGUSR1, "run/relevo.data.json", '"workers"'),
+            (signal.SIGUSR2, "counters", "Became master: 1"),
+            (signal.SIGRTMIN + 2, "run/relevo.json", '"workers"'),
+        ):
+            os.kill(daemon.pid, number)
+            until((file := tmp_path / name).exists, name)
+            assert (content in file.read_text(), file.stat().st_mode & 0o777) == (True, 0o600)
+        assert json.loads((daemon.run_dir / "relevo.stats.json").read_text())["instances"][0]["name"] == "V"
+    assert (tmp_path / "stopped").exists()
+
+
+def test_the_web_worker_answers_who_has_the_token(tmp_path: Path, port: int) -> None:
+    (token := tmp_path / "token").write_text("sesame-sesame-sesame\n")
+    token.chmod(0o600)
+    (web,) = free_ports(1)
+
+    def get(path: str, **headers: str) -> tuple[int, bytes]:
+        with closing(http.client.HTTPConnection("127.0.0.1", web, timeout=10)) as client:
+            client.request("GET", path, headers=headers)
+            answer = client.getresponse()
+            return answer.status, answer.read()
+
+    with Running(tmp_path, f"web {{\nlisten 127.0.0.1 {web}\nread_token {token}\n}}\n" + instance(port)) as daemon:
+        daemon.becomes("MASTER")
+        status, body = get("/api/v1/status", Authorization="Bearer sesame-sesame-sesame")
+        assert (status, json.loads(body)["pid"], get("/api/v1/status")[0]) == (200, daemon.pid, 401)
+        daemon.reload(instance(port))
+        until(lambda: errno_of(get, "/") == errno.ECONNREFUSED)
+
+
+@pytest.mark.parametrize(
+    ("text", "options", "status", "said"),
+    [
+        (None, (), 6, "hint: name the file with -f"),
+        (instance(1) + "nonsense\n", ("--strict",), 5, "not started"),
+        ("net_namespace nonesuch\n", (), 1, "hint: ip netns add nonesuch"),
+    ],
+    ids=["no file", "strict", "no namespace"],
+)
+def test_a_daemon_that_does_not_start_says_why(
+    tmp_path: Path, text: str | None, options: tuple[str, ...], status: int, said: str
+) -> None:
+    if text is not None:
+        (tmp_path / "file").write_text(text)
+    ran = relevo("run", "-l", "-f", tmp_path / "file", "--run-dir", tmp_path / "run", "--state-dir", tmp_path / "state", *options)
+    assert (ran.status, said in ran.err) == (status, True), ran.err

@@ -1,0 +1,209 @@
+"""The whole program in a fork of the test's process: a command takes milliseconds, and a daemon a tenth of a second.
+
+It has what the tests have imported. So what depends on imports and on memory is for tests that start another Python.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import socket
+import socketserver
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Iterator, Sequence
+from importlib import import_module
+from pathlib import Path
+from typing import Any, NamedTuple, TypeVar
+
+from relevo.api import schema
+from relevo.api.client import ask
+from relevo.cli.commands import COMMANDS
+from relevo.cli.main import main
+from relevo.daemon import supervisor  # noqa: F401 - imported once, and not in each fork
+from relevo.errors import NoAnswer
+from relevo.host import libc
+from relevo.host.processes.fork import fork
+from relevo.observe.snapshot import Snapshot
+
+VIRTUAL, FIRST, SECOND = "127.0.41.100", "127.0.41.11", "127.0.41.12"
+LIMIT_S = 5.0
+"""For what takes a tenth of a second on an idle machine."""
+Result = TypeVar("Result")
+
+
+class Ran(NamedTuple):
+    status: int
+    out: str
+    err: str
+
+
+def begin(words: Sequence[object], out: int, err: int) -> int:
+    """Begin ``relevo`` with these words and descriptors for its output; return its process."""
+
+    def program() -> None:
+        libc.die_with_parent(signal.SIGTERM)
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        os.dup2(out, 1)
+        os.dup2(err, 2)
+        sys.argv = ["relevo", *map(str, words)]
+        with open(1, "w", closefd=False) as sys.stdout, open(2, "w", buffering=1, closefd=False) as sys.stderr:
+            try:
+                main()
+            except SystemExit as end:
+                sys.stdout.flush()
+                os._exit(int(end.code or 0))
+            except Exception:
+                sys.excepthook(*sys.exc_info())
+                os._exit(70)
+
+    if words and words[0] in COMMANDS:
+        import_module(COMMANDS[str(words[0])][0])  # once, and not in each fork
+    return fork(program, "relevo", [out, err])
+
+
+def status_of(pid: int) -> int:
+    """Wait for the end of a process; one that does not end is killed."""
+    try:
+        return os.waitstatus_to_exitcode(until(lambda: (end := os.waitpid(pid, os.WNOHANG))[0] and end, "the end")[1])
+    except AssertionError:
+        os.kill(pid, signal.SIGKILL)
+        os.waitpid(pid, 0)
+        raise
+
+
+def relevo(*words: object) -> Ran:
+    """Run a command to its end."""
+    with tempfile.TemporaryFile("w+") as out, tempfile.TemporaryFile("w+") as err:
+        status = status_of(begin(words, out.fileno(), err.fileno()))
+        out.seek(0)
+        err.seek(0)
+        return Ran(status, out.read(), err.read())
+
+
+def until(look: Callable[[], Result], what: str = "") -> Result:
+    """Return what a function returns as soon as that is something."""
+    ends_at = time.monotonic() + LIMIT_S
+    while not (seen := look()):
+        assert time.monotonic() < ends_at, f"not within {LIMIT_S:g} s: {what}"
+        time.sleep(0.005)
+    return seen
+
+
+class Running:
+    """``relevo run`` with a text as its file, in ``folder``, until the end of the ``with`` block."""
+
+    def __init__(self, folder: Path, text: str) -> None:
+        folder.mkdir(exist_ok=True)
+        self.folder, self.file, self.run_dir = folder, folder / "keepalived.conf", folder / "run"
+        self.file.write_text(text)
+        words = ("run", "-l", "-f", self.file, "--run-dir", self.run_dir, "--state-dir", folder / "state")
+        with open(folder / "log", "a") as log:
+            self.pid = begin(words, log.fileno(), log.fileno())
+        self._status: int | None = None
+
+    def __enter__(self) -> Running:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if self._status is None:
+            os.kill(self.pid, signal.SIGTERM)
+        status = self.ended()
+        sys.stderr.write(self.log())  # pytest shows it if the test fails
+        assert (status, "Traceback" in self.log()) == (0, False)
+
+    def ended(self) -> int:
+        if self._status is None:
+            self._status = status_of(self.pid)
+        return self._status
+
+    def log(self) -> str:
+        return (self.folder / "log").read_text()
+
+    def ask(self, request: schema._Request[Result]) -> Result:
+        return ask(self.run_dir, request)
+
+    def relevo(self, *words: object) -> Ran:
+        return relevo(*words, "--run-dir", self.run_dir)
+
+    def shows(self, look: Callable[[Snapshot], Any]) -> Snapshot:
+        """Return the first snapshot of which something is true. What it looks for need not be there before."""
+
+        def showing() -> Snapshot | None:
+            assert "Traceback" not in self.log()
+            with contextlib.suppress(NoAnswer, LookupError):
+                snapshot = self.ask(schema.Status())
+                return snapshot if look(snapshot) else None
+            return None
+
+        return until(showing, "the snapshot")
+
+    def becomes(self, state: str) -> Snapshot:
+        return self.shows(lambda snapshot: snapshot.director.instances[0].state == state)
+
+    def reload(self, text: str) -> schema.Reloaded:
+        self.file.write_text(text)
+        return self.ask(schema.Reload())
+
+
+def instance(port: int, more: str = "", node: int = 1) -> str:
+    """Return an instance of one of two nodes, of which the first has the higher priority."""
+    return f"""
+        vrrp_instance V {{
+            interface lo
+            version 3
+            virtual_router_id 41
+            priority {201 - 50 * node}
+            advert_int 0.05
+            vrrp_transport udp {port}
+            unicast_src_ip 127.0.41.{node}
+            unicast_peer {{
+                127.0.41.{3 - node}
+            }}
+            virtual_ipaddress {{
+                {VIRTUAL}
+            }}
+            {more}
+        }}
+    """
+
+
+def service(port: int, *servers: str, check: str = "TCP_CHECK {\nretry 0\n}") -> str:
+    blocks = "".join(f"real_server {server} {port} {{\n{check}\n}}\n" for server in servers)
+    return f"virtual_server {VIRTUAL} {port} {{\nprotocol TCP\nlb_algo rr\ndelay_loop 0.05\n{blocks}}}\n"
+
+
+def servers(snapshot: Snapshot) -> dict[str, bool]:
+    return {server.address: server.up and server.in_plane for server in snapshot.balancer.services[0].servers}
+
+
+class Greeting(socketserver.BaseRequestHandler):
+    """Says the address of its server, and keeps the connection until the client ends it."""
+
+    def handle(self) -> None:
+        with contextlib.suppress(OSError):
+            self.request.sendall(self.request.getsockname()[0].encode())
+            self.request.recv(1)
+
+
+@contextlib.contextmanager
+def real_server(address: str, port: int) -> Iterator[None]:
+    class Server(socketserver.ThreadingTCPServer):
+        allow_reuse_address = daemon_threads = True
+
+    with Server((address, port), Greeting) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        try:
+            yield
+        finally:
+            server.shutdown()
+
+
+@contextlib.contextmanager
+def connection(address: str, port: int) -> Iterator[tuple[socket.socket, str]]:
+    """Yield a connection through a virtual server, and the real server that it has got."""
+    with socket.create_connection((address, port), LIMIT_S) as client:
+        yield client, client.recv(100).decode()
