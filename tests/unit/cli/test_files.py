@@ -1,0 +1,95 @@
+"""The commands that work on files and need no daemon: what they print, write and end with."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner, Result
+
+from relevo.cli import fmt
+from relevo.cli.check import config
+from relevo.cli.diff import diff
+from relevo.cli.pair import pair
+
+TIDY = """\
+vrrp_instance V {
+    state MASTER
+    interface eth0
+    virtual_router_id 51
+    priority 150
+    authentication {
+        auth_type PASS
+        auth_pass sesame
+    }
+    virtual_ipaddress {
+        192.0.2.80
+    }
+}
+"""
+UNTIDY = TIDY.replace("    ", "\t").replace("priority ", "priority   ").replace("\n", "\r\n")
+
+
+@pytest.fixture(autouse=True)
+def files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    texts = {"tidy": TIDY, "untidy": UNTIDY, "other": TIDY.replace("51", "52"), "wrong": f"{TIDY}@lb1 nonsense\n"}
+    for name, text in texts.items():
+        Path(name).write_bytes(text.encode())
+
+
+def run(line: str) -> Result:
+    name, *words = line.split()
+    return CliRunner().invoke({"fmt": fmt.fmt, "diff": diff, "config": config, "pair": pair}[name], words, catch_exceptions=False)
+
+
+@pytest.mark.parametrize(
+    ("line", "status", "out", "err"),
+    [
+        ("fmt --check tidy", 0, "", ""),
+        ("fmt --check untidy", 1, "", ""),
+        ("fmt untidy", 0, TIDY, ""),
+        ("fmt missing", 4, "", "missing"),
+        ("diff tidy untidy", 0, "", ""),
+        ("diff tidy other", 1, "51 → 52", ""),
+        ("diff -j tidy untidy", 0, "[]", ""),
+        ("diff tidy missing", 2, "", "missing"),
+        ("config wrong -i lb2", 0, '"priority": 150', ""),
+        ("config -j wrong -i lb1", 0, '"priority":150', "nonsense"),
+        ("config --schema", 0, '"$ref": ', ""),
+        ("config -j --schema", 0, '"$ref":"', ""),
+        ("config missing", 4, "", "missing"),
+        ("pair missing", 4, "", "missing"),
+        ("pair tidy other", 5, "finding", "virtual_router_id"),
+        ("pair -j tidy other", 5, '"severity":', ""),
+    ],
+)
+def test_a_command_line(line: str, status: int, out: str, err: str) -> None:
+    done = run(line)
+    assert (done.exit_code, bool(done.stdout), bool(done.stderr)) == (status, bool(out), bool(err)), done.output
+    assert (out in done.stdout, err in done.stderr) == (True, True), done.output
+    assert Path("untidy").read_bytes() == UNTIDY.encode()
+
+
+def test_the_model_has_no_secrets() -> None:
+    printed = run("config tidy").stdout
+    assert (json.loads(printed)["vrrp_instances"][0]["name"], "sesame" in printed) == ("V", False)
+
+
+def test_the_other_nodes_file_agrees_with_the_first() -> None:
+    Path("backup").write_text(run("pair tidy").stdout)
+    assert "state BACKUP" in Path("backup").read_text()
+    done = run("pair tidy backup")
+    assert (done.exit_code, done.output) == (0, "the files agree\n")
+
+
+def test_a_file_is_written_with_its_line_ends_and_only_if_that_changes_it() -> None:
+    before = Path("tidy").stat().st_ino
+    assert run("fmt -w untidy").output == run("fmt -w tidy").output == ""
+    assert (Path("untidy").read_bytes(), Path("tidy").stat().st_ino) == (TIDY.replace("\n", "\r\n").encode(), before)
+
+
+def test_a_layout_that_would_change_the_meaning_is_not_written(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(fmt, "formatted", lambda text: text.replace("150", "15"))
+    assert (run("fmt -w tidy").exit_code, Path("tidy").read_text()) == (4, TIDY)

@@ -1,0 +1,60 @@
+"""``relevo plan``, ``reload`` and ``events`` on a daemon: what is foretold is done, and remembered."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+from pathlib import Path
+
+import pytest
+
+from relevo.api import schema
+from relevo.cli import events, plan, status
+from tests.unit.running import FIRST, SECOND, Running, begin, service, status_of, until
+
+__all__ = ["events", "plan", "status"]  # they run in forks
+
+
+def test_a_plan_changes_nothing_and_has_the_lines_of_the_reload(
+    running: Running, served_port: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(running.folder)
+    assert running.relevo("reload") == (0, "", "nothing to do\n")
+    Path("next").write_text(service(served_port, FIRST, check=""))
+    planned = running.relevo("plan", "next")
+    changes, operations = planned.out.split("\n\n")
+    assert (planned.status, SECOND in changes, SECOND in operations, FIRST in planned.out) == (0, True, True, False)
+    assert json.loads(running.relevo("plan", "-j").out)["steps"] == []
+    Path("next").replace(running.file)
+    assert running.relevo("reload") == (0, operations, "")
+    assert json.loads(running.relevo("reload", "-j").out)["steps"] == []
+    running.file.unlink()
+    for command in ("plan", "reload"):
+        refused = running.relevo(command)
+        assert (refused.status, refused.out, str(running.file) in refused.err) == (1, "", True)
+
+
+def test_events_are_chosen_by_kind_name_and_number_and_followed(running: Running) -> None:
+    def kinds(*options: object) -> list[str]:
+        return [json.loads(line)["kind"] for line in running.relevo("events", "-j", *options).out.splitlines()]
+
+    running.ask(schema.Reload())
+    assert (kinds()[0], kinds("-n", 2), kinds("-k", "reload"), kinds("nonesuch")) == (
+        "daemon",
+        ["reload", "request"],
+        ["reload"],
+        [],
+    )
+    assert (kinds("--since", "1h"), kinds("--until", "1h")) == (kinds(), [])
+    assert running.relevo("events", "--since", "soon").status == running.relevo("events", "-f", "--until", "1h").status == 2
+    with (output := running.folder / "followed").open("w") as file:
+        follower = begin(["events", "-f", "-n", 1, "--run-dir", running.run_dir], file.fileno(), file.fileno())
+    try:
+        until(output.read_text)
+        running.ask(schema.Reload())
+        until(lambda: output.read_text().count("request") == 2)
+    finally:
+        os.kill(follower, signal.SIGTERM)
+        status_of(follower)
+    assert [line.split()[2] for line in output.read_text().splitlines()] == ["request", "reload", "request"]
