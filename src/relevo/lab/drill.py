@@ -202,12 +202,13 @@ class Drill:
     def persistence_holds(self, service: VirtualServer) -> str:
         """Check that each of a dozen clients gets the same server five times."""
         here = self.context.here(service.endpoint)
-        clients = self.context.fresh_clients(12)
-        first = [self.context.client.who(here, client) for client in clients]
-        for _ in range(4):
-            again = [self.context.client.who(here, client) for client in clients]
-            if again != first or "" in first:
-                raise StepFailed(f"clients moved: {first} then {again}")
+        first = []
+        for client in self.context.fresh_clients(12):
+            # In a row: if all twelve took turns, a round robin over two or three servers would give each its server again.
+            answers = [self.context.client.who(here, client) for _ in range(5)]
+            if len(set(answers)) > 1 or "" in answers:
+                raise StepFailed(f"a client moved: {answers}")
+            first.append(answers[0])
         self._persistent_since[service.name] = time.monotonic()
         return f"12 clients, 5 times each: the same server ({dict(Counter(first))})"
 

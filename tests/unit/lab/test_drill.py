@@ -1,0 +1,146 @@
+"""The drill on a small cluster of loopback addresses, at a fraction of its pauses: its steps pass, and fail where they must."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import sys
+import time
+from collections import Counter
+from collections.abc import Iterator
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from relevo.api import schema
+from relevo.api.client import ask
+from relevo.daemon.files.configuration import compile_file
+from relevo.lab import client, context, drill, failover, servers
+from relevo.lab.cluster import Cluster
+from relevo.lab.context import SLACK_S, Context, StepFailed
+from relevo.lab.drill import Drill
+from relevo.lab.stages import Loopback
+from relevo.lab.topology import plan
+from relevo.model import ServerMode
+from tests.unit.running import main
+
+FILE = """
+    global_defs {
+        notification_email {
+            root@localhost
+        }
+        smtp_server 127.0.0.1
+    }
+    vrrp_instance V {
+        interface eth0
+        version 3
+        virtual_router_id 1
+        priority %d
+        advert_int 0.1
+        smtp_alert
+        virtual_ipaddress {
+            127.0.43.100
+        }
+    }
+    virtual_server 127.0.43.100 80 {
+        protocol TCP
+        lb_algo wrr
+        delay_loop 0.1
+        connect_timeout 1
+        retry 0
+        sorry_server 127.0.43.2 80
+        real_server 127.0.43.4 80 {
+            weight 2
+            TCP_CHECK {
+            }
+        }
+        real_server 127.0.43.5 80 {
+            TCP_CHECK {
+            }
+        }
+    }
+"""
+
+
+@contextlib.contextmanager
+def drilled(folder: Path, *texts: str) -> Iterator[Drill]:
+    files = [folder / f"{number}.conf" for number, _ in enumerate(texts)]
+    for file, text in zip(files, texts, strict=True):
+        file.write_text(text)
+    with Cluster(plan([(str(file), compile_file(str(file)).configuration) for file in files]), Loopback("")) as cluster:
+        yield Drill(cluster, lambda _: None)
+
+
+@pytest.fixture(autouse=True)
+def hurried(monkeypatch: pytest.MonkeyPatch) -> None:
+    def run_here(_: str, words: list[str]) -> None:
+        os.closerange(3, 1 << 16)
+        sys.argv, sys.stdout, sys.stderr = words[2:], open(1, "w"), open(2, "w", buffering=1)  # noqa: SIM115 - to its end
+        main()
+
+    monkeypatch.setattr(os, "execv", run_here)  # another Python would take a second
+    monkeypatch.setattr(servers, "nginx", lambda: None)
+    monkeypatch.setattr(context, "POLL_S", 0.02)
+    monkeypatch.setattr(drill, "REQUESTS", 30)
+    monkeypatch.setattr(drill, "time", SimpleNamespace(monotonic=time.monotonic, sleep=lambda seconds: time.sleep(seconds / 5)))
+
+
+def test_every_step_about_servers_passes_and_each_notices_what_it_is_for(tmp_path: Path) -> None:
+    with drilled(tmp_path, FILE % 100) as steps:
+        outcomes = {outcome.name: outcome for outcome in steps.run()}
+        assert [outcome for outcome in outcomes.values() if not outcome.passed] == []
+        assert (len(outcomes), outcomes["web: 30 requests by weight"].measured) == (10, "web-4 20, web-5 10 (wrr)")
+        assert "Entering MASTER state" in outcomes["every mail arrived, once and in order"].detail
+
+        (director,), (service,) = steps.context.directors, steps.context.services()
+        ask(steps.cluster.run_dir(director), schema.Server("127.0.43.100:8080", "127.0.43.5:8080", ServerMode.WEIGHT, 2))
+        steps.context.wait("it weighs", lambda: steps.context.everywhere(service, lambda pool: pool.live_weight == 4), 5)
+        steps.context.expected_mails[director.name].groups.insert(0, Counter(["one"]))
+        steps.context.expected_mails[director.name].groups.pop()
+        steps.cluster.log_file(director).write_text("")
+        for step in (lambda: steps.weights(service), lambda: steps.persistence_holds(service), steps.mails, steps.logs):
+            with pytest.raises(StepFailed):
+                step()
+    assert not steps.cluster.folder.exists()
+
+
+def test_what_is_expected_follows_from_the_files(tmp_path: Path) -> None:
+    text = FILE.replace("retry 0", "retry 2\ndelay_before_retry 3\nquorum 2\nsmtp_alert\npersistence_timeout 9")
+    with drilled(tmp_path, text % 100, text % 150) as steps:
+        expects: Context = steps.context
+        (service,) = expects.services()
+        heavy, light = (server.endpoint for server in service.real_servers)
+        assert expects.preferred_master().name == "director-2"
+        assert expects.removal_bound_s(service) == pytest.approx(0.1 + 2 * (3 + 1) + 1 + SLACK_S)
+        assert (expects.takeover_bound_s(), expects.shutdown_bound_s()) == pytest.approx(
+            (0.361 + SLACK_S, 0.1 + SLACK_S), abs=0.01
+        )
+        assert [subject.split()[0] for subject in expects.server_subjects({light}, "DOWN")] == ["Realserver"]
+        assert expects.server_subjects({heavy}, "UP")[1:] == ["Virtualserver [127.0.43.100]:tcp:8080 - UP"]
+        assert not {*expects.fresh_clients(3)} & {*expects.fresh_clients(3)}
+        assert (expects.master(), expects.snapshots(), expects.everywhere(service, bool)) == (None, {}, False)
+        names = [name for name, _ in steps.steps()]
+        assert (
+            names.index("web: a client keeps its server")
+            < names.index("web: persistence expires")
+            < names.index("the master crashes")
+        )
+
+
+def test_a_takeover_is_measured_with_its_gap_and_the_connections_that_it_costs(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(failover, "time", SimpleNamespace(sleep=lambda seconds: time.sleep(seconds / 2)))
+    with drilled(tmp_path, FILE % 100, FILE % 150) as steps:
+        steps.start()
+        assert steps.address_on_master().startswith("127.0.43.100 on director-2")
+        measured = steps.failover.master_crashes()
+        assert (measured.startswith("director-1 answers"), measured.endswith("20 of 20 held connections lost")) == (True, True)
+        with pytest.raises(StepFailed):
+            steps.address_on_master()
+
+
+@pytest.mark.parametrize(("answers", "gap_s"), [([], 10.0), ([4.0, 5.0, 9.0], 4.0), ([1.0, 2.0], 8.0), ([7.0, 9.0], 7.0)])
+def test_a_gap_may_be_at_the_beginning_or_last_to_the_end(answers: list[float], gap_s: float) -> None:
+    assert client.Probes(0.1, begun_at=0.0, ended_at=10.0, answers=answers).longest_gap_s() == gap_s

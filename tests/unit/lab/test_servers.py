@@ -1,0 +1,96 @@
+"""The lab's servers answer with their names, to its client and through the relay for dashboards."""
+
+from __future__ import annotations
+
+import contextlib
+import smtplib
+import socket
+from collections.abc import Iterator
+from http.client import HTTPConnection
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import pytest
+
+from relevo.lab import dashboards, servers
+from relevo.lab.client import Client, Prober, still_alive
+from relevo.lab.processes import Processes
+from relevo.lab.stages import Loopback
+from relevo.lab.topology import Host
+from relevo.model import Endpoint
+from tests.forked import in_child
+from tests.unit.running import until
+
+STAGE, HOST = Loopback(""), Host("server-4", "127.0.42.4")
+CLIENT = Client(STAGE, HOST)
+
+
+@contextlib.contextmanager
+def serving(kind: str, port: int, folder: Path) -> Iterator[None]:
+    processes = Processes(STAGE)
+    processes._start(kind, HOST, lambda: servers.serve(kind, HOST.name, HOST.address, port, folder))
+    try:
+        yield
+    finally:
+        processes.end_all()
+
+
+@pytest.mark.parametrize(("kind", "port", "with_nginx"), [("http", 8080, True), ("http", 8080, False), ("smtp", 8025, False)])
+def test_a_server_answers_holds_connections_and_is_missed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str, port: int, with_nginx: bool
+) -> None:
+    if not with_nginx:
+        monkeypatch.setattr(servers, "nginx", lambda: None)
+    elif servers.nginx() is None:
+        pytest.skip("nginx is not installed")
+    service = Endpoint(HOST.address, port)
+    with serving(kind, port, tmp_path):
+        assert until(lambda: CLIENT.who(service)) == HOST.name
+        held = CLIENT.hold(service, 2)
+        assert [still_alive(sock, service) for sock in held] == [True, True]
+        assert held[0].getsockname()[0] != held[1].getsockname()[0]
+        with Prober(CLIENT, service, 0.005).running() as answered:
+            until(lambda: len(answered.answers) > 2)
+    with Prober(CLIENT, service, 0.005).running() as refused:
+        until(lambda: refused.failed > 2)
+    assert (answered.failed, refused.answers, CLIENT.who(service)) == (0, [], "")
+    assert [still_alive(sock, service) for sock in held] == [False, False]
+    for sock in held:
+        sock.close()
+
+
+def test_an_inbox_keeps_mails_with_their_envelopes(tmp_path: Path) -> None:
+    assert servers.inbox_records(tmp_path) == []
+    with serving("inbox", 8025, tmp_path):
+        until(lambda: CLIENT.who(Endpoint(HOST.address, 8025)))
+        with smtplib.SMTP(HOST.address, 8025, "lab") as smtp:
+            for text in ("one", "two"):
+                smtp.sendmail("lb@lab", ["root@lab"], text)
+    mails = [(mail["sender"], mail["recipients"], mail["text"].strip()) for mail in servers.inbox_records(tmp_path)]
+    assert mails == [("lb@lab", ["root@lab"], "one"), ("lb@lab", ["root@lab"], "two")]
+
+
+def test_a_datagram_comes_back_with_the_servers_name(tmp_path: Path) -> None:
+    def answer() -> bytes:
+        with contextlib.suppress(OSError):
+            sock.sendto(b"ping", (HOST.address, 8053))
+            return sock.recv(100)
+        return b""
+
+    with serving("udp", 8053, tmp_path), socket.socket(type=socket.SOCK_DGRAM) as sock:
+        sock.settimeout(0.02)
+        assert until(answer) == b"server-4 ping"
+
+
+def test_a_browser_waits_for_a_dashboard_that_is_starting(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def browse() -> None:
+        relays = dashboards.Dashboards(STAGE, [Host("other", "127.0.42.5"), HOST]).addresses
+        assert relays["other"] != relays[HOST.name]
+        browser = HTTPConnection(urlsplit(relays[HOST.name]).netloc, timeout=5)
+        browser.request("GET", "/")
+        with serving("http", dashboards.DEFAULT_PORT, tmp_path):
+            assert browser.getresponse().read() == b"server-4\n"
+
+    monkeypatch.setattr(servers, "nginx", lambda: None)
+    assert f"listen {HOST.address}\n" in dashboards.block(STAGE, HOST)
+    in_child(browse)  # the relays end with their process alone

@@ -1,0 +1,115 @@
+"""The machines that the lab derives from files, and what it makes of them."""
+
+from __future__ import annotations
+
+import socket
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from relevo.config import compile_text
+from relevo.daemon.files.configuration import compile_file
+from relevo.errors import LabError
+from relevo.lab import routing
+from relevo.lab.stages import Loopback, Namespaces
+from relevo.lab.topology import Topology, plan, prepare_for_packets
+from relevo.planes import catalogue
+from tests.conftest import shell
+from tests.forked import in_child
+
+EXAMPLES = Path(__file__).parents[3] / "examples"
+
+
+def example(name: str) -> Topology:
+    return plan([(str(file), compile_file(str(file)).configuration) for file in sorted((EXAMPLES / name).glob("*.conf"))])
+
+
+def small() -> Topology:
+    """One director, with a server behind NAT, one with direct routing, and a sorry server."""
+    text = """
+        vrrp_instance V {
+            interface lan0
+            virtual_router_id 1
+            virtual_ipaddress {
+                10.6.0.100
+            }
+        }
+        virtual_server 10.6.0.100 80 {
+            protocol TCP
+            lb_kind NAT
+            sorry_server 10.6.0.2 80
+            real_server 10.6.0.4 25 {
+            }
+            real_server 10.6.1.4 80 {
+                lvs_method DR
+            }
+        }
+    """
+    return plan([("file", compile_text(text, "file", lambda *_: []).configuration)])
+
+
+def test_servers_get_what_their_way_of_forwarding_needs() -> None:
+    prepare_for_packets(topology := small())
+    assert str(topology.lan) == "10.6.0.0/23"
+    assert [(host.name, host.address, host.return_gateway, host.virtual) for host in topology.hosts()] == [
+        ("director-1", "10.6.1.251", "", []),
+        ("mail-4", "10.6.0.4", "10.6.0.100", []),
+        ("web-4", "10.6.1.4", "", ["10.6.0.100"]),
+        ("sorry-2", "10.6.0.2", "10.6.0.100", []),
+        ("client", "10.6.1.250", "", []),
+    ]
+
+
+def test_on_loopback_addresses_machines_keep_their_last_number_where_it_is_free() -> None:
+    topology = Loopback("").build(small())
+    assert [(host.address, host.services[0].port) for host in topology.servers] == [
+        ("127.0.6.4", 8025),
+        ("127.0.6.1", 8080),
+        ("127.0.6.2", 8080),
+    ]
+    with pytest.raises(LabError, match="namespaces"):
+        Loopback("").build(example("many-directors"))
+
+
+def test_directors_that_announce_routes_have_a_router_and_bird_takes_the_files_of_all(tmp_path: Path) -> None:
+    topology = example("many-directors")
+    assert topology.router is not None and topology.announced()
+    assert [director.address for director in topology.directors] == list(topology.model.directors.addresses)
+    director, routes = topology.directors[1], tmp_path / "routes/relevo.conf"
+    of_router, of_director = routing.of_router(topology), routing.of_director(topology, director, routes)
+    assert f"local {topology.router.address} as 64501; neighbor {director.address} as 64500;" in of_router
+    assert f"local {director.address} as 64500; neighbor {topology.router.address} as 64501;" in of_director
+    for text in (of_router, of_director):  # before the daemon has written its routes
+        (tmp_path / "bird.conf").write_text(text)
+        shell(f"bird -p -c {tmp_path}/bird.conf")
+
+
+@pytest.mark.namespaces
+@pytest.mark.usefixtures("namespaces")
+def test_in_namespaces_machines_are_on_one_lan_until_a_link_is_cut(monkeypatch: pytest.MonkeyPatch) -> None:
+    def look() -> None:
+        with closing(Namespaces()) as stage:
+            topology = stage.build(small())
+            director, nat, direct = topology.hosts()[:3]
+            with stage.inside(nat):
+                assert "via 10.6.0.100" in shell(f"ip route get {stage.client_address(0)}")
+            with stage.inside(direct):
+                assert ("10.6.0.100/32" in shell("ip addr show lo"), shell("sysctl -n net.ipv4.conf.all.arp_ignore")) == (
+                    True,
+                    "1\n",
+                )
+                server = socket.create_server((direct.address, 80))
+            with server, stage.inside(topology.client):
+                socket.create_connection((direct.address, 80), 5, (stage.client_address(300), 0)).close()
+            with stage.inside(director):
+                shell("ip addr add 10.6.0.100/32 dev lan0")
+            stage.set_link(director, connected=False)
+            stage.drop_virtual_addresses(director)
+            with stage.inside(director):
+                shown = shell("ip addr show lan0")
+                assert (director.address in shown, "10.6.0.100" in shown, "LOWER_UP" in shown) == (True, False, False)
+                assert shell("sysctl -n net.ipv4.ip_forward") == "1\n"
+
+    monkeypatch.setattr(catalogue, "choose", lambda _: catalogue.Choice("ebpf", "one that forwards packets"))
+    in_child(look)  # the stage gives its process mounts of its own for good
