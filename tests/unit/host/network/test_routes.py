@@ -42,7 +42,7 @@ RULES = """
     fwmark 0x10/0xff lookup 100 priority 1002
     from all ipproto tcp dport 80-443 sport 1024 lookup 100 priority 1003
     inet6 from all oif eth0 blackhole priority 1004
-    to fd01::/64 uidrange 0-99 lookup 100 priority 1005
+    to fd01::/64 uidrange 0-0 lookup 100 priority 1005
     from all lookup main suppress_prefixlength 0 priority 1006
     from all goto 2000 priority 1007
     from 10.0.0.9 prohibit priority 1008
