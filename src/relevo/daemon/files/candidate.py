@@ -12,7 +12,7 @@ from contextlib import contextmanager, suppress
 
 import msgspec
 
-from relevo.daemon.files.reading import READ_S, TOO_SLOW, Reading, begin, not_begun, result_of
+from relevo.daemon.files.reading import READ_S, TOO_SLOW, Reading, Texts, begin, not_begun, result_of
 from relevo.daemon.options import Options, part_of
 from relevo.errors import PlaneError
 from relevo.host.processes.fork import end
@@ -24,21 +24,23 @@ from relevo.wire.framing import MAX_BODY
 Log = Callable[[str, int], None]
 
 
-async def read_candidate(file: str, options: Options, present: Configuration, plane: str, refused: Mapping[str, str]) -> Reading:
+async def read_candidate(
+    file: str | Texts, options: Options, present: Configuration, plane: str, refused: Mapping[str, str]
+) -> Reading:
     """Read ``file`` as a reload does; ``error`` says why it cannot be used while the daemon runs.
 
     ``present`` and ``plane`` are in use and decide what can change; ``refused`` are the planes that the system does not accept.
     """
     reading = await read_while_serving(file, options)
     if reading.error or reading.blocking:
-        return Reading(error=reading.error or reading.blocking)
+        return Reading(findings=reading.findings, error=reading.error or reading.blocking)
     if reading.torn:
-        return Reading(error=f"{reading.torn}: is somebody still writing?")
+        return Reading(findings=reading.findings, error=f"{reading.torn}: is somebody still writing?")
     configuration = part_of(reading.configuration, options)
     try:
         chosen = catalogue.choose(configuration, refused).name
     except PlaneError as error:
-        return Reading(error=str(error))
+        return Reading(findings=reading.findings, error=str(error))
     refusal = _fixed_setting(present, configuration)
     # Their connections are in the present plane. A file for which the balancer ends needs none, whichever `auto` would choose.
     if chosen != plane and present.virtual_servers and (configuration.virtual_servers or configuration.directors.addresses):
@@ -54,7 +56,7 @@ def _fixed_setting(former: Configuration, new: Configuration) -> str:
     return ""
 
 
-async def read_while_serving(file: str, options: Options) -> Reading:
+async def read_while_serving(file: str | Texts, options: Options) -> Reading:
     """Have ``file`` read and compiled, while the event loop goes on."""
     try:
         pid, sock = begin(file, options.config_id, strict=options.strict)

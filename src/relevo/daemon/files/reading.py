@@ -31,6 +31,7 @@ from relevo.daemon import confinement
 from relevo.errors import ConfigurationError, RelevoError
 from relevo.host.processes.fork import end, fork_connected, how_it_ended
 from relevo.model import Configuration
+from relevo.octets import bytes_of, text_of
 from relevo.wire.framing import MAX_BODY, Deframer, Unreadable, decoder, frame
 
 if TYPE_CHECKING:
@@ -67,6 +68,23 @@ COMPILER: Final = confinement.Role(
 )
 
 
+class Text(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A file as it was read, or why it could not be. An included one is an answer to ``pattern`` in the file ``including``."""
+
+    path: str
+    text: str = ""
+    error: str = ""
+    missing: bool = False
+    pattern: str = ""
+    including: str = ""
+
+
+class Texts(msgspec.Struct, frozen=True):
+    """All that was read for a configuration, the main file first: enough to compile it again when the files are others."""
+
+    files: list[Text] = []
+
+
 class Reading(msgspec.Struct, frozen=True):
     """A configuration file that was read.
 
@@ -83,6 +101,7 @@ class Reading(msgspec.Struct, frozen=True):
     torn: str = ""
     error: str = ""
     hint: str = ""
+    texts: Texts = msgspec.field(default_factory=Texts)
 
 
 class _Include(msgspec.Struct, frozen=True):
@@ -166,23 +185,23 @@ def result_of(data: bytearray) -> Reading:
 # -- the reader ------------------------------------------------------------------------------------------------------
 
 
-def begin(file: str, config_id: str | None, *, strict: bool) -> tuple[int, socket.socket]:
+def begin(file: str | Texts, config_id: str | None, *, strict: bool) -> tuple[int, socket.socket]:
     """Start a reader; return its process and the socket from which a ``Reading`` comes, to the end of the stream.
 
-    ``OSError`` if there can be no process.
+    With ``Texts`` in place of a file's name it opens no file. ``OSError`` if there can be no process.
     """
     return fork_connected(lambda sock: _read(sock, file, config_id, strict), "relevo-reader")
 
 
-def _read(owner: socket.socket, file: str, config_id: str | None, strict: bool) -> None:
+def _read(owner: socket.socket, source: str | Texts, config_id: str | None, strict: bool) -> None:
     """Serve the compiler with files, and pass its result on."""
     from relevo.host.files.configuration_file import read_configuration
-    from relevo.host.files.includes import read_included
 
+    file = source if isinstance(source, str) else _path(source.files[0].path)
     # Before the file is read: the compiler needs a moment to load the language.
     pid, ours = fork_connected(lambda sock: _compile(sock, file, config_id, strict), "relevo-compiler")
     try:
-        main = _Main(read_configuration(file))
+        main = _Main(read_configuration(file) if isinstance(source, str) else source.files[0].text)
     except ConfigurationError as error:
         main = _Main(error=str(error), hint=error.hint)
     ours.sendall(frame(_encode(main)))
@@ -200,13 +219,32 @@ def _read(owner: socket.socket, file: str, config_id: str | None, strict: bool) 
                 body = body[1:]
                 break
             include = decode(body[1:])
-            files = read_included(os.fsdecode(include.pattern), os.fsdecode(include.including))
-            answer = [_Included(os.fsencode(file.path), file.text, file.error, file.missing) for file in files]
-            ours.sendall(frame(_encode(answer)))
+            ours.sendall(frame(_encode(_from_disk(include) if isinstance(source, str) else _from_texts(include, source))))
+    except ConfigurationError as error:
+        body = _encode(Reading(error=str(error)))
     except (OSError, Unreadable) as error:
         body = _encode(Reading(error=f"the process that compiles the file does not keep to the protocol: {error}"))
     with contextlib.suppress(BrokenPipeError):  # whoever asked has been killed
         owner.sendall(body)
+
+
+def _from_disk(include: _Include) -> list[_Included]:
+    from relevo.host.files.includes import read_included
+
+    files = read_included(os.fsdecode(include.pattern), os.fsdecode(include.including))
+    return [_Included(os.fsencode(file.path), file.text, file.error, file.missing) for file in files]
+
+
+def _from_texts(include: _Include, texts: Texts) -> list[_Included]:
+    asked = text_of(include.pattern), text_of(include.including)
+    files = [file for file in texts.files[1:] if (file.pattern, file.including) == asked]
+    if not files:  # its name has a variable with another value now; to leave it out would remove its services
+        raise ConfigurationError(f"include {asked[0]} is not among the files that were kept")
+    return [_Included(bytes_of(file.path), file.text, file.error, file.missing) for file in files]
+
+
+def _path(name: str) -> str:
+    return os.fsdecode(bytes_of(name))
 
 
 def _next_frame(sock: socket.socket, frames: Deframer) -> bytes | None:
@@ -244,9 +282,11 @@ def _compile(reader: socket.socket, file: str, config_id: str | None, strict: bo
         return answer
 
     decode = decoder(list[_Included])
+    included: dict[tuple[str, str], list[_Included]] = {}
 
     def read(pattern: str, including: str) -> list[Included]:
-        answer = decode(ask(_QUESTION + _encode(_Include(os.fsencode(pattern), os.fsencode(including)))))
+        include = _Include(os.fsencode(pattern), os.fsencode(including))
+        answer = included[text_of(include.pattern), text_of(include.including)] = decode(ask(_QUESTION + _encode(include)))
         return [Included(os.fsdecode(file.path), file.text, file.error, file.missing) for file in answer]
 
     main = decoder(_Main)(ask(b""))  # it comes without a question
@@ -256,6 +296,11 @@ def _compile(reader: socket.socket, file: str, config_id: str | None, strict: bo
         try:
             compiled = compile_text(main.text, file, read, surroundings=around)
             reading = _describe(compiled, blocking_problem(compiled, strict=strict), refused)
+            reading.texts.files.append(Text(text_of(os.fsencode(file)), main.text))
+            for asked, parts in included.items():
+                reading.texts.files.extend(
+                    Text(text_of(part.path), part.text, part.error, part.missing, *asked) for part in parts
+                )
         except RelevoError as error:
             reading = Reading(error=_encodable(str(error)), hint=_encodable(error.hint))
     try:
