@@ -83,6 +83,8 @@ tests:
       - {series: 'relevo_problem{instance="a", level="critical", kind="routes_fail", subject="BIRD"}', values: _x10 1x60}
       - {series: 'relevo_plane_up{instance="a"}', values: 1x10 0x60}
       - {series: 'relevo_config_last_reload_successful{instance="a"}', values: 1x10 0x60}
+      - {series: 'relevo_alerts_dropped_total{instance="a", way="mail"}', values: 0x10 1x60}
+      - {series: 'relevo_scripts_failed_total{instance="a"}', values: 0x10 1x60}
       - {series: 'relevo_worker_restarts_total{instance="a", role="balancer"}', values: 0x10 1x60}
       - {series: 'relevo_vrrp_advert_lateness_seconds{instance="a", vrrp_instance="VI_1"}', values: 0x10 2x60}
       - {series: 'relevo_vrrp_advert_interval_seconds{instance="a", vrrp_instance="VI_1"}', values: 1x70}
@@ -95,6 +97,8 @@ tests:
       - {eval_time: 10m, alertname: RelevoProblem}
       - {eval_time: 10m, alertname: RelevoPlaneFails}
       - {eval_time: 10m, alertname: RelevoReloadRefused}
+      - {eval_time: 10m, alertname: RelevoAlertsLost}
+      - {eval_time: 10m, alertname: RelevoScriptFailed}
       - {eval_time: 10m, alertname: RelevoWorkerDies}
       - {eval_time: 10m, alertname: RelevoLate}
       - eval_time: 12m
@@ -137,6 +141,16 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: a}
             exp_annotations: {summary: "a runs an older configuration than its file has: relevo check says why"}
+      - eval_time: 13m
+        alertname: RelevoAlertsLost
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, way: mail}
+            exp_annotations: {summary: "a has lost alerts by mail: relevo events --kind problem says why"}
+      - eval_time: 13m
+        alertname: RelevoScriptFailed
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations: {summary: "a notify script of a failed: relevo events --kind problem says which"}
       - eval_time: 13m
         alertname: RelevoWorkerDies
         exp_alerts:

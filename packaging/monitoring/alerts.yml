@@ -15,7 +15,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.vrrp_instance }} has no master: nobody is known to have {{ $labels.address }}"
-      # Two directors are master, or one drops the adverts of another master.
+      # Two directors are master, or one knows of another master.
       - alert: RelevoTwoMasters
         expr: >-
           sum by (cluster, vrrp_instance, address) (relevo_vrrp_master) > 1
@@ -95,6 +95,17 @@ groups:
         labels: {severity: "{{ $labels.level }}"}
         annotations:
           summary: "{{ $labels.subject }} has a problem on {{ $labels.instance }}: relevo status --problems says which"
+      # What was a problem too briefly for the rule above: a later alert has arrived, or another state has begun.
+      - alert: RelevoAlertsLost
+        expr: increase(relevo_alerts_dropped_total[10m]) > 0 unless on (job, instance) relevo_problem{kind="alerts_lost"}
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has lost alerts by {{ $labels.way }}: relevo events --kind problem says why"
+      - alert: RelevoScriptFailed
+        expr: increase(relevo_scripts_failed_total[10m]) > 0 unless on (job, instance) relevo_problem{kind="notify_failed"}
+        labels: {severity: warning}
+        annotations:
+          summary: "a notify script of {{ $labels.instance }} failed: relevo events --kind problem says which"
       - alert: RelevoWorkerDies
         expr: increase(relevo_worker_restarts_total[10m]) > 0
         labels: {severity: warning}

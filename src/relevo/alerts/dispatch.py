@@ -28,6 +28,7 @@ from relevo.model.reason import Reason, Why, in_words
 from relevo.node.balancer.effects import ServerFound
 from relevo.node.director.effects import DirectorChanged, GroupChanged, InstanceChanged, InstanceContested, InstanceNoticed
 from relevo.observe.history import EventKind
+from relevo.observe.names import spelled
 
 
 class Outbox(Protocol):
@@ -109,7 +110,7 @@ class Dispatcher:
         self._priorities[event.name] = event.priority
         self._fifos.vrrp("INSTANCE", event.name, event.what, event.priority)
         if instance is not None and event.what == "MASTER_RX_LOWER_PRI":
-            self._notifier.run(f"INSTANCE {event.name}", instance.notify.lower_priority)
+            self._notifier.run(event.name, instance.notify.lower_priority)
 
     @hear.register
     def _contested(self, event: InstanceContested) -> None:
@@ -141,7 +142,8 @@ class Dispatcher:
         self._record(EventKind.SERVER, service, state, why, server)
         if event.transition:
             self._fifos.services(f"RS {server} {service} {'UP' if up else 'DOWN'}")
-            self._notifier.run(f"{service} {server}", found.notify_up if up else found.notify_down)
+            self._notifier.begin(_server_subject(service, server))
+            self._notifier.run(_server_subject(service, server), found.notify_up if up else found.notify_down)
         if event.in_maintenance:  # its machine is switched off and on again: neither is news, and it stays out
             return
         wanted = found.smtp_alert and (event.transition or not self._configuration.global_defs.no_checker_emails)
@@ -153,7 +155,7 @@ class Dispatcher:
         found = self._servers.get((event.service, event.server))
         if found is not None:
             self._fifos.services(f"RS {event.server} {event.service} UP")
-            self._notifier.run(f"{event.service} {event.server}", found.notify_up)
+            self._notifier.run(_server_subject(event.service, event.server), found.notify_up)
 
     @hear.register
     def _quorum(self, event: QuorumChanged, *, stopping: bool = False) -> None:
@@ -165,7 +167,8 @@ class Dispatcher:
         self._quorums[service] = up
         self._record(EventKind.SERVICE, service, "UP" if up else "DOWN", f"weight {weight} of quorum {found.quorum}", "")
         self._fifos.services(f"VS {service} {'UP' if up else 'DOWN'}")
-        self._notifier.run(service, found.quorum_up if up else found.quorum_down)
+        self._notifier.begin(spelled(service))
+        self._notifier.run(spelled(service), found.quorum_up if up else found.quorum_down)
         told = quorum_alert(service, up, found.quorum, found.hysteresis, weight)
         self._outbox.send(stopping_alert(service) if stopping else told, mail=found.smtp_alert)
 
@@ -182,6 +185,7 @@ class Dispatcher:
         self._record(EventKind.ROUTE, prefix, state, reason, "")
         self._fifos.services(f"ROUTE {prefix} {state}")
         declared = self._configuration.bgp
+        self._notifier.begin(prefix)
         self._notifier.run(prefix, declared.notify if declared is not None else None, "ROUTE", prefix, state, reason)
         self._outbox.send(route_alert(prefix, announced, reason))
 
@@ -204,5 +208,11 @@ class Dispatcher:
     def _run(self, notify: VrrpNotify, kind: str, name: str, state: str, priority: int) -> None:
         scripts = {"MASTER": notify.master, "BACKUP": notify.backup, "FAULT": notify.fault, "STOP": notify.stop}
         self._fifos.vrrp(kind, name, state, priority)
-        self._notifier.run(f"{kind} {name}", notify.deleted if state == "DELETED" else scripts[state])
-        self._notifier.run(f"{kind} {name}", notify.any, kind, name, state, str(priority))
+        subject = name if kind == "INSTANCE" else f"group {name}"
+        self._notifier.begin(subject)
+        self._notifier.run(subject, notify.deleted if state == "DELETED" else scripts[state])
+        self._notifier.run(subject, notify.any, kind, name, state, str(priority))
+
+
+def _server_subject(service: str, server: str) -> str:
+    return f"{spelled(server, server=True)} of {spelled(service)}"

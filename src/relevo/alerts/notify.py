@@ -1,17 +1,24 @@
-"""Notify scripts: those of a subject one after the other, in the order of its events. ``host.run_command`` runs each of them."""
+"""Notify scripts: those of a subject one after the other, in the order of its events. ``host.run_command`` runs each of them.
+
+One that fails is a condition of its subject until that changes its state again: the script may have been the one that brings
+clients here.
+"""
 
 from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Collection
 from typing import Final
 
+from msgspec.structs import replace
+
 from relevo.errors import HostError
-from relevo.host.processes.run_command import CommandResult, not_started, run_command
+from relevo.host.processes.run_command import failure_of, not_started
 from relevo.host.processes.scripts import prepare
+from relevo.machines.said import Hold, Release, Say, Symptom
 from relevo.model import GlobalDefs, Script
-from relevo.severity import Severity
+from relevo.model.problems import Kind
 
 MAX_WAITING: Final = 25_000
 """Scripts that may wait for slow ones, as many as mails: ten thousand servers may leave and return. Further ones are dropped,
@@ -20,17 +27,16 @@ logged and counted.
 MAX_RUNNING: Final = 100
 """Scripts that run at the same time."""
 
-Log = Callable[[str, int], None]
-
 
 class Notifier:
     """Queues of scripts by subject. ``failed`` counts those that were dropped, could not start, or did not exit with status 0."""
 
-    def __init__(self, log: Log) -> None:
+    def __init__(self, say: Say) -> None:
         self.failed = 0
-        self._log = log
+        self._say = say
         self._globals = GlobalDefs()
-        self._queues: dict[str, deque[tuple[Script, tuple[str, ...]]]] = {}
+        self._queues: dict[str, deque[tuple[Script | None, tuple[str, ...]]]] = {}  # ``None``: a new state begins
+        self._failed: dict[str, Script] = {}  # by subject
         self._waiting = 0
         self._slots = asyncio.Semaphore(MAX_RUNNING)
         self._tasks: set[asyncio.Task[None]] = set()
@@ -39,12 +45,30 @@ class Notifier:
         """Use the script user, the time limit and ``enable_script_security`` of ``global_defs`` from now on."""
         self._globals = global_defs
 
+    @property
+    def holds_failures(self) -> bool:
+        """Whether a script of some present state has failed."""
+        return bool(self._failed)
+
+    def keep_failures_of(self, scripts: Collection[Script]) -> None:
+        """Forget the failures of all other scripts: the file has them no more."""
+        for subject in [subject for subject, script in self._failed.items() if script not in scripts]:
+            self._forget_failure(subject)
+
+    def begin(self, subject: str) -> None:
+        """Note that a subject has a new state: after the scripts of the former one, their failure is of no concern any more."""
+        if subject in self._queues:
+            self._waiting += 1
+            self._queues[subject].append((None, ()))
+        else:
+            self._forget_failure(subject)
+
     def run(self, subject: str, script: Script | None, *arguments: str) -> None:
         """Have a script run after those of the same subject; ``arguments`` follow its own."""
         if script is None:
             return
         if self._waiting >= MAX_WAITING:
-            self._fail(script, f"not run: {MAX_WAITING} others are waiting")
+            self._fail(subject, script, f"not run: {MAX_WAITING} others are waiting")
             return
         self._waiting += 1
         if subject in self._queues:
@@ -71,32 +95,45 @@ class Notifier:
             while queue:  # nothing awaits between this look and `del`: no script can come in between and stay behind
                 async with self._slots:
                     self._waiting -= 1
-                    await self._run(*queue.popleft())
+                    script, arguments = queue.popleft()
+                    if script is None:
+                        self._forget_failure(subject)
+                    else:
+                        await self._run(subject, script, arguments)
         except asyncio.CancelledError:
             self._waiting -= len(queue)
             for script, _ in queue:
-                self._fail(script, "not run: the daemon stops")
+                if script is not None:
+                    self._fail(subject, script, "not run: the daemon stops")
             raise
         finally:
             del self._queues[subject]
 
-    def _fail(self, script: Script, reason: str) -> None:
+    def _fail(self, subject: str, script: Script, reason: str) -> None:
         self.failed += 1
-        self._log(f"script {script.argv[0]}: {reason}", Severity.WARNING)
+        text = f"script {script.argv[0]}: {reason}"
+        if subject in self._failed:  # the first failure of a state stays its reason: the script for that very state runs first
+            self._say(Symptom(text, kind=Kind.NOTIFY_FAILED))
+        else:
+            self._failed[subject] = script
+            self._say(Hold(Kind.NOTIFY_FAILED, subject, text))
 
-    async def _run(self, script: Script, arguments: tuple[str, ...]) -> None:
+    def _forget_failure(self, subject: str) -> None:
+        if self._failed.pop(subject, None) is not None:
+            self._say(Release(Kind.NOTIFY_FAILED, subject))
+
+    async def _run(self, subject: str, script: Script, arguments: tuple[str, ...]) -> None:
         try:
-            result = await self._result(script, arguments)
+            failure = await self._failure(script, arguments)
         except asyncio.CancelledError:
-            self._fail(script, "ended: it still ran when the daemon stopped")
+            self._fail(subject, script, "ended: it still ran when the daemon stopped")
             raise
-        if not result.succeeded:
-            self._fail(script, result.reason)
+        if failure:
+            self._fail(subject, script, failure)
 
-    async def _result(self, script: Script, arguments: tuple[str, ...]) -> CommandResult:
+    async def _failure(self, script: Script, arguments: tuple[str, ...]) -> str:
         try:
             command = prepare(script, self._globals)
         except HostError as error:
-            return not_started(str(error))
-        argv = (*command.argv, *arguments)
-        return await run_command(argv, limit_s=self._globals.script_timeout_s, identity=command.identity)
+            return not_started(str(error)).reason
+        return await failure_of(replace(command, argv=(*command.argv, *arguments)), self._globals.script_timeout_s)

@@ -21,6 +21,7 @@ import msgspec
 from relevo.alerts.credentials import Credentials
 from relevo.alerts.message import Alert, StoredAlert
 from relevo.alerts.spool import Spool
+from relevo.machines.events import Log
 from relevo.machines.mail_queue import (
     Deliver,
     Effect,
@@ -33,10 +34,9 @@ from relevo.machines.mail_queue import (
     Queued,
     State,
 )
+from relevo.machines.said import Hold, Incident, Release, Say, Symptom
 from relevo.model import Mail
-from relevo.severity import Severity
-
-Log = Callable[[str, int], None]
+from relevo.model.problems import Kind, Mishap
 
 
 class Outbox(ABC):
@@ -44,8 +44,10 @@ class Outbox(ABC):
 
     what: str
     """What is delivered, in log lines."""
+    way: str
+    """The subject of its conditions."""
 
-    def __init__(self, spool: Spool, log: Log, credentials: Credentials, changed: Callable[[], None] = lambda: None) -> None:
+    def __init__(self, spool: Spool, say: Say, credentials: Credentials, changed: Callable[[], None] = lambda: None) -> None:
         self.spool = spool
         self.credentials = credentials
         self.machine = MailQueueMachine()
@@ -53,7 +55,7 @@ class Outbox(ABC):
         self.router_id = ""
         self.delivered = 0
         self.dropped = 0
-        self._log = log
+        self._say = say
         self._changed = changed
         self._timer: asyncio.TimerHandle | None = None
         self._delivery: asyncio.Task[None] | None = None
@@ -92,7 +94,7 @@ class Outbox(ABC):
         """Queue the mails that a former run left."""
         numbers = self.spool.recover()
         if numbers:
-            self._log(f"{len(numbers)} queued alerts of a former run are sent now", Severity.INFO)
+            self._say(Log(f"{len(numbers)} queued alerts of a former run are sent now"))
         for number in numbers:
             self._receive(Queued(number))
         self._report_disk_error()
@@ -147,7 +149,7 @@ class Outbox(ABC):
         if self.spool.errors > self._disk_errors:
             self._disk_errors, self._disk_error = self.spool.errors, self.spool.last_error
             if self._disk_error != former:
-                self._log(f"mail queue: {self._disk_error}; alerts are kept in memory", Severity.WARNING)
+                self._say(Incident(f"mail queue: {self._disk_error}; alerts are kept in memory", kind=Mishap.NOT_WRITTEN))
 
     # -- driving the machine -----------------------------------------------------------------------------------
 
@@ -178,10 +180,11 @@ class Outbox(ABC):
                 case Forget():
                     self._forget(effect)
                 case Postponed(delay_s=delay_s, reason=reason):
-                    self._log(
-                        f"{self.what} not sent ({reason}): trying again in {delay_s:g} s, {len(self.machine)} waiting",
-                        Severity.WARNING,
-                    )
+                    text = f"{self.what} not sent ({reason}): trying again in {delay_s:g} s, {len(self.machine)} waiting"
+                    self._say(Symptom(text, kind=Kind.ALERTS_STUCK))
+                    # Only alerts that wait are in danger. Else the alert about this condition would cause the next one.
+                    if self._disk_error:
+                        self._say(Hold(Kind.STATE_NOT_KEPT, f"the queue of {self.way}", self._disk_error))
                     self._timer = asyncio.get_running_loop().call_later(delay_s, self._due)
                     if self.credentials.are_refused and self._looking is None:
                         self._looking = asyncio.create_task(self._await_credentials(), name="look for other credentials")
@@ -195,10 +198,15 @@ class Outbox(ABC):
         if effect.delivered:
             self.delivered += count
             sent = f"{self.what} successfully sent." if count == 1 else f"{count} {self.what}s successfully sent together."
-            self._log(sent, Severity.INFO)
+            self._say(Log(sent))
+            self._say(Release(Kind.ALERTS_LOST, self.way))
         else:
             self.dropped += count
-            self._log(f"{self.what} dropped: {effect.reason}", Severity.WARNING)
+            self._say(Incident(f"{self.what} dropped: {effect.reason}", kind=Mishap.LOST))
+            if self.is_configured:  # else nobody wants them any more
+                self._say(Hold(Kind.ALERTS_LOST, self.way, effect.reason, ask="relevo alert test"))
+        if not len(self.machine):
+            self._say(Release(Kind.STATE_NOT_KEPT, f"the queue of {self.way}"))
 
     async def _deliver(self, numbers: tuple[int, ...]) -> None:
         first = numbers[0]

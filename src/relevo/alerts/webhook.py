@@ -14,11 +14,13 @@ import h11
 from relevo.alerts.chats import Receiver, receiver_of, request_body
 from relevo.alerts.credentials import Credentials, Secret
 from relevo.alerts.message import StoredAlert
-from relevo.alerts.outbox import Log, Outbox
+from relevo.alerts.outbox import Outbox
 from relevo.alerts.spool import Spool
 from relevo.errors import ConfigurationError
 from relevo.host.sockets.http_client import request
 from relevo.machines.mail_queue import Failed, Input, Sent
+from relevo.machines.said import Say
+from relevo.model.problems import WEBHOOK_ALERTS
 
 LIMIT_S: Final = 10.0
 """Seconds for one request, from the connection to the status."""
@@ -33,10 +35,10 @@ _REFUSAL: Final = re.compile(rb"Microsoft Teams endpoint returned HTTP error ([4
 class WebhookOutbox(Outbox):
     """The queue to ``webhook``. ``secret`` returns the URL that is in a file; ``ConfigurationError`` if it cannot be read."""
 
-    what = "Webhook alert"
+    what, way = "Webhook alert", WEBHOOK_ALERTS
 
-    def __init__(self, spool: Spool, log: Log, secret: Secret, changed: Callable[[], None] = lambda: None) -> None:
-        super().__init__(spool, log, Credentials(self._url), changed)
+    def __init__(self, spool: Spool, say: Say, secret: Secret, changed: Callable[[], None] = lambda: None) -> None:
+        super().__init__(spool, say, Credentials(self._url), changed)
         self._secret = secret
         self.last_status = 0
 

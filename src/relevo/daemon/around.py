@@ -16,7 +16,7 @@ from relevo.host.files.files import remove_pid_file, write_pid_file
 from relevo.host.network import firewall
 from relevo.host.network.kernel_setting import KernelSetting
 from relevo.host.processes import track_processes
-from relevo.host.processes.run_command import run_command
+from relevo.host.processes.run_command import failure_of
 from relevo.host.processes.scripts import prepare
 from relevo.machines.said import Hold, Incident, Release, hold_if
 from relevo.model import Configuration, Script
@@ -95,8 +95,8 @@ class Scripts(Part):
             command = prepare(script, self.daemon.configuration.global_defs)
         except HostError as error:
             return f"script {script.argv[0]}: not run: {error}"
-        result = await run_command(command.argv, limit_s=limit_s, identity=command.identity)
-        return "" if result.succeeded else f"script {script.argv[0]}: {result.reason}"
+        failure = await failure_of(command, limit_s)
+        return failure and f"script {script.argv[0]}: {failure}"
 
 
 class LocalReports(Part):

@@ -27,7 +27,7 @@ from relevo.machines.machine import earliest
 from relevo.machines.said import Hold, Incident, Release, own_fault
 from relevo.model import SyncGroup, VirtualServer, VrrpInstance
 from relevo.model.condition import Condition
-from relevo.model.problems import TOLD_AS_CHANGES, Kind, Mishap
+from relevo.model.problems import MAILS, TOLD_AS_CHANGES, WEBHOOK_ALERTS, Kind, Mishap
 from relevo.model.reason import Reason, Why
 from relevo.node.balancer.cluster import Standing
 from relevo.node.director.effects import InstanceChanged
@@ -184,8 +184,8 @@ class ConditionsPart(Part):
             *configuration.sync_groups,
             *configuration.virtual_servers,
         )
-        by_mail = any(declared.smtp_alert for declared in alerting) and condition.subject != "mails"
-        if by_mail or condition.subject != "webhook alerts":
+        by_mail = any(declared.smtp_alert for declared in alerting) and condition.subject != MAILS
+        if by_mail or condition.subject != WEBHOOK_ALERTS:
             self.daemon.find(AlertsPart).mailbox.send(condition_alert(condition, begun=begun), mail=by_mail)
 
 

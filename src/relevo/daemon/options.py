@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import enum
 from collections.abc import Mapping
 from pathlib import Path
@@ -74,10 +75,8 @@ def with_own_folders(options: Options) -> Options:
         notes = (f"{state} is left as it is: a later release has written it. What this one keeps is gone after a restart",)
         state = private_directory(runtime / "state")
     else:
-        try:
+        with contextlib.suppress(OSError):  # every snapshot says so, as long as the folder takes nothing
             state_mark.mark(state, options.apart)
-        except OSError as error:
-            notes = (f"cannot write into {state}: {error.strerror}",)
     return msgspec.structs.replace(options, runtime=runtime, state=state, notes=notes)
 
 

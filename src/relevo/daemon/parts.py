@@ -54,13 +54,13 @@ PARTS: Final = (
     Entry("membership reports", LocalReports),
     Entry("firewall", Firewall),  # its rules outlast the addresses that they are for
     Entry("trackers", TrackersPart),  # balancer and director begin with its values
-    Entry("conditions", ConditionsPart),
     web.ENTRY,
     proxy.ENTRY,  # the balancer fills its table, and empties it at the end
     balancer.ENTRY,  # the services outlast the addresses: until a peer has those, clients still come here
     director.ENTRY,
     discovery.ENTRY,
     bgp.ENTRY,  # a route is withdrawn before anything ends that it leads to
+    Entry("conditions", ConditionsPart),  # its snapshot has what the others find out when they are asked for theirs
 )
 
 # The compiler is no part's: it runs while a file is read.

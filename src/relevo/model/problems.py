@@ -91,6 +91,15 @@ TOLD_AS_CHANGES: Final = frozenset(
 """Conditions that begin and end with a change of state. That has a line, an event and a mail already, in keepalived's words where
 it has any, and ``smtp_alert`` decides on it: nobody is told twice."""
 
+MAILS: Final = "mails"
+WEBHOOK_ALERTS: Final = "webhook alerts"
+"""The subjects of conditions about the two ways of alerts."""
+
+
+def mails_to(recipient: str) -> str:
+    """Return the subject of a condition about one recipient."""
+    return f"{MAILS} to {recipient}"
+
 
 class Mishap(enum.StrEnum):
     """What goes wrong and is over when it is told, each with the reason why nothing of it lasts."""

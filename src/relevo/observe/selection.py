@@ -114,6 +114,7 @@ def _select(snapshot: Snapshot, is_meant: Callable[..., bool]) -> Snapshot:
     return replace(
         snapshot,
         reload_error="",
+        state_error="",
         workers=(),
         director=replace(snapshot.director, instances=instances, groups=groups, sessions=(), missing_peers=()),
         balancer=replace(

@@ -519,6 +519,8 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
     """Since when the configuration is in use."""
     reload_error: str = ""
     """Why the last reload was refused; empty if it was not."""
+    state_error: str = ""
+    """Why nothing can be kept in the state folder; empty if it can."""
     workers: tuple[WorkerSnapshot, ...] = ()
     """The processes of the daemon."""
     director: DirectorSnapshot = DirectorSnapshot()

@@ -19,7 +19,7 @@ import msgspec
 from msgspec.structs import replace
 
 from relevo.model.condition import Condition
-from relevo.model.problems import Kind, Level
+from relevo.model.problems import MAILS, WEBHOOK_ALERTS, Kind, Level
 from relevo.model.reason import Reason, Why, in_words, several
 from relevo.model.table import SyncRole, SyncState
 from relevo.observe.alike import MANY, together
@@ -85,8 +85,10 @@ def _node(snapshot: Snapshot) -> Iterator[Condition]:
     if snapshot.reload_error:
         ask = f"relevo check {snapshot.file}"
         yield Condition.of(Level.WARNING, Kind.RELOAD_REFUSED, snapshot.file, snapshot.reload_error, ask=ask)
-    yield from _alerts("mails", snapshot.mail)
-    yield from _alerts("webhook alerts", snapshot.webhook)
+    if snapshot.state_error:
+        yield Condition.of(Level.WARNING, Kind.STATE_NOT_KEPT, "state folder", snapshot.state_error)
+    yield from _alerts(MAILS, snapshot.mail)
+    yield from _alerts(WEBHOOK_ALERTS, snapshot.webhook)
     for source in snapshot.sources:
         if source.problem:
             yield Condition.of(Level.WARNING, Kind.SOURCE_UNUSABLE, f"{source.source} of {source.service}", source.problem)

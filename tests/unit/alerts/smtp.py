@@ -19,6 +19,7 @@ from relevo.alerts.outbox import Outbox
 from relevo.alerts.spool import Spool
 from relevo.host.files.configuration_file import read_configuration
 from relevo.model import Endpoint, Mail
+from tests.unit.said import Heard
 
 ADDRESS = "127.0.0.1"
 
@@ -111,18 +112,12 @@ def server_tls(certificate: str, key: str) -> ssl.SSLContext:
     return context
 
 
-class Log:
-    """Log lines of the outbox."""
-
-    def __init__(self) -> None:
-        self.lines: list[tuple[str, int]] = []
-
-    def __call__(self, text: str, level: int) -> None:
-        self.lines.append((text, level))
+class Log(Heard):
+    """What the outbox says."""
 
     @property
     def text(self) -> str:
-        return "\n".join(line for line, _ in self.lines)
+        return "\n".join(self)
 
 
 def outbox(folder: Path, server: Endpoint | None, **mail: object) -> tuple[MailOutbox, Log]:

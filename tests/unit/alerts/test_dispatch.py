@@ -55,6 +55,9 @@ class Runner:
     def configure(self, global_defs: GlobalDefs) -> None:
         self.configured.append(global_defs)
 
+    def begin(self, subject: str) -> None:
+        assert subject
+
     def run(self, subject: str, script: Script | None, *arguments: str) -> None:
         assert subject
         if script is not None:

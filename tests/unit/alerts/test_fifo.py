@@ -16,6 +16,7 @@ from relevo.alerts import fifo
 from relevo.alerts.fifo import Fifos
 from relevo.model import GlobalDefs, Script
 from relevo.model.process import NotifyFifo, NotifyFifos
+from tests.unit.said import Heard
 
 OWN = {"script_user": "root"} if os.geteuid() == 0 else {}
 
@@ -24,8 +25,8 @@ class Office:
     """Pipes, and what they logged."""
 
     def __init__(self) -> None:
-        self.lines: list[str] = []
-        self.fifos = Fifos(lambda text, level: self.lines.append(text))
+        self.lines = Heard()
+        self.fifos = Fifos(self.lines)
 
     def configure(self, **declared: NotifyFifo) -> None:
         self.fifos.configure(GlobalDefs(fifos=NotifyFifos(**declared), **OWN))  # type: ignore[arg-type]
@@ -108,7 +109,10 @@ def test_lines_that_nobody_reads_are_dropped_at_a_limit_and_that_is_said_once(
             office.fifos.vrrp("INSTANCE", f"V{number:04}", "BACKUP", 100)
         read(path)
 
-    assert run(work) == [f"nobody reads {path}: further lines are dropped"]
+    begun, ended, lost = run(work)
+    assert begun == f"{path} gets no events to its reader: nobody reads it: further lines are dropped"
+    assert ended.startswith("no longer: ")
+    assert lost.endswith("lines were dropped")
 
 
 def test_a_reload_that_changes_the_reader_keeps_the_pipe_and_the_lines(tmp_path: Path) -> None:
@@ -233,7 +237,7 @@ def test_what_is_no_pipe_is_left_alone(tmp_path: Path) -> None:
 
     lines = run(work)
     assert len(lines) == 2
-    assert f"cannot use the pipe {path}: {path} is not a pipe" in lines
+    assert f"{path} gets no events to its reader: cannot use the pipe: {path} is not a pipe" in lines
     assert path.read_text() == "precious"
 
 
@@ -249,4 +253,4 @@ def test_a_pipe_that_cannot_get_its_owner_is_closed(tmp_path: Path, monkeypatch:
         assert len(os.listdir("/proc/self/fd")) == open_before
 
     monkeypatch.setattr(os, "fchown", refuse)
-    assert run(work) == [f"cannot use the pipe {tmp_path}/pipe: Operation not permitted"]
+    assert run(work) == [f"{tmp_path}/pipe gets no events to its reader: cannot use the pipe: Operation not permitted"]

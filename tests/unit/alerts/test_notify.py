@@ -15,6 +15,7 @@ from relevo.alerts import notify
 from relevo.alerts.notify import Notifier
 from relevo.host.processes import run_command
 from relevo.model import GlobalDefs, Script
+from tests.unit.said import Heard
 
 OWN = {"script_user": "root"} if os.geteuid() == 0 else {}
 """Scripts run as the user that runs the tests."""
@@ -29,17 +30,17 @@ def script(folder: Path, name: str, body: str) -> Script:
 
 def run(*jobs: tuple[Script | None, tuple[str, ...]], limit_s: float = 5.0, **globals_: object) -> tuple[Notifier, list[str]]:
     """Run scripts to their end; return the notifier and what it logged."""
-    lines: list[str] = []
+    lines = Heard()
 
     async def work() -> Notifier:
-        notifier = Notifier(lambda text, level: lines.append(f"{level} {text}"))
+        notifier = Notifier(lines)
         notifier.configure(GlobalDefs(**{**OWN, **globals_}))  # type: ignore[arg-type]
         for one, arguments in jobs:
             notifier.run("VI_1", one, *arguments)
         await notifier.flush(limit_s)
         return notifier
 
-    return asyncio.run(work()), lines
+    return asyncio.run(work()), [line.removeprefix("VI_1 has a script that failed: ") for line in lines]
 
 
 def alive(pid: int) -> bool:
@@ -75,7 +76,7 @@ def test_scripts_of_different_subjects_do_not_wait_for_each_other(tmp_path: Path
     )
 
     async def work() -> int:
-        notifier = Notifier(lambda text, level: None)
+        notifier = Notifier(Heard())
         notifier.configure(GlobalDefs(**OWN, script_timeout_s=10))  # type: ignore[arg-type]
         for name in "abc":
             notifier.run(name, meet, name)
@@ -126,12 +127,12 @@ def test_the_log_says_why_a_script_failed(tmp_path: Path) -> None:
     good = script(tmp_path, "good", "exit 0")
     notifier, lines = run(*((s, ()) for s in (failing, dying, not_executable, no_program, missing, null, good)))
     assert lines == [
-        f"4 script {tmp_path}/failing: exited with status 3",
-        f"4 script {tmp_path}/dying: ended by signal 9",
-        f"4 script {tmp_path}/plain: not run: Permission denied",
-        f"4 script {tmp_path}/no-program: not run: Exec format error",
-        f"4 script {tmp_path}/missing: not run: No such file or directory",
-        f"4 script {tmp_path}/fail\0ing: not run: embedded null byte",
+        f"script {tmp_path}/failing: exited with status 3",
+        f"script {tmp_path}/dying: ended by signal 9",
+        f"script {tmp_path}/plain: not run: Permission denied",
+        f"script {tmp_path}/no-program: not run: Exec format error",
+        f"script {tmp_path}/missing: not run: No such file or directory",
+        f"script {tmp_path}/fail\0ing: not run: embedded null byte",
     ]
     assert notifier.failed == 6
 
@@ -141,7 +142,7 @@ def test_a_script_that_runs_too_long_is_ended_with_its_children_and_the_next_one
     hanging = script(tmp_path, "hanging", f"sleep 60 & echo $! $$ > {pids}; wait")
     after = script(tmp_path, "after", f"echo ran > {out}")
     notifier, lines = run((hanging, ()), (after, ()), script_timeout_s=0.2)
-    assert lines == [f"4 script {tmp_path}/hanging: killed: it ran longer than 0.2 s"]
+    assert lines == [f"script {tmp_path}/hanging: killed: it ran longer than 0.2 s"]
     assert notifier.failed == 1
     assert out.read_text() == "ran\n"
     assert wait_until(lambda: not any(alive(int(pid)) for pid in pids.read_text().split()))
@@ -152,7 +153,7 @@ def test_a_script_that_ignores_term_is_killed(tmp_path: Path, monkeypatch: pytes
     pid = tmp_path / "pid"
     stubborn = script(tmp_path, "stubborn", f"trap '' TERM; echo $$ > {pid}; while :; do sleep 0.05; done")
     _, lines = run((stubborn, ()), script_timeout_s=0.2)
-    assert lines == [f"4 script {tmp_path}/stubborn: killed: it ran longer than 0.2 s"]
+    assert lines == [f"script {tmp_path}/stubborn: killed: it ran longer than 0.2 s"]
     assert not alive(int(pid.read_text()))
 
 
@@ -194,8 +195,8 @@ def test_a_flush_that_gives_up_ends_the_script(tmp_path: Path) -> None:
     number = int(pid.read_text())
     assert notifier.failed == 2
     assert lines == [
-        f"4 script {tmp_path}/hanging: ended: it still ran when the daemon stopped",
-        f"4 script {tmp_path}/after: not run: the daemon stops",
+        f"script {tmp_path}/hanging: ended: it still ran when the daemon stopped",
+        f"script {tmp_path}/after: not run: the daemon stops",
     ]
     try:
         assert wait_until(lambda: not alive(number), 1.0)
@@ -209,7 +210,7 @@ def test_scripts_beyond_the_queue_limit_are_dropped_and_counted(tmp_path: Path, 
     one = script(tmp_path, "one", "exit 0")
     notifier, lines = run(*((one, ()) for _ in range(5)))
     assert notifier.failed == 2
-    assert lines == [f"4 script {tmp_path}/one: not run: 3 others are waiting"] * 2
+    assert lines == [f"script {tmp_path}/one: not run: 3 others are waiting"] * 2
 
 
 def test_an_idle_notifier_runs_the_next_script(tmp_path: Path) -> None:
@@ -217,7 +218,7 @@ def test_an_idle_notifier_runs_the_next_script(tmp_path: Path) -> None:
     one = script(tmp_path, "one", f"echo $1 >> {out}")
 
     async def work() -> None:
-        notifier = Notifier(lambda text, level: None)
+        notifier = Notifier(Heard())
         notifier.configure(GlobalDefs(**OWN))
         for number in range(3):
             notifier.run("VI_1", one, str(number))
@@ -248,7 +249,7 @@ def test_a_script_runs_as_the_user_that_it_names_or_else_as_the_script_user(tmp_
 def test_a_user_that_does_not_exist_runs_nothing() -> None:
     notifier, lines = run((Script(("/bin/true",), user="no-such-user"), ()))
     assert notifier.failed == 1
-    assert lines[0].startswith("4 script /bin/true: not run: no such user or group:")
+    assert lines[0].startswith("script /bin/true: not run: no such user or group:")
 
 
 @pytest.mark.usefixtures("as_root")
@@ -258,7 +259,45 @@ def test_a_script_that_others_can_write_is_refused_only_under_script_security(tm
     Path(open_.argv[0]).chmod(0o777)
     notifier, lines = run((open_, ()), enable_script_security=True)
     assert not out.exists()
-    assert lines == [f"4 script {tmp_path}/open: not run: {tmp_path}/open can be written by others than root"]
+    assert lines == [f"script {tmp_path}/open: not run: {tmp_path}/open can be written by others than root"]
     notifier, lines = run((open_, ()))
     assert out.read_text() == "ran\n"
     assert notifier.failed == 0
+
+
+def shell(text: str) -> Script:
+    return Script(("/bin/sh", "-c", text))
+
+
+def test_a_failure_has_the_last_words_of_its_script_as_text() -> None:
+    _, lines = run((shell(r"yes | head -c 999998 >&2; printf 'token\033[2J expired\n\n' >/dev/stderr; exit 1"), ()))
+    assert lines == [r"script /bin/sh: exited with status 1: token\x1b[2J expired"]
+
+
+def test_what_a_script_leaves_behind_may_go_on_writing_when_the_daemon_has_ended(tmp_path: Path) -> None:
+    os.mkfifo(tmp_path / "go")
+    os.mkfifo(tmp_path / "done")
+    run((shell(f"(read x <{tmp_path}/go; head -c 200000 /dev/zero >&2; echo $? >{tmp_path}/done) &"), ()))
+    (tmp_path / "go").write_text("\n")
+    assert (tmp_path / "done").read_text() == "0\n"
+
+
+def test_a_failure_is_a_condition_until_the_next_state_or_until_the_file_has_the_script_no_more() -> None:
+    heard, failing = Heard(), shell("exit 1")
+
+    async def work() -> None:
+        notifier = Notifier(heard)
+        notifier.configure(GlobalDefs(**OWN))
+        for subject in ("VI_1", "VI_2", "VI_3"):
+            notifier.run(subject, failing)
+            notifier.run(subject, shell("exit 0"))  # notify, after notify_master
+        notifier.begin("VI_3")  # while its scripts still wait
+        await notifier.flush(5.0)
+        assert sorted(line.split()[0] for line in heard.held) == ["VI_1", "VI_2"]
+        notifier.begin("VI_1")
+        notifier.keep_failures_of({failing})
+        assert [line.split()[0] for line in heard.held] == ["VI_2"]
+        notifier.keep_failures_of(set())
+        assert heard.held == []
+
+    asyncio.run(work())

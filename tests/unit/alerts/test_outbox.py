@@ -81,7 +81,7 @@ def test_mails_arrive_in_order_and_once_and_leave_the_disk(tmp_path: Path) -> No
             await until(lambda: box.delivered == 8, "eight mails")
         assert inbox.subjects == labelled(*"abcdefgh")
         assert on_disk(tmp_path) == 0
-        assert log.lines == [("SMTP alert successfully sent.", 6)] * 8
+        assert log == ["SMTP alert successfully sent."] * 8
         assert (inbox.envelopes[0].mail_from, inbox.envelopes[0].rcpt_tos) == ("relevo@example.com", ["admin@example.com"])
         assert b"body of a\r\n" in inbox.raw[0]
 
@@ -94,7 +94,7 @@ def test_what_has_waited_for_the_server_comes_as_one_mail(tmp_path: Path, closed
         box, log = outbox(tmp_path, closed_port)
         for number in range(30):
             queue(box, server_alert(f"VS{number}", "RS", False, "TCP_CHECK", "timeout"))
-        await until(lambda: any("not sent" in text for text, _ in log.lines), "a failure")
+        await until(lambda: any("not sent" in text for text in log), "a failure")
         async with mail_server(inbox, closed_port.port):
             await until(lambda: box.delivered == 30, "thirty alerts")
         first = "Realserver RS of virtual server VS0 - DOWN"
@@ -196,7 +196,7 @@ def test_mails_wait_for_a_server_that_is_down_and_keep_their_order(tmp_path: Pat
             async with mail_server(inbox, port):
                 await until(lambda: box.delivered == 3, "three mails")
             assert inbox.subjects == labelled("a", "b", "c")
-            postponed = [line for line, level in log.lines if level == 4]
+            postponed = [line for line in log if "not sent" in line]
             assert postponed[0].startswith("SMTP alert not sent (127.0.0.1:")
             assert postponed[0].endswith("trying again in 0.05 s, 2 waiting")
 
@@ -228,7 +228,9 @@ def test_a_mail_that_the_server_will_never_take_is_dropped_alone(tmp_path: Path)
             await until(lambda: box.delivered == 2, "two mails")
         assert inbox.subjects == labelled("a", "c")
         assert (box.delivered, box.dropped, on_disk(tmp_path)) == (2, 1, 0)
-        assert ("SMTP alert dropped: 550 we do not like it", 4) in log.lines
+        assert "SMTP alert dropped: 550 we do not like it" in log
+        assert log.held == [], "a later one was accepted"
+        assert "mails are refused, and lost: 550 we do not like it" in log
 
     run(test())
 
@@ -277,7 +279,7 @@ def test_a_new_run_sends_what_the_former_one_left_and_then_its_own(tmp_path: Pat
             box.recover()
             send(box, "c")
             await until(lambda: box.delivered == 3, "three mails")
-            assert log.lines[0] == ("2 queued alerts of a former run are sent now", 6)
+            assert log[0] == "2 queued alerts of a former run are sent now"
         assert inbox.subjects == labelled("a", "b", "c")
 
     run(former())
@@ -313,7 +315,7 @@ def test_a_disk_error_is_logged_once_and_the_mails_are_sent(tmp_path: Path) -> N
             box, log = outbox(tmp_path / "mail", server)
             send(box, "a")
             send(box, "b")
-            assert log.lines == [("mail queue: Not a directory; alerts are kept in memory", 4)]
+            assert log == ["mail queue: Not a directory; alerts are kept in memory"]
             await until(lambda: box.delivered == 2, "both mails")
         assert inbox.subjects == labelled("a", "b")
 

@@ -130,7 +130,7 @@ def test_one_whom_the_server_will_never_know_is_named_once(tmp_path: Path) -> No
             box, log = outbox(tmp_path, server, recipients=(DAY, NIGHT))
             send(box, "a", "b")
             await until(lambda: box.delivered == 2, "both")
-        assert log.lines.count((f"{NIGHT} gets no SMTP alerts: 550 no such user", 4)) == 1
+        assert log.count(f"mails to {NIGHT} are refused, and lost: 550 no such user") == 1
         assert (box.waiting, box.last_error) == (0, f"{NIGHT}: 550 no such user")
 
     run(test())

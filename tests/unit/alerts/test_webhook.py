@@ -90,7 +90,7 @@ def test_an_alert_is_one_request_with_words_for_a_chat_and_parts_for_a_program(t
             "alerts": [{"subject": "VRRP Instance VI_1 - Entering MASTER state", "body": "=> …"}],
         }
         assert receiver.heads[0].startswith("POST /hook?key=1 HTTP/1.1\r\nHost: 127.0.0.1:")
-        assert log.lines == [("Webhook alert successfully sent.", 6)]
+        assert log == ["Webhook alert successfully sent."]
         assert list(tmp_path.iterdir()) == []
 
     run(test())
@@ -177,7 +177,7 @@ def test_what_would_be_refused_again_is_dropped_alone(tmp_path: Path) -> None:
             queue(box, Alert("b", ""))
             await until(lambda: box.delivered == 1, "the second")
         assert (receiver.subjects, box.dropped) == (["a", "b"], 1)
-        assert log.lines[0] == ("Webhook alert dropped: status 400", 4)
+        assert log[:2] == ["Webhook alert dropped: status 400", "webhook alerts are refused, and lost: status 400"]
 
     run(test())
 

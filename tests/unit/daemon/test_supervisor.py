@@ -205,7 +205,7 @@ def test_what_was_started_ends_in_reverse_and_a_failure_on_the_way_keeps_nothing
 
     async def work() -> list[type]:
         supervisor = supervisor_in(tmp_path)
-        monkeypatch.setattr(supervisor, "log", lambda text, severity=0: lines.append(text))
+        monkeypatch.setattr(supervisor, "log", lambda text, *_: lines.append(text))
         for part in supervisor.parts.values():
             monkeypatch.setattr(part, "end", fails(part))
         assert await _stopped(supervisor) == EXIT_FAILED

@@ -16,7 +16,6 @@ import os
 import socket
 import time
 from collections import deque
-from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -31,8 +30,10 @@ from relevo.errors import HostError
 from relevo.host.files.files import read_password
 from relevo.host.processes.fork import how_it_ended
 from relevo.machines.events import Log
+from relevo.machines.said import Hold, Incident, Release, Say, own_fault
 from relevo.model import Mail
 from relevo.model.configuration import is_url
+from relevo.model.problems import MAILS, WEBHOOK_ALERTS, Kind, Mishap, mails_to
 from relevo.observe.snapshot import MailSnapshot
 from relevo.severity import Severity
 from relevo.wire.framing import decoder
@@ -46,12 +47,12 @@ RESTART_S: Final = 5.0
 class Mailbox:
     """Starts the mail process when it is needed, and gives it the alerts. ``folder`` is that of the queue."""
 
-    def __init__(self, folder: Path, log: Callable[[str, int], None]) -> None:
+    def __init__(self, folder: Path, say: Say) -> None:
         for kind in (FromWorker, ToWorker):
             decoder(kind)  # before the fork: it is in memory once
         self.router_id = ""
         self._folder = folder
-        self._log = log
+        self._say = say
         self._mail = Mail()
         self._number = 0
         self._unstored: deque[Post] = deque()
@@ -65,7 +66,10 @@ class Mailbox:
 
     def configure(self, mail: Mail, router_id: str) -> None:
         """Use these recipients and this server from now on."""
-        self._mail = mail
+        former, self._mail = self._mail, mail
+        if former != mail:  # whoever is gone from the file misses no alert
+            ways = {MAILS, *(mails_to(_bare(who)) for who in mail.recipients)} if mail.recipients and mail.server else set()
+            self._say(Release(Kind.ALERTS_LOST, but=frozenset(ways | ({WEBHOOK_ALERTS} if mail.webhook else set()))))
         self.router_id = router_id or socket.gethostname()
         if self._process is not None:
             self._process.channel.send(Settings(self._mail, self.router_id))
@@ -83,9 +87,8 @@ class Mailbox:
             return
         if len(self._unstored) >= MAX_UNSTORED:
             if not self._lost:
-                self._log(
-                    f"SMTP alert dropped: {MAX_UNSTORED} wait for the mail process; further ones are only counted", Severity.ERROR
-                )
+                text = f"SMTP alert dropped: {MAX_UNSTORED} wait for the mail process; further ones are only counted"
+                self._say(Incident(text, severity=Severity.ERROR, kind=Mishap.LOST))
             self._lost += 1
             return
         self._number += 1
@@ -139,7 +142,7 @@ class Mailbox:
 
     async def _run(self, process: Process) -> None:
         """Take what the process says until it has ended. Count what it did; start another one if something waits."""
-        await process.listen(partial(self._take, process), lambda text: self._log(f"mail process: {text}", Severity.ERROR))
+        await process.listen(partial(self._take, process), lambda text: self._say(own_fault("mail process", text)))
         if self._stopping:  # all is said, but a thread of it may wait for a name server
             process.kill()
         status = await end_of(process.pid)
@@ -159,8 +162,8 @@ class Mailbox:
                     self._unstored.popleft()
             case Count():
                 self._count = message
-            case Log(text=text, severity=severity):
-                self._log(text, severity)
+            case Log() | Hold() | Release():
+                self._say(message)
             case WantSecret(what=what):
                 process.channel.send(self._secret(what))
 
@@ -180,8 +183,16 @@ class Mailbox:
         return Secret(what, text)
 
     def _start_later(self, why: str) -> None:
-        self._log(f"mail process {why}: next try in {RESTART_S:g} s", Severity.ERROR)
+        # It is said again if the next one fails too.
+        self._say(
+            Hold(Kind.PROCESS_SILENT, "process mail", f"mail process {why}: next try in {RESTART_S:g} s", lasts_s=2 * RESTART_S)
+        )
         self._restart = asyncio.get_running_loop().call_later(RESTART_S, self._start)
+
+
+def _bare(recipient: str) -> str:
+    """Return the address in ``Name <address>``, without the library for mails, which this process does not have in memory."""
+    return recipient.rpartition("<")[2].rstrip(">").strip()
 
 
 def _sum(former: MailSnapshot, present: MailSnapshot) -> MailSnapshot:

@@ -10,6 +10,7 @@ from relevo.alerts.dispatch import Dispatcher
 from relevo.alerts.fifo import Fifos
 from relevo.alerts.notify import Notifier
 from relevo.daemon.balancer.messages import ShutdownNotice
+from relevo.daemon.files import named
 from relevo.daemon.mail.mailbox import Mailbox
 from relevo.daemon.part import Daemon, Part
 from relevo.model import Configuration
@@ -26,9 +27,9 @@ class AlertsPart(Part):
 
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)
-        self.mailbox = Mailbox(daemon.options.state / "mail", daemon.log)
-        self._notifier = Notifier(daemon.log)
-        self._fifos = Fifos(daemon.log)
+        self.mailbox = Mailbox(daemon.options.state / "mail", self.say)
+        self._notifier = Notifier(self.say)
+        self._fifos = Fifos(self.say)
         self.dispatcher = Dispatcher(self.mailbox, self._notifier, self._fifos, daemon.record.add)
 
     def match(self, configuration: Configuration) -> None:
@@ -38,6 +39,8 @@ class AlertsPart(Part):
             self.mailbox.recover()
         else:
             self.dispatcher.repeat_states()
+        if self._notifier.holds_failures:
+            self._notifier.keep_failures_of({script for script, _, _ in named.scripts(configuration)})
 
     def hear(self, news: object) -> None:
         match news:

@@ -22,9 +22,9 @@ from relevo.daemon.mail import ROLE
 from relevo.daemon.mail.messages import Count, Finish, Post, Secret, Secrets, Settings, Stored, ToWorker, WantSecret
 from relevo.errors import ConfigurationError
 from relevo.host.processes.landlock import OWN, READ
-from relevo.machines.events import Log
+from relevo.machines.said import Incident, limited
+from relevo.model.problems import Mishap
 from relevo.observe.snapshot import MailSnapshot
-from relevo.severity import Severity
 
 if TYPE_CHECKING:  # the supervisor imports this module, and needs nothing of the queues
     from relevo.alerts.outbox import Outbox
@@ -41,8 +41,9 @@ def serve(folder: Path, sock: socket.socket) -> None:
     certificates = ((Path(path), READ) for name in CERTIFICATES if (path := os.environ.get(name)))
     refused = confinement.confine(ROLE, ((folder, OWN), *certificates))
     channel: AsyncChannel[ToWorker] = AsyncChannel(sock, ToWorker, worker=True)
-    for problem in (*lacking, *refused):
-        channel.send(Log(problem, Severity.WARNING))
+    channel.send(limited("mail", refused))
+    for problem in lacking:
+        channel.send(Incident(problem, kind=Mishap.NOT_WRITTEN))
     asyncio.run(Mailer(channel).run())
 
 
@@ -75,9 +76,9 @@ class Mailer:
 
         self.channel = channel
         self.mail = MailOutbox(
-            Spool(Path(), former=(former.SUFFIX, former.as_stored)), self._log, partial(self._secret, "password"), self._report
+            Spool(Path(), former=(former.SUFFIX, former.as_stored)), channel.send, partial(self._secret, "password"), self._report
         )
-        self.webhook = WebhookOutbox(Spool(Path(), ".webhook"), self._log, partial(self._secret, "webhook"), self._report)
+        self.webhook = WebhookOutbox(Spool(Path(), ".webhook"), channel.send, partial(self._secret, "webhook"), self._report)
         self._outboxes = (self.mail, self.webhook)
         self._secrets: dict[Secrets, asyncio.Queue[Secret]] = {"password": asyncio.Queue(), "webhook": asyncio.Queue()}
         self._used_at = 0.0
@@ -156,9 +157,6 @@ class Mailer:
         return MailSnapshot(
             waiting=outbox.waiting, delivered=outbox.delivered, dropped=outbox.dropped, last_error=outbox.last_error
         )
-
-    def _log(self, text: str, severity: int) -> None:
-        self.channel.send(Log(text, Severity(severity)))
 
     async def _secret(self, what: Secrets) -> str:
         self.channel.send(WantSecret(what))

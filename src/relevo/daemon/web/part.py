@@ -28,10 +28,11 @@ from relevo.daemon.web import ENTRY, worker
 from relevo.daemon.web.messages import ApiAnswer, ApiCall, FromWorker, Shown, ToWorker
 from relevo.errors import NoAnswer
 from relevo.host.sockets.web_sockets import WebSockets
+from relevo.machines.said import hold_if
 from relevo.model import Configuration
 from relevo.model.certificate import Certificate
+from relevo.model.problems import Kind, Level
 from relevo.model.web import Web
-from relevo.severity import Severity
 
 BOTH: Final = (schema.Connections, schema.Access)
 """Requests that read or change, as their arguments say."""
@@ -55,12 +56,17 @@ def refusal(request: Request, web: Web | None) -> str:
 class WebPart(WorkerPart[ToWorker]):
     """Opens what the worker serves, answers it, and counts for its charts."""
 
+    missed = Level.WARNING
     entry, says, hears = ENTRY, FromWorker, ToWorker
 
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)
         self._declared: Web | None = None
-        self._sockets = WebSockets(partial(daemon.log, severity=Severity.ERROR))
+        self._sockets = WebSockets()
+        self._unopened: list[str] = []
+        self._said = ""
+        # The last certificate that worked, with its key. In no process's memory: every other worker is a copy of this one.
+        self._former_certificate = os.memfd_create("relevo-web", os.MFD_CLOEXEC)
         self._turns = Turns()
         self._answering: set[asyncio.Task[None]] = set()
         self._sampling: asyncio.Task[None] | None = None
@@ -72,19 +78,30 @@ class WebPart(WorkerPart[ToWorker]):
 
     def _follow(self, declared: Web | None) -> None:
         self._declared = declared
-        self._sockets.match(declared)
+        self._unopened = self._sockets.match(declared)
+        self._look_at_sockets()
         if declared is not None and self._sampling is None:
             self._sampling = asyncio.create_task(self.daemon.record.sample(self.daemon.snapshot), name="samples")
         elif declared is None and self._sampling is not None:
             self._sampling.cancel()
             self._sampling = None
 
+    def _look_at_sockets(self) -> None:
+        """Hold what nobody can reach. A virtual address is away on purpose while another node is master."""
+        instances = self.daemon.configuration.vrrp_instances
+        virtual = {vip.address for instance in instances for vip in (*instance.addresses, *instance.excluded_addresses)}
+        foreign = (place.address for place in self._sockets.elsewhere() if place.address not in virtual)
+        why = "; ".join([*self._unopened, *(f"{address} is no address of this node" for address in foreign)])
+        if why != self._said:
+            self._said = why
+            self.say(hold_if(Kind.WEB_FAILS, "web listen", why))
+
     def inherits(self) -> list[int]:
-        return [sock.fileno() for sock in self._sockets.present.values()]
+        return [self._former_certificate, *(sock.fileno() for sock in self._sockets.present.values())]
 
     def body(self) -> Callable[[socket.socket], None]:
         assert self._declared is not None
-        return partial(worker.serve, self._declared, self._sockets.present)
+        return partial(worker.serve, self._declared, self._sockets.present, self._former_certificate)
 
     def depends_on(self) -> object:
         """Return the sockets, and what tells other tokens and certificates.
@@ -124,6 +141,7 @@ class WebPart(WorkerPart[ToWorker]):
 
     async def snapshot(self) -> Mapping[str, Any]:
         """Return the state of the worker, and the certificate that it shows."""
+        self._look_at_sockets()  # an address may come later than the daemon
         fields = await super().snapshot()
         return {**fields, "web_certificate": self._shown} if fields else fields
 

@@ -16,6 +16,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from relevo.api.schema import Request, limit_s
 from relevo.daemon import confinement
@@ -29,11 +30,11 @@ from relevo.host.files.files import read_password
 from relevo.host.files.tls_files import MAX_FILE, first_certificate
 from relevo.host.files.watched_files import read_beginning
 from relevo.host.files.written_text import has_mark
-from relevo.machines.events import Log
+from relevo.machines.said import Incident, hold_if, limited
 from relevo.model import Endpoint
 from relevo.model.certificate import Certificate
+from relevo.model.problems import Kind, Mishap
 from relevo.model.web import Web
-from relevo.severity import Severity
 
 if TYPE_CHECKING:
     from relevo.web.serving import Serving
@@ -75,6 +76,27 @@ def read_files(web: Web) -> Files:
             cause = _fault_of(web.certificate, web.key) or error.strerror or error
             problems.append(f"web: certificate {web.certificate}: {cause}")
     return Files(token(web.read_token), token(web.write_token), context, shown, tuple(problems))
+
+
+def with_former_certificate(files: Files, web: Web, former: int) -> Files:
+    """Keep a certificate that works in the file ``former``, which outlives this process; for one that does not, take that.
+
+    A renewal that has lost its key must not take the metrics away, by which somebody would hear of it.
+    """
+    try:
+        if not web.certificate or files.certificate is not None:
+            content = b"\n".join(read_beginning(file, MAX_FILE) or b"" for file in (web.certificate, web.key) if file)
+            os.ftruncate(former, os.pwrite(former, content, 0))
+            return files
+        kept = read_files(Web(certificate=f"/proc/self/fd/{former}"))
+    finally:
+        os.close(former)
+    if kept.certificate is None:
+        return files
+    certificate = replace(kept.certificate, name=web.certificate)
+    return replace(
+        files, context=kept.context, certificate=certificate, problems=(*files.problems, "the former certificate serves")
+    )
 
 
 def _fault_of(*files: str) -> str:
@@ -120,11 +142,11 @@ class _Lines(logging.Handler):
         """Send a line."""
         error = record.exc_info[1] if record.exc_info else None
         text = f"{record.getMessage().strip()}: {type(error).__name__}: {error}" if error else record.getMessage()
-        self._channel.send(Log(text, Severity.WARNING))
+        self._channel.send(Incident(text, kind=Mishap.LEFT_OUT))
 
 
-def serve(web: Web, sockets: Mapping[Endpoint | str, socket.socket], sock: socket.socket) -> None:
-    """Run the worker; ``sockets`` are those at which it listens."""
+def serve(web: Web, sockets: Mapping[Endpoint | str, socket.socket], former: int, sock: socket.socket) -> None:
+    """Run the worker; ``sockets`` are those at which it listens. ``former``: see ``with_former_certificate``."""
     os.nice(NICENESS)  # what is imported here takes half a second
     from relevo.web.access import Access
     from relevo.web.app import Application
@@ -132,14 +154,14 @@ def serve(web: Web, sockets: Mapping[Endpoint | str, socket.socket], sock: socke
 
     channel: AsyncChannel[ToWorker] = AsyncChannel(sock, ToWorker, worker=True)
     logging.getLogger().addHandler(_Lines(channel))
-    files, link = read_files(web), Link(channel)
+    files, link = with_former_certificate(read_files(web), web, former), Link(channel)
     application = Application(link, keepalived_metrics=web.keepalived_metrics)
     by_token, trusted = Access(files.read_token, files.write_token, web.host_names), Access(trusted=True)
     tcp = [listener for place, listener in sockets.items() if isinstance(place, Endpoint)]
     unix = [listener for place, listener in sockets.items() if isinstance(place, str)]  # the mode of the file says who may
     serving = Serving([(tcp, application.guarded(by_token), files.context), (unix, application.guarded(trusted), None)])
-    for problem in [*files.problems, *confinement.confine(ROLE)]:  # nothing can be imported from here on
-        channel.send(Log(problem, Severity.WARNING))
+    channel.send(hold_if(Kind.WEB_FAILS, "web block", "; ".join(files.problems), ask="relevo check"))
+    channel.send(limited("web", confinement.confine(ROLE)))  # nothing can be imported from here on
     libc.settle_memory()
     gc.set_threshold(50_000)  # a snapshot of ten thousand servers is that many objects, and none of them is garbage yet
     channel.send(Shown(files.certificate))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import os
 import pwd
@@ -157,3 +158,17 @@ def private_directory(path: Path) -> Path:
     if not stat.S_ISDIR(status.st_mode) or status.st_uid != os.geteuid() or status.st_mode & 0o022:
         raise HostError(f"{path} is not a directory that only this user can write to", hint="remove it, or name another one")
     return path.absolute()
+
+
+def why_unwritable(folder: Path) -> str:
+    """Return why nothing can be written into a folder, without writing; empty if no reason is to be seen."""
+    try:
+        disk = os.statvfs(folder)
+    except OSError as error:
+        return f"{folder}: {error.strerror}"
+    if disk.f_flag & os.ST_RDONLY:
+        return f"{folder}: {os.strerror(errno.EROFS)}"
+    # What is left for root alone does not count: the queue of alerts has another user. Some file systems count nothing.
+    if (disk.f_blocks and not disk.f_bavail) or (disk.f_files and not disk.f_favail):
+        return f"{folder}: {os.strerror(errno.ENOSPC)}"
+    return "" if os.access(folder, os.W_OK) else f"{folder}: {os.strerror(errno.EACCES)}"

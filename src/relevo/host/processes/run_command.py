@@ -21,6 +21,7 @@ import msgspec
 from relevo.errors import HostError
 from relevo.host import libc
 from relevo.host.processes import privileges
+from relevo.host.processes.last_words import LastWords
 from relevo.host.processes.scripts import TO_OPEN, Command, Identity
 from relevo.octets import bytes_of
 
@@ -55,7 +56,12 @@ class CommandResult(msgspec.Struct, frozen=True):
 
 
 async def run_command(
-    argv: Sequence[str], *, limit_s: float, identity: Identity | None = None, starting: asyncio.Semaphore | None = None
+    argv: Sequence[str],
+    *,
+    limit_s: float,
+    identity: Identity | None = None,
+    starting: asyncio.Semaphore | None = None,
+    stderr: int = asyncio.subprocess.DEVNULL,
 ) -> CommandResult:
     """Run ``argv`` to its end; ``argv[0]`` is a path. Arguments reach the program as they are.
 
@@ -66,10 +72,23 @@ async def run_command(
         return _open_once(argv[0].removeprefix(TO_OPEN).strip())
     try:
         async with starting or contextlib.nullcontext():
-            process = await _start(argv, identity, asyncio.subprocess.DEVNULL)
+            process = await _start(argv, identity, asyncio.subprocess.DEVNULL, stderr)
     except HostError as error:
         return not_started(str(error))
     return await _wait(process, limit_s)
+
+
+async def failure_of(command: Command, limit_s: float) -> str:
+    """Run a command; return why it failed, with the last line of its standard error, or nothing if it did not."""
+    try:
+        words = LastWords()
+    except OSError as error:
+        return not_started(error.strerror or str(error)).reason
+    try:
+        result = await run_command(command.argv, limit_s=limit_s, identity=command.identity, stderr=words.end)
+    finally:
+        line = await words.close()
+    return f"{result.reason}: {line}" if line and not result.succeeded else result.reason
 
 
 async def output_of(command: Command, limit_s: float) -> bytes:
@@ -97,14 +116,16 @@ async def output_of(command: Command, limit_s: float) -> bytes:
     return output
 
 
-async def _start(argv: Sequence[str], identity: Identity | None, stdout: int) -> asyncio.subprocess.Process:
+async def _start(
+    argv: Sequence[str], identity: Identity | None, stdout: int, stderr: int = asyncio.subprocess.DEVNULL
+) -> asyncio.subprocess.Process:
     """Start a command; ``HostError`` says why that is not possible."""
     try:
         return await asyncio.create_subprocess_exec(
             *map(bytes_of, argv),
             stdin=asyncio.subprocess.DEVNULL,
             stdout=stdout,
-            stderr=asyncio.subprocess.DEVNULL,
+            stderr=stderr,
             start_new_session=True,  # and with it a process group of its own, by which ``end_session`` reaches its children
             **credentials(identity),
         )

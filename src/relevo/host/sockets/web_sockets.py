@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+import errno
 import socket
-from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -20,12 +20,12 @@ QUEUE: Final = 128
 class WebSockets:
     """What a ``web`` block asks for. A reload leaves the sockets open that it still wants, so that nobody is turned away."""
 
-    def __init__(self, log: Callable[[str], None]) -> None:
+    def __init__(self) -> None:
         self.present: dict[Endpoint | str, socket.socket] = {}  # by address and port, or by path
-        self._log = log
 
-    def match(self, web: Web | None) -> None:
-        """Open what is wanted and not open, and close the rest. What cannot be opened is logged, and tried again next time."""
+    def match(self, web: Web | None) -> list[str]:
+        """Open what is wanted and not open, and close the rest. Return why some cannot be opened: the next call tries again."""
+        problems = []
         declared: tuple[Endpoint | str, ...] = () if web is None else (*web.listen, *web.sockets)
         for place in [place for place in self.present if place not in declared]:
             self._close(place)
@@ -34,12 +34,26 @@ class WebSockets:
                 try:
                     self.present[place] = private_listener(Path(place)) if isinstance(place, str) else _listen(place)
                 except HostError as error:
-                    self._log(f"web: {error}")
+                    problems.append(str(error))
+        return problems
+
+    def elsewhere(self) -> list[Endpoint]:
+        """Return the places whose address this host does not have now, as far as it says (``ip_nonlocal_bind``)."""
+        return [place for place in self.present if isinstance(place, Endpoint) and not _is_here(place.address)]
 
     def _close(self, place: Endpoint | str) -> None:
         self.present.pop(place).close()
         if isinstance(place, str):
             Path(place).unlink(missing_ok=True)
+
+
+def _is_here(address: str) -> bool:
+    try:
+        with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_STREAM) as sock:
+            sock.bind((address, 0))
+    except OSError as error:
+        return error.errno != errno.EADDRNOTAVAIL
+    return True
 
 
 def _listen(endpoint: Endpoint) -> socket.socket:
