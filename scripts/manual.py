@@ -26,7 +26,7 @@ STATUSES = (
     (0, "Success."),
     (1, "It failed, or no daemon answers. relevo diff, fmt --check and cluster status: there is a difference."),
     (2, "Wrong usage, or a missing argument in the configuration. relevo diff: a file cannot be read."),
-    (3, "relevo status: something is wrong, and clients do not feel it."),
+    (3, "relevo status: something is wrong, and clients do not feel it. With --plugin, 0 to 3 are those of monitoring plugins."),
     (4, "The configuration cannot run, or cannot be read. relevo status: clients feel what is wrong."),
     (5, "The configuration has findings."),
     (6, "The configuration has findings about security. relevo run: it cannot be read."),

@@ -165,7 +165,8 @@ class Dispatcher:
         if found is None or (self._quorums.get(service) is up and not stopping):
             return
         self._quorums[service] = up
-        self._record(EventKind.SERVICE, service, "UP" if up else "DOWN", f"weight {weight} of quorum {found.quorum}", "")
+        why = Reason(Why.WEIGHT_OF_QUORUM, (str(weight), str(found.quorum)))
+        self._record(EventKind.SERVICE, service, "UP" if up else "DOWN", why, "")
         self._fifos.services(f"VS {service} {'UP' if up else 'DOWN'}")
         self._notifier.begin(spelled(service))
         self._notifier.run(spelled(service), found.quorum_up if up else found.quorum_down)

@@ -152,6 +152,9 @@ class Why(enum.StrEnum):
     CHANGES_OFTEN = "changes_often", "its state has changed {} times or more within {}"
     IN_ALL = "in_all", "{} ({} in all)"
     SHOWN_BY = "shown_by", "{}; shown by {}"
+    # -- events
+    WEIGHT_OF_QUORUM = "weight_of_quorum", "weight {} of quorum {}"
+    VERSION = "version", "version {}, {}"
     # -- what holds other reasons together
     TEXT = "text", "{}"
     """The words of somebody else: a system, a server, an administrator."""

@@ -47,7 +47,7 @@ def preferred(accepted: str) -> str:
 
 
 SPANISH: Final[dict[str, str]] = {
-    # -- states of events
+    # -- events
     "done": "hecho",
     "refused": "rechazado",
     "failed": "fallido",
@@ -58,6 +58,8 @@ SPANISH: Final[dict[str, str]] = {
     "restarted": "reiniciado",
     "in sync": "sincronizado",
     "not in sync": "sin sincronizar",
+    "weight {} of quorum {}": "peso {}, con quórum {}",
+    "version {}, {}": "versión {}, {}",
     # -- the plan of a reload
     "whether clients notice it is not known": "no se sabe si los clientes lo notan",
     "clients notice nothing of it": "los clientes no notan nada",
