@@ -91,9 +91,9 @@ def route_alert(prefix: str, announced: bool, reason: str) -> Alert:
 
 def director_alert(name: str, heard: bool, reason: str) -> Alert:
     """Return the alert for another director of the cluster."""
+    why = f"\n\nReason: {reason}" if reason else ""
     if heard:
-        return Alert(f"Director {name} - HEARD", "=> It can take over again <=")
-    why = f"\n{reason}" if reason else ""
+        return Alert(f"Director {name} - HEARD", f"=> It can take over again <={why}")
     return Alert(f"Director {name} - SILENT", f"=> If this node fails, it may not take over <={why}")
 
 

@@ -17,8 +17,19 @@ MAX_TEXT: Final = 160
 MAX_MASTERS: Final = 8
 """Instances that a message names as master, each with ``MAX_NAME`` bytes."""
 MAX_NAME: Final = 24
+MAX_DEPARTURES: Final = 4
+"""Reasons that a message gives for virtual routers that were given up."""
 MAX_HELLO: Final = 1400
 """Longest message: it fits an Ethernet frame."""
+
+
+class Departure(msgspec.Struct, frozen=True, array_like=True):
+    """Why a director gave up virtual routers that it has not been master of since. Clocks differ: so it says how long ago."""
+
+    routers: bytes
+    """Their VRIDs, a byte each."""
+    why: Reason
+    ago_s: float
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True):
@@ -47,6 +58,10 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     """The first of the instances that are master there."""
     why: Reason | None = None
     """The worst problem as a value, if a message has room for it."""
+    departures: tuple[Departure, ...] = ()
+    """The latest first, as far as a message has room for them."""
+    ending: Reason | None = None
+    """Why the daemon ends, from the beginning of a stop on."""
 
 
 def shortened(text: str, length: int) -> str:

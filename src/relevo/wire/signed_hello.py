@@ -27,8 +27,13 @@ _decode = msgspec.msgpack.Decoder(Hello).decode
 def encode(hello: Hello, key: bytes, sender: str, receiver: str) -> bytes:
     """Return the message from one address to another."""
     body = _encode(hello)
-    if len(body) > MAX_HELLO - _TAG:  # the only field without a limit of its own; ``worst`` says the same in words
-        body = _encode(replace(hello, why=None))
+    # Reasons have no limit of their own. That of the worst problem goes first: ``worst`` says the same in words.
+    while len(body) > MAX_HELLO - _TAG and (hello.why or hello.departures or hello.ending):
+        if hello.why:
+            hello = replace(hello, why=None)
+        else:
+            hello = replace(hello, departures=hello.departures[:-1], ending=hello.ending if hello.departures else None)
+        body = _encode(hello)
     return _tag(body, key, sender, receiver) + body
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import msgspec
 from msgspec.structs import replace
 
-from relevo.model.reason import Reason, Why
-from relevo.wire.hello import MAX_HELLO, MAX_MASTERS, MAX_NAME, MAX_NAMED, MAX_TEXT, Hello, shortened
+from relevo.model.reason import Reason, Why, in_words
+from relevo.wire.hello import MAX_HELLO, MAX_MASTERS, MAX_NAME, MAX_NAMED, MAX_TEXT, Departure, Hello, shortened
 from relevo.wire.signed_hello import decode, encode
 
 ENDS = ("10.0.0.1", "10.0.0.2")
@@ -28,10 +28,16 @@ def test_the_longest_message_fits_a_frame() -> None:
 def test_a_message_of_a_former_release_is_read_and_later_fields_are_passed_over() -> None:
     nothing = bytes(32)
     assert decode(nothing + msgspec.msgpack.encode(FIRST), b"", *ENDS) == Hello(*FIRST)
-    later = (*FIRST, "ok", 0, "", ("VI_1",), None, "something new")
+    later = (*FIRST, "ok", 0, "", ("VI_1",), None, (), None, "something new")
     assert decode(nothing + msgspec.msgpack.encode(later), b"", *ENDS) == Hello(*FIRST, "ok", 0, "", ("VI_1",))
 
 
 def test_a_text_is_cut_between_characters() -> None:
     assert shortened("short", 5) == "short"
     assert shortened("señales que siguen", 7) == "señ…"
+
+
+def test_long_reasons_are_left_out_the_oldest_first() -> None:
+    departures = tuple(Departure(bytes([number]), in_words("x" * 500), 1.0) for number in (1, 2, 3, 4))
+    sent = encode(Hello("lb1", 1.0, 1, departures=departures, ending=in_words("stopped")), b"", "a", "b")
+    assert decode(sent, b"", "a", "b") == Hello("lb1", 1.0, 1, departures=departures[:2], ending=in_words("stopped"))

@@ -16,13 +16,14 @@ from relevo.model import Configuration, ServerOrder, ServiceKey
 from relevo.model.access import AccessPart, Listings
 from relevo.model.table import SyncState
 from relevo.node.balancer.bgp import Drained, RouteChanged
-from relevo.node.balancer.cluster import Standing
+from relevo.node.balancer.cluster import Parting, Standing
 from relevo.node.balancer.effects import ServerFound, ServiceFound
 from relevo.node.balancer.inputs import Input, Leave, Masters, Orders, UseConfiguration
 from relevo.node.balancer.shields import ShieldChanged
 from relevo.node.director.effects import DirectorChanged, LocalAddresses
 from relevo.node.director.observation import Observation, PlaneReady, Synced
 from relevo.observe.snapshot import BalancerSnapshot
+from relevo.wire.hello import Hello
 
 
 class Start(msgspec.Struct, frozen=True):
@@ -41,12 +42,15 @@ class Start(msgspec.Struct, frozen=True):
     orders: tuple[ServerOrder, ...] = ()
     left: bool = False
     removed: frozenset[ServiceKey] | None = None
+    parting: Parting = Parting()
+    """For the first hello already: it may be the one for which a successor waits."""
 
     def inputs(self) -> Iterator[Input]:
         """Yield what a balancer must hear before its first configuration, to go on where the former one was."""
         yield Masters(self.masters)
         yield from self.observed
         yield Orders(self.orders)
+        yield self.parting
         if self.local is not None:
             yield LocalAddresses(self.local, frozenset())
         if self.left:
@@ -60,6 +64,13 @@ class ShutdownNotice(msgspec.Struct, frozen=True, tag=True):
     """The balancer is stopping; ``services`` are those with ``omega``, whose down-notifiers must run, with their live servers."""
 
     services: dict[str, tuple[str, ...]]
+
+
+class HelloTaken(msgspec.Struct, frozen=True, tag=True):
+    """The latest hello of the director at ``address``."""
+
+    address: str
+    hello: Hello
 
 
 class Report(Answer, frozen=True, tag=True):
@@ -106,6 +117,7 @@ FromWorker = (
     | RouteChanged
     | ShieldChanged
     | DirectorChanged
+    | HelloTaken
     | Drained
     | Synced
     | ShutdownNotice
@@ -167,5 +179,6 @@ ToWorker = (
     | LocalAddresses
     | Masters
     | Standing
+    | Parting
     | PlaneRestarted
 )

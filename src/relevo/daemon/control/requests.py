@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import signal
 import time
 from functools import singledispatch
 from socket import gethostname
@@ -18,10 +20,13 @@ from relevo.daemon.director.part import DirectorPart
 from relevo.daemon.mail.part import AlertsPart
 from relevo.daemon.part import Daemon
 from relevo.errors import ControlError, NoAnswer, RelevoError, UnknownName
-from relevo.model import ServerMode
+from relevo.model import Configuration, ServerMode
 from relevo.model.access import Listings
+from relevo.model.process import PlaneAtStop
+from relevo.model.reason import Reason, Why
 from relevo.node.recorder.file import written
 from relevo.observe.history import EventKind
+from relevo.observe.names import is_same
 from relevo.observe.snapshot import Snapshot
 from relevo.octets import in_one_line
 from relevo.severity import Severity
@@ -45,6 +50,32 @@ async def handle(daemon: Daemon, request: Request) -> Any:
     why = in_one_line(request.reason) if isinstance(request, schema.Server) else ""
     _account(daemon, what, "done", f"{request.by}: {why}" if why else request.by)
     return found
+
+
+async def reload_for(daemon: Daemon, who: str) -> None:
+    """Reload for something that waits for no answer, such as a signal. The log and the events say how it went."""
+    with contextlib.suppress(RelevoError):
+        await handle(daemon, schema.Reload(by=who))
+
+
+def take_signal(daemon: Daemon, number: signal.Signals) -> None:
+    """Reload or stop, and keep that it was for a signal. The event loop does not say who has sent it."""
+    who = Reason(Why.SIGNAL, (number.name,))
+    if number is signal.SIGHUP:
+        daemon.begin(reload_for(daemon, str(who)), "reload")
+    else:
+        _stop_for(daemon, who)
+        _account(daemon, "stop", "done", str(who))
+
+
+def _stop_for(daemon: Daemon, who: Reason | str, at_stop: PlaneAtStop | None = None) -> None:
+    if not daemon.stopping:
+        daemon.find(DirectorPart).causes.end(who)
+    daemon.stop(at_stop)
+
+
+def _who(request: Request) -> str:
+    return in_one_line(person(request.by))
 
 
 @singledispatch
@@ -123,7 +154,7 @@ async def _plan(request: schema.Plan, daemon: Daemon) -> schema.ReloadPlan:
 
 @answer.register
 async def _stop(request: schema.Stop, daemon: Daemon) -> schema.Done:
-    daemon.stop(request.plane)
+    _stop_for(daemon, _who(request), request.plane)
     return schema.Done()
 
 
@@ -143,7 +174,7 @@ async def _test_alert(_: schema.TestAlert, daemon: Daemon) -> schema.Done:
 @answer.register
 async def _server(request: schema.Server, daemon: Daemon) -> schema.ServersSet:
     orders = daemon.find(BalancerPart).orders
-    return schema.ServersSet(orders.give(request, daemon.configuration, in_one_line(person(request.by))))
+    return schema.ServersSet(orders.give(request, daemon.configuration, _who(request)))
 
 
 @answer.register
@@ -180,9 +211,16 @@ async def _sync(request: schema.Sync, daemon: Daemon) -> schema.SyncReport:
 # -- planned hand-over --------------------------------------------------------------------------------------------------
 
 
+def _instance_named(name: str, configuration: Configuration) -> str:
+    """Return the instance that a name in any spelling means: one member stands for a sync group, which goes together."""
+    meant = [instance.name for instance in configuration.vrrp_instances if is_same(name, instance.name)]
+    meant += [member for group in configuration.sync_groups if is_same(name, group.name) for member in group.members]
+    return name if name in meant or not meant else meant[0]  # of two that differ by their case alone, the one that is written
+
+
 @answer.register
 async def _failover(request: schema.Failover, daemon: Daemon) -> schema.HandedOver:
-    instance = request.instance
+    instance = _instance_named(request.instance, daemon.configuration)
     director, balancer = daemon.find(DirectorPart), daemon.find(BalancerPart)
     known = [each.name for each in daemon.configuration.vrrp_instances]
     if instance == BGP and BGP not in known and daemon.configuration.bgp is not None:
@@ -199,5 +237,5 @@ async def _failover(request: schema.Failover, daemon: Daemon) -> schema.HandedOv
     if instance not in director.masters:
         raise ControlError(f"{instance} is not master here: ask the node that is")
     await balancer.complete_sync()
-    await director.hand_over(instance)
+    await director.hand_over(instance, _who(request))
     return schema.HandedOver(True)

@@ -5,13 +5,15 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 from mmap import mmap
 from pathlib import Path
 from typing import Any, Final
 
+from relevo.daemon.control.kept_events import Recovered
 from relevo.daemon.director import ENTRY, worker
+from relevo.daemon.director.causes import Causes
 from relevo.daemon.director.messages import FromWorker, LinkMade, Start, ToWorker
 from relevo.daemon.messages import Rehearse, Reload
 from relevo.daemon.part import Daemon, Steps
@@ -25,7 +27,7 @@ from relevo.host.processes import systemd
 from relevo.machines.said import Symptom
 from relevo.model import Configuration
 from relevo.model.problems import Kind
-from relevo.node.director.effects import InstanceChanged, LocalAddresses, SessionChanged
+from relevo.node.director.effects import DirectorChanged, InstanceChanged, LocalAddresses, SessionChanged
 from relevo.node.director.observation import HandOverRequested, Observation, PlaneReady, Synced
 from relevo.node.recorder.tape import SIZE
 from relevo.observe.history import EventKind
@@ -46,6 +48,7 @@ class DirectorPart(WorkerPart[ToWorker]):
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)
         self.recording = memoryview(mmap(-1, SIZE))  # of all its workers: it outlives them
+        self.causes = Causes(daemon)
         self.masters: set[str] = set()
         self.handed_over: set[str] = set()
         self._mastery_changed = asyncio.Event()
@@ -72,6 +75,7 @@ class DirectorPart(WorkerPart[ToWorker]):
     def match(self, configuration: Configuration) -> Steps:
         """Pass a configuration on, with the keys that it names."""
         self._tell_systemd()
+        self.causes.configure(configuration)
         keys = keys_in(configuration.advert_key_files())
         return self.ask(lambda number: Reload(number, configuration, keys))
 
@@ -90,6 +94,8 @@ class DirectorPart(WorkerPart[ToWorker]):
             case Synced(synced=synced):
                 self._synced = synced
                 self.send(news)
+            case Recovered(transitions=transitions, death=death):
+                self.causes.recover(transitions, death)
 
     def take(self, message: Any) -> None:
         """Remember what a successor needs, and tell the others."""
@@ -100,6 +106,9 @@ class DirectorPart(WorkerPart[ToWorker]):
                     self.handed_over.discard(name)
                 self._mastery_changed.set()
                 self._tell_systemd()
+                message = self.causes.of_instance(message)
+            case DirectorChanged():
+                message = self.causes.of_director(message)
             case LocalAddresses(placed=placed):
                 self._placed = placed
             case LinkMade(name=name):
@@ -107,6 +116,10 @@ class DirectorPart(WorkerPart[ToWorker]):
             case SessionChanged(name=name, up=up):
                 self.daemon.record.add(EventKind.BFD, name, "UP" if up else "DOWN")
         self.daemon.tell(message)
+
+    async def snapshot(self) -> Mapping[str, Any]:
+        fields = await super().snapshot()
+        return {**fields, "director": self.causes.of_snapshot(fields["director"])} if "director" in fields else fields
 
     def _allow_ipv6(self, link: str) -> None:
         """Let a link have the IPv6 addresses that it is for, as keepalived does: net.ipv6.conf.default may forbid them."""
@@ -147,8 +160,9 @@ class DirectorPart(WorkerPart[ToWorker]):
 
     # -- planned hand-over -------------------------------------------------------------------------------------
 
-    async def hand_over(self, instance: str) -> None:
-        """Have another node take an instance over; ``ControlError`` if none does."""
+    async def hand_over(self, instance: str, who: str) -> None:
+        """Have another node take an instance over, because ``who`` asks for it; ``ControlError`` if none does."""
+        self.causes.hand_over(instance, who)
         self.send(HandOverRequested(instance))
         try:
             async with asyncio.timeout(HAND_OVER_S):
@@ -156,6 +170,7 @@ class DirectorPart(WorkerPart[ToWorker]):
                     self._mastery_changed.clear()
                     await self._mastery_changed.wait()
         except TimeoutError:
+            self.causes.stay()
             text = f"no other node took {instance} over within {HAND_OVER_S:g} s: it is still master here"
             raise ControlError(text) from None
         self.handed_over.add(instance)

@@ -15,6 +15,7 @@ from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
+from relevo.daemon.control.requests import reload_for
 from relevo.daemon.part import Daemon, Part
 from relevo.host.files.watched_files import FileWatcher, read_beginning
 from relevo.host.files.written_text import as_utf_8
@@ -121,7 +122,7 @@ class ScheduledReload(Part):
             except OSError as error:
                 self.say(Incident(f"reload_time_file {path} cannot be removed: {error.strerror}", kind=Mishap.NOT_WRITTEN))
         self.daemon.log("The time of reload_time_file has come", Severity.NOTICE)
-        self.daemon.begin(self.daemon.reload(), "reload")
+        self.daemon.begin(reload_for(self.daemon, "reload_time_file"), "reload")
 
 
 def reload_time(line: str, now: float) -> float | str:

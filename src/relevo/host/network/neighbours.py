@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import contextlib
+import errno
+from collections.abc import Callable
 
 from relevo.host.network.netlink import ROUTE, NetlinkSocket
 from relevo.wire import neighbours
-from relevo.wire.netlink import Malformed
+from relevo.wire.netlink import Malformed, Message
 
 
 class Neighbours:
@@ -15,12 +17,34 @@ class Neighbours:
     def __init__(self) -> None:
         self._socket: NetlinkSocket | None = None
 
-    def probe(self, link: int, address: str) -> None:
-        """Ask a neighbour, if he is one. Without it, the kernel only takes longer to notice that he has gone."""
+    def probe(self, link: int, address: str, *, on_link: bool = False) -> None:
+        """Ask a neighbour, if he is one, or is known to be ``on_link``. An entry that an administrator has set stays as it is.
+
+        Without it, the kernel only takes longer to notice that he has gone.
+        """
         with contextlib.suppress(OSError, Malformed):
-            if self._socket is None:
-                self._socket = NetlinkSocket(ROUTE)
-            number = self._socket.next_sequence()
-            if neighbours.is_learnt(self._socket.converse(neighbours.ask(number, link, address), number)):
-                number = self._socket.next_sequence()
-                self._socket.converse(neighbours.probe(number, link, address), number)
+            state = self._state(link, address)
+            if state & neighbours.LEARNT:
+                self._converse(neighbours.probe, link, address)
+            elif on_link and state in (0, neighbours.FAILED):
+                self._converse(neighbours.resolve, link, address)
+
+    def has_answered(self, link: int, address: str) -> bool | None:
+        """Return whether a neighbour has answered a probe; ``None`` while that is not known."""
+        with contextlib.suppress(OSError, Malformed):
+            return {neighbours.REACHABLE: True, neighbours.FAILED: False}.get(self._state(link, address))
+        return None
+
+    def _state(self, link: int, address: str) -> int:
+        try:
+            return neighbours.state_of(self._converse(neighbours.ask, link, address))
+        except OSError as error:
+            if error.errno != errno.ENOENT:
+                raise
+            return 0
+
+    def _converse(self, request: Callable[[int, int, str], bytes], link: int, address: str) -> list[Message]:
+        if self._socket is None:
+            self._socket = NetlinkSocket(ROUTE)
+        number = self._socket.next_sequence()
+        return self._socket.converse(request(number, link, address), number)

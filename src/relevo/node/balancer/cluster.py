@@ -27,7 +27,7 @@ from relevo.model.problems import Kind, Mishap
 from relevo.model.reason import Reason
 from relevo.model.table import Desired, ServiceState
 from relevo.node.director.effects import DirectorChanged
-from relevo.wire.hello import MAX_MASTERS, MAX_NAME, MAX_NAMED, MAX_TEXT, Hello, shortened
+from relevo.wire.hello import MAX_MASTERS, MAX_NAME, MAX_NAMED, MAX_TEXT, Departure, Hello, shortened
 
 HELLO_S: Final = 1.0
 """Seconds between two messages."""
@@ -51,6 +51,13 @@ class Standing(msgspec.Struct, frozen=True, tag=True):
     worst: str = ""
     why: Reason | None = None
     """The worst one as a value."""
+
+
+class Parting(msgspec.Struct, frozen=True, tag=True):
+    """What this node has ``left``: VRIDs, why, and when. ``ending`` is why its daemon ends."""
+
+    left: tuple[tuple[bytes, Reason, float], ...] = ()
+    ending: Reason | None = None
 
 
 class SendHello(msgspec.Struct, frozen=True):
@@ -146,6 +153,7 @@ class Cluster(msgspec.Struct):
     silent: dict[str, tuple[str, float]] = msgspec.field(default_factory=dict)
     """Directors that should be heard: each with its name, if that is known, and since when it is silent."""
     standing: Standing = Standing()
+    parting: Parting = Parting()
     refused: Counter[str] = msgspec.field(default_factory=Counter)
     _lost: dict[str, Peer] = msgspec.field(default_factory=dict)  # former peers, whose messages stay old
     _announces_differing: bool = False
@@ -213,7 +221,15 @@ class Cluster(msgspec.Struct):
         self._next_at = max(self._next_at + HELLO_S, now)  # a process that was stopped says one hello, and not all that it missed
         self._number += 1
         self.rate, self._counted = max(0, self.connections - self._counted) / HELLO_S, self.connections
-        return [*self._tell_of_silent(now), *self._forget_lost(now), SendHello(self._hello(announced, masters))]
+        return [*self._tell_of_silent(now), *self._forget_lost(now), SendHello(self._hello(announced, masters, now))]
+
+    def part(self, parting: Parting, announced: Sequence[str], masters: Iterable[str], now: float) -> list[SendHello]:
+        """Say at once why this node leaves: its successor takes over within a skew time, and sends an alert."""
+        is_news, self.parting = parting != self.parting, parting
+        if self._next_at is None or not is_news:
+            return []
+        self._number += 1
+        return [SendHello(self._hello(announced, masters, now))]
 
     def _tell_of_silent(self, now: float) -> list[DirectorChanged]:
         """Tell of each director that has just been silent for long enough, or that was never heard."""
@@ -236,7 +252,7 @@ class Cluster(msgspec.Struct):
             for address, peer in lost.items()
         ]
 
-    def _hello(self, announced: Sequence[str], masters: Iterable[str]) -> Hello:
+    def _hello(self, announced: Sequence[str], masters: Iterable[str], now: float) -> Hello:
         """Return the next message, cut to what it has room for."""
         return Hello(
             name=self.name,
@@ -252,6 +268,8 @@ class Cluster(msgspec.Struct):
             worst=shortened(self.standing.worst, MAX_TEXT),
             masters=tuple(shortened(name, MAX_NAME) for name in sorted(masters)[:MAX_MASTERS]),
             why=self.standing.why,  # beside the words, for releases that read no values
+            departures=tuple(Departure(routers, why, now - at) for routers, why, at in self.parting.left),
+            ending=self.parting.ending,
         )
 
     def hear(self, address: str, message: Hello | str, now: float) -> list[Effect]:

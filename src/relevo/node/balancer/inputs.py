@@ -12,7 +12,7 @@ from relevo.model import Configuration, ServerOrder
 from relevo.model.bgp import BgpRoute
 from relevo.model.table import Operation, ServiceState
 from relevo.node.balancer.checks import CheckKey
-from relevo.node.balancer.cluster import Standing
+from relevo.node.balancer.cluster import Parting, Standing
 from relevo.node.director.effects import LocalAddresses
 from relevo.node.director.observation import Observation
 from relevo.wire.hello import Hello
@@ -106,4 +106,5 @@ Input = (
     | OthersKnown
     | HelloHeard
     | Standing
+    | Parting
 )

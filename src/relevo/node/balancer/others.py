@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import ClassVar
 
-from relevo.node.balancer.cluster import Cluster, Standing
+from relevo.node.balancer.cluster import Cluster, Parting, Standing
 from relevo.node.balancer.effects import Effect
 from relevo.node.balancer.inputs import HelloHeard, Input, OthersKnown, TableMatched
 from relevo.node.balancer.services import Services
@@ -14,7 +14,7 @@ from relevo.node.balancer.services import Services
 class Others:
     """Keeps the ``cluster`` up to date. ``presence`` returns what this node announces, and which instances are master here."""
 
-    INPUTS: ClassVar[tuple[type, ...]] = (HelloHeard, OthersKnown, Standing, TableMatched)
+    INPUTS: ClassVar[tuple[type, ...]] = (HelloHeard, OthersKnown, Parting, Standing, TableMatched)
 
     def __init__(
         self, cluster: Cluster, services: Services, presence: Callable[[], tuple[Sequence[str], frozenset[str]]]
@@ -30,6 +30,8 @@ class Others:
                 return self.cluster.hear(address, said, now)
             case OthersKnown(addresses=addresses):
                 self.cluster.await_others(addresses, now)
+            case Parting():
+                return self.cluster.part(observed, *self._presence(), now)
             case Standing():
                 self.cluster.standing = observed
             case TableMatched(observed=states) if self._services.configuration.directors.addresses:

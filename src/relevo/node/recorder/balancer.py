@@ -22,6 +22,7 @@ from relevo.model.table import AddService, Desired, EditService, Operation, Serv
 from relevo.node.balancer.balancer import Balancer
 from relevo.node.balancer.bgp import RouteChanged
 from relevo.node.balancer.checks import CheckKey, CheckRunner
+from relevo.node.balancer.cluster import Parting
 from relevo.node.balancer.effects import Effect
 from relevo.node.balancer.inputs import HelloHeard, Input, Leave, ProbeFinished, TableMatched, UseConfiguration
 from relevo.node.balancer.table import reconcile
@@ -127,7 +128,9 @@ class BalancerRecorder(Recorder):
             case TableMatched():
                 return self._seen(observed)
             case HelloHeard(said=msgspec.Struct() as hello):  # its number is another one each second
-                return replace(observed, said=replace(hello, number=0, connections=0))
+                return replace(observed, said=replace(hello, number=0, connections=0, departures=()))
+            case Parting():  # it is passed on, and decides nothing
+                return None
             case Leave(back=back):
                 self._leaves = not back
         return observed

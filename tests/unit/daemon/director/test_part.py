@@ -11,9 +11,9 @@ import pytest
 from relevo.daemon.director.part import DirectorPart
 from relevo.host.files.keys import Key
 from relevo.model import AuthHmac, Configuration, HmacKey, VrrpInstance
+from relevo.model.reason import in_words
 from relevo.node.director.effects import InstanceChanged
 from tests.unit.daemon.house import House, Told
-from tests.unit.reasons import because
 
 
 def test_a_reload_and_the_question_what_it_would_do_come_with_the_keys_of_the_new_file(tmp_path: Path) -> None:
@@ -48,16 +48,16 @@ def start_of(part: DirectorPart) -> Any:
 def test_what_was_handed_over_stays_so_until_it_is_taken_back_or_master_again(how: str, tmp_path: Path) -> None:
     async def work() -> None:
         part = DirectorPart(House(tmp_path, Trackers()))
-        part.take(InstanceChanged("V", "MASTER", 150, because("")))
-        handing = asyncio.create_task(part.hand_over("V"))
+        part.take(InstanceChanged("V", "MASTER", 150, in_words("")))
+        handing = asyncio.create_task(part.hand_over("V", "anna"))
         await asyncio.sleep(0)
-        part.take(InstanceChanged("V", "BACKUP", 150, because("")))
+        part.take(InstanceChanged("V", "BACKUP", 150, in_words("")))
         await handing
         assert start_of(part).handed_over == {"V"}
         if how == "taken back":
             part.take_back("V")
         else:
-            part.take(InstanceChanged("V", "MASTER", 150, because("")))
+            part.take(InstanceChanged("V", "MASTER", 150, in_words("")))
         assert start_of(part).handed_over == set()
 
     asyncio.run(work())

@@ -204,6 +204,7 @@ def test_a_time_that_passes_while_a_configuration_is_read_is_not_lost(tmp_path):
         told = Story(path)
         told.now = NOW + 2
         told.match(time_file=str(path))
+        await asyncio.wait_for(told.house.reloaded.wait(), 10)
         assert told.house.reloads == 1
         assert not path.exists()
         await told.scheduled.end()

@@ -1,0 +1,157 @@
+"""Why a master went, as far as the node that took over can know it.
+
+Adverts tell two things apart: the master gave it up (priority 0), or it fell silent. The cause behind that is the last value of
+the reason, and gets better with what is heard later. Each line takes the place of those above it:
+
+    from                        gave it up                          was silent
+    adverts alone               handed over, stopped, or a fault    died, or is cut off
+    ARP, neighbour discovery                                        its host answers, or does not
+    ICMP, for unicast peers     no program there takes adverts      the same
+    hellos of ``directors``     its own words                       its own words; its daemon kept running; it was cut off
+
+keepalived and former releases have no words of their own: the lines above remain. Times are monotonic.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from relevo.model.reason import Reason, Why
+from relevo.node.balancer.cluster import LOST_S, SILENT_S
+from relevo.octets import in_one_line
+from relevo.wire.hello import MAX_NAME, Hello, shortened
+
+TAKEOVERS: Final = (Why.MASTER_SILENT, Why.MASTER_GAVE_UP, Why.MASTER_LOWER)
+"""Kinds of the reasons for which a router takes over from another one."""
+OF_THE_NETWORK: Final = (Why.SILENT_UNTOLD, Why.GAVE_UP_UNTOLD, Why.HOST_GONE, Why.HOST_THERE, Why.DAEMON_GONE)
+"""Causes that are known without a hello, the best one last."""
+EVIDENCE_S: Final = 30.0
+"""Seconds after a takeover in which the network says something of it: later the host may have been switched off."""
+LATE_S: Final = 1.0
+"""Seconds by which a master may note its departure after the takeover: a hand-over ends with the successor's first advert."""
+
+
+class Amended(msgspec.Struct, frozen=True):
+    """The takeover of ``instance`` had the ``former`` reason, and has a better one."""
+
+    instance: str
+    former: Reason
+    reason: Reason
+
+
+class _Heard(msgspec.Struct, frozen=True):
+    hello: Hello
+    at: float
+
+
+class _Unexplained(msgspec.Struct):
+    """A takeover of which more may be heard. ``director`` is the address of the master's hellos, if it sends any."""
+
+    reason: Reason
+    router_id: int
+    at: float
+    director: str
+
+
+def master_of(reason: Reason) -> str:
+    """Return the address of the master that a reason of ``TAKEOVERS`` is about."""
+    return str(reason.values[0])
+
+
+def cause_of(reason: Reason) -> Reason:
+    """Return why that master fell silent, or gave it up."""
+    cause = reason.values[-1]
+    assert isinstance(cause, Reason)
+    return cause
+
+
+class Takeovers:
+    """The last takeover of each instance, as long as its cause is open, and the last hello of each director."""
+
+    def __init__(self) -> None:
+        self._open: dict[str, _Unexplained] = {}
+        self._heard: dict[str, _Heard] = {}
+        self._masters: dict[str, tuple[str, float]] = {}  # by instance: who said last that it is master, and when
+
+    def begin(self, instance: str, router_id: int, reason: Reason, now: float) -> Reason:
+        """Note that an instance has become master; return its reason with what is known already."""
+        self._open.pop(instance, None)
+        if reason.kind not in (Why.MASTER_SILENT, Why.MASTER_GAVE_UP):
+            return reason
+        silence_s = float(str(reason.values[1]).removesuffix(" s")) if reason.kind == Why.MASTER_SILENT else 0.0
+        takeover = _Unexplained(reason, router_id, now, self._director_of(instance, master_of(reason), now - silence_s))
+        if (last := self._heard.get(takeover.director)) is not None:
+            if (words := _own_words(last, takeover)) is not None:
+                return _with_cause(reason, words)
+            # It may have lived for an interval after its last advert, which is less than two thirds of any silence.
+            if last.at > now - silence_s / 3:
+                return _with_cause(reason, Reason(Why.DAEMON_THERE))
+        self._open[instance] = takeover
+        return reason
+
+    def _director_of(self, instance: str, master: str, last_advert_at: float) -> str:
+        """Return where the hellos of a master come from: adverts may have another address, such as a link-local one."""
+        if master in self._heard:
+            return master
+        director, said_at = self._masters.get(shortened(instance, MAX_NAME), ("", 0.0))
+        return director if last_advert_at - said_at <= LOST_S else ""
+
+    def hear(self, director: str, hello: Hello, now: float) -> list[Amended]:
+        """Take the hello of another director."""
+        before, heard = self._heard.get(director), _Heard(hello, now)
+        self._heard[director] = heard
+        self._masters = {name: said for name, said in self._masters.items() if said[0] != director or now - said[1] <= LOST_S}
+        self._masters |= dict.fromkeys(hello.masters, (director, now))
+        amended = []
+        for instance, takeover in list(self._open.items()):
+            if before is None or takeover.director != director:
+                continue
+            is_same_daemon = hello.started_at == before.hello.started_at
+            cause = _own_words(heard, takeover)
+            if cause is None and is_same_daemon and takeover.reason.kind == Why.MASTER_SILENT:
+                cause = Reason(Why.WAS_CUT_OFF if now - before.at > SILENT_S else Why.DAEMON_THERE)
+            if cause is not None:
+                amended.append(Amended(instance, takeover.reason, _with_cause(takeover.reason, cause)))
+            if cause is not None or not is_same_daemon:
+                del self._open[instance]
+        return amended
+
+    def learn(self, master: str, cause: Why, now: float) -> list[Amended]:
+        """Take what the network says of the host of a former master: a cause of ``OF_THE_NETWORK``."""
+        amended = []
+        for instance, takeover in self._open.items():
+            former = takeover.reason
+            if master_of(former) != master or now - takeover.at > EVIDENCE_S:
+                continue
+            fits = former.kind == Why.MASTER_SILENT or cause is Why.DAEMON_GONE  # one that gave it up was there to do so
+            if fits and OF_THE_NETWORK.index(cause) > OF_THE_NETWORK.index(cause_of(former).kind):
+                takeover.reason = _with_cause(former, Reason(cause))
+                amended.append(Amended(instance, former, takeover.reason))
+        return amended
+
+    def ending_of(self, director: str) -> Reason | None:
+        """Return why the daemon of a director has ended, if its last hello said so."""
+        last = self._heard.get(director)
+        return _harmless(last.hello.ending) if last is not None and last.hello.ending is not None else None
+
+
+def _own_words(heard: _Heard, takeover: _Unexplained) -> Reason | None:
+    """Return why a director says that it left this virtual router. What happened to it after the takeover is not its cause."""
+    for departure in heard.hello.departures:
+        if takeover.router_id in departure.routers and heard.at - departure.ago_s <= takeover.at + LATE_S:
+            return _harmless(departure.why)
+    # A daemon that ends gives up at once what it has. One that was silent before had another cause.
+    is_near = takeover.reason.kind == Why.MASTER_GAVE_UP and abs(heard.at - takeover.at) <= LOST_S
+    return _harmless(heard.hello.ending) if is_near and heard.hello.ending is not None else None
+
+
+def _with_cause(reason: Reason, cause: Reason) -> Reason:
+    return Reason(reason.kind, (*reason.values[:-1], cause))
+
+
+def _harmless(reason: Reason) -> Reason:
+    """Return the words of another host so that they stay a part of one line of a log or a mail."""
+    values = (in_one_line(value) if isinstance(value, str) else _harmless(value) for value in reason.values)
+    return Reason(in_one_line(reason.kind), tuple(values))

@@ -1,0 +1,116 @@
+"""Every way in which a master can go has its own words on the node that takes over, also the next morning."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from relevo.api import schema
+from relevo.api.client import ask
+from relevo.lab.cluster import Cluster
+from tests.netns.conftest import FILES, Article, wait_for_state, wait_until
+
+pytestmark = [pytest.mark.slow]
+
+
+def relevo(cluster: Cluster, on: int, *words: str) -> str:
+    argv = [sys.executable, "-m", "relevo", *words, "--run-dir", str(cluster.run_dir(cluster.topology.directors[on]))]
+    return subprocess.run(argv, capture_output=True, text=True, check=False, timeout=60).stdout
+
+
+def pair(article: Article, folder: Path, *, hellos: bool) -> Cluster:
+    head = "global_defs {\n    directors 192.168.6.250 192.168.6.251" if hellos else "global_defs {"
+    for file in map(Path, FILES):
+        (folder / file.name).write_text(file.read_text().replace("global_defs {", head, 1))
+    cluster = article(tuple(str(folder / Path(file).name) for file in FILES), speed_up=5.0)
+    master, backup = cluster.topology.directors
+
+    def knows_master() -> bool:
+        seen = cluster.snapshot(backup)
+        heard = not hellos or any(director.masters for director in seen.balancer.directors)
+        return heard and seen.director.instances[0].master_address == master.address
+
+    wait_until(knows_master, 10, "the backup has heard the master")
+    return cluster
+
+
+def handed_over(cluster: Cluster) -> None:
+    ask(cluster.run_dir(cluster.topology.directors[0]), schema.Failover("VI_1", by="anna"))
+
+
+def stopped(cluster: Cluster) -> None:
+    cluster.stop_director(cluster.topology.directors[0])
+
+
+def supervisor_killed(cluster: Cluster) -> None:
+    os.kill(cluster.snapshot(cluster.topology.directors[0]).pid, signal.SIGKILL)
+
+
+def all_killed(cluster: Cluster) -> None:
+    os.killpg(os.getpgid(cluster.snapshot(cluster.topology.directors[0]).pid), signal.SIGKILL)
+
+
+def crashed(cluster: Cluster) -> None:
+    cluster.crash_director(cluster.topology.directors[0])
+
+
+def crashed_and_back(cluster: Cluster) -> None:
+    crashed(cluster)
+    wait_for_state(cluster, cluster.topology.directors[1], "MASTER")
+    cluster.revive_director(cluster.topology.directors[0])
+
+
+def unplugged_and_back(cluster: Cluster) -> None:
+    master, backup = cluster.topology.directors
+    cluster.stage.set_link(master, connected=False)
+    wait_for_state(cluster, backup, "MASTER")
+    cluster.stage.set_link(master, connected=True)
+
+
+def frozen_and_back(cluster: Cluster) -> None:
+    master, backup = cluster.topology.directors
+    group = os.getpgid(cluster.snapshot(master).pid)
+    os.killpg(group, signal.SIGSTOP)
+    try:
+        wait_until(lambda: bool(cluster.snapshot(backup).balancer.silent_directors), 10, "its hellos are missed")
+    finally:
+        os.killpg(group, signal.SIGCONT)
+
+
+FULL = pytest.mark.full
+WAYS = [
+    pytest.param(handed_over, True, "gave it up: handed over by anna"),
+    pytest.param(crashed, False, "s: its host does not answer either", marks=FULL),
+    pytest.param(all_killed, False, "s: its host answers: its daemon died", marks=FULL),
+    pytest.param(stopped, False, "gave it up: it was handed over, was stopped, or has a fault", marks=FULL),
+    pytest.param(stopped, True, "gave it up: stopped by the signal SIGTERM", marks=FULL),
+    pytest.param(supervisor_killed, True, "gave it up: its daemon was killed, or crashed", marks=FULL),
+    pytest.param(crashed_and_back, True, "s: its daemon was killed, or crashed", marks=FULL),
+    pytest.param(unplugged_and_back, True, "s: it went into FAULT: interface eth0 is down", marks=FULL),
+    pytest.param(frozen_and_back, True, "s: it is back, and its daemon never ended", marks=FULL),
+]
+
+
+@pytest.mark.parametrize(("way", "hellos", "words"), WAYS)
+def test_the_other_node_says_how_the_master_went(
+    article: Article, tmp_path: Path, way: Callable[[Cluster], None], hellos: bool, words: str
+) -> None:
+    cluster = pair(article, tmp_path, hellos=hellos)
+    backup = cluster.topology.directors[1]
+    way(cluster)
+    wait_until(lambda: words in str(cluster.snapshot(backup).director.instances[0].took_over), 15, words)
+    for command in (("status",), ("explain", "VI_1"), ("events", "VI_1")):
+        assert words in relevo(cluster, 1, *command)
+    if words.startswith("gave it up"):  # the others are found out after the mail has left
+        wait_until(lambda: any(words in str(mail) for mail in cluster.inbox(backup)), 10, "the mail says it")
+
+    cluster.stop_director(backup)
+    cluster.start_director(backup)
+    wait_until(lambda: words in relevo(cluster, 1, "explain", "VI_1"), 10, "the next daemon knows it")
+    assert words in relevo(cluster, 1, "events", "--since", "1h", "--kind", "instance")

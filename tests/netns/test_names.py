@@ -1,0 +1,142 @@
+"""Every name that any output prints is understood by every command that takes names.
+
+The names are harvested from what a running daemon writes, by their looks: nothing here asks the program what it calls things.
+"""
+
+from __future__ import annotations
+
+import re
+import socket
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from relevo.api import schema
+from relevo.api.client import ask
+from relevo.cli.connections import connections
+from relevo.cli.events import events
+from relevo.cli.explain import explain
+from relevo.cli.failover import failover
+from relevo.cli.server import server
+from relevo.cli.status import status
+from relevo.cli.trace import trace
+from relevo.web.metrics import exposition
+from tests.netns.conftest import wait_until
+
+pytestmark = pytest.mark.slow
+
+CONF = """
+global_defs {{
+    data_plane memory
+    notification_email {{
+        root@example.org
+    }}
+    smtp_server 127.0.0.1 {closed}
+    smtp_alert
+}}
+vrrp_sync_group VG_1 {{
+    group {{
+        VI_1
+    }}
+}}
+vrrp_instance VI_1 {{
+    interface lo
+    vrrp_transport udp 3119
+    unicast_src_ip 127.0.7.61
+    unicast_peer {{
+        127.0.7.62
+    }}
+    version 3
+    advert_int 0.05
+    virtual_router_id 9
+    virtual_ipaddress {{
+        127.0.7.69
+    }}
+}}
+virtual_server_group shop {{
+    192.0.2.1 80
+    192.0.2.1 443
+}}
+"""
+SERVICES = {
+    "group shop": ("TCP", "10.0.0.1 0"),
+    "192.0.2.2 53": ("UDP", "10.0.0.2 53"),
+    "2001:db8::1 80": ("TCP", "2001:db8:1::3 80"),
+    "fwmark 5": ("TCP", "10.0.0.4 80"),
+    "fwmark 6": ("TCP", "2001:db8:1::5 80"),
+}
+SERVICE = """
+virtual_server {name} {{
+    protocol {protocol}
+    lb_kind DR
+    delay_loop 1
+    {more}
+    real_server {server} {{
+    }}
+}}
+"""
+
+_ADDRESS = r"(?:(?:192\.0\.2|10\.0\.0)\.\d+|2001:db8:[0-9a-f:]+|127\.0\.7\.69)"
+_END = rf"(?:\[{_ADDRESS}\]:(?:tcp:|udp:)?\d+|{_ADDRESS}(?::\d+)?)"
+_SERVICE = rf"(?:(?:TCP |UDP )?{_END}|\[shop\](?::0)?|shop|(?:FWM|mark) \d+(?: IPv6)?)"
+LOOKS = (_SERVICE, _END, rf"{_END} of (?:VS )?{_SERVICE}", r"\(?VI_1\)?", r"VRRP_Group\(VG_1\)|(?:group )?VG_1")
+SORRY = "10.0.0.9"
+
+
+@pytest.fixture
+def folder() -> Iterator[Path]:
+    """That of a running daemon. Its mail server takes no connections, so the mails stay in the folder."""
+    with tempfile.TemporaryDirectory(prefix="r-") as made, socket.socket() as closed, open(f"{made}/log", "w") as log:
+        closed.bind(("127.0.0.1", 0))
+        text = CONF.format(closed=closed.getsockname()[1])
+        for name, (protocol, real) in SERVICES.items():
+            more = {"192.0.2.2 53": f"sorry_server {SORRY} 53", "fwmark 6": "ip_family inet6"}.get(name, "")
+            text += SERVICE.format(name=name, protocol=protocol, server=real, more=more)
+        Path(made, "conf").write_text(text)
+        argv = ["run", "-l", "-f", f"{made}/conf", "--run-dir", f"{made}/run", "--state-dir", f"{made}/state"]
+        with subprocess.Popen([sys.executable, "-m", "relevo", *argv], stderr=log) as daemon:
+            try:
+                wait_until(lambda: "Entering MASTER" in Path(made, "log").read_text(), 20, "the daemon runs")
+                yield Path(made)
+            finally:
+                daemon.terminate()
+
+
+def test_every_command_takes_the_names_that_any_output_prints(folder: Path) -> None:
+    def run(command, *words):
+        done = CliRunner().invoke(command, [*words, "--run-dir", str(folder / "run")])
+        understood = isinstance(done.exception, SystemExit | None) and done.exit_code != 2 and "nothing that" not in done.output
+        return done.output if understood else ""
+
+    servers = ",".join(real.split()[0] for _, real in SERVICES.values())
+    printed = [run(server, "all", servers, "maint"), run(status), run(status, "-j"), run(server, "all", servers, "ready")]
+
+    def mails() -> str:
+        return "\n".join(file.read_text(errors="replace") for file in (folder / "state/mail").glob("*.mail"))
+
+    wait_until(lambda: len(re.findall("Realserver .* - UP", mails())) == len(SERVICES), 20, "the mails wait")
+    printed += [mails(), (folder / "log").read_text(), run(status), run(events), run(events, "-j")]
+    printed.append(exposition(ask(folder / "run", schema.Status()), keepalived=True).decode())
+    names = {name for text in printed for looks in LOOKS for name in re.findall(looks, text)}
+    names = {name for name in names if name.count("(") == name.count(")")}
+    assert names >= {"[shop]:0", "TCP 192.0.2.1:443", "FWM 5", "mark 6", "[2001:db8::1]:tcp:80", "[10.0.0.1]:tcp:0", "(VI_1)"}
+    assert names >= {f"[{SORRY}]:udp:53", "10.0.0.4:0 of mark 5", "VRRP_Group(VG_1)"}
+
+    calls = [(command, name) for name in names for command in (explain, status, events)]
+    for name in names:
+        is_ipv6 = "2001:" in name or name.endswith((" 6", "IPv6"))
+        if "VI_1" in name or "VG_1" in name:
+            calls.append((failover, name, "--back"))
+        elif re.match(r"\[?(10\.|2001:db8:1:)", name):
+            calls += [(connections, "--server", name)] + [(server, "all", name, "ready")] * (SORRY not in name)
+        elif not re.fullmatch(_ADDRESS, name):  # an address alone is no one service
+            of_service = "10.0.0.1" if "shop" in name or "192.0.2.1" in name else "10.0.0.2" if "192.0.2.2" in name else ""
+            of_service = of_service or ("2001:db8:1::3" if "2001:" in name else "2001:db8:1::5" if is_ipv6 else "10.0.0.4")
+            calls += [(server, name, of_service, "ready"), (trace, "2001:db8:2::1" if is_ipv6 else "198.51.100.7", name)]
+            calls += [(connections, "--virtual", name)] * (not name.startswith(("mark", "FWM")))  # connections have no mark
+    assert sorted((command.name, *words) for command, *words in calls if not run(command, *words)) == []
