@@ -1,16 +1,22 @@
-"""Links, addresses and routes of one simulated host, with those rules of Linux that a director stumbles over.
+"""The links, addresses and routes of one simulated host: a stand-in for the kernel behind rtnetlink.
 
-- The first IPv4 address of a subnet on a link is its primary one. When that is removed, its secondary ones go too.
-- A link that is made again has another index, and what belonged to the former one is gone.
-- A route goes with its interface or its source address, without a message of its own.
+    kernel = Kernel()
+    eth0 = kernel.add_link("eth0")
+    kernel.add(SetAddress(eth0.index, "10.0.0.1", 24))  # "": success
+    kernel.add(SetAddress(eth0.index, "10.0.0.1", 24))  # "File exists": an error is its strerror(3) text, not an exception
 
-What the kernel refuses is a return value with the text of the error, as the log of a real node has it; an empty one is success.
-A test that changes the network, as another program would, calls ``Host.observe`` afterwards, as the kernel tells of a change.
+It models only the rules of Linux that a director can get wrong:
+
+- The first IPv4 address of a subnet on a link is the primary address. Removing it removes the secondary addresses too.
+- A link that is deleted and created again has a new index, and none of its former addresses.
+- A route disappears with its interface or its source address, without a notification.
+
+This class notifies nobody. A test that changes it, as another program would, must call ``Host.observe`` afterwards.
 """
 
 from __future__ import annotations
 
-from ipaddress import ip_interface, ip_network
+from ipaddress import ip_interface
 
 from msgspec.structs import replace
 
@@ -22,16 +28,16 @@ from relevo.wire import rtnetlink
 
 
 class Kernel:
-    """The network of a host. Tests read and change ``links``, ``addresses`` and ``entries`` (routes and rules) directly too."""
+    """The network of a host. Tests may read and change ``links``, ``addresses`` and ``entries`` (routes and rules) directly."""
 
     def __init__(self) -> None:
         self.links: dict[str, Link] = {}
         self.addresses: list[ObservedAddress] = []
         self.entries: list[Route | Rule] = []
-        self._index = 0  # of the latest link; Linux gives none twice either
+        self._index = 0  # of the newest link: as in Linux, an index is not used again
 
     def world(self) -> World:
-        """Return the observation of the present state."""
+        """Return the present state, as the director sees it."""
         routes = tuple(entry for entry in self.entries if isinstance(entry, Route))
         rules = tuple(entry for entry in self.entries if isinstance(entry, Rule))
         return World(dict(self.links), tuple(self.addresses), routes, rules)
@@ -49,50 +55,58 @@ class Kernel:
         return link
 
     def make(self, virtual: VirtualLink, base: int) -> str:
-        """Make a macvlan or ipvlan, down; return an empty string, or why the kernel refuses."""
+        """Create a macvlan or ipvlan on the link with the index ``base``, down; return the error, or an empty string."""
         if virtual.name in self.links:
             return "File exists"
-        if all(link.index != base for link in self.links.values()):
+        if self._link_at(base) is None:
             return "No such device"
         self._index += 1
         address = bytes.fromhex(virtual.hardware_address.replace(":", "")) or bytes(6)
         mode = rtnetlink.MACVLAN_VEPA if virtual.kind is LinkKind.MACVLAN else 0
         self.links[virtual.name] = Link(
-            virtual.name, self._index, False, address, kind=virtual.kind.value, base=base, mode=mode, raised=False
+            virtual.name,
+            self._index,
+            up=False,
+            hardware_address=address,
+            kind=virtual.kind.value,
+            base=base,
+            mode=mode,
+            raised=False,
         )
         return ""
 
     def raise_link(self, name: str, *, up: bool) -> str:
-        """Set a link administratively up or down; return an empty string, or why the kernel refuses."""
+        """Set a macvlan or ipvlan administratively up or down; return the error, or an empty string."""
         link = self.links.get(name)
         if link is None:
             return "No such device"
-        # Macvlans of one base may share a hardware address as long as no two of them are up (macvlan_open).
-        siblings = [other for other in self.links.values() if other.base == link.base and other.index != link.index]
-        if (
-            up
-            and link.base
-            and any(other.raised and other.hardware_address == link.hardware_address != bytes(6) for other in siblings)
-        ):
+        if up and self._is_address_in_use(link):
             return "Address already in use"
-        carrier = any(other.up for other in self.links.values() if other.index == link.base)
-        self.links[name] = replace(link, raised=up, up=up and carrier)
+        base = self._link_at(link.base)
+        self.links[name] = replace(link, raised=up, up=up and base is not None and base.up)
         return ""
 
+    def _is_address_in_use(self, link: Link) -> bool:
+        """Macvlans on one base may share a hardware address, but only one of them can be up (``macvlan_open``)."""
+        if not link.base or link.hardware_address == bytes(6):
+            return False
+        siblings = [sibling for sibling in self._links_on(link.base) if sibling.index != link.index]
+        return any(sibling.raised and sibling.hardware_address == link.hardware_address for sibling in siblings)
+
     def remove_link(self, name: str) -> None:
-        """Remove a link, and with it its addresses and the links on it."""
+        """Remove a link with its addresses, and the macvlans and ipvlans on it."""
         link = self.links.pop(name, None)
         if link is not None:
             self._remove_addresses(link)
-            for name_above in [above.name for above in self.links.values() if above.base == link.index]:
-                self.remove_link(name_above)
+            for upper in self._links_on(link.index):
+                self.remove_link(upper.name)
 
     def set_up(self, name: str, up: bool) -> None:
-        """Set a link up or down; IPv4 addresses stay. The links on it follow."""
+        """Set a link up or down. It keeps its addresses, and the macvlans and ipvlans on it gain or lose their carrier."""
         if name in self.links:
             self.links[name] = replace(self.links[name], up=up)
-            for above in [link for link in self.links.values() if link.base == self.links[name].index]:
-                self.links[above.name] = replace(above, up=up and above.raised)
+            for upper in self._links_on(self.links[name].index):
+                self.links[upper.name] = replace(upper, up=up and upper.raised)
 
     def rename(self, name: str, new: str) -> None:
         """Give a link another name."""
@@ -104,28 +118,37 @@ class Kernel:
         if name in self.links:
             self.links[name] = replace(self.links[name], hardware_address=address)
 
+    def _link_at(self, index: int) -> Link | None:
+        return next((link for link in self.links.values() if link.index == index), None)
+
+    def _links_on(self, base: int) -> list[Link]:
+        return [link for link in self.links.values() if link.base == base]
+
     # -- addresses ----------------------------------------------------------------------------------------------
 
     def add(self, address: SetAddress) -> str:
-        """Add an address; return an empty string, or why the kernel refuses."""
-        if all(link.index != address.index for link in self.links.values()):
+        """Add an address; return the error, or an empty string."""
+        if self._link_at(address.index) is None:
             return "No such device"
         if any(present.set.key == address.key for present in self.addresses):
             return "File exists"
-        secondary = any(not present.secondary and _one_subnet(present.set, address) for present in self.addresses)
+        secondary = any(not present.secondary and _in_same_subnet(present.set, address) for present in self.addresses)
         self.addresses.append(ObservedAddress(address, secondary))
         return ""
 
     def remove(self, address: SetAddress, survivors: tuple[SetAddress, ...] = ()) -> str:
-        """Remove an address; of the secondary ones of its subnet ``survivors`` stay, the first of them as primary."""
+        """Remove an address; return the error, or an empty string.
+
+        A primary address takes its secondary addresses with it, except the ``survivors``, of which the first becomes primary.
+        """
         removed = next((present for present in self.addresses if present.set.key == address.key), None)
         if removed is None:
             return "Cannot assign requested address"
         self.addresses.remove(removed)
         if not removed.secondary:
             kept = {survivor.key for survivor in survivors}
-            dependent = [present for present in self.addresses if present.secondary and _one_subnet(present.set, removed.set)]
-            for secondary in dependent:  # all of them first: the one that is added first becomes the primary
+            dependent = [present for present in self.addresses if present.secondary and _in_same_subnet(present.set, removed.set)]
+            for secondary in dependent:  # remove all before adding any back, so that the first survivor finds no primary
                 self.addresses.remove(secondary)
             for secondary in dependent:
                 if secondary.set.key in kept:
@@ -144,7 +167,7 @@ class Kernel:
     # -- routes -------------------------------------------------------------------------------------------------
 
     def add_route(self, entry: Route | Rule) -> str:
-        """Add a route or rule; return an empty string, or why the kernel refuses."""
+        """Add a route or rule; return the error, or an empty string."""
         if any(is_same(entry, present) for present in self.entries):
             return "File exists"
         if isinstance(entry, Route) and not is_possible(entry, self.world()):
@@ -162,10 +185,9 @@ class Kernel:
         self.entries = [entry for entry in self.entries if is_possible(entry, world)]
 
 
-def _one_subnet(one: SetAddress, other: SetAddress) -> bool:
-    """Whether two addresses are in one subnet of one link: that is so for IPv4 alone, and for the same prefix length."""
-    if one.index != other.index or one.prefix_length != other.prefix_length or ":" in one.address + other.address:
+def _in_same_subnet(first: SetAddress, second: SetAddress) -> bool:
+    """Whether one address would be secondary to the other: both are IPv4, on one link, with the same prefix."""
+    if first.index != second.index or ":" in first.address or ":" in second.address:
         return False
-    return ip_interface(f"{one.address}/{one.prefix_length}").network == ip_network(
-        f"{other.address}/{other.prefix_length}", strict=False
-    )
+    first_network = ip_interface(f"{first.address}/{first.prefix_length}").network
+    return first_network == ip_interface(f"{second.address}/{second.prefix_length}").network

@@ -1,12 +1,13 @@
-"""BIRD announces our routes: they are in a file that its configuration includes, and its control socket turns them on and off.
+"""Announces routes through BIRD. The administrator adds one line to bird.conf:
 
-    include "/run/relevo/bird*.conf"                 in bird.conf, by the administrator, once
-    the file       every route that there can be     written anew when a service is added
-    configure      BIRD reads it                     only then
-    disable …      a service is up: announce it      a switch for each route (``wire.bird``); BIRD reads nothing
+    include "/run/relevo/bird*.conf";
 
-Reading the configuration is what needs care. BIRD reads all of it, with whatever the administrator has edited and not applied
-yet, and forgets the way back to the one before. So it reads for us as rarely as can be, and never over one that he has restored.
+Relevo writes every route that it may ever announce into that file, each with a switch (see ``wire.bird``). It announces and
+withdraws a route by flipping the switch over the control socket, and sends ``configure`` only when BIRD lacks a route.
+
+``configure`` is avoided because it has side effects. BIRD reads all of bird.conf, with any edits that the administrator has not
+applied yet, and forgets the configuration to which ``configure undo`` would return. For the same reason Relevo does not send it
+after the administrator has rolled a configuration back.
 """
 
 from __future__ import annotations
@@ -28,16 +29,16 @@ _RELOADS: Final = ("reload in", "reload filters in")
 """Commands of BIRD 2 and 3 that apply the filter of our routes again (nest/config.Y)."""
 
 
-class _Left(NamedTuple):
-    """A configuration that is left to BIRD's administrator: we have it read no other one until he does."""
+class _Blocked(NamedTuple):
+    """Why Relevo sends no ``configure`` until the administrator has loaded another configuration."""
 
     loaded: str
-    """When BIRD read it."""
+    """The load time of the configuration that Relevo leaves alone."""
     reason: str
 
 
 class Bird:
-    """``control`` is the socket, ``file`` the one with the routes, which last as long as ``interface``."""
+    """The speaker for BIRD. ``control`` is its socket and ``file`` the included file; the routes go through ``interface``."""
 
     name = "BIRD"
 
@@ -48,74 +49,81 @@ class Bird:
         self._interface = interface
         self._possible: dict[str, BgpRoute] = {}
         self._written: bird.File | None = None
-        self._edited = False  # whether somebody else has written into the file, who may have had BIRD read it
-        self._correct = True  # whether BIRD's configuration had no error at the last look
-        # Configurations of BIRD, each by the time at which it was read:
-        self._loaded = ""  # the one in use at the last look
-        self._loaded_for_us = ""
-        self._left: _Left | None = None
+        self._edited = False  # another program has changed our file, and BIRD may have read that version
+        self._valid = True  # the last `configure check` has passed
+        # BIRD does not number its configurations, so each is known by its load time.
+        self._loaded = ""  # the one last seen in use
+        self._loaded_for_us = ""  # the one loaded by our last `configure`
+        self._blocked: _Blocked | None = None
 
     def expect(self, routes: Collection[BgpRoute]) -> None:
-        """Take the routes that there can be. Those that there could be stay in the file, withdrawn: BIRD need not read it."""
+        """Add routes that may be announced later. None is ever removed, because that would need a ``configure``."""
         self._possible |= {route.prefix: route for route in routes}
 
     async def announce(self, routes: Collection[BgpRoute]) -> None:
-        """Write the file if it is another one now, turn the switches, and have BIRD read the file if it lacks a route."""
-        await self._look()
-        former, file = self._written, bird.written(self._possible.values(), routes, self._interface, self._file)
-        self._written = file
-        present = self._write(file.text)
-        self._edited |= former is not None and present not in ("", former.text)
+        """Make BIRD announce exactly these routes."""
+        await self._notice_rollback()
+        previous = self._written
+        file = self._written = bird.render_file(self._possible.values(), routes, self._interface, self._file)
+        on_disk = self._write(file.text)
+        if previous is not None and on_disk not in ("", previous.text):
+            self._edited = True
+
+        # The switches come first: they work even if bird.conf has an error, and a dead service must lose its route in any case.
         protocols = await self._control.protocols()
-        # The switches first: they work while BIRD's configuration has an error, and a dead service must lose its route then too.
-        if commands := bird.switched(file.on, protocols):
+        commands = bird.switch_commands(file.on, protocols)
+        if commands:
             await self._control.ask(*commands)
             await self._filter_again(protocols)
+
         if self._edited or await self._version(protocols) != file.version:
-            await self._read(file.version)
+            await self._reconfigure(file.version)
             self._edited = False
             protocols = await self._control.protocols()
-        # Somebody may have disabled them by hand.
+
+        # The protocols with our routes may have been disabled by hand.
         await self._control.ask(*(f"enable {name}" for name in bird.PROTOCOLS.values() if not protocols[name].up))
-        if commands or not self._correct:
-            self._correct = False  # and stays so if BIRD refuses: the next call looks again
-            await self._control.ask("configure check")  # an error would not hurt now, but at BIRD's next start
-            self._correct = True
+
+        # An error in bird.conf does no harm now, but would stop BIRD's next start. Report it on every call until it is mended.
+        if commands or not self._valid:
+            self._valid = False
+            await self._control.ask("configure check")  # raises
+            self._valid = True
 
     def _write(self, text: str) -> str:
-        """Write the file if it is another one; return what was in it."""
+        """Write the file unless it already has this text; return its former text."""
         path = Path(self._file)
         try:
-            present = path.read_text(encoding="utf-8", errors="replace") if path.exists() else ""
-            if present != text:
+            on_disk = path.read_text(encoding="utf-8", errors="replace") if path.exists() else ""
+            if on_disk != text:
                 write_at_once(path, text.encode(), FILE_MODE)
         except OSError as error:
             raise SpeakerError(f"cannot write {self._file}: {error.strerror}") from error
-        return present
+        return on_disk
 
     async def _filter_again(self, protocols: Mapping[str, bird.Protocol]) -> None:
-        """Have BIRD apply the switches at once; it does by itself within a second."""
+        """Make the switches take effect at once. BIRD would need up to a second by itself."""
         for name in protocols.keys() & set(bird.PROTOCOLS.values()):
             for command in _RELOADS:
-                with contextlib.suppress(SpeakerRefusal):  # of the command that the other release has
+                with contextlib.suppress(SpeakerRefusal):  # each version of BIRD knows only one of the commands
                     await self._control.ask(f"{command} {name}")
                     break
 
     # -- BIRD's configuration ----------------------------------------------------------------------------------
 
-    async def _read(self, version: str) -> None:
-        """Have BIRD read its whole configuration, unless that would take something from its administrator.
+    async def _reconfigure(self, version: str) -> None:
+        """Send ``configure``, unless that would undo the administrator's work; check that BIRD then has this ``version``.
 
-        It is read in full, not ``soft``: new filters would be taken over without a look at the routes that are there, and the
-        administrator's own ``configure`` would then find nothing new in them.
+        Not ``configure soft``: that installs new filters without applying them to existing routes, and the administrator's own
+        ``configure`` would then see no change in them.
         """
         status, unconfirmed = await self._control.ask("show status", "configure status")
-        if self._left is not None and self._left.loaded == bird.loaded_of(status):
-            raise self._refusal(self._left)
+        if self._blocked is not None and self._blocked.loaded == bird.loaded_of(status):
+            raise self._refusal(self._blocked)
         if bird.is_unconfirmed(unconfirmed):
             raise SpeakerRefusal("BIRD takes new routes after 'configure confirm', or when it has gone back by itself")
-        # A `configure` that is refused forgets the former configuration too, and with it the way back (sysdep/unix/main.c,
-        # `cmd_reconfig`). `configure check` finds the error, and forgets nothing.
+        # Even a `configure` that fails discards the configuration for `configure undo` (sysdep/unix/main.c, `cmd_reconfig`).
+        # `configure check` finds the error without that.
         await self._control.ask("configure check")
         (reply,) = await self._control.ask("configure")
         if bird.is_queued(reply):
@@ -123,53 +131,54 @@ class Bird:
         protocols = await self._control.protocols()
         self._loaded = self._loaded_for_us = await self._control.loaded()
         if await self._version(protocols) != version:
-            self._left = _Left(self._loaded, f"BIRD's configuration does not include {self._file}")
-            raise self._refusal(self._left)
+            self._blocked = _Blocked(self._loaded, f"BIRD's configuration does not include {self._file}")
+            raise self._refusal(self._blocked)
 
-    async def _look(self) -> None:
-        """Notice that BIRD went back to a former configuration, which is as its administrator wants it."""
-        former, self._loaded = self._loaded, await self._control.loaded()
-        if self._written is None or former in ("", self._loaded, self._loaded_for_us):
+    async def _notice_rollback(self) -> None:
+        """Stop sending ``configure`` if the administrator has gone back to a configuration without our present routes."""
+        previous, self._loaded = self._loaded, await self._control.loaded()
+        if self._written is None or previous in ("", self._loaded, self._loaded_for_us):
             return
         if await self._version(await self._control.protocols()) != self._written.version:
-            self._left = _Left(self._loaded, "BIRD went back to a configuration that lacks some of our routes")
+            self._blocked = _Blocked(self._loaded, "BIRD went back to a configuration that lacks some of our routes")
 
-    def _refusal(self, left: _Left) -> SpeakerRefusal:
-        hint = f'write into bird.conf: include "{bird.pattern(self._file)}"; and run: birdc configure'
-        return SpeakerRefusal(left.reason, hint=hint)
+    def _refusal(self, blocked: _Blocked) -> SpeakerRefusal:
+        hint = f'write into bird.conf: include "{bird.include_pattern(self._file)}"; and run: birdc configure'
+        return SpeakerRefusal(blocked.reason, hint=hint)
 
     async def _version(self, protocols: Mapping[str, bird.Protocol]) -> str:
-        """Return the version of our routes that BIRD has read."""
+        """Return the version of our file that BIRD has read; empty if it has read none."""
         if not protocols.keys() >= set(bird.PROTOCOLS.values()):
             return ""
         return bird.version_of((await self._control.ask(f"show protocols all {bird.PROTOCOLS[False]}"))[0])
 
-    # -- what has become of the routes -------------------------------------------------------------------------
+    # -- status ------------------------------------------------------------------------------------------------
 
     async def routes(self) -> frozenset[BgpRoute]:
-        """Ask for the routes of our protocols; one whose switch is on goes within a second."""
-        await self._look()
+        """Return our routes that BIRD has. A route that is switched off is left out: BIRD drops it within a second."""
+        await self._notice_rollback()
         protocols = await self._control.protocols()
-        questions = [f"show route protocol {name} all" for name in bird.PROTOCOLS.values() if name in protocols]
-        routes = frozenset(route for reply in await self._control.ask(*questions) for route in bird.routes_of(reply))
-        on = {name for name, protocol in protocols.items() if protocol.up}
-        return frozenset(route for route in routes if bird.switch_of(route.prefix) not in on)
+        commands = [f"show route protocol {name} all" for name in bird.PROTOCOLS.values() if name in protocols]
+        routes = frozenset(route for reply in await self._control.ask(*commands) for route in bird.routes_of(reply))
+        enabled = {name for name, protocol in protocols.items() if protocol.up}
+        return frozenset(route for route in routes if bird.switch_of(route.prefix) not in enabled)
 
     async def told(self, routes: Collection[BgpRoute]) -> tuple[dict[str, bool], dict[str, tuple[str, ...]]]:
-        """Ask what of ours is exported to each neighbour."""
+        """Return whether each BGP neighbour is up, and the neighbours to which each of our prefixes is exported."""
         protocols = await self._control.protocols()
         neighbours = {name: protocol.up for name, protocol in protocols.items() if protocol.kind == "BGP"}
-        told: dict[str, tuple[str, ...]] = {}
-        for name in (bird.PROTOCOLS[ipv6] for ipv6 in {route.is_ipv6 for route in routes}):
-            for neighbour in (neighbour for neighbour, up in neighbours.items() if up):
-                (reply,) = await self._control.ask(f"show route protocol {name} export '{neighbour}'")
+        connected = [neighbour for neighbour, up in neighbours.items() if up]
+        exported: dict[str, tuple[str, ...]] = {}
+        for ipv6 in {route.is_ipv6 for route in routes}:
+            for neighbour in connected:
+                (reply,) = await self._control.ask(f"show route protocol {bird.PROTOCOLS[ipv6]} export '{neighbour}'")
                 for route in bird.routes_of(reply):
-                    told[route.prefix] = (*told.get(route.prefix, ()), neighbour)
-        return neighbours, told
+                    exported[route.prefix] = (*exported.get(route.prefix, ()), neighbour)
+        return neighbours, exported
 
     async def changed(self) -> None:
-        """Return when BIRD uses another configuration, in which the switches are as they were when it was read."""
+        """Wait until BIRD loads another configuration, which resets the switches to their state in the file."""
         await self._control.changed()
 
     async def close(self) -> None:
-        """Nothing is open between two questions."""
+        """Do nothing: no connection stays open between commands."""

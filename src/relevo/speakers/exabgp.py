@@ -1,4 +1,10 @@
-"""ExaBGP: it runs ``relevo exabgp``, which connects to us, passes our commands on, and withdraws the routes if we are gone."""
+"""Announces routes through ExaBGP, which takes commands only from a program that it has started itself:
+
+    ExaBGP ◀── stdin, stdout ──▶ relevo exabgp ◀── Unix socket ──▶ this speaker
+
+``relevo exabgp`` (``relay.py``) connects to our socket and passes each command on. When the connection ends, it withdraws our
+routes, so a dead Relevo attracts no traffic.
+"""
 
 from __future__ import annotations
 
@@ -20,50 +26,13 @@ from relevo.model.bgp import BgpRoute
 from relevo.wire import exabgp
 
 LIMIT_S: Final = 5.0
-"""Seconds for an answer of ExaBGP."""
+"""Timeout of one command, in seconds."""
 USERS: Final = ("root", "exabgp", "nobody")
-"""Accounts that ExaBGP runs as: its package's, and the default of ``exabgp.daemon.user``."""
-
-
-class _Relay(msgspec.Struct, eq=False):
-    """A connection from ``relevo exabgp``. ``_owed`` is whether ExaBGP has yet to finish an answer: it numbers none."""
-
-    reader: asyncio.StreamReader
-    writer: asyncio.StreamWriter
-    _owed: bool = False
-    _turn: asyncio.Lock = msgspec.field(default_factory=asyncio.Lock)
-
-    async def ask(self, command: str) -> tuple[list[str], bool]:
-        """Send a command; return the lines of its answer, and whether it was done. ``ValueError`` if there is none."""
-        async with self._turn:
-            if self._owed:
-                await self._answer()  # to a question that was given up
-            self._owed = True
-            self.writer.write(f"{command}\n".encode())
-            return await self._answer()
-
-    async def _answer(self) -> tuple[list[str], bool]:
-        lines: list[str] = []
-        while len(lines) < exabgp.MAX_LINES:
-            line = (await self.reader.readline()).decode("utf-8", "replace")
-            if not line.endswith("\n"):
-                raise ValueError("it closed the connection")
-            if (word := line.strip()) in exabgp.DONE:
-                self._owed = False
-                return lines, word == "done"
-            lines.append(line.rstrip())
-        raise ValueError("its answer does not end")
+"""The accounts that may connect: root, that of ExaBGP's package, and the default of ``exabgp.daemon.user``."""
 
 
 class ExaBgp:
-    """``control`` is the socket at which ``relevo exabgp`` is awaited.
-
-    ExaBGP does not say who announced a route. ``_ours`` has the prefixes that we announced and have not withdrawn; all others are
-    its administrator's. Those of an earlier worker are gone, as ``relevo exabgp`` withdraws them before it connects again.
-
-    A neighbour that its administrator adds, or changes, is not told what was announced before. ``_offered`` has what each was
-    told, ``_taken`` what each was seen to have: some take only one family.
-    """
+    """The speaker for ExaBGP. ``control`` is the path of the socket to which ``relevo exabgp`` connects."""
 
     name = "ExaBGP"
 
@@ -74,78 +43,90 @@ class ExaBgp:
         self._listener = shared_listener(Path(control))
         self._server: asyncio.AbstractServer | None = None
         self._relay: _Relay | None = None
+        # ExaBGP does not tell our routes from the administrator's, so we keep the prefixes that we have announced. The set starts
+        # empty: ``relevo exabgp`` has withdrawn the routes of an earlier worker before it connects again.
         self._ours: set[str] = set()
         self._neighbours: Collection[str] = ()
+        # Pairs of neighbour and route: announced while the neighbour was configured, and seen in its table since.
         self._offered: set[tuple[str, BgpRoute]] = set()
         self._taken: set[tuple[str, BgpRoute]] = set()
         self._connected = asyncio.Event()
 
     def expect(self, routes: Collection[BgpRoute]) -> None:
-        """Prepare nothing."""
+        """Do nothing: ExaBGP needs no notice of future routes."""
 
     async def announce(self, routes: Collection[BgpRoute]) -> None:
-        """Withdraw what is surplus, then announce what it does not have: it may refuse that."""
+        """Make ExaBGP announce exactly these routes. Withdrawals come first, because it may refuse an announcement."""
         present = await self.routes()
-        if surplus := {route.prefix for route in present} - {route.prefix for route in routes}:
+        surplus = {route.prefix for route in present} - {route.prefix for route in routes}
+        if surplus:
             await self._ask(*map(exabgp.withdraw, sorted(surplus)))
             self._ours -= surplus
+
         missing = sorted(frozenset(routes) - present)
-        self._ours.update(route.prefix for route in missing)  # before the answers, which may be late
+        self._ours.update(route.prefix for route in missing)  # now: the command may take effect although it times out
         offered = {(neighbour, route) for neighbour in self._neighbours for route in missing}
         self._offered = {(neighbour, route) for neighbour, route in self._offered if route in routes} | offered
         self._taken = {(neighbour, route) for neighbour, route in self._taken if route in routes} - offered
         await self._ask(*map(exabgp.announce, missing))
 
     async def routes(self) -> frozenset[BgpRoute]:
-        """Ask what the neighbours are told, and leave out what is the administrator's, and what one of them should be told."""
-        peers, shown = await self._ask(exabgp.PEERS, exabgp.SHOW)
-        self.odd |= exabgp.odd_in(shown)
+        """Return our routes that ExaBGP announces to every neighbour that can have them.
+
+        ExaBGP does not send earlier routes to a neighbour that is added or changed. Leaving such a route out of the result makes
+        ``announce`` send it again.
+        """
+        peers, table = await self._ask(exabgp.PEERS, exabgp.SHOW)
+        self.odd |= exabgp.odd_in(table)
         self._neighbours = exabgp.peers_of(peers)
-        told = {(neighbour, route) for neighbour, route in exabgp.routes_of(shown) if route.prefix in self._ours}
-        routes = {route for _, route in told}
-        untold = {(neighbour, route) for neighbour in self._neighbours for route in routes} - told
-        self._taken |= told
-        not_taken = self._offered - self._taken  # by neighbours that have no such routes: it is no use to announce them again
-        return frozenset(routes - {route for _, route in untold - not_taken})
+        sent = {(neighbour, route) for neighbour, route in exabgp.routes_of(table) if route.prefix in self._ours}
+        self._taken |= sent
+        # Offered but never taken: the neighbour lacks that address family, and announcing the route again would not help.
+        declined = self._offered - self._taken
+        routes = {route for _, route in sent}
+        expected = {(neighbour, route) for neighbour in self._neighbours for route in routes} - declined
+        incomplete = {route for _, route in expected - sent}
+        return frozenset(routes - incomplete)
 
     async def told(self, routes: Collection[BgpRoute]) -> tuple[dict[str, bool], dict[str, tuple[str, ...]]]:
-        """Ask what each neighbour is told."""
-        peers, shown = await self._ask(exabgp.PEERS, exabgp.SHOW)
+        """Return whether each neighbour is connected, and the connected neighbours that get each of our prefixes."""
+        peers, table = await self._ask(exabgp.PEERS, exabgp.SHOW)
         neighbours = exabgp.peers_of(peers)
-        ours, told = frozenset(routes), dict[str, tuple[str, ...]]()
-        for neighbour, route in exabgp.routes_of(shown):
-            if route in ours and neighbours.get(neighbour):
-                told[route.prefix] = (*told.get(route.prefix, ()), neighbour)
-        return neighbours, told
+        our_routes = frozenset(routes)
+        exported: dict[str, tuple[str, ...]] = {}
+        for neighbour, route in exabgp.routes_of(table):
+            if route in our_routes and neighbours.get(neighbour):
+                exported[route.prefix] = (*exported.get(route.prefix, ()), neighbour)
+        return neighbours, exported
 
     async def changed(self) -> None:
-        """Return when ExaBGP has started ``relevo exabgp``."""
+        """Wait until ``relevo exabgp`` connects, as it does after every start of ExaBGP."""
         await self._connected.wait()
         self._connected.clear()
 
     async def close(self) -> None:
-        """End the connection, upon which the routes are withdrawn."""
+        """Close the connection, which withdraws the routes."""
         if self._server is not None:
             self._server.close()
         if self._relay is not None:
             self._relay.writer.close()
 
-    async def _take(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Use this connection from now on, if it comes from ExaBGP."""
+    async def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """Replace the present connection by a new one, if its user may be ExaBGP."""
         credentials = writer.get_extra_info("socket").getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, struct.calcsize("3i"))
-        user = struct.unpack("3i", credentials)[1]
+        _pid, user, _group = struct.unpack("3i", credentials)
         if user not in self._users:
             writer.close()
             return
         if self._relay is not None:
-            self._relay.writer.transport.abort()  # whoever waits for its answer is told, even if it reads no more
+            self._relay.writer.transport.abort()  # close() would wait for a peer that no longer reads
         self._relay = _Relay(reader, writer)
         self._connected.set()
 
     async def _ask(self, *commands: str) -> list[list[str]]:
-        """Send commands; return the lines of their answers. The first refusal is raised after the last command."""
+        """Send commands; return the lines of each reply. A refusal is raised only after all commands have been sent."""
         if self._server is None:
-            self._server = await asyncio.start_unix_server(self._take, sock=self._listener)
+            self._server = await asyncio.start_unix_server(self._accept, sock=self._listener)
         relay = self._relay
         if relay is None:
             hint = "let ExaBGP run it: process relevo { run /usr/sbin/relevo exabgp; encoder text; }"
@@ -160,7 +141,7 @@ class ExaBgp:
             raise SpeakerError(f"ExaBGP does not answer within {LIMIT_S:g} s", hint=hint) from None
         except (OSError, ValueError) as error:
             relay.writer.transport.abort()
-            if self._relay is relay:  # and no other one has come since
+            if self._relay is relay:  # unless a new connection has replaced it meanwhile
                 self._relay = None
             raise SpeakerError(f"ExaBGP does not answer: {error}") from error
         for command, _, done in answers:
@@ -169,8 +150,38 @@ class ExaBgp:
         return [lines for _, lines, _ in answers]
 
 
+class _Relay(msgspec.Struct, eq=False):
+    """A connection from ``relevo exabgp``. Replies carry no id, so only one command may be outstanding."""
+
+    reader: asyncio.StreamReader
+    writer: asyncio.StreamWriter
+    _reply_pending: bool = False
+    _lock: asyncio.Lock = msgspec.field(default_factory=asyncio.Lock)
+
+    async def ask(self, command: str) -> tuple[list[str], bool]:
+        """Send a command; return the lines of its reply and whether it has succeeded. ``ValueError`` if the reply breaks off."""
+        async with self._lock:
+            if self._reply_pending:
+                await self._answer()  # discard the reply to a command that has timed out
+            self._reply_pending = True
+            self.writer.write(f"{command}\n".encode())
+            return await self._answer()
+
+    async def _answer(self) -> tuple[list[str], bool]:
+        lines: list[str] = []
+        while len(lines) < exabgp.MAX_LINES:
+            line = (await self.reader.readline()).decode("utf-8", "replace")
+            if not line.endswith("\n"):
+                raise ValueError("it closed the connection")
+            if (word := line.strip()) in exabgp.DONE:
+                self._reply_pending = False
+                return lines, word == "done"
+            lines.append(line.rstrip())
+        raise ValueError("its answer does not end")
+
+
 def _users() -> set[int]:
-    """Return who may be ExaBGP; the user of this process is one of the daemon's."""
+    """Return the user ids that may connect: those of ``USERS`` that exist, and our own."""
     users = {os.geteuid()}
     for name in USERS:
         with contextlib.suppress(KeyError):

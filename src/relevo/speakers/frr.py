@@ -1,8 +1,14 @@
-"""FRR: our routes are static ones of its staticd, which bgpd redistributes by the route-map ``relevo``."""
+"""Announces routes through FRR, as static routes that bgpd redistributes. Each address family in frr.conf needs:
+
+    redistribute static route-map relevo
+
+Relevo maintains the static routes and the route-map over the vty sockets of FRR's daemons. ``wire.frr`` has the commands.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 from collections.abc import Collection
 from pathlib import Path
@@ -13,13 +19,13 @@ from relevo.model.bgp import BgpRoute
 from relevo.wire import frr
 
 LIMIT_S: Final = 5.0
-"""Seconds for an answer of a daemon of FRR."""
+"""Timeout of one exchange with a daemon of FRR, in seconds."""
 GLANCE_S: Final = 0.1
-"""Seconds between two looks at what a reload removes first. Its next step, another vtysh, takes longer."""
+"""Seconds between two spot checks for a reload of FRR. One step of frr-reload.py, which starts a vtysh, takes longer."""
 
 
 class Frr:
-    """``control`` is the folder of the vty sockets; the routes last as long as ``interface``."""
+    """The speaker for FRR. ``control`` is the folder of the vty sockets; the routes go through ``interface``."""
 
     name = "FRR"
 
@@ -27,108 +33,119 @@ class Frr:
         self.odd: set[str] = set()
         self._folder = Path(control)
         self._interface = interface
-        self._announced: frozenset[BgpRoute] | None = None  # which is not known while we change it
+        self._announced: frozenset[BgpRoute] | None = None  # ``None`` while ``announce`` is changing them
 
     def expect(self, routes: Collection[BgpRoute]) -> None:
-        """Prepare nothing."""
+        """Do nothing: FRR needs no notice of future routes."""
 
     async def announce(self, routes: Collection[BgpRoute]) -> None:
-        """Withdraw what is surplus, then make the missing entries of the route-map, then the static routes.
-
-        Withdrawals come first because FRR may refuse the rest: a static route beside a blackhole of the administrator, or beside
-        our own through another interface. An entry precedes its routes because bgpd looks at it once.
-        """
+        """Make FRR announce exactly these routes."""
         self._announced = None
-        running = (await self._ask("bgpd", "show running-config"))[0]
+        running = await self._running_config("bgpd")
         entries = frr.entries_in(running)
+
+        # Each set of attributes needs an entry of the route-map. A new one gets the lowest free number.
         numbers = {attributes: number for number, attributes in entries.items()}
-        missing = [line for entry in frr.LAST_ENTRIES if entry not in running for line in (entry, "exit")]
+        new_entries = []
+        for entry in frr.LAST_ENTRIES:
+            if entry not in running:
+                new_entries += [entry, "exit"]
         for attributes in sorted({frr.attributes_of(route) for route in routes} - numbers.keys(), key=repr):
             numbers[attributes] = next(number for number in range(1, frr.MAX_TAGS) if number not in numbers.values())
-            missing += frr.entry_of(numbers[attributes], attributes)
-        present = frr.statics_in((await self._ask(self._static(), "show running-config"))[0])
-        way = self._interface or "blackhole"
-        statics = {route.prefix: (way, numbers[frr.attributes_of(route)]) for route in routes}
-        changes = frr.changes(present, statics)
-        await self._configure(self._static(), [command for command in changes if command.startswith("no ")])
-        await self._configure("bgpd", missing)
-        await self._configure(self._static(), [command for command in changes if not command.startswith("no ")])
-        used = {number for _, number in statics.values()}
-        await self._configure("bgpd", [frr.without_entry(number) for number in sorted(entries.keys() - used)])
-        self._announced = frozenset(routes)
-        await self._look_for_addresses(sorted(statics))
+            new_entries += frr.entry_of(numbers[attributes], attributes)
 
-    async def _look_for_addresses(self, prefixes: Collection[str]) -> None:
-        """Refuse what FRR does not announce although it has our route: a prefix that is an address of this node."""
+        next_hop = self._interface or "blackhole"
+        statics = {route.prefix: (next_hop, numbers[frr.attributes_of(route)]) for route in routes}
+        removals, additions = frr.changes(frr.statics_in(await self._running_config(self._static_daemon())), statics)
+        unused = entries.keys() - {number for _, number in statics.values()}
+
+        # Withdraw first, because FRR may refuse an addition: one beside a blackhole route of the administrator, or beside our own
+        # route through another interface. Add an entry before its routes, because bgpd matches a route only once.
+        await self._configure(self._static_daemon(), removals)
+        await self._configure("bgpd", new_entries)
+        await self._configure(self._static_daemon(), additions)
+        await self._configure("bgpd", [frr.without_entry(number) for number in sorted(unused)])
+        self._announced = frozenset(routes)
+        await self._refuse_own_addresses(sorted(statics))
+
+    async def _refuse_own_addresses(self, prefixes: Collection[str]) -> None:
+        """Raise ``SpeakerRefusal`` if a prefix is an address of this host: FRR accepts its route, but does not announce it."""
         try:
-            answers = await self._ask("zebra", *map(frr.known, prefixes))
-            own = [prefix for prefix, text in zip(prefixes, answers, strict=True) if frr.is_own_address(text)]
+            replies = await self._ask("zebra", *map(frr.show_zebra_routes, prefixes))
+            own = [prefix for prefix, reply in zip(prefixes, replies, strict=True) if frr.is_own_address(reply)]
         except (SpeakerError, ValueError):
-            return  # it says nothing of it: neighbours show whether they are told
+            return  # this is only a diagnosis: ``told`` still shows that no neighbour gets the route
         if own:
             hint = "remove it there: data_plane ebpf works without it"
             raise SpeakerRefusal(f"FRR announces no route to {' '.join(own)}, as an interface has the address", hint=hint)
 
     async def routes(self) -> frozenset[BgpRoute]:
-        """Ask for our static routes, and bgpd for their attributes."""
-        entries = frr.entries_in((await self._ask("bgpd", "show running-config"))[0])
-        statics = frr.statics_in((await self._ask(self._static(), "show running-config"))[0])
-        ways = [
-            (prefix, number)
-            for prefix, targets in statics.items()
-            for way, number in targets
-            if way in (self._interface, "blackhole")
-        ]
-        return frozenset(BgpRoute(prefix, *entries[number]) for prefix, number in ways if number in entries)
+        """Return our routes that FRR has: the static routes with our tags, with the attributes of their route-map entries."""
+        entries = frr.entries_in(await self._running_config("bgpd"))
+        statics = frr.statics_in(await self._running_config(self._static_daemon()))
+        routes = set()
+        for prefix, targets in statics.items():
+            for next_hop, number in targets:
+                if next_hop in (self._interface, "blackhole") and number in entries:
+                    routes.add(BgpRoute(prefix, *entries[number]))
+        return frozenset(routes)
 
     async def told(self, routes: Collection[BgpRoute]) -> tuple[dict[str, bool], dict[str, tuple[str, ...]]]:
-        """Ask bgpd for each prefix: what a neighbour is told in all may be the whole Internet."""
-        summary, *answers = await self._ask("bgpd", "show bgp summary json", *map(frr.shown, routes))
-        told = {route.prefix: frr.advertised_to(text) for route, text in zip(routes, answers, strict=True)}
-        return frr.peers_of(summary), {prefix: names for prefix, names in told.items() if names}
-
-    def _static(self) -> str:
-        """Return the daemon that takes static routes: mgmtd since FRR 9 (its ``mgmtd/mgmt_be_adapter.c``)."""
-        return "mgmtd" if (self._folder / "mgmtd.vty").exists() else "staticd"
+        """Return whether each neighbour is connected, and the neighbours that get each of our prefixes."""
+        # Asked by prefix, not by neighbour: a neighbour may get the routes of the whole Internet.
+        summary, *replies = await self._ask("bgpd", "show bgp summary json", *map(frr.show_bgp_route, routes))
+        exported = {route.prefix: frr.advertised_to(reply) for route, reply in zip(routes, replies, strict=True)}
+        return frr.peers_of(summary), {prefix: neighbours for prefix, neighbours in exported.items() if neighbours}
 
     async def changed(self) -> None:
-        """Return when somebody removes our entries or routes."""
+        """Wait until another program, usually frr-reload.py, removes one of our route-map entries or routes."""
         try:
             reader, writer = await asyncio.open_unix_connection(self._folder / "bgpd.vty")
-            try:
+            with contextlib.closing(writer):
                 await _command(reader, writer, "enable")
-                before, former = self._announced, frozenset[str]()
-                while True:
-                    announced = self._announced
-                    answers = [(await _command(reader, writer, question))[0] for question in frr.glance(announced or ())]
-                    # What we change ourselves is no news: `announce` has begun or ended while the answers came.
-                    present = frr.seen(answers) if announced is not None and announced is self._announced else frozenset()
-                    if announced is before and former - present:
-                        return
-                    before, former = announced, present
-                    await asyncio.sleep(GLANCE_S)
-            finally:
-                writer.close()
+                await self._poll_for_loss(reader, writer)
         except (OSError, ValueError):
-            await asyncio.sleep(LIMIT_S)  # who asks for the routes says what is wrong
+            await asyncio.sleep(LIMIT_S)  # the caller's next ``routes`` reports the error
+
+    async def _poll_for_loss(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """Repeat the spot check until it misses something that the last one saw. Changes by ``announce`` do not count."""
+        last_announced = self._announced
+        last_seen: frozenset[str] = frozenset()
+        while True:
+            announced = self._announced
+            replies = [(await _command(reader, writer, command))[0] for command in frr.spot_check(announced or ())]
+            undisturbed = announced is not None and announced is self._announced
+            seen = frr.spot_check_result(replies) if undisturbed else frozenset()
+            if announced is last_announced and last_seen - seen:
+                return
+            last_announced, last_seen = announced, seen
+            await asyncio.sleep(GLANCE_S)
 
     async def close(self) -> None:
-        """Nothing is open between two questions."""
+        """Do nothing: no connection stays open between commands."""
+
+    # -- the vty sockets ---------------------------------------------------------------------------------------
+
+    def _static_daemon(self) -> str:
+        """Return the daemon that configures static routes: mgmtd since FRR 9 (``mgmtd/mgmt_be_adapter.c``)."""
+        return "mgmtd" if (self._folder / "mgmtd.vty").exists() else "staticd"
+
+    async def _running_config(self, daemon: str) -> str:
+        (reply,) = await self._ask(daemon, "show running-config")
+        return reply
 
     async def _configure(self, daemon: str, commands: Collection[str]) -> None:
         if commands:
             await self._ask(daemon, "configure terminal", *commands, "end")
 
     async def _ask(self, daemon: str, *commands: str) -> list[str]:
-        """Send commands to a daemon of FRR; return their answers. The first refusal is raised after the last command."""
+        """Send commands to a daemon of FRR; return their replies. A refusal is raised only after all commands have been sent."""
         path = self._folder / f"{daemon}.vty"
         try:
             async with asyncio.timeout(LIMIT_S):
                 reader, writer = await asyncio.open_unix_connection(path)
-                try:
-                    answers = [(command, *await _command(reader, writer, command)) for command in ("enable", *commands)]
-                finally:
-                    writer.close()
+                with contextlib.closing(writer):
+                    replies = [(command, *await _command(reader, writer, command)) for command in ("enable", *commands)]
         except TimeoutError:
             raise SpeakerError(f"FRR's {daemon} does not answer within {LIMIT_S:g} s") from None
         except OSError as error:
@@ -137,19 +154,19 @@ class Frr:
             raise SpeakerError(f"FRR's {daemon} cannot be reached at {path}: {reason}", hint=hint) from error
         except ValueError as error:
             raise SpeakerError(f"{path} does not speak as FRR: {error}") from error
-        for command, text, done in answers:
-            if not done:
+        for command, text, succeeded in replies:
+            if not succeeded:
                 raise SpeakerRefusal(f"FRR refuses '{command}': {' '.join(text.split())}")
-        return [text for _, text, _ in answers[1:]]
+        return [text for _, text, _ in replies[1:]]
 
 
 async def _command(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, command: str) -> tuple[str, bool]:
-    """Send a command; return its answer, and whether it was done."""
+    """Send one command; return its reply and whether it has succeeded."""
     writer.write(frr.framed(command))
     data = b""
-    while (answer := frr.answer_of(data)) is None:
-        more = await reader.read(1 << 16)
-        if not more or len(data) > frr.MAX_ANSWER:
+    while (reply := frr.answer_of(data)) is None:
+        chunk = await reader.read(1 << 16)
+        if not chunk or len(data) > frr.MAX_ANSWER:
             raise ValueError("its answer does not end")
-        data += more
-    return answer
+        data += chunk
+    return reply

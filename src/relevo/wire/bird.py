@@ -1,7 +1,8 @@
-r"""BIRD's side of ``bgp``: the file with our routes, and the text protocol of its control socket (BIRD user's guide, 5.4).
+r"""Writes the configuration file that gives BIRD our routes, and parses the replies of its control socket (user's guide, 5.4).
 
-The file has each route, and two protocols as switches for it: while ``off`` is enabled, the filter refuses the route, and while
-``last`` is, it is marked as a last resort. To turn them, BIRD need not read its configuration.
+The file contains every route that may ever be announced, and two static protocols as switches for each. While the ``off`` switch
+is enabled, the import filter rejects the route. While the ``last`` switch is enabled, the filter marks the route as a last
+resort. ``enable`` and ``disable`` flip a switch without BIRD reading its configuration again:
 
     roa4 table relevo4_off;
     protocol static relevo4_off_192_0_2_80_32 { disabled; roa4 { table relevo4_off; }; route 192.0.2.80/32 max 32 as 1; }
@@ -11,8 +12,8 @@ The file has each route, and two protocols as switches for it: while ``off`` is 
       route 192.0.2.80/32 via "relevo-3fa2c1";
     }
 
-A reply has lines of a code and a text, ``1007-text``; the last one has a space behind the code. A line that begins with a space
-has the code of the one before, and one that begins with a plus belongs to no reply (nest/cli.c, ``cli_printf``):
+Each line of a reply is a code and a text, ``1007-text``; in the last line a space follows the code. A line that begins with a
+space has the code of the line before. A line that begins with a plus is asynchronous output (nest/cli.c, ``cli_printf``):
 
     1007-Table master4:
      192.0.2.80/32        unicast [relevo4 19:20:52.140] * (200)
@@ -32,12 +33,12 @@ import msgspec
 from relevo.model.bgp import BgpRoute
 
 PROTOCOLS: Final = {False: "relevo4", True: "relevo6"}
-"""Names of the static protocols with our routes, by whether they are of IPv6. An export filter can name them."""
+"""The names of the static protocols with our routes: ``PROTOCOLS[is_ipv6]``. An export filter can refer to them."""
 _FILTER: Final = (
     "if roa_check({table}, net, 1) = ROA_VALID then reject; "
     "if roa_check({table}, net, 2) = ROA_VALID then bgp_community.add((65535, 0)); accept;"
 )
-"""What becomes of our routes. BIRD applies a filter again when a table in a ``roa_check`` changes, after a second."""
+"""The import filter. BIRD runs it again by itself a second after the table of a ``roa_check`` has changed."""
 _SWITCH: Final = re.compile(rf"(?:{'|'.join(PROTOCOLS.values())})_(?:off|last)_[0-9]")
 _VERSION: Final = "Routes of Relevo, version "
 HEADER: Final = '# Written by Relevo: changes are lost. bird.conf needs: include "{}";\n'
@@ -46,15 +47,114 @@ _CODED: Final = re.compile(r"([0-9]{4})([- ])(.*)", re.DOTALL)
 _ROUTE: Final = re.compile(r"([0-9a-fA-F.:]+/[0-9]{1,3})\s")
 _NUMBERS: Final = re.compile(r"\(([0-9, ]+)\)")
 MAX_REPLY: Final = 1 << 20
-"""Bytes of a reply that are read: our routes in a table."""
+"""Bytes of a reply that are read. The longest reply lists our routes."""
 _QUEUED, _UNCONFIRMED = 5, 22
 _PROTOCOL, _DETAIL, _TABLE, _STATUS, _ATTRIBUTES = 1002, 1006, 1007, 1011, 1012
 _ERRORS: Final = 8000
-"""Codes of lines (doc/reply_codes); from the last one on they are errors."""
+"""Reply codes (doc/reply_codes). ``_ERRORS`` and all higher codes are errors."""
 _CONTINUED: Final = "\t\t"
-"""Begins a line that goes on with the attribute of the one before: a list of some 500 bytes (nest/rt-attr.c, ``ea_show``)."""
+"""Begins the continuation of an attribute, which BIRD breaks after some 500 bytes (nest/rt-attr.c, ``ea_show``)."""
 _OVERFLOW: Final = "<line overflow>"
-"""Stands for a line that was too long for BIRD, with the code of an error."""
+"""BIRD's replacement for a line that is too long. It has an error code, but the command has not failed."""
+
+
+# -- the configuration file --------------------------------------------------------------------------------------------
+
+
+class File(msgspec.Struct, frozen=True):
+    """The configuration file with our routes."""
+
+    text: str
+    version: str
+    """A checksum of the routes, without the switches: BIRD must read the file again only when this changes."""
+    on: frozenset[str]
+    """The names of the switches that are enabled."""
+
+
+def render_file(possible: Iterable[BgpRoute], announced: Iterable[BgpRoute], interface: str, file: str) -> File:
+    """Return the file with all ``possible`` routes, and the switches set so that only the ``announced`` ones pass.
+
+    The routes go through ``interface``, so they vanish when it does. Without an interface they are blackhole routes.
+    """
+    declared = {route.prefix: route for route in possible}
+    on = {switch_of(prefix) for prefix in declared}
+    for prefix, route in {route.prefix: route for route in announced}.items():
+        on.discard(switch_of(prefix))
+        if prefix not in declared or route != declared[prefix].marked():
+            declared[prefix] = route  # no switch can change other attributes than the mark
+        elif route != declared[prefix]:
+            on.add(mark_of(prefix))
+
+    target = f'via "{interface}"' if interface else "blackhole"
+    statements = {prefix: f"route {prefix} {target}{_attributes(declared[prefix])};" for prefix in sorted(declared)}
+    version = f"{zlib.crc32(f'{_FILTER}{statements}'.encode()):08x}"
+    lines = [HEADER.format(include_pattern(file))]
+    for ipv6 in PROTOCOLS:
+        of_family = {prefix: statement for prefix, statement in statements.items() if (":" in prefix) is ipv6}
+        lines += _family_section(of_family, version, on, ipv6=ipv6)
+    return File("".join(lines), version, frozenset(on))
+
+
+def _family_section(statements: Mapping[str, str], version: str, on: Collection[str], *, ipv6: bool) -> Iterator[str]:
+    """Yield the lines for one IP version: the table of the switches, the switches, and the protocol with the routes."""
+    protocol = PROTOCOLS[ipv6]
+    table = f"{protocol}_off"
+    family = 6 if ipv6 else 4
+    yield f"roa{family} table {table};\n"
+    for prefix in statements:
+        length = prefix.partition("/")[2]
+        for switch, as_number in ((switch_of(prefix), 1), (mark_of(prefix), 2)):  # the numbers that ``_FILTER`` checks
+            state = "" if switch in on else "disabled; "
+            roa = f"roa{family} {{ table {table}; }}; route {prefix} max {length} as {as_number};"
+            yield f"protocol static {switch} {{ {state}{roa} }}\n"
+    yield f'protocol static {protocol} {{\n  description "{_VERSION}{version}";\n'
+    yield f"  ipv{family} {{ import filter {{ {_FILTER.format(table=table)} }}; }};\n"
+    for statement in statements.values():
+        yield f"  {statement}\n"
+    yield "}\n"
+
+
+def _attributes(route: BgpRoute) -> str:
+    """Return the block that sets the BGP attributes of a route; empty if it has none."""
+    statements = [f"bgp_path.prepend({number});" for number in route.prepended]
+    for community in route.communities:
+        kind = "bgp_community" if len(community) == 2 else "bgp_large_community"
+        statements.append(f"{kind}.add(({', '.join(map(str, community))}));")
+    if route.med is not None:
+        statements.append(f"bgp_med = {route.med};")
+    return f" {{ {' '.join(statements)} }}" if statements else ""
+
+
+def switch_of(prefix: str) -> str:
+    """Return the name of the switch that withdraws the route of a prefix."""
+    return _switch_name(prefix, "off")
+
+
+def mark_of(prefix: str) -> str:
+    """Return the name of the switch that marks the route of a prefix, so that neighbours prefer other routes (RFC 8326)."""
+    return _switch_name(prefix, "last")
+
+
+def _switch_name(prefix: str, kind: str) -> str:
+    return f"{PROTOCOLS[':' in prefix]}_{kind}_{re.sub('[^0-9a-z]', '_', prefix.lower())}"
+
+
+def switch_commands(on: Collection[str], protocols: Mapping[str, Protocol]) -> list[str]:
+    """Return the commands that enable the switches in ``on`` and disable all others, given BIRD's present ``protocols``."""
+    commands = []
+    for name, protocol in protocols.items():
+        if _SWITCH.match(name) and protocol.up != (name in on):
+            commands.append(f"disable {name}" if protocol.up else f"enable {name}")
+    return commands
+
+
+def include_pattern(file: str) -> str:
+    """Return the argument of ``include`` for a file. With a wildcard in its folder, BIRD starts even if that is missing."""
+    folder, _, name = file.rpartition("/")
+    return f"{folder[:-1]}?/{name}"
+
+
+# -- replies of the control socket -------------------------------------------------------------------------------------
 
 
 class Line(msgspec.Struct, frozen=True):
@@ -65,96 +165,14 @@ class Line(msgspec.Struct, frozen=True):
 
 
 class Protocol(msgspec.Struct, frozen=True):
-    """A protocol of BIRD's: its kind, such as ``BGP``, and whether it runs; a session of BGP is then open."""
+    """A row of ``show protocols``: the kind, such as ``BGP``, and whether it is up. For BGP that means an open session."""
 
     kind: str
     up: bool
 
 
-class File(msgspec.Struct, frozen=True):
-    """The file with our routes: its ``text``, the ``version`` of the routes in it, and which of its switches are ``on``."""
-
-    text: str
-    version: str
-    on: frozenset[str]
-
-
-def written(possible: Iterable[BgpRoute], announced: Iterable[BgpRoute], interface: str, file: str) -> File:
-    """Return the file with all ``possible`` routes, of which those are let through that are ``announced``, marked or not.
-
-    They last as long as ``interface``; without one, as the file. BIRD need not read the file again for another choice: while the
-    protocol ``switch_of`` a prefix is enabled, its route is withdrawn, and while ``mark_of`` it is, neighbours prefer others.
-    """
-    chosen = {route.prefix: route for route in announced}
-    unmarked = {route.prefix: route for route in possible}
-    # What is announced with other attributes than were expected replaces the route, unless it is only marked: a switch does that.
-    unmarked |= {
-        prefix: route for prefix, route in chosen.items() if prefix not in unmarked or route != unmarked[prefix].marked()
-    }
-    routes = {prefix: f"route {prefix} {_target(interface)}{_attributes(unmarked[prefix])};" for prefix in sorted(unmarked)}
-    on = {switch_of(prefix) for prefix in unmarked.keys() - chosen.keys()}
-    on |= {mark_of(prefix) for prefix, route in chosen.items() if route != unmarked[prefix]}
-    # Without the switches: they are all that another choice changes, and another version has BIRD read the file.
-    version = f"{zlib.crc32(f'{_FILTER}{routes}'.encode()):08x}"
-    out = [HEADER.format(pattern(file))]
-    for ipv6 in PROTOCOLS:
-        out += _static({prefix: route for prefix, route in routes.items() if (":" in prefix) is ipv6}, version, on, ipv6=ipv6)
-    return File("".join(out), version, frozenset(on))
-
-
-def _static(routes: Mapping[str, str], version: str, on: Collection[str], *, ipv6: bool) -> Iterator[str]:
-    """Yield the protocol with the routes of an IP version, and the switches of each."""
-    name, family = PROTOCOLS[ipv6], 6 if ipv6 else 4
-    yield f"roa{family} table {name}_off;\n"
-    for prefix in routes:
-        for switch, number in ((switch_of(prefix), 1), (mark_of(prefix), 2)):
-            state, length = "" if switch in on else "disabled; ", prefix.partition("/")[2]
-            roa = f"roa{family} {{ table {name}_off; }}; route {prefix} max {length} as {number};"
-            yield f"protocol static {switch} {{ {state}{roa} }}\n"
-    yield f'protocol static {name} {{\n  description "{_VERSION}{version}";\n'
-    yield f"  ipv{family} {{ import filter {{ {_FILTER.format(table=f'{name}_off')} }}; }};\n"
-    yield from (f"  {route}\n" for route in routes.values())
-    yield "}\n"
-
-
-def switch_of(prefix: str) -> str:
-    """Return the name of the protocol that withdraws the route of a prefix."""
-    return f"{PROTOCOLS[':' in prefix]}_off_{re.sub('[^0-9a-z]', '_', prefix.lower())}"
-
-
-def mark_of(prefix: str) -> str:
-    """Return the name of the protocol that marks the route of a prefix: neighbours prefer others (RFC 8326)."""
-    return f"{PROTOCOLS[':' in prefix]}_last_{re.sub('[^0-9a-z]', '_', prefix.lower())}"
-
-
-def switched(on: Collection[str], protocols: Mapping[str, Protocol]) -> list[str]:
-    """Return the commands after which of all switches among BIRD's ``protocols`` these are on."""
-    wrong = [name for name, protocol in protocols.items() if _SWITCH.match(name) and protocol.up is not (name in on)]
-    return [f"{'enable' if name in on else 'disable'} {name}" for name in wrong]
-
-
-def pattern(file: str) -> str:
-    """Return how to include a file: BIRD starts without the folder, or the file, only where a pattern matches neither."""
-    folder, _, name = file.rpartition("/")
-    return f"{folder[:-1]}?/{name}"
-
-
-def _target(interface: str) -> str:
-    return f'via "{interface}"' if interface else "blackhole"
-
-
-def _attributes(route: BgpRoute) -> str:
-    statements = [f"bgp_path.prepend({number});" for number in route.prepended]
-    for community in route.communities:
-        kind = "bgp_community" if len(community) == 2 else "bgp_large_community"
-        statements.append(f"{kind}.add(({', '.join(map(str, community))}));")
-    if route.med is not None:
-        statements.append(f"bgp_med = {route.med};")
-    return f" {{ {' '.join(statements)} }}" if statements else ""
-
-
 class Replies:
-    """Splits what the control socket sends into replies. ``odd`` are lines that belong to none."""
+    """Splits the bytes of the control socket into replies. ``odd`` collects the lines that could not be parsed."""
 
     def __init__(self) -> None:
         self.odd: set[str] = set()
@@ -163,7 +181,7 @@ class Replies:
         self._lines: list[Line] = []
 
     def feed(self, data: bytes) -> Iterator[list[Line]]:
-        """Take bytes; yield each reply that is complete. ``ValueError`` for what does not begin as one."""
+        """Add bytes, and yield each reply that they complete. ``ValueError`` if the other side is not BIRD, or never stops."""
         self._text += data.decode("utf-8", "replace")
         if len(self._text) > MAX_REPLY or len(self._lines) > MAX_REPLY // 8:
             raise ValueError("it does not end")
@@ -175,14 +193,14 @@ class Replies:
                 self._lines.append(Line(self._lines[-1].code, line[1:]))
                 continue
             coded = _CODED.fullmatch(line)
-            if coded is None and self._begun:  # it spoke as BIRD before: this line is odd, not the program
+            if coded is None and self._begun:  # earlier lines were BIRD's, so one strange line is no reason to give up
                 self.odd.add(line)
                 continue
             if coded is None:
                 raise ValueError(f"'{line[:60]}' is no line of a reply")
             self._begun = True
             self._lines.append(Line(int(coded[1]), coded[3]))
-            if coded[2] == " ":
+            if coded[2] == " ":  # the last line of a reply
                 reply, self._lines = self._lines, []
                 yield reply
 
@@ -193,44 +211,47 @@ def error_of(reply: Iterable[Line]) -> str:
 
 
 def protocols_of(reply: Iterable[Line]) -> Mapping[str, Protocol]:
-    """Return each protocol by its name, of a reply to ``show protocols``."""
+    """Parse the reply to ``show protocols``, whose columns begin with name, kind, table and state."""
     rows = (line.text.split() for line in reply if line.code == _PROTOCOL)
     return {row[0]: Protocol(row[1], row[3] == "up") for row in rows if len(row) > 3}
 
 
 def version_of(reply: Iterable[Line]) -> str:
-    """Return the version of our routes that BIRD has, of a reply to ``show protocols all`` for the protocol with them."""
+    """Return the ``File.version`` that BIRD has read, from the reply to ``show protocols all relevo4``."""
     return next((line.text.partition(_VERSION)[2] for line in reply if line.code == _DETAIL and _VERSION in line.text), "")
 
 
 def loaded_of(reply: Iterable[Line]) -> str:
-    """Return when BIRD read the configuration that it uses, of a reply to ``show status``."""
+    """Return the line of ``show status`` with the time at which BIRD has read its present configuration."""
     return next((line.text for line in reply if line.code == _STATUS and line.text.startswith("Last reconfiguration")), "")
 
 
 def is_unconfirmed(reply: Iterable[Line]) -> bool:
-    """Whether BIRD goes back to its former configuration unless somebody confirms this one: a reply to ``configure status``."""
+    """Whether the reply to ``configure status`` says that BIRD will roll its configuration back unless it is confirmed."""
     return any(line.code == _UNCONFIRMED for line in reply)
 
 
 def is_queued(reply: Iterable[Line]) -> bool:
-    """Whether BIRD uses a configuration later, of a reply to ``configure``."""
+    """Whether the reply to ``configure`` says that BIRD will apply the configuration only later."""
     return any(line.code == _QUEUED for line in reply)
 
 
 def routes_of(reply: Iterable[Line]) -> frozenset[BgpRoute]:
-    """Return the routes of a reply to ``show route … all``."""
+    """Parse the reply to ``show route … all``: a line for each route, followed by a line for each of its attributes."""
     routes: list[dict[str, str]] = []
-    name = ""
+    name = ""  # of the last attribute
     for line in reply:
         if line.code == _TABLE and (head := _ROUTE.match(line.text)):
             routes.append({"prefix": head[1]})
-        elif line.code == _ATTRIBUTES and routes and line.text.startswith(_CONTINUED) and name in routes[-1]:
-            routes[-1][name] += f" {line.text.strip()}"
-        elif line.code == _ATTRIBUTES and routes:
+        if line.code != _ATTRIBUTES or not routes:
+            continue
+        attributes = routes[-1]
+        if line.text.startswith(_CONTINUED) and name in attributes:
+            attributes[name] += f" {line.text.strip()}"
+        else:
             name, _, value = line.text.strip().partition(": ")
-            name = name.removeprefix("BGP.").removeprefix("bgp_")  # as BIRD 2 and 3 write it
-            routes[-1][name] = value
+            name = name.removeprefix("BGP.").removeprefix("bgp_")  # BIRD 2 and BIRD 3
+            attributes[name] = value
     return frozenset(map(_route, routes))
 
 

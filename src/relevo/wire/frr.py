@@ -1,7 +1,7 @@
-"""FRR's side of ``bgp``: the protocol of its daemons' vty sockets, the commands for our routes, and what they answer.
+"""Builds the commands that give FRR our routes, and parses its replies. ``speakers.frr`` sends them to the vty sockets.
 
-Each set of attributes has a tag, which the static routes carry, and an entry of the route-map ``relevo``. FRR forgets our routes
-when it ends, because they are not written to its file. In its running configuration they are:
+Each route is a static route with a tag. Each distinct set of BGP attributes is an entry of the route-map ``relevo`` that matches
+this tag. They exist only in FRR's running configuration, so FRR forgets them when it ends:
 
     ip route 192.0.2.80/32 relevo-3fa2c1 tag 4210001
     !
@@ -10,8 +10,8 @@ when it ends, because they are not written to its file. In its running configura
      set community 64500:80
     exit
 
-vtysh speaks the same protocol: a command ends with a zero byte, an answer with three and a status, which is 0 or 1 on success
-(lib/command.h, ``CMD_SUCCESS`` and ``CMD_WARNING``).
+The protocol is that of vtysh. A command ends with a zero byte. A reply ends with three zero bytes and a status, which is 0 or 1
+on success (lib/command.h, ``CMD_SUCCESS`` and ``CMD_WARNING``).
 """
 
 from __future__ import annotations
@@ -26,56 +26,98 @@ from relevo.model.bgp import BgpRoute, Community
 from relevo.wire.communities import communities_of
 
 ROUTE_MAP: Final = "relevo"
-"""``redistribute static route-map relevo`` lets bgpd have our routes, and no others."""
+"""With ``redistribute static route-map relevo``, bgpd takes our static routes and no others."""
 FIRST_TAG: Final = 4_210_000
-"""Tags of our routes begin here, and end at the last number of an entry."""
+"""The routes of route-map entry n have the tag ``FIRST_TAG + n``, for n from 1 to ``MAX_TAGS``."""
 MAX_TAGS: Final = 60_000
 MAX_ANSWER: Final = 4 << 20
-"""Bytes of an answer that are read."""
+"""Bytes of a reply that are read."""
 _STATIC: Final = re.compile(r"ip(?:v6)? route (\S+) (\S+) tag ([0-9]+)")
 _ENTRY: Final = re.compile(rf"route-map {ROUTE_MAP} permit ([0-9]{{1,5}})")
 _SET: Final = re.compile(r" set (community|large-community|metric|as-path prepend) (.+)")
 _SEQUENCE: Final = re.compile(r"(?:permit|deny), sequence ([0-9]+)")
 _WARNING: Final = 1
 
+LAST_ENTRIES: Final = tuple(f"route-map {ROUTE_MAP} deny {MAX_TAGS + number}" for number in (1, 2, 3))
+"""Permanent entries that keep the route-map in existence. bgpd takes seconds to notice a new route-map (``bgp route-map
+delay-timer``), but notices a new entry at once. frr-reload.py removes entries one by one, with a vtysh for each: while it works
+on these three, Relevo has time to put its own entries back."""
+
+Attributes = tuple[tuple[Community, ...], int | None, tuple[int, ...]]
+"""The BGP attributes of a route: its communities, its MED, and the AS numbers that are prepended."""
+
+
+def attributes_of(route: BgpRoute) -> Attributes:
+    """Return the BGP attributes of a route."""
+    return route.communities, route.med, route.prepended
+
+
+# -- framing -----------------------------------------------------------------------------------------------------------
+
 
 def framed(command: str) -> bytes:
-    """Return a command as it is sent."""
+    """Return the bytes of a command."""
     return command.encode() + b"\0"
 
 
 def answer_of(data: bytes) -> tuple[str, bool] | None:
-    """Return an answer, and whether the command was done; ``None`` if it is not complete."""
+    """Return the text of a reply and whether the command has succeeded; ``None`` while the reply is incomplete."""
     if len(data) < 4 or data[-4:-1] != b"\0\0\0":
         return None
     return data[:-4].decode("utf-8", "replace"), data[-1] <= _WARNING
 
 
-Attributes = tuple[tuple[Community, ...], int | None, tuple[int, ...]]
-"""Communities, MED, and the AS numbers that are prepended."""
+# -- static routes, in staticd -----------------------------------------------------------------------------------------
 
 
-def attributes_of(route: BgpRoute) -> Attributes:
-    """Return what a route has besides its prefix."""
-    return route.communities, route.med, route.prepended
+def static(prefix: str, interface: str, number: int) -> str:
+    """Return the command that adds a static route with the tag of route-map entry ``number``."""
+    return f"{_ip(prefix)} route {prefix} {interface or 'blackhole'} tag {FIRST_TAG + number}"
 
 
-LAST_ENTRIES: Final = tuple(f"route-map {ROUTE_MAP} deny {MAX_TAGS + number}" for number in (1, 2, 3))
-"""Entries that are there before the first route, and stay. bgpd takes seconds to notice a new route-map (``bgp route-map
-delay-timer``), but none for another entry. frr-reload.py removes one entry after the other, each by a vtysh of its own: while it
-is at these, those of our routes are put back, and the route-map is never gone."""
+def statics_in(running: str) -> dict[str, set[tuple[str, int]]]:
+    """Parse staticd's running configuration; return our routes as prefix → (interface, number of the route-map entry)."""
+    routes: dict[str, set[tuple[str, int]]] = {}
+    for line in running.splitlines():
+        route = _STATIC.match(line.strip())
+        if route is None:
+            continue
+        prefix, interface, tag = route.groups()
+        number = int(tag) - FIRST_TAG
+        if 0 < number <= MAX_TAGS:  # other tags are the administrator's
+            routes.setdefault(prefix, set()).add((interface, number))
+    return routes
+
+
+def changes(present: Mapping[str, set[tuple[str, int]]], desired: Mapping[str, tuple[str, int]]) -> tuple[list[str], list[str]]:
+    """Return the commands that remove surplus routes, and those that add missing ones. ``present`` is from ``statics_in``."""
+    removals, additions = [], []
+    for prefix, routes in present.items():
+        for interface, number in sorted(routes):
+            # On the same interface a new tag replaces the old one: removing the old route would remove the new one.
+            if prefix not in desired or desired[prefix][0] != interface:
+                removals.append(f"no {static(prefix, interface, number)}")
+    for prefix, (interface, number) in desired.items():
+        if (interface, number) not in present.get(prefix, ()):
+            additions.append(static(prefix, interface, number))
+    return removals, additions
+
+
+def _ip(prefix: str) -> str:
+    return "ipv6" if ":" in prefix else "ip"
+
+
+# -- the route-map, in bgpd --------------------------------------------------------------------------------------------
 
 
 def entry_of(number: int, attributes: Attributes) -> list[str]:
-    """Return the commands that make an entry of the route-map: ``number`` from 1."""
+    """Return the commands that create entry ``number`` of the route-map, which sets these attributes."""
     communities, med, prepended = attributes
-    commands = [
-        f"route-map {ROUTE_MAP} permit {number}",
-        f"match tag {FIRST_TAG + number}",
-    ]
-    for word, length in (("community", 2), ("large-community", 3)):
-        if values := [":".join(map(str, community)) for community in communities if len(community) == length]:
-            commands.append(f"set {word} {' '.join(values)}")
+    commands = [f"route-map {ROUTE_MAP} permit {number}", f"match tag {FIRST_TAG + number}"]
+    for keyword, length in (("community", 2), ("large-community", 3)):
+        values = [":".join(map(str, community)) for community in communities if len(community) == length]
+        if values:
+            commands.append(f"set {keyword} {' '.join(values)}")
     if med is not None:
         commands.append(f"set metric {med}")
     if prepended:
@@ -84,60 +126,26 @@ def entry_of(number: int, attributes: Attributes) -> list[str]:
 
 
 def without_entry(number: int) -> str:
-    """Return the command that removes an entry."""
+    """Return the command that removes an entry of the route-map."""
     return f"no route-map {ROUTE_MAP} permit {number}"
 
 
-def static(prefix: str, interface: str, number: int) -> str:
-    """Return the command for a static route with the tag of this entry."""
-    return f"{'ipv6' if ':' in prefix else 'ip'} route {prefix} {interface or 'blackhole'} tag {FIRST_TAG + number}"
-
-
-def statics_in(running: str) -> dict[str, set[tuple[str, int]]]:
-    """Return our static routes in a running configuration of staticd: interfaces and entries by prefix."""
-    routes: dict[str, set[tuple[str, int]]] = {}
-    for line in running.splitlines():
-        route = _STATIC.match(line.strip())
-        if route is not None and 0 < (number := int(route[3]) - FIRST_TAG) <= MAX_TAGS:
-            routes.setdefault(route[1], set()).add((route[2], number))
-    return routes
-
-
 def entries_in(running: str) -> dict[int, Attributes]:
-    """Return the entries of our route-map in a running configuration of bgpd, by number."""
+    """Parse bgpd's running configuration; return the attributes that each entry of our route-map sets."""
     entries: dict[int, dict[str, str]] = {}
-    entry: dict[str, str] | None = None  # that of the line; not for other route-maps
+    clauses: dict[str, str] | None = None  # of the entry being read; ``None`` inside another route-map
     for line in running.splitlines():
         if line.startswith("route-map "):
-            ours = _ENTRY.fullmatch(line)
-            entry = entries.setdefault(int(ours[1]), {}) if ours is not None else None
-        elif entry is not None and (clause := _SET.match(line)):
-            entry[clause[1]] = clause[2]
-    return {number: _attributes(entry) for number, entry in entries.items()}
+            header = _ENTRY.fullmatch(line)
+            clauses = entries.setdefault(int(header[1]), {}) if header is not None else None
+        elif clauses is not None and (clause := _SET.match(line)):
+            clauses[clause[1]] = clause[2]
+    return {number: _attributes(clauses) for number, clauses in entries.items()}
 
 
-def glance(routes: Iterable[BgpRoute]) -> list[str]:
-    """Return questions to bgpd that cost it little, whatever it has: for our route-map, and for one of our routes.
-
-    Who removes all of our routes, as frr-reload.py does, begins with the entries of the route-map, one after the other.
-    """
-    return [f"show route-map {ROUTE_MAP}", *(shown(route) for route in sorted(routes)[:1])]
-
-
-def shown(route: BgpRoute) -> str:
-    """Return the question what becomes of a route."""
-    return f"show bgp {'ipv6' if route.is_ipv6 else 'ipv4'} unicast {route.prefix} json"
-
-
-def seen(answers: Iterable[str]) -> frozenset[str]:
-    """Return the entries and the route that the answers to ``glance`` show."""
-    entries, *routes = answers
-    return frozenset(_SEQUENCE.findall(entries)) | {"route" for text in routes if '"paths"' in text}
-
-
-def _attributes(entry: Mapping[str, str]) -> Attributes:
-    communities = f"{entry.get('community', '')} {entry.get('large-community', '')}".split()
-    metric, path = entry.get("metric", ""), entry.get("as-path prepend", "").split()
+def _attributes(clauses: Mapping[str, str]) -> Attributes:
+    communities = f"{clauses.get('community', '')} {clauses.get('large-community', '')}".split()
+    metric, path = clauses.get("metric", ""), clauses.get("as-path prepend", "").split()
     return (
         communities_of(communities),
         int(metric) if metric.isdecimal() else None,
@@ -145,11 +153,49 @@ def _attributes(entry: Mapping[str, str]) -> Attributes:
     )
 
 
-# Of FRR's JSON, the few fields that are read. Others may change with each release.
+# -- status. Only a few fields of FRR's JSON are read, because the others change between releases. ----------------------
 
 
-class _Family(msgspec.Struct):
-    peers: dict[str, dict[str, Any]] = {}
+def spot_check(routes: Iterable[BgpRoute]) -> list[str]:
+    """Return commands that detect the loss of our routes, and stay cheap however large bgpd's tables are.
+
+    They show the route-map and one route. That is enough, because frr-reload.py removes the entries of the route-map first.
+    """
+    return [f"show route-map {ROUTE_MAP}", *(show_bgp_route(route) for route in sorted(routes)[:1])]
+
+
+def spot_check_result(replies: Iterable[str]) -> frozenset[str]:
+    """Parse the replies to ``spot_check``; return the numbers of the entries, and "route" if bgpd has the route."""
+    route_map, *routes = replies
+    return frozenset(_SEQUENCE.findall(route_map)) | {"route" for reply in routes if '"paths"' in reply}
+
+
+def show_bgp_route(route: BgpRoute) -> str:
+    """Return the command that shows a route in bgpd."""
+    return f"show bgp {'ipv6' if route.is_ipv6 else 'ipv4'} unicast {route.prefix} json"
+
+
+def advertised_to(reply: str) -> tuple[str, ...]:
+    """Parse the reply to ``show_bgp_route``; return the neighbours that get the route. ``ValueError`` if it is malformed."""
+    return tuple(msgspec.json.decode(reply or "{}", type=_Advertised).to)
+
+
+def show_zebra_routes(prefix: str) -> str:
+    """Return the command that shows zebra's routes to a prefix."""
+    return f"show {_ip(prefix)} route {prefix} json"
+
+
+def is_own_address(reply: str) -> bool:
+    """Parse the reply to ``show_zebra_routes``: whether an address of this host hides our static route. ``ValueError``."""
+    prefixes = msgspec.json.decode(reply or "{}", type=dict[str, list[_RibEntry]])
+    return any(entry.selected and entry.protocol in ("connected", "local") for entries in prefixes.values() for entry in entries)
+
+
+def peers_of(reply: str) -> dict[str, bool]:
+    """Parse the reply to ``show bgp summary json``; return whether each neighbour is connected. ``ValueError``."""
+    summary = msgspec.json.decode(reply or "{}", type=dict[str, Any])
+    families = [msgspec.convert(family, _Family) for family in summary.values() if isinstance(family, dict)]
+    return {name: peer.get("state") == "Established" for family in families for name, peer in family.peers.items()}
 
 
 class _Advertised(msgspec.Struct):
@@ -161,39 +207,5 @@ class _RibEntry(msgspec.Struct):
     selected: bool = False
 
 
-def known(prefix: str) -> str:
-    """Return the question to zebra which routes it has to a prefix."""
-    return f"show {'ipv6' if ':' in prefix else 'ip'} route {prefix} json"
-
-
-def is_own_address(text: str) -> bool:
-    """Whether zebra prefers an address of this node to any static route, of an answer to ``known``; ``ValueError``."""
-    prefixes = msgspec.json.decode(text or "{}", type=dict[str, list[_RibEntry]])
-    return any(entry.selected and entry.protocol in ("connected", "local") for entries in prefixes.values() for entry in entries)
-
-
-def peers_of(text: str) -> dict[str, bool]:
-    """Return the neighbours in an answer to ``show bgp summary json``, and whether each is connected; ``ValueError``."""
-    summary = msgspec.json.decode(text or "{}", type=dict[str, Any])
-    families = [msgspec.convert(family, _Family) for family in summary.values() if isinstance(family, dict)]
-    return {name: peer.get("state") == "Established" for family in families for name, peer in family.peers.items()}
-
-
-def advertised_to(text: str) -> tuple[str, ...]:
-    """Return the neighbours that are told a prefix, of an answer to ``show bgp … PREFIX json``; ``ValueError``."""
-    return tuple(msgspec.json.decode(text or "{}", type=_Advertised).to)
-
-
-def changes(present: Mapping[str, set[tuple[str, int]]], wanted: Mapping[str, tuple[str, int]]) -> list[str]:
-    """Return the commands that lead from the static routes of ``statics_in`` to others.
-
-    A route has one tag for each interface: another one replaces it, and to remove the old one would remove both.
-    """
-    missing = [static(prefix, *route) for prefix, route in wanted.items() if route not in present.get(prefix, ())]
-    surplus = [
-        f"no {static(prefix, interface, number)}"
-        for prefix, routes in present.items()
-        for interface, number in sorted(routes)
-        if prefix not in wanted or wanted[prefix][0] != interface
-    ]
-    return [*missing, *surplus]  # in this order a prefix is never without a route
+class _Family(msgspec.Struct):
+    peers: dict[str, dict[str, Any]] = {}

@@ -88,7 +88,7 @@ FILTER4 = (
 
 def test_the_file_for_bird():
     possible = [RICH, BgpRoute("2001:db8::80/128")]
-    file = bird.written(possible, [RICH], "relevo-3fa2c1", "/run/relevo-bgp/bird.conf")
+    file = bird.render_file(possible, [RICH], "relevo-3fa2c1", "/run/relevo-bgp/bird.conf")
     assert file.on == {"relevo6_off_2001_db8__80_128"}
     assert (
         file.text
@@ -116,7 +116,7 @@ protocol static relevo6 {{
 
 def test_bird_has_another_version_to_read_only_for_another_route():
     def version(possible, announced, interface="relevo-1"):
-        return bird.written(possible, announced, interface, "/run/b/bird.conf").version
+        return bird.render_file(possible, announced, interface, "/run/b/bird.conf").version
 
     same = [version([PLAIN, RICH], each) for each in ([], [PLAIN], [PLAIN, RICH], [PLAIN.marked()])]
     assert len(set(same)) == 1
@@ -132,8 +132,8 @@ def test_switches_of_bird_are_turned_where_they_are_not_as_wanted():
     up, down = bird.Protocol("Static", up=True), bird.Protocol("Static", up=False)
     one, other = bird.switch_of("192.0.2.80/32"), bird.mark_of("2001:db8::80/128")
     names = {"relevo4": up, "relevo4_office": up, one: down, other: up}
-    assert bird.switched({one}, names) == [f"enable {one}", f"disable {other}"]
-    assert bird.switched({other}, names) == []
+    assert bird.switch_commands({one}, names) == [f"enable {one}", f"disable {other}"]
+    assert bird.switch_commands({other}, names) == []
 
 
 @pytest.mark.parametrize("data", [b"HTTP/1.1 400 Bad Request\r\n", b"\x16\x03\x01\n", b" begins with a space\n"])
@@ -222,13 +222,10 @@ def test_an_entry_for_frr_has_all_attributes():
 def test_another_tag_replaces_a_route_and_another_interface_needs_a_removal():
     present = {"192.0.2.80/32": {("a", 1)}, "192.0.2.81/32": {("old", 1)}, "192.0.2.82/32": {("a", 1)}}
     wanted = {"192.0.2.80/32": ("a", 2), "192.0.2.81/32": ("a", 1)}
-    assert frr.changes(present, wanted) == [
-        "ip route 192.0.2.80/32 a tag 4210002",
-        "ip route 192.0.2.81/32 a tag 4210001",
-        "no ip route 192.0.2.81/32 old tag 4210001",
-        "no ip route 192.0.2.82/32 a tag 4210001",
-    ]
-    assert frr.changes({"192.0.2.80/32": {("a", 2)}}, {"192.0.2.80/32": ("a", 2)}) == []
+    removals, additions = frr.changes(present, wanted)
+    assert removals == ["no ip route 192.0.2.81/32 old tag 4210001", "no ip route 192.0.2.82/32 a tag 4210001"]
+    assert additions == ["ip route 192.0.2.80/32 a tag 4210002", "ip route 192.0.2.81/32 a tag 4210001"]
+    assert frr.changes({"192.0.2.80/32": {("a", 2)}}, {"192.0.2.80/32": ("a", 2)}) == ([], [])
 
 
 ENTRIES = """BGP:
@@ -242,11 +239,11 @@ route-map: relevo Invoked: 3 Optimization: enabled Processed Change: false
 
 def test_a_glance_at_frr_shows_when_an_entry_or_a_route_is_gone():
     there, gone = '{"prefix":"192.0.2.80/32","paths":[{}]}', "{\n}"
-    assert frr.glance([RICH, PLAIN]) == ["show route-map relevo", "show bgp ipv4 unicast 192.0.2.80/32 json"]
-    before = frr.seen([ENTRIES.format(3), there])
-    assert frr.seen([ENTRIES.format(4), there]) == before
-    assert before - frr.seen([ENTRIES.replace("sequence 1 ", ""), there]) == {"1"}
-    assert before - frr.seen([ENTRIES, gone]) == {"route"}
+    assert frr.spot_check([RICH, PLAIN]) == ["show route-map relevo", "show bgp ipv4 unicast 192.0.2.80/32 json"]
+    before = frr.spot_check_result([ENTRIES.format(3), there])
+    assert frr.spot_check_result([ENTRIES.format(4), there]) == before
+    assert before - frr.spot_check_result([ENTRIES.replace("sequence 1 ", ""), there]) == {"1"}
+    assert before - frr.spot_check_result([ENTRIES, gone]) == {"route"}
 
 
 def test_an_answer_of_frr_ends_with_its_status():

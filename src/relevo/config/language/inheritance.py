@@ -1,6 +1,6 @@
-"""Which value of a keyword counts: the one that is given, else the nearest that is inherited, else the default.
+"""Resolves the value of a keyword: the one written in its block, else the nearest inherited one, else the default.
 
-A value is looked for from the inside out. In::
+In this configuration::
 
     global_defs { checker_log_all_failures }
     virtual_server 192.0.2.1 80 {
@@ -10,12 +10,16 @@ A value is looked for from the inside out. In::
         }
     }
 
-the check has ``retry`` from the virtual server and ``log_all_failures`` from ``global_defs``, and each row names this way in its
-``inherits``. ``global_defs`` may stand at the end of a file. Nothing is inherited therefore while blocks are read: the assembly
-tells each block what is ``above`` it when the whole file is there.
+the check inherits ``retry`` from the virtual server and ``log_all_failures`` from ``global_defs``, because the declaration of
+each keyword (its *row*) lists these in ``inherits``. ``global_defs`` may come last in a file, so nothing is inherited during
+parsing. Afterwards the assembly sets ``above`` of each block, and reads its values::
 
-**A default stands once**, for all rows that inherit from each other: in the model's field of the value, or in one of the rows if
-no model has such a field. The other rows have none, and are described by that one.
+    check.above = service.above.with_block(service).with_heritage(server)
+    check.effective(RETRY)  # 2
+    check.into(TcpCheck)    # the whole model
+
+**A default is written once** for all rows that inherit from each other: in the field of the model, or in one of the rows if no
+model has such a field. ``default_of`` finds it from any of these rows.
 """
 
 from __future__ import annotations
@@ -37,18 +41,18 @@ S = TypeVar("S", bound=msgspec.Struct)
 
 
 class Fields(dict[str, Any]):
-    """The values that a block gives, by keyword. An assembly reads a block by it."""
+    """The values written in one block of a file, by keyword. The assembly reads blocks through this class."""
 
     __slots__ = ("above", "block", "cursor", "origin")
 
     def __init__(self, cursor: Cursor, block: Block) -> None:
         self.cursor = cursor
         self.block = block
-        self.origin: dict[str, Statement] = {}  # where each value is written
-        self.above = NO_BLOCKS
+        self.origin: dict[str, Statement] = {}  # the statement that has set each value
+        self.above = NO_BLOCKS  # the blocks to inherit from
 
     def __repr__(self) -> str:
-        """Return what block it is: values may be secrets, and a traceback shows them."""
+        """Show only the kind of block: the values may be secrets, and tracebacks may be logged."""
         return f"<{self.block.name}>"
 
     # -- findings ----------------------------------------------------------------------------------------------
@@ -59,13 +63,12 @@ class Fields(dict[str, Any]):
         return self.cursor.findings
 
     def report(self, severity: Severity, keyword: str, message: str, hint: str = "") -> None:
-        """Record a finding at the statement that set ``keyword``, or at the block's head."""
-        statement = self.origin.get(keyword, self.cursor.statement)
-        at, word = self.located(keyword)
-        self.findings.add(severity, at.place(word), message, hint, statement.keyword)
+        """Record a finding at the statement that has set ``keyword``, or else at the head of the block."""
+        statement, word = self.located(keyword)
+        self.findings.add(severity, statement.place(word), message, hint, statement.keyword)
 
     def located(self, keyword: str) -> tuple[Statement, int]:
-        """Return the statement and word of the value of ``keyword``; the block's head where it is not given."""
+        """Return the statement that has set ``keyword`` and the index of its value; the head of the block if none has."""
         statement = self.origin.get(keyword)
         if statement is None:
             return self.cursor.statement, 0
@@ -80,11 +83,11 @@ class Fields(dict[str, Any]):
     def given(self, row: Keyword[T], otherwise: D) -> T | D: ...
 
     def given(self, row: Keyword[T], otherwise: Any = None) -> Any:
-        """Return what the block itself gives for ``row``, else ``otherwise``. ``effective`` knows what it inherits too."""
+        """Return the value written in this block, else ``otherwise``. Unlike ``effective``, it inherits nothing."""
         return self.get(row.key, otherwise)
 
     def effective(self, row: Keyword[T]) -> T:
-        """Return the value of ``row`` that counts here: the one given, else the nearest that it inherits, else its default."""
+        """Return the value that applies: the one written in this block, else the nearest inherited one, else the default."""
         key, defaults = row.key, self.block.defaults
         value: T
         if key in self:
@@ -96,16 +99,13 @@ class Fields(dict[str, Any]):
     # -- a whole model -----------------------------------------------------------------------------------------
 
     def into(self, model: type[S], **computed: Any) -> S:
-        """Make a ``model`` of the values whose rows go there, given or inherited; ``computed`` ones come first.
-
-        What is neither given nor inherited has its default.
-        """
+        """Build a ``model`` from the written, inherited and default values. ``computed`` fields override them."""
         values = self.values_for(model)
         values.update(computed)
         return model(**values)
 
     def values_for(self, model: type[msgspec.Struct]) -> dict[str, Any]:
-        """Return those values, by field of ``model``. Fields with a default of their own may be missing."""
+        """Return the written and inherited values by field of ``model``. A field with its own default may be missing."""
         plan = plan_of(self.block, model)
         values = self.above.inherited(plan).values.copy()
         fields = plan.fields
@@ -115,7 +115,7 @@ class Fields(dict[str, Any]):
         return values
 
     def shared(self, model: type[msgspec.Struct], make: Callable[[dict[str, Any]], T]) -> T:
-        """Return what ``make`` makes of those values. Blocks that give none of them, below the same blocks, share one."""
+        """Return ``make(self.values_for(model))``, cached for all blocks that inherit the same values and write none themselves."""
         plan = plan_of(self.block, model)
         if not plan.fields.keys().isdisjoint(self):
             return make(self.values_for(model))
@@ -127,7 +127,7 @@ class Fields(dict[str, Any]):
 
 
 class Inherited:
-    """The ``values`` that a model inherits, by field, and the struct that was made of them alone."""
+    """The ``values`` that a model inherits, by field. ``made`` caches the result of ``Fields.shared`` for them."""
 
     __slots__ = ("made", "values")
 
@@ -137,27 +137,28 @@ class Inherited:
 
 
 class Outer(msgspec.Struct, eq=False):
-    """The blocks whose values a block inherits: the ``nearest`` one, and the ``rest``.
+    """The blocks from which a block inherits, as a linked list from the ``nearest`` to the outermost.
 
-    The servers of a service inherit the same, and a configuration has thousands. ``known`` is therefore what a model gets of
-    these blocks, and ``checks`` are those below them, by their settings.
+    Thousands of servers inherit the same values, so each node of the list has caches.
     """
 
     nearest: Fields | None = None
     rest: Outer | None = None
     known: dict[Plan, Inherited] = {}
+    """The cache of ``inherited``."""
     checks: dict[Hashable, Any] = {}
+    """The health checks that were built below these blocks, by their settings."""
 
     def with_block(self, fields: Fields) -> Outer:
-        """Return these blocks and ``fields``, which is nearer than all of them."""
+        """Return this list with ``fields`` as the new nearest block."""
         return Outer(fields, self)
 
     def with_heritage(self, fields: Fields) -> Outer:
-        """Return the same, without ``fields`` if it has nothing that is inherited: so it is for the checks of most servers."""
-        return self if _heritage(fields.block.name).isdisjoint(fields) else Outer(fields, self)
+        """Like ``with_block``, but return this list and its caches if ``fields`` sets nothing inheritable, like most servers."""
+        return self if _inheritable(fields.block.name).isdisjoint(fields) else Outer(fields, self)
 
     def value(self, sources: Iterable[tuple[str, str]], default: T) -> T:
-        """Return the first value that the blocks have of ``sources``, which are blocks and keywords; else ``default``."""
+        """Return the value of the first of ``sources``, pairs of block and keyword, that is set; else ``default``."""
         for block, key in sources:
             outer: Outer | None = self
             while outer is not None and outer.nearest is not None and outer.nearest.block.name != block:
@@ -168,12 +169,12 @@ class Outer(msgspec.Struct, eq=False):
         return default
 
     def inherited(self, plan: Plan) -> Inherited:
-        """Return the values that a model inherits, and the defaults that it does not have itself."""
+        """Return the values that a model inherits from these blocks, and the defaults that the model lacks."""
         inherited = self.known.get(plan)
         if inherited is None:
             nearest, rest = self.nearest, self.rest
             if nearest is not None and rest is not None and plan.sources.get(nearest.block.name, _NOTHING).isdisjoint(nearest):
-                inherited = rest.inherited(plan)  # the nearest block gives nothing, so that its neighbours share what is there
+                inherited = rest.inherited(plan)  # the nearest block adds nothing: share the result with its siblings
             else:
                 inherited = Inherited(self._collect(plan))
             self.known[plan] = inherited
@@ -185,24 +186,25 @@ class Outer(msgspec.Struct, eq=False):
 
 
 NO_BLOCKS: Final = Outer()
-"""What a block inherits from that stands in no other."""
+"""The empty list, for a block that inherits nothing."""
 _NOTHING: Final[set[str]] = set()
 
 
 class Plan(msgspec.Struct, frozen=True, eq=False):
-    """Which values of a block go to a model."""
+    """How the keywords of a kind of block fill a model. It depends on the declarations alone, and is computed once."""
 
     fields: dict[str, str]
-    """The model's fields by keyword."""
+    """The model's field for each keyword."""
     rows: tuple[tuple[str, tuple[tuple[str, str], ...], Any], ...]
-    """A field, the keywords that it inherits from, and its default if the model does not have it itself."""
+    """For each field that inherits or needs a default: its name, its ``Keyword.sources``, and the default that the model lacks."""
     sources: dict[str, set[str]]
-    """Those keywords by block."""
+    """The keywords that these fields inherit, by the name of their block."""
 
 
 def plan_of(block: Block, model: type[msgspec.Struct]) -> Plan:
-    """Return which values of ``block`` go to ``model``, one of its models."""
+    """Return the plan for ``model``, one of ``block.models``."""
     if not block.plans:
+        # Reversed, so that the first model wins a field that several have.
         owners = {field: owner for owner in reversed(block.models) for field in owner.__struct_fields__}
         rows: dict[type[msgspec.Struct], list[Keyword[Any]]] = {owner: [] for owner in block.models}
         for row in block.keywords:
@@ -214,16 +216,16 @@ def plan_of(block: Block, model: type[msgspec.Struct]) -> Plan:
 
 
 def _plan(block: Block, model: type[msgspec.Struct], keywords: list[Keyword[Any]]) -> Plan:
-    own = defaults_of(model)
+    model_defaults = defaults_of(model)
     fields, rows = {}, []
     sources: dict[str, set[str]] = {}
     for row in keywords:
         fields[row.key] = field = row.target or row.name
-        default = row.default if field in own else default_of(block, row)
+        default = row.default if field in model_defaults else default_of(block, row)
         if row.sources or default is not None:
             rows.append((field, row.sources, default))
-        for name, keyword in row.sources:
-            sources.setdefault(name, set()).add(keyword)
+        for source_block, keyword in row.sources:
+            sources.setdefault(source_block, set()).add(keyword)
     return Plan(fields, tuple(rows), sources)
 
 
@@ -231,33 +233,37 @@ def _plan(block: Block, model: type[msgspec.Struct], keywords: list[Keyword[Any]
 
 
 def default_of(block: Block, row: Keyword[T]) -> T:
-    """Return the value of a keyword that nobody writes, ``None`` if it has none. A switch without a default is off."""
+    """Return the value of a keyword that is written nowhere; ``None`` if it has no default. A switch is off by default."""
     if row.key not in block.defaults:
-        values = {own_default(at, end) for at, end in ends(block, row)}
-        # Heirs may differ: each kind of checker has its own retries, and the retry of a real server then has no default.
-        block.defaults[row.key] = (values.pop() if len(values) == 1 else None) if values else row.argument.absent
+        candidates = {own_default(owner_block, owner) for owner_block, owner in ends(block, row)}
+        if not candidates:
+            block.defaults[row.key] = row.argument.absent
+        elif len(candidates) == 1:
+            block.defaults[row.key] = candidates.pop()
+        else:  # each kind of checker has its own default for retry, so retry of a real server has none
+            block.defaults[row.key] = None
     default: T = block.defaults[row.key]
     return default
 
 
 def ends(block: Block, row: Keyword[Any]) -> list[tuple[Block, Keyword[Any]]]:
-    """Return the rows at which the default of ``row`` stands, with their blocks; none if there is no default.
+    """Return the rows that declare the default of ``row``, with their blocks; an empty list if it has no default.
 
-    That is the row itself, one that it inherits, those that inherit it, or those that inherit the same as it does.
+    The search ends at the first of these that has a default: the row itself, its sources, its heirs, the heirs of its sources.
     """
     if own_default(block, row) is not None:
         return [(block, row)]
-    above = [(BLOCKS[name], BLOCKS[name].table[keyword]) for name, keyword in row.sources]
-    beside = [heir for outer, source in above for heir in heirs(outer, source)]
-    for rows in (above, heirs(block, row), beside):
-        owners = [(at, other) for at, other in rows if own_default(at, other) is not None]
+    sources = [(BLOCKS[name], BLOCKS[name].table[keyword]) for name, keyword in row.sources]
+    siblings = [heir for source in sources for heir in heirs(*source)]
+    for relatives in (sources, heirs(block, row), siblings):
+        owners = [relative for relative in relatives if own_default(*relative) is not None]
         if owners:
             return owners
     return []
 
 
 def own_default(block: Block, row: Keyword[Any]) -> Any:
-    """Return the default that the row or the model's field of its value has, ``None`` if neither has any."""
+    """Return the default in the row itself or in its model's field; ``None`` if neither has one."""
     if row.default is not None:
         return row.default
     model = block.model_of(row)
@@ -266,7 +272,7 @@ def own_default(block: Block, row: Keyword[Any]) -> Any:
 
 @cache
 def defaults_of(model: type[msgspec.Struct]) -> dict[str, Any]:
-    """Return the defaults of a model by field. Fields without one are not there."""
+    """Return the default of each field of a model that has one."""
     names, values = model.__struct_fields__, model.__struct_defaults__  # the values are those of the last fields
     pairs = zip(names[len(names) - len(values) :], values, strict=True)
     return {name: value for name, value in pairs if value is not msgspec.NODEFAULT}
@@ -288,6 +294,6 @@ def _heirs() -> dict[tuple[str, str], list[tuple[Block, Keyword[Any]]]]:
 
 
 @cache
-def _heritage(block: str) -> frozenset[str]:
-    """Return the keywords of a block that others inherit."""
+def _inheritable(block: str) -> frozenset[str]:
+    """Return the keywords of a block that other keywords inherit."""
     return frozenset(keyword for name, keyword in _heirs() if name == block)

@@ -1,4 +1,4 @@
-"""What a keyword is, and what a block is: a row for each word that a configuration may have.
+"""The declarations of the configuration language: a ``Keyword`` for each word, and a ``Block`` for each kind of block.
 
 An administrator writes::
 
@@ -6,15 +6,15 @@ An administrator writes::
         priority 150
     }
 
-and the language knows both words by rows in a ``keywords.py``::
+and a ``keywords.py`` declares both words::
 
     PRIORITY = Keyword("priority", integer(1, 255, "a priority"), "the highest becomes master")
     VRRP_INSTANCE = Block("vrrp_instance", (PRIORITY, …), (VrrpInstance,), header=read_name, syntax="NAME")
     INSTANCES = Keyword("vrrp_instance", in_braces(VRRP_INSTANCE), "a virtual router", again=Again.EACH)
 
-All else follows from the rows. ``reading`` makes values of lines, ``inheritance`` finds the value that counts, and the reference
-page, ``relevo explain``, completion and "did you mean" describe them. To add a keyword, add its row to its block and a line with
-it to ``tests/corpus``: a test names the keywords that are not there.
+Everything else is derived from these declarations. ``reading`` parses lines into values, ``inheritance`` picks the value that
+applies, and the reference page, ``relevo explain``, completion and "did you mean" are generated from them. To add a keyword,
+declare it in its block and use it in a file of ``tests/corpus``: a test fails for a keyword that the corpus lacks.
 """
 
 from __future__ import annotations
@@ -38,89 +38,94 @@ T = TypeVar("T")
 OURS: Final = "Relevo"
 """``since`` of a keyword that keepalived does not have."""
 ASSEMBLED: Final = "assembled"
-"""``target`` of a keyword that the assembly reads although the model has a field of its name."""
+"""``target`` of a keyword that the assembly must read itself, although the model has a field of the same name."""
 BLOCKS: Final[dict[str, Block]] = {}
-"""Every block by its name: keywords inherit from other blocks, and a finding names the block where a keyword belongs."""
+"""Every block by name. It resolves ``inherits``, and tells in which block a misplaced keyword belongs."""
 
 
 class Again(enum.Enum):
-    """Meaning of a repeated keyword. keepalived has all four, and its manual says of few keywords which it is."""
+    """What happens when a keyword is repeated in a block. keepalived has all four behaviours, and documents few of them."""
 
     LAST = enum.auto()
-    """The last one counts."""
+    """The last occurrence wins."""
     FIRST = enum.auto()
-    """The first one counts; the others are reported."""
+    """The first occurrence wins; later ones are reported."""
     JOIN = enum.auto()
-    """Lists are put together, and blocks are one block."""
+    """Lists are concatenated, and blocks are merged."""
     EACH = enum.auto()
-    """Each one is separate."""
+    """Every occurrence is a value of its own, as with ``real_server``."""
 
 
 class Standing(enum.Enum):
-    """What a keyword of keepalived's does here."""
+    """How far Relevo supports a keyword of keepalived."""
 
     WORKS = "works"
     NO_EFFECT = "accepted, no effect here"
-    """It is read and checked; nothing needs it, for the reason that its row gives."""
+    """It is parsed and validated, but Relevo has no need for it. ``Keyword.why`` gives the reason."""
     LATER = "comes with a later version"
-    """It is read and checked, and its effect is missing."""
+    """It is parsed and validated, but not implemented."""
 
 
 class Keyword(msgspec.Struct, Generic[T], frozen=True):
-    """One keyword of one block."""
+    """The declaration of one keyword in one block. Only the first three fields are required."""
 
     name: str
     argument: Argument[T]
-    """How its value is read, and what that looks like."""
+    """The parser of its value, with the syntax for the reference page."""
     help: str
-    """What it means, for the reference page."""
+    """Its description on the reference page."""
     target: str = ""
-    """The model's field that gets the value; by default the field of the keyword's name, if there is one. The assembly reads a
-    keyword without a field."""
+    """The field of the model that receives the value; by default the field with the keyword's name. If the model has no such
+    field, the assembly reads the value."""
     default: T | None = None
-    """The value of a missing keyword, where neither the model nor a keyword of its chain has one: see ``inheritance``."""
+    """The value when the keyword is absent, if neither the model nor an inherited keyword has a default: see ``inheritance``."""
     default_text: str = ""
-    """What a missing value means, such as "that of the interface". ``{}`` in it is the default, and ``{real_server.weight}``
-    that of another keyword, so that no number stands here."""
+    """The default in words, such as "that of the interface". Write no number here: ``{}`` is replaced by the default, and
+    ``{real_server.weight}`` by the default of another keyword."""
     inherits: tuple[str, ...] = ()
-    """Keywords whose value counts where this one is missing, as ``block.keyword``, the nearest first."""
+    """The keywords whose value applies when this one is absent, as ``block.keyword``, the nearest first."""
     again: Again = Again.LAST
     resets: bool = False
-    """Whether a refused argument brings the default back. keepalived does so with few keywords; a refused line of the others
-    changes nothing, and what was said before counts."""
+    """Whether an invalid argument restores the default, as keepalived does for a few keywords. Otherwise the line is ignored,
+    and an earlier valid line still applies."""
     sets: str = ""
-    """Another keyword of the block whose value this one gives, as ``nopreempt`` does for ``preempt``."""
+    """Another keyword of the block whose value this one sets, as ``nopreempt`` sets ``preempt``."""
     alias_of: str = ""
-    """The keyword that is meant by this old or misspelt word."""
+    """The keyword for which this is a former name or a known misspelling."""
     note: str = ""
-    """A warning about each use."""
+    """A warning that every use of the keyword gets."""
     since: str = ""
+    """``OURS`` for a keyword that keepalived lacks."""
     below: tuple[str, str] | None = None
-    """A keyword that must precede this one, and its value, empty for any: keepalived reads a block from top to bottom."""
+    """A keyword that must come earlier in the block, and its value (empty for any): keepalived reads from top to bottom."""
     merge: Callable[[T, T, Cursor], T] | None = None
-    """Makes one value of the former one and that of a repeated keyword, where no kind of ``Again`` does."""
+    """Combines the earlier value with that of a repetition, where no kind of ``Again`` fits."""
     standing: Standing = Standing.WORKS
     why: str = ""
-    """What it means for the user that the keyword does not work."""
+    """For a ``standing`` other than ``WORKS``: the consequence for the user."""
 
-    # These follow from the others, and are here because each line of a file needs them.
+    # A declaration does not give the remaining fields. They are computed once, because parsing needs them for every line.
     key: str = ""
-    """Name of the value in its block: several keywords may set one."""
+    """The name under which the block stores the value. Several keywords may share one."""
     sources: tuple[tuple[str, str], ...] = ()
-    """``inherits``, each in its two parts."""
+    """``inherits`` as pairs of block and keyword."""
     listed: bool = False
-    """Whether it is a block that is simply added to a list, as ``real_server`` is."""
+    """Whether the keyword opens a block that is just appended to a list, as ``real_server`` does."""
     known: dict[str, T] = {}
-    """Arguments that were read without a finding, with their values: ten thousand servers have the same weight."""
+    """A cache of valid arguments and their values: ten thousand servers may have the same weight."""
 
     def __post_init__(self) -> None:
-        # Each command that reads a configuration makes these rows when it starts: what most of them lack is not looked at.
+        # This runs for every keyword at the start of every command that reads a configuration: keep the common case short.
         force_setattr(self, "key", self.sets or self.alias_of or self.name)
         if self.again is Again.EACH and self.argument.takes_block:
-            usual = not self.note and self.below is None and self.standing is Standing.WORKS and not self.resets
-            force_setattr(self, "listed", usual)
+            force_setattr(self, "listed", self._is_unconditional and not self.resets)
         if self.inherits:
-            force_setattr(self, "sources", tuple([(*source.split(".", 1),) for source in self.inherits]))
+            force_setattr(self, "sources", tuple([tuple(source.split(".", 1)) for source in self.inherits]))
+
+    @property
+    def _is_unconditional(self) -> bool:
+        """Whether using the keyword needs no warning, and no look at the lines before."""
+        return not self.note and self.below is None and self.standing is Standing.WORKS
 
     @property
     def secret(self) -> bool:
@@ -129,28 +134,30 @@ class Keyword(msgspec.Struct, Generic[T], frozen=True):
 
     @property
     def plain(self) -> bool:
-        """Whether an argument has the same value wherever it stands, and may be remembered."""
-        alone = self.again is Again.LAST and self.merge is None and self.below is None and not self.note
-        return alone and self.standing is Standing.WORKS and not self.argument.takes_block and not self.secret
+        """Whether the value depends on the argument alone, so that it may be cached in ``known``."""
+        overwrites = self.again is Again.LAST and self.merge is None
+        return overwrites and self._is_unconditional and not self.argument.takes_block and not self.secret
 
 
 class Block(msgspec.Struct, frozen=True, eq=False):
-    """A block of keywords."""
+    """The declaration of a kind of block, such as ``vrrp_instance NAME { … }``. Creating it registers it in ``BLOCKS``."""
 
     name: str
-    """The keyword before the block; that of the top level is empty."""
+    """The keyword that opens the block; empty for the top level."""
     keywords: tuple[Keyword[Any], ...]
     models: tuple[type[msgspec.Struct], ...] = ()
-    """What is made of the values. Of two models with a field of the same name the first one gets the value."""
+    """The structs that are built from the values. If two have a field of the same name, the first receives the value."""
     header: Callable[[Cursor, Fields], None] | None = None
-    """Reads the words between the keyword and the brace."""
+    """The parser of the words between the keyword and the opening brace."""
     syntax: str = ""
-    """Those words on the reference page."""
+    """These words as the reference page shows them."""
+
+    # A declaration does not give the remaining fields.
     table: dict[str, Keyword[Any]] = {}
-    """The keywords by name; it follows from them."""
+    """``keywords`` by name."""
     defaults: dict[str, Any] = {}
     plans: dict[type[msgspec.Struct], Plan] = {}
-    """What ``inheritance`` has found out about the block: each line of a file needs it."""
+    """Like ``defaults``, a cache that ``inheritance`` fills."""
 
     def __post_init__(self) -> None:
         BLOCKS.setdefault(self.name, self)
@@ -161,6 +168,6 @@ class Block(msgspec.Struct, frozen=True, eq=False):
                 raise AssertionError(f"{self.name}.{keyword.name}: no model of the block has a field '{keyword.target}'")
 
     def model_of(self, keyword: Keyword[Any]) -> type[msgspec.Struct] | None:
-        """Return the model that a keyword's value goes to, ``None`` for one that the assembly reads."""
+        """Return the model that receives a keyword's value; ``None`` if the assembly reads the value itself."""
         name = keyword.target or keyword.name
         return next((model for model in self.models if name in model.__struct_fields__), None)

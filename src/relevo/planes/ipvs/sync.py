@@ -1,4 +1,8 @@
-"""Connection synchronisation by the kernel's own daemons: which run, what they report, and a full sync in their protocol."""
+"""Connection synchronisation on the IPVS plane, which the kernel's own sync daemons do (``ipvsadm --start-daemon``).
+
+``match_daemons`` starts and stops them, and ``state`` reports on them. The kernel sends a connection only when it sees packets of
+it, so ``send_connections`` sends the whole table in the kernel's protocol, for a peer that must have every connection now.
+"""
 
 from __future__ import annotations
 
@@ -20,17 +24,17 @@ _STATES: Final = {
     "TCP": {"ESTABLISHED": 1, "FIN_WAIT": 4, "TIME_WAIT": 5, "CLOSE": 6, "CLOSE_WAIT": 7},
     "UDP": {"UDP": 0},
 }
-"""States that are synchronised, by their numbers in the protocol (IP_VS_TCP_S_ESTABLISHED and so on)."""
+"""The states that are synchronised, with their numbers in the protocol (IP_VS_TCP_S_ESTABLISHED and so on)."""
 _TEMPLATE_STATES: Final = {"NONE": 0, "ASSURED": 1}
 _INVALID_PORT: Final = 65_535
-"""The port that a template gets when its server cannot be used any more (ip_vs_check_template)."""
+"""The port that a persistence template gets when its server is no longer usable (ip_vs_check_template)."""
 _ROLES: Final[dict[int, SyncRole]] = {DaemonState.MASTER: SyncRole.MASTER, DaemonState.BACKUP: SyncRole.BACKUP}
 
 
 def state(kernel: Kernel, task: SyncTask | None, problem: str, *, counted: bool) -> SyncState | None:
-    """Return the state of the kernel's daemons; ``None`` where none runs and there is no task.
+    """Return the state of the kernel's daemons; ``None`` if none runs and none is configured.
 
-    With ``counted``, connections are counted by origin: made here, or received from a peer.
+    With ``counted``, the connections are counted by origin, local or received from a peer. That reads the whole table.
     """
     running = sorted(kernel.daemons(), key=lambda daemon: daemon.state)
     if not running and task is None:
@@ -39,13 +43,17 @@ def state(kernel: Kernel, task: SyncTask | None, problem: str, *, counted: bool)
     if counted:
         with open(PROC / "ip_vs_conn_sync", encoding="ascii", errors="replace") as file:
             origins = {"LOCAL": 0, "SYNC": 0} | Counter(read_origins(file))
-    first = running[0] if running else None
+    if running:
+        interface, sync_id, group, port = running[0].interface, running[0].sync_id, running[0].group, running[0].port
+    else:
+        assert task is not None
+        interface, sync_id, group, port = task.interface, task.sync_id, "", 0
     return SyncState(
         roles=tuple(_ROLES[daemon.state] for daemon in running),
-        interface=first.interface if first else task.interface if task else "",
-        sync_id=first.sync_id if first else task.sync_id if task else 0,
-        group=first.group if first else "",
-        port=first.port if first else 0,
+        interface=interface,
+        sync_id=sync_id,
+        group=group,
+        port=port,
         local=origins.get("LOCAL"),
         received=origins.get("SYNC"),
         problem=problem,
@@ -53,25 +61,44 @@ def state(kernel: Kernel, task: SyncTask | None, problem: str, *, counted: bool)
 
 
 def match_daemons(kernel: Kernel, task: SyncTask | None) -> str:
-    """Make the kernel's running daemons those of the task; return why that failed, or an empty string."""
+    """Start and stop the kernel's daemons so that they match the task; return the error, or an empty string."""
     if task is not None and task.peers:
         return "the kernel's sync daemons send to a multicast group only: remove 'peer'"
     if task is not None and task.key_file:
         return "the kernel's sync daemons cannot authenticate messages: remove lvs_sync_key"
-    wanted = {} if task is None else {number: _daemon(task, number) for number, role in _ROLES.items() if role in task.roles}
+    desired = {} if task is None else {number: _daemon(task, number) for number, role in _ROLES.items() if role in task.roles}
     running = {daemon.state: daemon for daemon in kernel.daemons()}
-    # First those that go: there is one of each role, and a second one is EEXIST (start_sync_thread).
+    # Stop before starting: the kernel has one daemon for each role, and refuses a second with EEXIST (start_sync_thread).
     for number, daemon in running.items():
-        if number not in wanted or not _alike(daemon, wanted[number]):
+        if number not in desired or not _matches(daemon, desired[number]):
             kernel.stop_daemon(number)
-    for number, daemon in wanted.items():
-        if number in running and _alike(running[number], daemon):
+    for number, daemon in desired.items():
+        if number in running and _matches(running[number], daemon):
             continue
         try:
             kernel.start_daemon(daemon)
         except OSError as error:
             return f"the kernel's {_ROLES[number]} daemon on {daemon.interface} does not start: {error.strerror or error}"
     return ""
+
+
+def _daemon(task: SyncTask, number: int) -> Daemon:
+    return Daemon(
+        state=number,
+        interface=task.interface,
+        sync_id=task.sync_id,
+        max_length=task.max_length,
+        group=task.group,
+        port=task.port,
+        ttl=task.ttl,
+    )
+
+
+def _matches(running: Daemon, desired: Daemon) -> bool:
+    """Whether a running daemon has the desired settings."""
+    if desired.max_length and running.max_length != desired.max_length:  # for 0, the kernel reports a length of its own choice
+        return False
+    return all(getattr(running, field) == getattr(desired, field) for field in ("interface", "sync_id", "group", "port", "ttl"))
 
 
 def send_connections(task: SyncTask) -> int:
@@ -86,11 +113,11 @@ def send_connections(task: SyncTask) -> int:
 
 
 def _sync_entry(line: ConnectionLine) -> ipvs_sync.Entry | None:
-    """Return the sync message of a connection; ``None`` for one that no peer would take.
+    """Return the sync entry for a line of /proc/net/ip_vs_conn; ``None`` if no peer would accept it.
 
-    The list does not contain the forwarding method: the peer uses that of its own server, as with the kernel's own messages.
+    The line lacks the forwarding method. The peer uses that of its own real server, as it does for the kernel's messages.
     """
-    template = line.client_port == 0
+    template = line.client_port == 0  # a persistence template stands for all ports of a client
     states = _TEMPLATE_STATES if template else _STATES.get(line.protocol, {})
     if line.state not in states or line.server_port == _INVALID_PORT:
         return None
@@ -108,21 +135,3 @@ def _sync_entry(line: ConnectionLine) -> ipvs_sync.Entry | None:
         seconds=max(1, line.expires_s) if template else 0,  # 0: the peer gives it the time-out of its state (ip_vs_proc_conn)
         mark=convert.mark_of(line),
     )
-
-
-def _daemon(task: SyncTask, number: int) -> Daemon:
-    return Daemon(
-        state=number,
-        interface=task.interface,
-        sync_id=task.sync_id,
-        max_length=task.max_length,
-        group=task.group,
-        port=task.port,
-        ttl=task.ttl,
-    )
-
-
-def _alike(running: Daemon, wanted: Daemon) -> bool:
-    """Whether a daemon is the wanted one. Where no maximum length was wanted, the kernel shows one of its own choice."""
-    fields = ("interface", "sync_id", "group", "port", "ttl", *(("max_length",) if wanted.max_length else ()))
-    return all(getattr(running, field) == getattr(wanted, field) for field in fields)
