@@ -1,4 +1,8 @@
-"""One server of a pool: what its checks, an administrator and the time since it came make of it."""
+"""The state of one real server in a pool, and the weight that follows from it.
+
+An order of ``relevo server`` overrides the weights that health checks report, and these adjust the configured weight. During a
+``slow_start`` the data plane gets only a growing fraction of the result.
+"""
 
 from __future__ import annotations
 
@@ -12,27 +16,29 @@ from relevo.model.diff import CheckName
 from relevo.model.reason import Reason
 
 MAX_WEIGHT: Final = 65_535
-"""Greatest weight of a server, in IPVS too."""
+"""The greatest weight of a server, as in IPVS."""
 STEPS: Final = 20
-"""Steps in which a weight grows during a slow start, as in HAProxy."""
+"""The number of steps in which a weight grows during a slow start, as in HAProxy."""
 
 
 class ServerHealth(msgspec.Struct):
-    """A server of the pool; ``failing`` are its checks that are down, with reasons, ``weights`` what they make of its weight."""
+    """A real server, with the results of its checks. ``PoolMachine`` changes the fields."""
 
     server: RealServer
     failing: dict[CheckName, Reason] = msgspec.field(default_factory=dict)
+    """The checks that are down, each with its reason."""
     since: float = 0.0
-    """When it entered or left service."""
+    """When the server last entered or left service."""
     weights: dict[CheckName, Weight] = msgspec.field(default_factory=dict)
+    """The weights that checks have reported."""
     order: ServerOrder | None = None
-    """What an administrator says."""
+    """The order of ``relevo server``, if there is one."""
     kept_since: float | None = None
-    """Since when it has stayed in service although a check fails, because too many others have left (``max_unavailable``)."""
+    """Since when ``max_unavailable`` keeps the server in service although a check fails."""
     is_awaited: bool = False
-    """Whether it has been out of service from the start, and no check has said why yet (``alpha``)."""
+    """Whether the server started as down (``alpha``), and no check has reported a result yet."""
     step: int = STEPS
-    """How far its weight has grown since it came."""
+    """The progress of the slow start; ``STEPS`` when it is over."""
 
     @property
     def passes(self) -> bool:
@@ -47,8 +53,8 @@ class ServerHealth(msgspec.Struct):
 
     @property
     def weight(self) -> int:
-        """The weight after what an administrator or the checks make of it: their changes add up (keepalived.conf(5))."""
-        if self.order is not None:  # it counts before whatever the checks say
+        """The weight that an order sets, or else the configured weight plus the changes of all checks (keepalived.conf(5))."""
+        if self.order is not None:
             return self.order.weight if self.order.mode is ServerMode.WEIGHT else 0
         declared = self.server.weight
         if not self.weights:
@@ -57,29 +63,29 @@ class ServerHealth(msgspec.Struct):
 
     @property
     def drains(self) -> bool:
-        """Whether it keeps its connections and takes no new ones, by the word of an administrator or of its agent."""
+        """Whether the server keeps its connections but gets no new ones, by an order or because its agent reports 0 %."""
         if self.order is not None:
             return self.order.mode is ServerMode.DRAIN
         return any(weight.percent and weight.value == 0 for weight in self.weights.values())
 
     @property
     def live_weight(self) -> int:
-        """What the server adds to the quorum."""
+        """The server's contribution to the quorum."""
         return self.weight if self.up else 0
 
     @property
     def present_weight(self) -> int:
-        """The weight at this time of a slow start. One that is to have connections has one at least."""
+        """The weight for the data plane: a fraction during a slow start, but never rounded down to 0."""
         weight = self.weight
         return weight if self.step == STEPS or not weight else max(1, weight * self.step // STEPS)
 
     def turn(self, now: float) -> None:
-        """Note that the server has just entered or left service."""
+        """Record that the server has just entered or left service."""
         self.since, self.is_awaited = now, False
         self.step = 1 if self.server.slow_start_s else STEPS
 
-    def go_on(self, former: ServerHealth) -> None:
-        """Be in service, or out of it, as long as with a ``former`` declaration."""
+    def continue_from(self, former: ServerHealth) -> None:
+        """Take over the times and the slow start of the same server before a reload."""
         self.since, self.is_awaited = former.since, former.is_awaited
         self.step = former.step if self.server.slow_start_s else STEPS
 
@@ -90,7 +96,7 @@ class ServerHealth(msgspec.Struct):
         return self.since + self.server.slow_start_s * self.step / STEPS
 
     def grow(self, now: float) -> bool:
-        """Take the steps that are due; return whether there were any."""
+        """Take the steps of the slow start that are due; return whether there were any."""
         former = self.step
         while (due := self.grows_at()) is not None and due <= now:
             self.step += 1

@@ -1,16 +1,20 @@
-"""Servers that sources name, beside those of a file: what is believed, and how servers leave.
+"""Merges discovered real servers into the configuration, and guards against answers that would remove too many of them.
 
-::
+    discovered.configure(configuration, now)
+    discovered.take(source, answer, now)  # for every answer of DNS, Consul, etcd, …
+    configuration = discovered.applied(configuration)
 
-    a source names       in service
+With the default ``max_leaving`` of 50 %:
+
+    answer               in service
     A B C D              A B C D
-    B C D E              B C D E       A leaves: it gets no new connections, and is removed a minute later.
-    an error             B C D E       A source that fails takes none away.
-    F                    B C D E F     More than half would leave at once. The log asks whether that is meant.
-    F, after a reload    F             Somebody has read the warning, and agrees.
+    B C D E              B C D E       A is drained: it gets weight 0, and is removed a minute later.
+    an error             B C D E       A source that fails removes no server.
+    F                    B C D E F     The answer is held back: only its additions are used, and a warning is logged.
+    F, after a reload    F             A reload soon after the warning confirms the answer.
 
-A name server that answers with nothing is more often broken than right. A wrong answer that is believed ends a service, and a
-right one that is doubted keeps servers that their checks remove all the same.
+The guard errs on the side of keeping servers. Trusting a wrong answer takes a service down, while holding back a right answer
+only keeps dead servers, which their health checks remove anyway.
 """
 
 from __future__ import annotations
@@ -33,118 +37,37 @@ from relevo.model.problems import Kind
 from relevo.node.found_servers import count_same, real_server, useful
 
 LEAVING_S: Final = 60.0
-"""Seconds for the connections of a server that is no longer named."""
+"""Seconds for which a server that is no longer listed keeps its connections."""
 PEAK_S: Final = 300.0
-"""Seconds in which the largest answer counts: half of the servers may go once, not again and again.
+"""The time window of the guard, in seconds. It has three uses:
 
-So long must a source name others before those that it does not name any more leave, and so long does a reload accept an answer
-after the warning about it.
+- An answer is compared with the largest one in this window, so that a series of answers cannot halve a pool again and again.
+- An answer that replaces most servers by others is accepted when it has stood for this long.
+- A reload confirms a held-back answer only within this time after the warning.
 """
 MAX_FOUND: Final = 16_384
-"""Servers that a source may name; the eBPF plane has room for 4096 in a service."""
+"""The most servers that a source may list; the eBPF plane has room for 4096 in a service."""
 MAX_WEIGHT: Final = 65_535
 LONGEST_ADDRESS: Final = 45
-"""Characters of an IPv6 address that ends as one of IPv4 (``INET6_ADDRSTRLEN``)."""
+"""Characters of the longest IPv6 address, which ends in IPv4 notation (``INET6_ADDRSTRLEN``)."""
 
 Key = tuple[str, int]
-"""Address and port of a server, as its source names it."""
+"""The address and port of a server, as its source lists them."""
 Servers = dict[Key, FoundServer]
 
 
-class SourceState(msgspec.Struct):
-    """One source of a virtual server: the servers that it names, since when, and why its last answer is not used as it is."""
-
-    servers: Servers = msgspec.field(default_factory=dict)
-    changed_at: float | None = None
-    """``None`` before the first answer: until then the servers are those of a former daemon, or of a former line of the file."""
-    problem: str = ""
-    unbelieved: Servers | None = None
-    """The last answer, if it takes too many servers away; a reload soon after the warning accepts it."""
-    warned_at: float = 0.0
-    again_at: float | None = None
-    """When that answer can be believed."""
-    moved_at: float | None = None
-    """Since when the source names enough servers, but too few of those that are known."""
-    added: set[Key] = msgspec.field(default_factory=set)
-    """Those of ``servers`` that were named only by answers that were not believed."""
-    counts: deque[tuple[float, int]] = msgspec.field(default_factory=deque)
-    """Times and numbers of useful servers, of which each is smaller than the one before: the first is the largest."""
-
-    def most(self, count: int, now: float) -> tuple[float, int]:
-        """Return the most servers of the last ``PEAK_S``, and when they were there; ``count`` are there now."""
-        while self.counts and self.counts[-1][1] <= count:  # they are older and fewer, and can never be the most again
-            self.counts.pop()
-        self.counts.append((now, count))
-        while self.counts[0][0] <= now - PEAK_S:
-            self.counts.popleft()
-        return self.counts[0]
-
-    def credible_at(self, known: int, named: int, same: int, share: float, now: float) -> float | None:
-        """Return when an answer can be believed: ``now``, later, or only after a reload (``None``).
-
-        These are numbers of useful servers; ``same`` are both known and named. A ``share`` of them must stay.
-        """
-        most_at, most = self.most(known, now)
-        enough = named >= known * share and (named > 0 or not known)  # with ``max_leaving 100`` the last one stays all the same
-        if not enough or same >= known * share:
-            self.moved_at = None
-        elif self.moved_at is None:
-            self.moved_at = now
-        if not enough:
-            return None
-        fewer_until = most_at + PEAK_S if known and named < most * share else now
-        return fewer_until if self.moved_at is None else max(fewer_until, self.moved_at + PEAK_S)
-
-    def forget_doubt(self) -> None:
-        """Forget an answer that was not believed: it is no longer the last one."""
-        self.unbelieved = self.again_at = self.moved_at = None
-
-
-class _Service(msgspec.Struct):
-    declared: VirtualServer
-    sources: dict[Source, SourceState] = msgspec.field(default_factory=dict)
-    former: Servers = msgspec.field(default_factory=dict)
-    """Servers of sources that the file no longer has, until the new ones have answered."""
-    awaited: set[Source] = msgspec.field(default_factory=set)
-    """The new ones."""
-    leaving: dict[Key, tuple[FoundServer, float]] = msgspec.field(default_factory=dict)  # until when
-
-    def servers(self) -> dict[Key, tuple[FoundServer, str]]:
-        """Return the servers, each with who names it."""
-        named = {key: (server, str(source)) for source, state in self.sources.items() for key, server in state.servers.items()}
-        if not self.awaited:
-            return named
-        return {**{key: (server, "a former source") for key, server in self.former.items()}, **named}
-
-    def set(self, source: Source, servers: Servers, now: float, *, answered: bool = False) -> int:
-        """Use these servers of a source; return how many are new."""
-        before, state = self.servers(), self.sources[source]
-        state.servers = servers
-        if answered:
-            state.changed_at = now
-            self.awaited.discard(source)
-        return self.compare(before, now)
-
-    def compare(self, before: Mapping[Key, tuple[FoundServer, str]], now: float) -> int:
-        """Let those leave that are not named any more; return how many are new."""
-        after = self.servers()
-        self.leaving = {key: leaver for key, leaver in self.leaving.items() if key not in after}
-        self.leaving.update({key: (server, now + LEAVING_S) for key, (server, _) in before.items() if key not in after})
-        return sum(key not in before for key in after)
-
-
 class Discovered:
-    """The discovered servers of all virtual servers. ``known`` are those of a former daemon, by virtual server and source."""
+    """The discovered servers of all virtual servers. ``known`` is the result of ``remembered`` before a restart."""
 
     def __init__(self, known: Mapping[str, Mapping[str, Sequence[FoundServer]]] | None = None) -> None:
         self.changes = 0
-        """Answers so far that changed servers."""
+        """Counts the answers that have changed servers."""
         self._known = known or {}
         self._services: dict[str, _Service] = {}
         self._answers: dict[Source, Answer] = {}
 
     def configure(self, configuration: Configuration, now: float) -> list[Log]:
-        """Use the sources of these services; an answer that was not believed a moment ago is from now on."""
+        """Follow a new configuration. A reload also confirms the answers that were held back shortly before."""
         former, self._services = self._services, {}
         log: list[Log] = []
         for declared in configuration.virtual_servers:
@@ -156,28 +79,33 @@ class Discovered:
             kept = {key for state in service.sources.values() for key in state.servers}
             service.former = {key: server for key, (server, _) in servers_before.items() if key not in kept}
             for source, state in service.sources.items():
-                if state.unbelieved is not None:
-                    log += self._accept(service, source, state.unbelieved, now)
-                elif state.changed_at is None and source in self._answers:  # another service has the source already
+                if state.held_back is not None:
+                    log += self._confirm(service, source, state.held_back, now)
+                elif state.changed_at is None and source in self._answers:  # another service already uses this source
                     log += self._consider(service, source, self._answers[source], now)
-            service.compare(servers_before, now)
+            service.drain_missing(servers_before, now)
         self._known = {}
         sources = {source for service in self._services.values() for source in service.sources}
         self._answers = {source: answer for source, answer in self._answers.items() if source in sources}
         return log
 
     def _carried_over(self, declared: VirtualServer, before: _Service, *, is_new: bool) -> _Service:
-        """Return a service with what is known of its sources from ``before``, or from a former daemon if it ``is_new``."""
+        """Return a service whose sources start with their servers from before the reload, or from before the restart."""
+        assert declared.discovery is not None
         service = _Service(declared, leaving=before.leaving)
-        servers = self._known.get(declared.name, {}) if is_new else _by_text(before.sources.items())
-        for source in declared.discovery.sources if declared.discovery is not None else ():
-            service.sources[source] = before.sources.get(source) or SourceState(_usable(servers.get(str(source), ()))[0])
-        if not is_new:
-            service.awaited = {each for each in service.sources if each not in before.sources or each in before.awaited}
+        remembered = self._known.get(declared.name, {}) if is_new else _by_text(before.sources.items())
+        for source in declared.discovery.sources:
+            if source in before.sources:
+                service.sources[source] = before.sources[source]
+            else:
+                servers, _ = _usable(remembered.get(str(source), ()))
+                service.sources[source] = SourceState(servers)
+            if not is_new and (source not in before.sources or source in before.awaited):
+                service.awaited.add(source)
         return service
 
     def rehearsed(self, configuration: Configuration, now: float) -> Configuration:
-        """Return what ``applied`` would return after ``configure``; nothing changes."""
+        """Return the result of ``applied`` after a reload with this configuration, without changing anything."""
         copy = deepcopy(self)
         copy.configure(configuration, now)
         return copy.applied(configuration)
@@ -185,123 +113,143 @@ class Discovered:
     # -- answers -----------------------------------------------------------------------------------------------
 
     def take(self, source: Source, answer: Answer, now: float) -> list[Log]:
-        """Take what a source says, for every service that has it."""
+        """Process an answer of a source, for every service that uses the source."""
         self._answers[source] = answer
-        services = [service for service in self._services.values() if source in service.sources]
-        return [line for service in services for line in self._consider(service, source, answer, now)]
+        log: list[Log] = []
+        for service in self._services.values():
+            if source in service.sources:
+                log += self._consider(service, source, answer, now)
+        return log
 
     def _consider(self, service: _Service, source: Source, answer: Answer, now: float) -> list[Log]:
-        """Use an answer, or only what is new in it."""
-        missing = answer.problem if isinstance(answer, PartialAnswer) else ""
-        if isinstance(answer, PartialAnswer):
-            answer = answer.servers
-        servers, wrong = ({}, None) if isinstance(answer, str) else _usable(answer)
-        if len(servers) > MAX_FOUND:
-            answer = too_many(len(servers))
-        state = service.sources[source]
+        """Reject an answer, accept it, or hold it back."""
         if isinstance(answer, str):
-            state.forget_doubt()
-            return self._doubt(service, source, answer, now)
-        if wrong is not None and not missing:
-            missing = f"'{wrong.address[:60]}' is no server: left out"
-        credible_at, problem = self._judge(service, source, servers, now)
-        if credible_at is not None and credible_at <= now:
-            return self._use(service, source, servers, now, missing)
-        state.unbelieved, state.again_at = servers, credible_at
-        problem = f"{missing}; {problem}" if missing else problem
-        return [*self._add(service, source, servers, now), *self._doubt(service, source, problem, now)]
+            return self._reject(service, source, answer, now)
+        listed, defect = (answer.servers, answer.problem) if isinstance(answer, PartialAnswer) else (answer, "")
+        servers, invalid = _usable(listed)
+        if len(servers) > MAX_FOUND:
+            return self._reject(service, source, too_many(len(servers)), now)
+        if invalid is not None and not defect:
+            defect = f"'{invalid.address[:60]}' is no server: left out"
+
+        accept_at, problem = self._judge(service, source, servers, now)
+        if accept_at is not None and accept_at <= now:
+            return self._accept(service, source, servers, now, defect)
+
+        state = service.sources[source]
+        state.held_back, state.accept_at = servers, accept_at
+        log = self._add_provisionally(service, source, servers, now)
+        return log + self._warn(service, source, f"{defect}; {problem}" if defect else problem, now)
+
+    def _reject(self, service: _Service, source: Source, problem: str, now: float) -> list[Log]:
+        service.sources[source].drop_held_back()
+        return self._warn(service, source, problem, now)
 
     @staticmethod
     def _judge(service: _Service, source: Source, servers: Servers, now: float) -> tuple[float | None, str]:
-        """Return when an answer can be believed, as ``SourceState.credible_at``, and what is odd about it until then."""
+        """Return when an answer may be accepted (see ``SourceState.acceptable_at``), and the warning to give until then."""
         state, discovery = service.sources[source], service.declared.discovery
         assert discovery is not None
-        own = [server for key, server in state.servers.items() if key not in state.added]
-        known = useful(service.declared, own or (service.former.values() if source in service.awaited else ()))
-        named = useful(service.declared, servers.values())
-        same = count_same(known, named) if own else len(named)  # another source may name others
-        credible_at = state.credible_at(len(known), len(named), same, (100 - discovery.max_leaving) / 100, now)
-        if state.moved_at is None:
-            problem = f"it names {len(named)} servers instead of {state.counts[0][1]}"
+        accepted = [server for key, server in state.servers.items() if key not in state.provisional]
+        listed = useful(service.declared, servers.values())
+        if accepted:
+            in_use = useful(service.declared, accepted)
+            common = count_same(in_use, listed)
+        else:  # a new source must list enough servers to replace the former source's, but they may all be different
+            in_use = useful(service.declared, service.former.values() if source in service.awaited else ())
+            common = len(listed)
+        accept_at = state.acceptable_at(len(in_use), len(listed), common, (100 - discovery.max_leaving) / 100, now)
+        if state.replaced_at is None:
+            problem = f"it names {len(listed)} servers instead of {state.counts[0][1]}"
         else:
-            problem = f"it names others in place of {len(known) - same} of {len(known)} servers"
-        within = f"within {PEAK_S / 60:g} minutes accepts that" if credible_at is None else "accepts that at once"
-        return credible_at, f"{problem}; relevo reload {within}"
+            problem = f"it names others in place of {len(in_use) - common} of {len(in_use)} servers"
+        remedy = f"within {PEAK_S / 60:g} minutes accepts that" if accept_at is None else "accepts that at once"
+        return accept_at, f"{problem}; relevo reload {remedy}"
 
-    def _add(self, service: _Service, source: Source, servers: Servers, now: float) -> list[Log]:
-        """Add the new servers of an answer that is not believed, as many as there is room for."""
+    def _accept(self, service: _Service, source: Source, servers: Servers, now: float, defect: str = "") -> list[Log]:
+        """Use an answer. ``defect`` describes the part of it that was unusable, if any."""
         state = service.sources[source]
-        others = ((key, server) for key, server in servers.items() if key not in state.servers)
-        added = dict(islice(others, max(0, MAX_FOUND - len(state.servers))))
-        state.added |= added.keys()
-        new = service.set(source, {**state.servers, **added}, now)
-        self.changes += new > 0
-        return [Log(f"VS {service.declared.name}: {new} new servers")] if new else []
+        log: list[Log] = []
+        if state.problem and not defect:
+            log.append(Log(f"VS {service.declared.name}: {source} answers again"))
+        if state.problem != defect:
+            state.problem = ""
+        state.drop_held_back()
+        state.provisional.clear()
+        if servers != state.servers or state.changed_at is None:
+            new = service.update(source, servers, now, answered=True)
+            self.changes += 1
+            log.append(Log(f"VS {service.declared.name}: {source} names {len(servers)} servers, {new} of them new"))
+        if defect:
+            log += self._warn(service, source, defect, now, accepted=True)
+        return log
 
-    def _accept(self, service: _Service, source: Source, servers: Servers, now: float) -> list[Log]:
-        """Use an answer that was not believed, if the warning is new: a later reload has other reasons, and warns again."""
+    def _add_provisionally(self, service: _Service, source: Source, servers: Servers, now: float) -> list[Log]:
+        """Use the additions of a held-back answer, up to ``MAX_FOUND`` servers in all."""
+        state = service.sources[source]
+        additions = ((key, server) for key, server in servers.items() if key not in state.servers)
+        added = dict(islice(additions, max(0, MAX_FOUND - len(state.servers))))
+        state.provisional |= added.keys()
+        new = service.update(source, state.servers | added, now)
+        if not new:
+            return []
+        self.changes += 1
+        return [Log(f"VS {service.declared.name}: {new} new servers")]
+
+    def _confirm(self, service: _Service, source: Source, servers: Servers, now: float) -> list[Log]:
+        """Accept a held-back answer at a reload. A reload long after the warning has other reasons, and only repeats it."""
         state = service.sources[source]
         if now < state.warned_at + PEAK_S:
-            state.counts.clear()  # the next answer is compared with this one, and not with what was there before
-            return self._use(service, source, servers, now)
+            state.counts.clear()  # compare the next answer with this one, not with the peak before it
+            return self._accept(service, source, servers, now)
         state.problem = ""
         return self._consider(service, source, tuple(servers.values()), now)
 
-    def _use(self, service: _Service, source: Source, servers: Servers, now: float, missing: str = "") -> list[Log]:
-        """Use an answer; ``missing`` says what is wrong with a part of it."""
-        state = service.sources[source]
-        log = [Log(f"VS {service.declared.name}: {source} answers again")] if state.problem and not missing else []
-        state.problem = state.problem if state.problem == missing else ""
-        state.forget_doubt()
-        state.added.clear()
-        if servers != state.servers or state.changed_at is None:
-            new = service.set(source, servers, now, answered=True)
-            self.changes += 1
-            log.append(Log(f"VS {service.declared.name}: {source} names {len(servers)} servers, {new} of them new"))
-        return [*log, *self._doubt(service, source, missing, now, whole=False)] if missing else log
-
     @staticmethod
-    def _doubt(service: _Service, source: Source, problem: str, now: float, *, whole: bool = True) -> list[Log]:
-        """Say what is wrong, once; with the ``whole`` answer, or with a part."""
+    def _warn(service: _Service, source: Source, problem: str, now: float, *, accepted: bool = False) -> list[Log]:
+        """Report a problem unless it is the one reported last. ``accepted``: the rest of the answer is used."""
         state = service.sources[source]
         if problem == state.problem:
             return []
         state.problem, state.warned_at = problem, now
-        count = len(state.servers)
-        left = (
-            "it has no servers from there" if not count else f"its {count} servers stay" if whole else f"{count} servers are used"
-        )
-        return [Symptom(f"VS {service.declared.name}: {source}: {problem}; {left}", kind=Kind.SOURCE_UNUSABLE)]
+        if not state.servers:
+            consequence = "it has no servers from there"
+        elif accepted:
+            consequence = f"{len(state.servers)} servers are used"
+        else:
+            consequence = f"its {len(state.servers)} servers stay"
+        return [Symptom(f"VS {service.declared.name}: {source}: {problem}; {consequence}", kind=Kind.SOURCE_UNUSABLE)]
 
     def lacks(self) -> bool:
-        """Whether a service has no servers only because a source has not answered yet."""
+        """Whether a service is without servers only because a source has not answered yet."""
         for service in self._services.values():
             states = service.sources.values()
-            awaits = any(state.changed_at is None for state in states) and not all(state.problem for state in states)
-            if awaits and not service.declared.real_servers and not service.servers():
+            is_waiting = any(state.changed_at is None for state in states) and not all(state.problem for state in states)
+            if is_waiting and not service.declared.real_servers and not service.servers():
                 return True
         return False
 
     # -- time --------------------------------------------------------------------------------------------------
 
     def deadline(self) -> float | None:
-        """Return when a server that leaves is to be removed, or an answer that was not believed can be."""
-        services = self._services.values()
-        leaving = [until for service in services for _, until in service.leaving.values()]
-        doubted = [state.again_at for service in services for state in service.sources.values() if state.again_at is not None]
-        return min((*leaving, *doubted), default=None)
+        """Return when the next drained server is removed, or the next held-back answer is judged again."""
+        times = []
+        for service in self._services.values():
+            times += [until for _, until in service.leaving.values()]
+            times += [state.accept_at for state in service.sources.values() if state.accept_at is not None]
+        return min(times, default=None)
 
     def expire(self, now: float) -> list[Log]:
-        """Forget the servers that have left, and look again at answers that were not believed."""
+        """Remove the servers whose draining has ended, and judge held-back answers again."""
         log: list[Log] = []
         for service in self._services.values():
-            service.leaving = {key: leaver for key, leaver in service.leaving.items() if leaver[1] > now}
+            service.leaving = {key: (server, until) for key, (server, until) in service.leaving.items() if until > now}
             for source, state in service.sources.items():
-                if state.again_at is not None and state.again_at <= now and state.unbelieved is not None:
-                    log += self._consider(service, source, tuple(state.unbelieved.values()), now)
+                if state.held_back is not None and state.accept_at is not None and state.accept_at <= now:
+                    log += self._consider(service, source, tuple(state.held_back.values()), now)
         return log
 
-    # -- what becomes of it ------------------------------------------------------------------------------------
+    # -- results -----------------------------------------------------------------------------------------------
 
     def applied(self, configuration: Configuration) -> Configuration:
         """Return the configuration with the discovered servers."""
@@ -316,11 +264,11 @@ class Discovered:
     @staticmethod
     def _with_servers(declared: VirtualServer, service: _Service) -> VirtualServer:
         servers = {server.endpoint: server for server in declared.real_servers}
-        for _, (found, source) in sorted(service.servers().items()):
-            if (server := real_server(declared, found)) is not None:
-                servers.setdefault(server.endpoint, msgspec.structs.replace(server, source=source))  # the file's own word counts
-        for _, (found, _until) in sorted(service.leaving.items()):
-            server = real_server(declared, found)
+        for _, (discovered, source) in sorted(service.servers().items()):
+            if (server := real_server(declared, discovered)) is not None:
+                servers.setdefault(server.endpoint, msgspec.structs.replace(server, source=source))  # a declared server wins
+        for _, (discovered, _until) in sorted(service.leaving.items()):
+            server = real_server(declared, discovered)
             if server is not None and server.endpoint not in servers:
                 servers[server.endpoint] = msgspec.structs.replace(server, weight=0, source="a source that no longer names it")
         return msgspec.structs.replace(declared, real_servers=tuple(servers.values()))
@@ -332,32 +280,123 @@ class Discovered:
                 yield name, source, state
 
     def remembered(self) -> dict[str, dict[str, tuple[FoundServer, ...]]]:
-        """Return what a next daemon begins with."""
+        """Return the servers by virtual server and source, to be stored for the next start."""
         return {name: _by_text(service.sources.items()) for name, service in self._services.items()}
 
 
+class _Service(msgspec.Struct):
+    """The discovered servers of one virtual server."""
+
+    declared: VirtualServer
+    sources: dict[Source, SourceState] = msgspec.field(default_factory=dict)
+    awaited: set[Source] = msgspec.field(default_factory=set)
+    """The sources that a reload has added, and that have not answered yet."""
+    former: Servers = msgspec.field(default_factory=dict)
+    """The servers of sources that a reload has removed. They stay in use while a source is ``awaited``."""
+    leaving: dict[Key, tuple[FoundServer, float]] = msgspec.field(default_factory=dict)
+    """The servers that are being drained, each with the time of its removal."""
+
+    def servers(self) -> dict[Key, tuple[FoundServer, str]]:
+        """Return the servers in use, each with the name of its source."""
+        listed = {key: (server, str(source)) for source, state in self.sources.items() for key, server in state.servers.items()}
+        if not self.awaited:
+            return listed
+        return {key: (server, "a former source") for key, server in self.former.items()} | listed
+
+    def update(self, source: Source, servers: Servers, now: float, *, answered: bool = False) -> int:
+        """Replace the servers of a source; return how many are new to the service."""
+        before, state = self.servers(), self.sources[source]
+        state.servers = servers
+        if answered:
+            state.changed_at = now
+            self.awaited.discard(source)
+        return self.drain_missing(before, now)
+
+    def drain_missing(self, before: Mapping[Key, tuple[FoundServer, str]], now: float) -> int:
+        """Start to drain the servers of ``before`` that are no longer listed; return how many servers are new."""
+        after = self.servers()
+        self.leaving = {key: leaver for key, leaver in self.leaving.items() if key not in after}
+        for key, (server, _) in before.items():
+            if key not in after:
+                self.leaving[key] = (server, now + LEAVING_S)
+        return len(after.keys() - before.keys())
+
+
+class SourceState(msgspec.Struct):
+    """The state of one source of one virtual server."""
+
+    servers: Servers = msgspec.field(default_factory=dict)
+    """The servers in use."""
+    changed_at: float | None = None
+    """``None`` before the first accepted answer. Until then ``servers`` are those from before the restart or reload."""
+    problem: str = ""
+    """Why the last answer is not used as it is; empty if it is."""
+    warned_at: float = 0.0
+    held_back: Servers | None = None
+    """The last answer, if it would remove too many servers."""
+    accept_at: float | None = None
+    """When ``held_back`` is judged again; ``None`` if only a reload can confirm it."""
+    replaced_at: float | None = None
+    """Since when the source lists enough servers, but too few of those in use."""
+    provisional: set[Key] = msgspec.field(default_factory=set)
+    """The ``servers`` that come from held-back answers. They do not count when the next answer is judged."""
+    counts: deque[tuple[float, int]] = msgspec.field(default_factory=deque)
+    """A sliding maximum over ``PEAK_S``: times and numbers of servers, in descending order of the numbers."""
+
+    def acceptable_at(self, in_use: int, listed: int, common: int, share: float, now: float) -> float | None:
+        """Return when an answer may be accepted: ``now``, a later time, or ``None`` if it needs a reload.
+
+        ``in_use`` servers are there now, the answer has ``listed`` ones, and ``common`` are in both. A ``share`` must remain.
+        """
+        peak_at, peak = self._peak(in_use, now)
+        if listed < in_use * share or (in_use and not listed):  # even ``max_leaving 100`` does not empty a pool
+            self.replaced_at = None
+            return None
+        accept_at = peak_at + PEAK_S if in_use and listed < peak * share else now
+        if common >= in_use * share:
+            self.replaced_at = None
+            return accept_at
+        if self.replaced_at is None:
+            self.replaced_at = now
+        return max(accept_at, self.replaced_at + PEAK_S)
+
+    def _peak(self, count: int, now: float) -> tuple[float, int]:
+        """Record the present number of servers; return the time and value of the maximum in the last ``PEAK_S``."""
+        while self.counts and self.counts[-1][1] <= count:  # older and not larger: these can never be the maximum again
+            self.counts.pop()
+        self.counts.append((now, count))
+        while self.counts[0][0] <= now - PEAK_S:
+            self.counts.popleft()
+        return self.counts[0]
+
+    def drop_held_back(self) -> None:
+        """Forget the held-back answer, because a newer one has come."""
+        self.held_back = self.accept_at = self.replaced_at = None
+
+
 def _by_text(sources: Iterable[tuple[Source, SourceState]]) -> dict[str, tuple[FoundServer, ...]]:
-    """Return the servers of each source by its text, so that they are known when an option of its line is another one."""
+    """Return the servers by the text of their source, which stays the same when only an option of the source changes."""
     return {str(source): tuple(state.servers.values()) for source, state in sources}
 
 
-def normal(found: FoundServer) -> FoundServer | None:
-    """Return a server with its address as the planes write it; ``None`` if address, port or weight cannot be: a source may lie.
+# -- validation --------------------------------------------------------------------------------------------------------
 
-    The values may have other types than they should.
-    """
-    port, weight = found.port, 0 if found.weight is None else found.weight
-    if not (isinstance(found.address, str) and type(port) is int and type(weight) is int):
+
+def normal(server: FoundServer) -> FoundServer | None:
+    """Return the server with its address in canonical form; ``None`` if its address, port or weight is invalid."""
+    port, weight = server.port, 0 if server.weight is None else server.weight
+    # The values come from a foreign JSON document, and may have any type.
+    if not (isinstance(server.address, str) and type(port) is int and type(weight) is int):
         return None
-    address = _address(found.address) if len(found.address) <= LONGEST_ADDRESS else ""
+    address = _address(server.address) if len(server.address) <= LONGEST_ADDRESS else ""
     if not address or not (0 <= port <= 65_535 and 0 <= weight <= MAX_WEIGHT):
         return None
-    return found if address == found.address else FoundServer(address, port, found.weight)
+    return server if address == server.address else FoundServer(address, port, server.weight)
 
 
-@lru_cache(MAX_FOUND)  # a busy source names the same ones several times a second
+@lru_cache(MAX_FOUND)  # a busy source lists the same addresses several times a second
 def _address(text: str) -> str:
-    """Return an address as the planes write it; empty for what is none."""
+    """Return an IP address in canonical form; empty if it is invalid or has a zone."""
     try:
         address = str(ip_address(text))
     except ValueError:
@@ -365,18 +404,19 @@ def _address(text: str) -> str:
     return "" if "%" in address else address
 
 
-def _usable(found: Iterable[FoundServer]) -> tuple[Servers, FoundServer | None]:
-    """Return the servers that can be some, and the first other one."""
+def _usable(listed: Iterable[FoundServer]) -> tuple[Servers, FoundServer | None]:
+    """Return the valid servers, and the first invalid one."""
     servers: Servers = {}
-    wrong: FoundServer | None = None
-    for named in found:
-        if (server := normal(named)) is not None:
+    invalid: FoundServer | None = None
+    for candidate in listed:
+        server = normal(candidate)
+        if server is not None:
             servers[server.address, server.port] = server
-        elif wrong is None:
-            wrong = named
-    return servers, wrong
+        elif invalid is None:
+            invalid = candidate
+    return servers, invalid
 
 
 def too_many(count: int) -> str:
-    """Return what is wrong with an answer of so many servers."""
+    """Return the error text for an answer with more than ``MAX_FOUND`` servers."""
     return f"it names {count} servers, and {MAX_FOUND} are possible"

@@ -1,7 +1,15 @@
-"""A simulated host: a kernel, links on segments, and a director, driven as the worker drives it.
+"""A simulated host that runs a real ``Director`` on a simulated kernel and LAN, in virtual time.
 
-``relevo.daemon.director.worker`` is the other driver. What it does with an effect, and which input answers that, must be the same
-here: the director is tested against this one, and runs with that one.
+    host = Host("a", simulation)
+    index = host.kernel.add_link("eth0").index
+    host.kernel.add(SetAddress(index, "10.0.0.1", 24))
+    host.attach("eth0", "lan")
+    host.start(configuration)
+    simulation.run(5.0)
+    assert host.events[-1].state == "MASTER"
+
+This class takes the place of ``relevo.daemon.director.worker``. Both must execute each effect alike and answer it with the same
+input: the director is tested with this driver, and runs with that one.
 """
 
 from __future__ import annotations
@@ -79,18 +87,18 @@ from relevo.wire import ah
 from relevo.wire.vrrp import TTL, Envelope
 
 DONE: Final = ("", "File exists")
-"""Answers of the kernel after which it has what was asked for."""
+"""The results of an addition after which the kernel has the address or route."""
 
 
 class Host:
-    """One node of a simulation. Tests read what it did from its lists, which have the oldest first, and may clear them."""
+    """One node of a simulation. Its lists record what the director did, oldest first; tests may read and clear them."""
 
     def __init__(self, name: str, simulation: Simulation) -> None:
         self.name = name
         self.simulation = simulation
         self.kernel = Kernel()
-        self.director: Director | None = None  # while its worker runs
-        self.recorder: DirectorRecorder  # notes every call of it
+        self.director: Director | None = None  # ``None`` before the start and after a crash
+        self.recorder: DirectorRecorder  # every call of the director goes through it
 
         # What the director did.
         self.log: list[Log] = []
@@ -99,26 +107,26 @@ class Host:
         self.operations: list[tuple[float, AddAddress | RemoveAddress]] = []  # with their times
         self.sessions: list[SessionChanged] = []
         self.announced: list[tuple[float, str, str]] = []  # time, link and address
-        self.local = LocalAddresses(frozenset(), frozenset())  # the latest: what the supervisor gives the next worker
-        self.recording = bytearray(SIZE)  # of all its directors
+        self.local = LocalAddresses(frozenset(), frozenset())  # the latest report, which a supervisor gives to the next worker
+        self.recording = bytearray(SIZE)  # the flight recorder's memory; it survives crashes
 
         # What a test sets.
-        self.firewall = False  # whether the host's own filter refuses what it sends
+        self.firewall = False  # whether the host's firewall rejects outgoing adverts
         self.sources: dict[SourceKey, int | None] = {}  # the present values of trackers; `observe_source` changes them
 
-        self._segments: dict[str, str] = {}  # by link
-        self._ports: dict[str, PortSpec] = {}  # open sockets, by router
-        self._senders: dict[str, tuple[str, ...] | None] = {}  # in a flood, by router
-        self._others: Counter[str] = Counter()  # packets of other senders, by router
-        self._executed: list[Effect] | None = None  # during a reload
-        self._refused = False  # whether the kernel refused a part of it
-        self._heard: frozenset[str] = frozenset()  # addresses whose other users the director wants to know
+        self._segments: dict[str, str] = {}  # link → LAN segment
+        self._ports: dict[str, PortSpec] = {}  # router → its open socket
+        self._senders: dict[str, tuple[str, ...] | None] = {}  # router → the senders that its filter passes during a flood
+        self._filtered: Counter[str] = Counter()  # router → packets of other senders
+        self._executed: list[Effect] | None = None  # the effects so far, while a reload runs
+        self._refused = False  # whether the kernel has refused one of them
+        self._watched: frozenset[str] = frozenset()  # the addresses of ``HearClaims``
         simulation.hosts[name] = self
 
     # -- control ------------------------------------------------------------------------------------------------
 
     def attach(self, link: str, segment: str) -> None:
-        """Connect a link to a segment, as a cable does: removing the link does not disconnect it."""
+        """Plug a link into a LAN segment. The cable stays when the link is removed and created again."""
         self._segments[link] = segment
         self.simulation.segment(segment)
 
@@ -132,15 +140,14 @@ class Host:
         plane_ready: bool = True,
         hold_s: float = 0.0,
     ) -> None:
-        """Start a director, as after a boot or the death of its worker.
+        """Start a director: after a boot, with the configuration alone, or after a crash, with the supervisor's memory.
 
-        After a boot there is nothing but the configuration. A new worker gets from the supervisor what the former one had:
-        ``resume`` names the instances that were master, ``handed_over`` those that it gave away, and ``placed`` are the addresses
-        that it set, which are on the links still. Without ``plane_ready`` it is no master before ``Kind.PLANE`` is observed, and
-        none in the first ``hold_s`` seconds.
+        ``resume`` names the instances that were master, ``handed_over`` those that were handed over, and ``placed`` the addresses
+        that the crashed director has left on the links. No instance becomes master in the first ``hold_s`` seconds, nor, without
+        ``plane_ready``, before a ``PlaneReady``.
         """
         self.crash()
-        self._heard = frozenset()
+        self._watched = frozenset()
         start = DirectorStart(
             configuration=configuration,
             world=self.look(configuration),
@@ -162,30 +169,31 @@ class Host:
         return rehearse_director(self.director, Configure(configuration, self.look(configuration)), self.simulation.now)
 
     def reload(self, configuration: Configuration) -> list[Step] | None:
-        """Give the director another configuration; return what it did, ``None`` if the kernel refused a part of it."""
+        """Reload the configuration; return the steps taken, or ``None`` if the kernel refused one of them."""
         if self.director is None:
             return []
-        before, self._executed, self._refused = DirectorBefore(self.director), [], False
+        before = DirectorBefore(self.director)
+        self._executed, self._refused = [], False
         self._give(Configure(configuration, self.look(configuration)))
         executed, self._executed = self._executed, None
         steps = None if self._refused else director_steps(before, executed, self.director)
-        self.observe()  # the kernel's message comes after the reload
+        self.observe()  # the kernel's notification arrives after the reload
         return steps
 
     def look(self, configuration: Configuration) -> World:
-        """Return what a driver sees: the interfaces of a configuration, and those that the director knows to be its own."""
+        """Return the network as the worker reads it: only the links that the configuration names, or the director has made."""
         world = self.kernel.world()
         names = links_to_observe(configuration, self.director.world if self.director is not None else World())
         return replace(world, links={name: link for name, link in world.links.items() if name in names})
 
     def observe(self) -> None:
-        """Observe the network, as after a message of the kernel. A test calls it when it has changed ``kernel``."""
+        """Tell the director of the network's state, as a netlink notification would. Call it after changing ``kernel``."""
         self.kernel.drop_routes()
         if self.director is not None:
             self._give(NetworkObserved(self.look(self.director.configuration)))
 
     def observe_source(self, observation: Observation | PlaneReady | Synced) -> None:
-        """Give the director an observation."""
+        """Give the director a message of the supervisor: a tracker's value, or the state of the plane."""
         if isinstance(observation, Observation):
             self.sources[observation.kind, observation.name] = observation.value
         self._give(observation)
@@ -195,11 +203,16 @@ class Host:
         self._give(StopRequested())
 
     def crash(self) -> None:
-        """Crash: the addresses stay on the links, and nobody is told. The kernel closes the sockets of a process that ends."""
+        """Kill the director: its sockets close, its addresses stay on the links, and no peer is told."""
         self.director = None
         self._ports.clear()
 
-    # -- the driver ---------------------------------------------------------------------------------------------
+    def conditions(self) -> list[Condition]:
+        """Return the conditions that the director reports now."""
+        self.log += self._ledger.expire(self.simulation.now)
+        return self._ledger.present()
+
+    # -- called by the simulation -------------------------------------------------------------------------------
 
     def deadline(self) -> float | None:
         """Return when ``expire`` must be called."""
@@ -212,76 +225,78 @@ class Host:
 
     def deliver(self, segment: str, source: str, destination: str, payload: bytes) -> None:
         """Deliver a packet to every socket that it matches."""
-        for router, spec in list(self._ports.items()):  # a copy: the director may open and close sockets because of it
+        for router, spec in list(self._ports.items()):  # a copy: the packet may make the director open or close sockets
             senders = self._senders.get(router)
             if senders is not None and source not in senders:  # the filter of `LimitSenders`
-                self._others[router] += 1
-                if self._others[router] % SAMPLE:
+                self._filtered[router] += 1
+                if self._filtered[router] % SAMPLE:
                     continue
             if self._receives(spec, segment, source, destination):
                 if spec.ah:
-                    advert, envelope = ah.unwrap(payload) or (payload, None)  # a broken header is the director's to refuse
+                    advert, envelope = ah.unwrap(payload) or (payload, None)  # the director counts a malformed header
                 else:
                     advert, envelope = payload, Envelope(source, destination, TTL)
                 self._give(PacketReceived(frozenset((router,)), advert, envelope))
 
     def hear(self, segment: str, sender: str, address: str, *, announced: bool = True) -> None:
-        """Hear that another host has announced an address or answered for it, on every link of the segment."""
-        if address in self._heard:
+        """Deliver another host's gratuitous ARP or ARP reply for an address to every link on the segment."""
+        if address in self._watched:
             for link in self.kernel.links.values():
                 if link.up and self._segment(link) == segment:
                     hardware_address = sender.encode().ljust(6, b"\0")[:6]  # any will do that differs between hosts
                     self._give(AddressClaimed(address, link.name, hardware_address, announced))
 
     def _receives(self, spec: PortSpec, segment: str, source: str, destination: str) -> bool:
-        if (":" in source) is not (":" in spec.source):
+        if (":" in source) is not (":" in spec.source):  # another IP version
             return False
-        if spec.link is None:
+        if spec.link is None:  # UDP
             return destination == spec.source
         link = self.kernel.links.get(spec.link.name)
-        # A socket is bound to the index of its link: it is deaf when a link of the same name has taken the place of that.
+        # A socket is bound to the index of its link: it receives nothing from a new link of the same name.
         if link is None or link.index != spec.link.index or not link.up or self._segments.get(link.name) != segment:
             return False
         return destination == spec.group or (not spec.group and self.has(destination))
 
     def has(self, address: str) -> bool:
-        """Whether the kernel answers for an address."""
+        """Whether the address is one of this host's."""
         return is_local_everywhere(address) or any(present.set.address == address for present in self.kernel.addresses)
+
+    # -- executing effects --------------------------------------------------------------------------------------
 
     def _give(self, observed: Input) -> None:
         if self.director is not None:
             self._execute(self.recorder.receive(observed, self.simulation.now))
 
     def _execute(self, effects: list[Effect]) -> None:
-        """Execute effects in their order. What failed is told afterwards, all at once, and then what the network is like."""
+        """Execute effects in order. Then give the director all replies in one call, and then the new state of the network."""
         if self._executed is not None:
             self._executed += effects
-        answers: list[Input] = []
+        replies: list[Input] = []
         before = list(self.kernel.addresses), dict(self.kernel.links), list(self.kernel.entries)
         for effect in effects:
             match effect:
                 case OpenPort(router=router, spec=spec):
-                    answers.append(self._open(router, spec))
+                    replies.append(self._open(router, spec))
                 case ClosePort(router=router):
                     self._ports.pop(router, None)
                     self._senders.pop(router, None)
                 case LimitSenders(router=router, senders=senders):
                     self._senders[router] = senders
                 case Confirm():
-                    answers.append(Confirmed())
+                    replies.append(Confirmed())
                 case SendPacket():
                     error = self._send(effect)
-                    answers += [SendFailed(effect.router, effect.destination, error)] if error else []
+                    replies += [SendFailed(effect.router, effect.destination, error)] if error else []
                 case AddAddress() | TryAddress() | RemoveAddress() | AddRoute() | RemoveRoute():
-                    answers += self._change_network(effect)
+                    replies += self._change_network(effect)
                 case AddLink() | RaiseLink() | LowerLink() | RemoveLink():
-                    answers += self._change_link(effect)
+                    replies += self._change_link(effect)
                 case _:
-                    self._note(effect)
-        self._refused |= any(not isinstance(answer, PortOpened | Confirmed) for answer in answers)
-        if answers and self.director is not None:
-            self._execute(self.recorder.receive_all(answers, self.simulation.now))
-        # Only a change is a message of the kernel. So this ends: what is as the director wants it has no effects.
+                    self._record(effect)
+        self._refused |= any(not isinstance(reply, PortOpened | Confirmed) for reply in replies)
+        if replies and self.director is not None:
+            self._execute(self.recorder.receive_all(replies, self.simulation.now))
+        # The kernel notifies only of changes. That ends the recursion: a network in the desired state causes no effects.
         if self._executed is None and (self.kernel.addresses, self.kernel.links, self.kernel.entries) != before:
             self.observe()
 
@@ -316,26 +331,21 @@ class Host:
                 error = self.kernel.raise_link(name, up=isinstance(effect, RaiseLink))
         return [LinkFailed(name, error, raising=isinstance(effect, RaiseLink))] if error else []
 
-    def conditions(self) -> list[Condition]:
-        """Return what the director holds at present."""
-        self.log += self._ledger.expire(self.simulation.now)
-        return self._ledger.present()
-
-    def _note(self, effect: Effect) -> None:
-        """Keep what a real node tells others. An announcement is heard on the segment."""
+    def _record(self, effect: Effect) -> None:
+        """Execute an effect that has no reply: record it for the test, and put ARP on the segment."""
         match effect:
             case Announce(link=link, address=address):
                 self.announced.append((self.simulation.now, link.name, address))
-                present = self.kernel.links.get(link.name)
-                if present is not None and present.up:
-                    self.simulation.announce(self, self._segment(present), address)
+                current = self.kernel.links.get(link.name)
+                if current is not None and current.up:
+                    self.simulation.announce(self, self._segment(current), address)
             case AskWhoHas(link=link, address=address):
-                if (present := self.kernel.links.get(link.name)) is not None and present.up:
-                    self.simulation.ask(self, self._segment(present), address)
+                if (current := self.kernel.links.get(link.name)) is not None and current.up:
+                    self.simulation.ask(self, self._segment(current), address)
             case SessionChanged():
                 self.sessions.append(effect)
             case HearClaims(addresses=addresses):
-                self._heard = addresses
+                self._watched = addresses
             case Log():
                 self.log.append(effect)
             case Hold() | Release():
@@ -363,9 +373,9 @@ class Host:
         if spec.link is None:
             self.simulation.carry(self, "", effect.destination, spec.source, effect.payload)
             return ""
-        leaving = spec.sender or spec.link
-        link = self.kernel.links.get(leaving.name)
-        if link is None or link.index != leaving.index:
+        outgoing = spec.sender or spec.link
+        link = self.kernel.links.get(outgoing.name)
+        if link is None or link.index != outgoing.index:
             return "No such device"
         if not link.raised:
             return "Network is down"
@@ -374,6 +384,6 @@ class Host:
         return ""
 
     def _segment(self, link: Link) -> str:
-        """Return the segment that a link is connected to, by itself or by what it is on."""
-        base = next((other.name for other in self.kernel.links.values() if other.index == link.base), link.name)
+        """Return the segment of a link; for a macvlan, that of its base."""
+        base = next((lower.name for lower in self.kernel.links.values() if lower.index == link.base), link.name)
         return self._segments.get(base, "")

@@ -1,7 +1,7 @@
-"""Routes and policy rules over rtnetlink: requests and answers (linux/rtnetlink.h, linux/fib_rules.h).
+"""Encodes and decodes the rtnetlink messages for routes and policy rules (linux/rtnetlink.h, linux/fib_rules.h).
 
-Only those that this program set are listed: they have the protocol "keepalived". Interfaces of routes are numbers here; the
-caller has their names.
+Every route and rule that Relevo adds has the protocol "keepalived", and the decoders skip all others. The kernel knows the
+interfaces of a route by index, so the caller passes a mapping to or from their names.
 
     RTM_NEWROUTE   ip route add 10.1.0.0/16 via 10.0.0.1 dev eth0 mtu 1400
                    struct rtmsg  RTA_DST=10.1.0.0  RTA_GATEWAY=10.0.0.1  RTA_OIF=2  RTA_METRICS{RTAX_MTU=1400}  …
@@ -42,7 +42,7 @@ NEW_RULE, DELETE_RULE, GET_RULE = 32, 33, 34
 _ROUTE = struct.Struct("=BBBBBBBBI")
 """``rtmsg``: family, lengths of destination and source, tos, table, protocol, scope, type, flags."""
 _HOP = struct.Struct("=HBBi")
-"""``rtnexthop``: length, flags, weight less one, interface."""
+"""``rtnexthop``: length, flags, weight minus one, interface index."""
 _RTA_DST, _RTA_OIF, _RTA_GATEWAY, _RTA_PRIORITY, _RTA_PREFSRC, _RTA_METRICS = 1, 4, 5, 6, 7, 8
 _RTA_MULTIPATH, _RTA_TABLE, _RTA_PREF = 9, 15, 20
 _RTNH_F_ONLINK: Final = 4
@@ -60,10 +60,11 @@ _METRICS: Final = {
 _METRIC_NAMES: Final = {number: name for name, number in _METRICS.items()}
 _RTAX_LOCK, _RTAX_CC_ALGO = 1, 16
 _SCALES: Final = {"rtt": 8, "rttvar": 4}
-"""Units in a millisecond (ip-route(8) does the same)."""
+"""The kernel's units in a millisecond, for the metrics that are not in milliseconds. ip-route(8) scales them alike."""
 _PREFERENCES: Final = {"medium": 0, "high": 1, "low": 3}
 
 Indices = Mapping[str, int]
+"""The index of each interface by name."""
 
 
 class UnknownInterface(Exception):
@@ -74,15 +75,15 @@ class UnknownInterface(Exception):
 
 
 def list_routes(sequence: int, *, ipv6: bool) -> bytes:
-    """Return the request for this program's routes; a kernel that does not filter sends all of them."""
+    """Return the request that lists our routes. Older kernels ignore the filter, and send all routes."""
     return message(GET_ROUTE, LIST, sequence, _ROUTE.pack(INET6 if ipv6 else INET, 0, 0, 0, 0, PROTOCOL, 0, 0, 0))
 
 
 def add_route(sequence: int, route: Route, indices: Indices) -> bytes:
-    """Return the request to add a route; EEXIST if it is there.
+    """Return the request that adds a route; the kernel answers EEXIST if it has the route.
 
-    With IPv4 it comes before others to the same destination. With IPv6 it is refused if one of the same metric is there: the
-    kernel would make both one route, and send half of the packets to each gateway.
+    An IPv4 route is put before other routes to its destination. An IPv6 route is exclusive (NLM_F_EXCL): the kernel would
+    otherwise merge it with a route of the same metric, and send half of the packets to each gateway.
     """
     return message(NEW_ROUTE, ADD if route.is_ipv6 else ASK | CREATE, sequence, _route(route, indices, adding=True))
 
@@ -93,36 +94,41 @@ def delete_route(sequence: int, route: Route, indices: Indices) -> bytes:
 
 
 def _route(route: Route, indices: Indices, *, adding: bool) -> bytes:
-    """Return header and attributes of a route. A removal has only those that tell routes of a destination apart."""
+    """Return the header and attributes of a route. A deletion needs only the attributes that identify the route."""
     network, hops = ip_network(route.destination), route.next_hops
     head = _ROUTE.pack(
         INET6 if route.is_ipv6 else INET,
         network.prefixlen,
-        0,
+        0,  # no source prefix
         route.tos,
-        route.table if route.table < 256 else 0,  # RTA_TABLE has the others
+        route.table if route.table < 256 else 0,  # this field is one byte; RTA_TABLE has the full number
         PROTOCOL,
-        _scope(route) if adding else _SCOPE_NOWHERE,  # any scope
+        _scope(route) if adding else _SCOPE_NOWHERE,  # in a deletion, "nowhere" matches any scope
         _TYPES[route.kind],
         _RTNH_F_ONLINK if len(hops) == 1 and hops[0].onlink else 0,
     )
     body = u32(_RTA_TABLE, route.table)
-    body += attribute(_RTA_DST, network.network_address.packed) if network.prefixlen else b""
-    body += u32(_RTA_PRIORITY, route.metric) if route.metric else b""
-    body += attribute(_RTA_PREFSRC, ip_address(route.source).packed) if route.source else b""
+    if network.prefixlen:
+        body += attribute(_RTA_DST, network.network_address.packed)
+    if route.metric:
+        body += u32(_RTA_PRIORITY, route.metric)
+    if route.source:
+        body += attribute(_RTA_PREFSRC, ip_address(route.source).packed)
     if len(hops) == 1:
         body += _gateway(hops[0])
-        body += u32(_RTA_OIF, _index(hops[0], indices)) if hops[0].device else b""
+        if hops[0].device:
+            body += u32(_RTA_OIF, _index(hops[0], indices))
     elif hops:
         body += attribute(_RTA_MULTIPATH, b"".join(_hop(hop, indices) for hop in hops))
-    if adding:
-        body += nested(_RTA_METRICS, _metrics(route)) if route.metrics or route.congestion_control else b""
-        body += attribute(_RTA_PREF, bytes([_PREFERENCES[route.preference]])) if route.preference else b""
+    if adding and (route.metrics or route.congestion_control):
+        body += nested(_RTA_METRICS, _metrics(route))
+    if adding and route.preference:
+        body += attribute(_RTA_PREF, bytes([_PREFERENCES[route.preference]]))
     return head + body
 
 
 def _scope(route: Route) -> int:
-    """Return the declared scope, else that which ip-route(8) would choose: the kernel does not choose any."""
+    """Return the configured scope, else the one that ip-route(8) would choose: the kernel has no default."""
     if route.scope is not None:
         return route.scope
     if route.is_ipv6:
@@ -138,7 +144,7 @@ def _gateway(hop: NextHop) -> bytes:
 
 
 def _hop(hop: NextHop, indices: Indices) -> bytes:
-    """Return one of several next hops: each has a header and attributes of its own."""
+    """Return one next hop of a multipath route: an ``rtnexthop``, followed by its attributes."""
     gateway = _gateway(hop)
     flags = _RTNH_F_ONLINK if hop.onlink else 0
     return _HOP.pack(_HOP.size + len(gateway), flags, hop.weight - 1, _index(hop, indices)) + gateway
@@ -160,9 +166,9 @@ def _metrics(route: Route) -> bytes:
 
 
 def decode_routes(answers: list[Message], names: Mapping[int, str]) -> Iterator[Route]:
-    """Decode this program's routes; ``names`` are interfaces by index. ``Malformed`` for a broken one.
+    """Decode our routes from a dump; ``Malformed`` for a broken one. ``names`` are the interfaces by index.
 
-    What was not asked for, such as the interface of a gateway, is there as the kernel chose it.
+    A route includes the fields that the kernel has filled in, such as the interface of a gateway.
     """
     for answer in answers:
         if answer.type != NEW_ROUTE:
@@ -171,7 +177,7 @@ def decode_routes(answers: list[Message], names: Mapping[int, str]) -> Iterator[
             raise Malformed(Fault.TRUNCATED, "route")
         family, length, _, tos, table, protocol, scope, kind, flags = _ROUTE.unpack_from(answer.payload)
         if protocol != PROTOCOL or family not in (INET, INET6) or kind not in _TYPE_NAMES:
-            continue  # before the attributes are read: a kernel that does not filter may list a million routes
+            continue  # before parsing the attributes: a kernel that ignores the filter may list a million routes
         attrs = attributes(answer.payload[_ROUTE.size :])
         default = bytes(4 if family == INET else 16)  # the kernel leaves out the address of a default route
         yield Route(
@@ -202,7 +208,7 @@ def _decode_hops(attrs: Mapping[int, memoryview], names: Mapping[int, str], *, o
             raise Malformed(Fault.LENGTH, "next hop")
         gateway = _address(attributes(rest[_HOP.size : length]).get(_RTA_GATEWAY))
         yield NextHop(gateway=gateway, device=_name(index, names), weight=weight + 1, onlink=bool(flags & _RTNH_F_ONLINK))
-        rest = rest[(length + 3) & ~3 :]
+        rest = rest[(length + 3) & ~3 :]  # hops are aligned to four bytes
 
 
 def _name(index: int, names: Mapping[int, str]) -> str:
@@ -231,9 +237,9 @@ _PORT_RANGE, _USER_RANGE = struct.Struct("=HH"), struct.Struct("=II")
 
 
 class _Field(NamedTuple):
-    """A field of ``Rule`` whose value is one attribute: a number, two of them, or without a ``form`` a text.
+    """A field of ``Rule`` that maps to one netlink attribute of type ``kind``. ``form`` packs its numbers; a text has none.
 
-    ``read`` has the field as an attribute, not its name alone: mypy and a test see that it exists, and that something reads it.
+    ``read`` repeats the name as code, so that mypy checks it, and the test for unused fields of the model sees it.
     """
 
     name: str
@@ -270,6 +276,7 @@ _FIELDS: Final = (
     _Field("destination_ports", 24, lambda rule: rule.destination_ports, _PORT_RANGE),  # FRA_DPORT_RANGE
 )
 _MATCHES_ALL: Final = Rule(priority=0)
+"""A rule with every field at its default. A field with that value is not sent."""
 
 
 def list_rules(sequence: int, *, ipv6: bool) -> bytes:
@@ -293,8 +300,8 @@ def delete_rule(sequence: int, rule: Rule) -> bytes:
 
 
 def _rule(rule: Rule) -> bytes:
-    ends = {kind: ip_network(prefix) for kind, prefix in ((_FRA_DST, rule.destination), (_FRA_SRC, rule.source)) if prefix}
-    lengths = {kind: network.prefixlen for kind, network in ends.items()}
+    networks = {kind: ip_network(prefix) for kind, prefix in ((_FRA_DST, rule.destination), (_FRA_SRC, rule.source)) if prefix}
+    lengths = {kind: network.prefixlen for kind, network in networks.items()}
     table = rule.table if rule.action == "table" and not rule.l3mdev else 0  # the kernel refuses a table beside l3mdev
     head = _RULE.pack(
         INET6 if rule.ipv6 else INET,
@@ -305,7 +312,7 @@ def _rule(rule: Rule) -> bytes:
         _ACTIONS[rule.action],
         _FIB_RULE_INVERT if rule.inverted else 0,
     )
-    body = b"".join(attribute(kind, network.network_address.packed) for kind, network in ends.items())
+    body = b"".join(attribute(kind, network.network_address.packed) for kind, network in networks.items())
     body += u32(_FRA_PRIORITY, rule.priority) + attribute(_FRA_PROTOCOL, bytes([PROTOCOL]))
     body += u32(_FRA_TABLE, table) if table else b""
     if rule.mark is not None:
@@ -326,20 +333,17 @@ def decode_rules(answers: list[Message]) -> Iterator[Rule]:
             raise Malformed(Fault.TRUNCATED, "rule")
         family, to_length, from_length, tos, table, action, flags = _RULE.unpack_from(answer.payload)
         attrs = attributes(answer.payload[_RULE.size :])
-        if (
-            bytes(attrs.get(_FRA_PROTOCOL, b"")) != bytes([PROTOCOL])
-            or action not in _ACTION_NAMES
-            or family not in (INET, INET6)
-        ):
+        is_ours = bytes(attrs.get(_FRA_PROTOCOL, b"")) == bytes([PROTOCOL])
+        if not is_ours or action not in _ACTION_NAMES or family not in (INET, INET6):
             continue
         values = {field.name: field.decode(attrs[field.kind]) for field in _FIELDS if field.kind in attrs}
-        if values.get("suppress_prefix_length") == _ALL_BITS:  # so the kernel lists a rule that suppresses nothing
+        if values.get("suppress_prefix_length") == _ALL_BITS:  # the kernel's value for "not set"
             del values["suppress_prefix_length"]
         if _FRA_FWMARK in attrs or _FRA_FWMASK in attrs:  # the kernel leaves out a mark of 0
             values["mark"] = read_u32(attrs.get(_FRA_FWMARK))
             values["mask"] = read_u32(attrs.get(_FRA_FWMASK), default=_ALL_BITS)
         yield Rule(
-            priority=read_u32(attrs.get(_FRA_PRIORITY)),  # left out for 0, too
+            priority=read_u32(attrs.get(_FRA_PRIORITY)),  # a priority of 0 is left out too
             ipv6=family == INET6,
             action=_ACTION_NAMES[action],
             table=read_u32(attrs.get(_FRA_TABLE), default=table) or MAIN_TABLE,  # 0 where the action needs none

@@ -1,7 +1,11 @@
-"""The ``bgp`` block → the model: each route with the virtual servers that it is for.
+"""Builds the model of the ``bgp`` block: each announced prefix, with the virtual servers whose addresses lie in it.
 
-Several directors work at the same time, and routers move connections from one to another whenever one comes or goes. What
-breaks then is refused or reported here, and services and settings get what they need to go on.
+    bgp {
+        announce 192.0.2.80/32
+    }
+
+With BGP several directors are active at once, and the routers move connections between them whenever one comes or goes. This
+module refuses or reports the settings with which that would break connections, and turns on the settings that let them survive.
 """
 
 from __future__ import annotations
@@ -19,13 +23,13 @@ from relevo.model.address_index import AddressIndex
 from relevo.model.bgp import CONTROLS, Announcement, Bgp, BgpRoute, RoutingDaemon
 
 _HASHING: Final = frozenset(("mh", "sh"))
-"""Schedulers with which every director chooses the same server for a client."""
+"""The schedulers with which every director chooses the same real server for a client."""
 
 
 def bgp(root: Fields, services: Sequence[VirtualServer], plane: str, *, synced: bool) -> Bgp | None:
-    """Return what the block says; ``None`` without one, or if nothing is left to announce.
+    """Return the model of the block; ``None`` if there is no block, or no valid announcement.
 
-    ``plane`` is the declared data plane; ``synced``: directors tell each other their connections.
+    ``plane`` is the configured data plane. ``synced`` says whether the directors synchronise their connections.
     """
     fields: Fields | None = root.given(BGP)
     if fields is None:
@@ -43,15 +47,13 @@ def bgp(root: Fields, services: Sequence[VirtualServer], plane: str, *, synced: 
 
 
 def _announcements(fields: Fields, services: Sequence[VirtualServer], plane: str, *, synced: bool) -> tuple[Announcement, ...]:
-    """Return what can be announced, with findings about the rest."""
+    """Return the valid ``announce`` lines, and report the others."""
     announcements: dict[str, Announcement] = {}
-    # What is served by a firewall mark has no address.
-    numbers = AddressIndex(
-        (key.endpoint.address, number) for number, service in enumerate(services) for key in service.keys if not key.mark
+    # The position in ``services`` by address. A firewall-mark service has no address.
+    positions = AddressIndex(
+        (key.endpoint.address, position) for position, service in enumerate(services) for key in service.keys if not key.mark
     )
-    translated = frozenset(
-        service.name for service in services if any(server.forwarding is Forwarding.NAT for server in service.possible_servers)
-    )
+    with_nat = {service.name for service in services if _uses_nat(service)}
     for line in fields.given(ANNOUNCE, ()):
         route = BgpRoute(line.value.prefix, line.value.communities, line.value.med, line.value.prepended)
         at = line.at.place(1)
@@ -59,47 +61,47 @@ def _announcements(fields: Fields, services: Sequence[VirtualServer], plane: str
             message = f"{route.prefix} is announced already: the first line counts"
             fields.findings.add(Severity.WARNING, at, message, "remove one of the two", ANNOUNCE.key)
             continue
-        served = [services[number] for number in sorted(set(numbers.within(route.prefix)))]
-        if refusal := _refusal(line.value, served, plane, translated):
+        served = [services[position] for position in sorted(set(positions.within(route.prefix)))]
+        if refusal := _refusal(line.value, served, plane, with_nat):
             message, hint = refusal
             fields.findings.add(Severity.ERROR, at, f"{message}: it is not announced", hint, ANNOUNCE.key)
             continue
         announcements[route.prefix] = Announcement(route, tuple(service.name for service in served), line.value.any_service)
-        moving = next((service.name for service in served if service.scheduler not in _HASHING), "")
-        if moving and not synced and plane != "proxy":
-            message, hint = (
-                f"connections to {moving} break when routers move them to another director",
-                "write lb_algo mh, or lvs_sync_daemon",
-            )
-            fields.findings.add(Severity.NOTE, at, message, hint, ANNOUNCE.key)
+        not_hashed = [service.name for service in served if service.scheduler not in _HASHING]
+        if not_hashed and not synced and plane != "proxy":
+            message = f"connections to {not_hashed[0]} break when routers move them to another director"
+            fields.findings.add(Severity.NOTE, at, message, "write lb_algo mh, or lvs_sync_daemon", ANNOUNCE.key)
     return tuple(announcements.values())
 
 
-def _refusal(line: Line, served: Sequence[VirtualServer], plane: str, translated: Collection[str]) -> tuple[str, str] | None:
-    """Return why a line cannot be announced, and what helps; ``translated`` are the names of services with NAT."""
+def _uses_nat(service: VirtualServer) -> bool:
+    return any(server.forwarding is Forwarding.NAT for server in service.possible_servers)
+
+
+def _refusal(line: Line, served: Sequence[VirtualServer], plane: str, with_nat: Collection[str]) -> tuple[str, str] | None:
+    """Return the message and hint if a prefix must not be announced. ``served`` are the virtual servers in the prefix."""
     if not served:
         return f"no virtual server has an address in {line.prefix}", "announce what this node serves"
-    first = next((service.name for service in served if service.name in translated), None)
-    if first is not None and plane != "proxy" and not line.symmetric:
-        message = f"{first} uses NAT, whose answers must return by the director that the request took"
-        return message, "write lb_kind DR, TUN or FULLNAT, or 'symmetric' behind the prefix if they do"
+    if plane == "proxy" or line.symmetric:
+        return None
+    for service in served:
+        if service.name in with_nat:
+            message = f"{service.name} uses NAT, whose answers must return by the director that the request took"
+            return message, "write lb_kind DR, TUN or FULLNAT, or 'symmetric' behind the prefix if they do"
     return None
 
 
 def announced(declared: Bgp | None, services: Sequence[VirtualServer]) -> tuple[VirtualServer, ...]:
-    """Return the services as those have to be that are announced.
-
-    They take no connections before each of their checks has had a result. With mh, servers that fail keep their part of the
-    table: their clients are spread over the others, whose own clients stay.
-    """
+    """Return all services, with the settings that the announced ones need."""
     announcements = declared.announcements if declared is not None else ()
     names = {name for announcement in announcements for name in announcement.services}
     return tuple(_announced(service) if service.name in names else service for service in services)
 
 
 def _announced(service: VirtualServer) -> VirtualServer:
-    changes: dict[str, Any] = {"wait_for_checks": True}
+    changes: dict[str, Any] = {"wait_for_checks": True}  # attract no traffic before every check has a result
     if service.scheduler == "mh":
+        # A failed server keeps its slots in the hash table, so only its own clients move to other servers.
         changes["scheduler_flags"] = tuple(dict.fromkeys((*service.scheduler_flags, "mh-fallback")))
         changes["real_servers"] = tuple(
             msgspec.structs.replace(server, inhibit_on_failure=True) for server in service.real_servers
@@ -109,8 +111,8 @@ def _announced(service: VirtualServer) -> VirtualServer:
     return msgspec.structs.replace(service, **changes)
 
 
-def sysctls(declared: Bgp | None, plane: str, given: tuple[Sysctl, ...]) -> tuple[Sysctl, ...]:
-    """Return the settings of IPVS: a director must take connections that began at another one, unless the file says otherwise."""
-    if declared is None or plane == "proxy" or any(sysctl.name == "sloppy_tcp" for sysctl in given):
-        return given
-    return (*given, Sysctl("sloppy_tcp", (1,)))
+def sysctls(declared: Bgp | None, plane: str, configured: tuple[Sysctl, ...]) -> tuple[Sysctl, ...]:
+    """Add ``sloppy_tcp`` to the IPVS sysctls unless it is configured: a director must accept connections begun at another."""
+    if declared is None or plane == "proxy" or any(sysctl.name == "sloppy_tcp" for sysctl in configured):
+        return configured
+    return (*configured, Sysctl("sloppy_tcp", (1,)))

@@ -1,8 +1,8 @@
-"""The files that a configuration includes, and what else it can ask about this machine.
+"""Gives the configuration compiler, which does no I/O, what it needs from this machine: included files, and ``Surroundings``.
 
     include sites/{web,mail}/*.conf
 
-names the files that a shell finds in the folder of the including file, in its order: those of ``web``, then those of ``mail``.
+reads the same files as a shell would name, relative to the including file, and in the same order: ``web`` first, then ``mail``.
 """
 
 from __future__ import annotations
@@ -19,22 +19,21 @@ from relevo.host.files.configuration_file import MAX_CONFIGURATION, read_configu
 from relevo.octets import bytes_of, text_of
 
 MAX_ALTERNATIVES: Final = 10_000
-"""Files or alternatives in braces that one include may name."""
+"""The most files, or alternatives in braces, that one include may name."""
 MAX_LOOKED_AT: Final = 100_000
-"""Names in the folders that one include leads to: some patterns lead to the whole disk."""
+"""The most directory entries that one include may examine: a pattern can cover the whole disk."""
 _BRACES: Final = r"\{([^{}]*)\}"
-"""Braces without others inside: the innermost ones are expanded first."""
+"""Matches innermost braces, which are expanded first."""
 _TABLE_NAMES: Final = ("/usr/share/iproute2/rt_tables", "/usr/lib/iproute2/rt_tables", "/etc/iproute2/rt_tables")
-"""Where iproute2 has the names of routing tables; the last ones count. Folders of further files are beside them."""
+"""The files in which iproute2 names routing tables; a later one overrides an earlier one. Each may have a folder ``.d``."""
 MAX_NAMES: Final = 1 << 16
-"""Bytes that are read of such a file."""
+"""Bytes that are read of each of these files."""
 
 
 def read_included(pattern: str, including: str) -> list[Included]:
-    """Return the files that match ``pattern`` (globs and braces), relative to the directory of the including file.
+    """Return the files that match ``pattern``, with their texts or errors. ``including`` is the file with the ``include``.
 
-    An alternative in braces without a match is named as missing. As in keepalived, only regular files are read, and no programs.
-    An include that names too much is refused as a whole.
+    An alternative without a match is returned as missing. An include beyond the limits is returned as a single error.
     """
     folder = os.path.dirname(os.path.abspath(including))
     files: list[Included] = []
@@ -58,6 +57,7 @@ def read_included(pattern: str, including: str) -> list[Included]:
 
 
 def _include(path: str) -> Included:
+    """Read one file. As in keepalived, it must be a regular file that is not executable."""
     try:
         mode = os.stat(path).st_mode
         if stat.S_ISREG(mode) and mode & (stat.S_IXUSR | stat.S_IXGRP | stat.S_IXOTH):
@@ -72,31 +72,28 @@ def _include(path: str) -> Included:
 def _expand_braces(pattern: str) -> list[str]:
     """Return the alternatives of the braces in ``pattern``; ``ConfigurationError`` if they are too many."""
     expanded: list[str] = []
-    waiting = [pattern]
-    while waiting:
-        text = waiting.pop()
-        braces = next((match for match in re.finditer(_BRACES, text) if "," in match[1]), None)  # as in a shell, {a} is itself
+    stack = [pattern]
+    while stack:
+        text = stack.pop()
+        braces = next((match for match in re.finditer(_BRACES, text) if "," in match[1]), None)  # as in a shell, {a} is literal
         if braces is None:
             expanded.append(text)
-        else:  # reversed, as the last one is the next
-            waiting += [text[: braces.start()] + part + text[braces.end() :] for part in reversed(braces[1].split(","))]
-        if len(expanded) + len(waiting) > MAX_ALTERNATIVES:
+        else:  # pushed in reverse, so that the first alternative is popped first
+            stack += [text[: braces.start()] + part + text[braces.end() :] for part in reversed(braces[1].split(","))]
+        if len(expanded) + len(stack) > MAX_ALTERNATIVES:
             raise ConfigurationError(f"the braces stand for more than {MAX_ALTERNATIVES} names")
     return expanded
 
 
 class _Search:
-    """Looks for the files of one include. ``ConfigurationError`` ends it where a pattern leads to too many names.
-
-    ``glob.glob`` has no limit, and follows a pattern through the whole disk.
-    """
+    """``glob.glob`` with a limit: it raises ``ConfigurationError`` after ``MAX_LOOKED_AT`` directory entries."""
 
     def __init__(self) -> None:
         self._looked_at = 0
 
     def matches(self, path: str) -> list[str]:
-        """Return what matches a full path, as ``glob.glob`` does."""
-        import glob  # here, because every command reads a file, and few files include others
+        """Return the paths that match an absolute pattern."""
+        import glob  # imported late, for a quick start: few configurations have an include
 
         if not glob.has_magic(path):
             return [path] if os.path.lexists(path) else []
@@ -105,11 +102,12 @@ class _Search:
         if not name:  # the pattern ends with a slash
             return [f"{folder}/" for folder in folders if os.path.isdir(folder)]
         if not glob.has_magic(name):
-            return [entry for folder in folders if os.path.lexists(entry := os.path.join(folder, name))]
+            paths = (os.path.join(folder, name) for folder in folders)
+            return list(filter(os.path.lexists, paths))
         return [os.path.join(folder, entry) for folder in folders for entry in self._names(folder, name)]
 
     def _names(self, folder: str, pattern: str) -> list[str]:
-        """Return the names in a folder that match; as in a shell, ``*`` stands for no name that begins with a dot."""
+        """Return the names in a folder that match ``pattern``."""
         import fnmatch
 
         try:
@@ -119,16 +117,18 @@ class _Search:
         self._looked_at += len(names)
         if self._looked_at > MAX_LOOKED_AT:
             raise ConfigurationError(f"the pattern leads to more than {MAX_LOOKED_AT} names")
-        return fnmatch.filter(names if pattern.startswith(".") else [name for name in names if name[0] != "."], pattern)
+        if not pattern.startswith("."):  # as in a shell, a wildcard does not match hidden files
+            names = [name for name in names if not name.startswith(".")]
+        return fnmatch.filter(names, pattern)
 
 
 def surroundings(file: str, config_id: str | None = None) -> Surroundings:
-    """Return what a configuration file can ask about this machine; by default ``@id`` lines are those of its short name."""
+    """Return the facts of this machine that a configuration can use. ``config_id``, for ``@id``, defaults to the host's name."""
 
     def draw(seed: int | None) -> Callable[[int, int], int]:
         import random
 
-        return random.Random(seed).randint  # noqa: S311 - a number in a configuration, no secret
+        return random.Random(seed).randint  # noqa: S311 - for ${_RANDOM}, not for secrets
 
     return Surroundings(
         config_id=os.uname().nodename.partition(".")[0] if config_id is None else config_id,
@@ -140,28 +140,35 @@ def surroundings(file: str, config_id: str | None = None) -> Surroundings:
 
 
 def routing_tables() -> dict[str, int]:
-    """Return the routing tables that have names on this machine, as for ``ip route``."""
+    """Return the numbers of the routing tables that have names on this machine."""
     tables: dict[str, int] = {}
     for path in _TABLE_NAMES:
         try:
-            more = sorted(f"{path}.d/{name}" for name in os.listdir(f"{path}.d") if name.endswith(".conf"))
+            drop_ins = sorted(f"{path}.d/{name}" for name in os.listdir(f"{path}.d") if name.endswith(".conf"))
         except OSError:
-            more = []
-        for file in (path, *more):
-            try:
-                with open(file, "rb") as opened:
-                    lines = opened.read(MAX_NAMES).decode("utf-8", "replace").splitlines()
-            except OSError:
-                continue
-            for words in (line.partition("#")[0].split() for line in lines):
-                number = _table_number(words[0]) if len(words) == 2 else None
-                if number is not None:
-                    tables[words[1]] = number
+            drop_ins = []
+        for file in (path, *drop_ins):
+            tables |= _read_table_names(file)
+    return tables
+
+
+def _read_table_names(file: str) -> dict[str, int]:
+    """Parse lines such as ``254 main``. Like a missing file, an invalid line is skipped."""
+    try:
+        with open(file, "rb") as opened:
+            lines = opened.read(MAX_NAMES).decode("utf-8", "replace").splitlines()
+    except OSError:
+        return {}
+    tables = {}
+    for line in lines:
+        words = line.partition("#")[0].split()
+        if len(words) == 2 and (number := _table_number(words[0])) is not None:
+            tables[words[1]] = number
     return tables
 
 
 def _table_number(text: str) -> int | None:
-    """Return a number as iproute2 reads it, ``None`` if it is none."""
+    """Parse a decimal or hexadecimal table number; ``None`` if it is invalid."""
     try:
         number = int(text, 0) if text.isascii() and text.isalnum() else -1
     except ValueError:

@@ -1,10 +1,11 @@
-"""Sockets for adverts, of which ``open_port`` chooses one, and for the announcement of addresses:
+"""The sockets of VRRP. ``open_port`` returns one of the first two, which have the same methods:
 
-    RawPort           IP protocol 112, or 51 with an authentication header: to a multicast group, or to peers by address
-    UdpPort           UDP to peers by address, for networks that drop these protocols
+    RawPort           adverts as IP protocol 112, or 51 with an authentication header: multicast, or unicast to peers
+    UdpPort           adverts in UDP to peers, for networks that drop these protocols
     NeighbourSender   gratuitous ARP and unsolicited neighbour advertisements
 
-Each method that sends returns the error, if there is one: a router decides what it means.
+Receiving never blocks. Sending returns an error text instead of raising: the state machine decides what a
+failure means.
 """
 
 from __future__ import annotations
@@ -29,10 +30,10 @@ from relevo.wire.vrrp import PROTOCOL, TOS, TTL, Envelope
 MAX_PACKET: Final = 2048
 """Receive buffer in bytes: more than an advert with 255 IPv4 addresses and the IP header, or with 90 IPv6 ones."""
 QUEUE: Final = 1 << 21
-"""Bytes of packets that wait to be read; the kernel counts about 800 for an advert."""
+"""The size of the receive queue in bytes; the kernel counts about 800 for an advert."""
 _SO_RCVBUFFORCE: Final = 33
 _ANCILLARY: Final = 256
-"""Room for what comes beside a packet: its destination and its hop limit."""
+"""Bytes for the ancillary data of an IPv6 packet: its destination and its hop limit."""
 _IN6_ADDRESS: Final = 16
 """Bytes at the beginning of ``struct in6_pktinfo`` that are the address; the index of the interface follows."""
 _IP_MULTICAST_ALL: Final = 49
@@ -62,8 +63,8 @@ class RawPort:
     def __init__(self, spec: PortSpec, link: Link) -> None:
         self._ipv6 = ":" in spec.source
         self._receive = _receive6 if self._ipv6 else _receive_ah if spec.ah else _receive4
-        # One socket could not do both: bound to ``spec.source``, so that adverts leave from it, it would receive nothing that is
-        # for the group (raw_v4_match() in net/ipv4/raw.c). With a macvlan, adverts also leave by another link than they come by.
+        # Two sockets: the sender is bound to ``spec.source``, and such a socket receives no multicast (raw_v4_match() in
+        # net/ipv4/raw.c). With a macvlan, adverts also leave and arrive by different links.
         self._receiver = _raw_socket(spec, link)
         sending_link = spec.sender or link
         self._sending_index = sending_link.index
@@ -74,7 +75,7 @@ class RawPort:
             _enlarge_queue(self._receiver)
             prepare_sender = _prepare_sender6 if self._ipv6 else _prepare_sender4
             prepare_sender(spec, self._sender)
-            # The kernel queues copies of what comes in at this one too (raw(7)), which nobody reads: 0 is the least room.
+            # The kernel queues incoming packets at the sender too (raw(7)). They are never read, so make the queue minimal.
             self._sender.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 0)
             self._sender.bind(self._socket_address(spec.source))
         except OSError as error:
@@ -82,7 +83,7 @@ class RawPort:
             raise HostError(f"cannot open a VRRP socket on {link.name} for {spec.source}: {error.strerror}") from error
 
     def _socket_address(self, address: str) -> tuple[str, int] | tuple[str, int, int, int]:
-        """Return an address as sockets take it. The port is none; the index says of which link a link-local address is."""
+        """Return a socket address. Raw sockets have no port; a link-local IPv6 address needs the index of its link."""
         return (address, 0, 0, self._sending_index) if self._ipv6 else (address, 0)
 
     def fileno(self) -> int:
@@ -105,117 +106,13 @@ class RawPort:
             return None
 
     def limit(self, senders: Sequence[str] | None) -> str:
-        """Receive from ``senders`` and a sample of others, or from everybody; return an empty string or the error."""
+        """Pass only ``senders`` and a sample of other packets; ``None`` removes the filter. Return the error, if any."""
         return _limit(self._receiver, senders, ipv6=self._ipv6)
 
     def close(self) -> None:
         """Close both sockets."""
         self._receiver.close()
         self._sender.close()
-
-
-def _enlarge_queue(receiver: socket.socket) -> None:
-    """Let the adverts of a thousand routers wait: they may come at the same moment, and three that are lost are a dead master."""
-    try:
-        receiver.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, QUEUE)
-    except OSError:  # without CAP_NET_ADMIN up to the system's limit
-        receiver.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, QUEUE)
-
-
-def _prepare_receiver4(spec: PortSpec, link: Link, receiver: socket.socket) -> None:
-    if spec.group:
-        receiver.setsockopt(socket.IPPROTO_IP, _IP_MULTICAST_ALL, 0)  # else it gets what other sockets have joined, too
-        membership = struct.pack("=4s4si", socket.inet_aton(spec.group), bytes(4), link.index)  # struct ip_mreqn, ip(7)
-        receiver.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, membership)
-
-
-def _prepare_sender4(spec: PortSpec, sender: socket.socket) -> None:
-    if spec.ah:
-        # The digest covers the IP header with its identification, which the kernel would choose itself: ``wire.ah`` makes both.
-        sender.setsockopt(socket.IPPROTO_IP, socket.IP_HDRINCL, 1)
-    sender.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_TTL, TTL)
-    sender.setsockopt(socket.IPPROTO_IP, socket.IP_TTL, spec.ttl or 1)  # ``unicast_ttl`` may be 0, which the kernel refuses
-    # The sending socket decides whether this host hears its multicasts (ip(7)): the receiver would get our own adverts.
-    sender.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_LOOP, 0)
-    sender.setsockopt(socket.IPPROTO_IP, socket.IP_TOS, TOS)
-
-
-def _prepare_receiver6(spec: PortSpec, link: Link, receiver: socket.socket) -> None:
-    if spec.group:
-        membership = socket.inet_pton(socket.AF_INET6, spec.group) + struct.pack("@I", link.index)
-        receiver.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_JOIN_GROUP, membership)
-    # A raw socket for IPv6 never gets the IP header (RFC 3542 §3); ``_receive6`` reads from these two what it needs of it.
-    receiver.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
-    receiver.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVHOPLIMIT, 1)
-
-
-def _prepare_sender6(spec: PortSpec, sender: socket.socket) -> None:
-    if spec.sender is not None:  # a macvlan sends from the address of its interface, which bind(2) would refuse as not its own
-        sender.setsockopt(socket.IPPROTO_IPV6, _IPV6_FREEBIND, 1)
-    sender.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_HOPS, TTL)
-    sender.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_UNICAST_HOPS, spec.ttl or 1)
-    sender.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_LOOP, 0)
-    sender.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_TCLASS, TOS)
-
-
-def _receive4(sock: socket.socket) -> Arrived:
-    data = sock.recv(MAX_PACKET)
-    packet = decode_ipv4(data)
-    if packet is None:
-        return Arrived(data, None)
-    return Arrived(packet.payload, Envelope(packet.source, packet.destination, packet.ttl))
-
-
-def _receive_ah(sock: socket.socket) -> Arrived:
-    data = sock.recv(MAX_PACKET)
-    unwrapped = ah.unwrap(data)
-    return Arrived(data, None) if unwrapped is None else Arrived(*unwrapped)
-
-
-def _receive6(sock: socket.socket) -> Arrived:
-    """Read a packet. The kernel says its destination and hop limit beside it (RFC 3542 §6)."""
-    data, ancillary, _, (source, *_) = sock.recvmsg(MAX_PACKET, _ANCILLARY)
-    destination, hop_limit = "", None
-    for level, kind, value in ancillary:
-        if level != socket.IPPROTO_IPV6:
-            continue
-        if kind == socket.IPV6_PKTINFO and len(value) >= _IN6_ADDRESS:
-            destination = socket.inet_ntop(socket.AF_INET6, value[:_IN6_ADDRESS])
-        elif kind == socket.IPV6_HOPLIMIT and len(value) == _INTEGER.size:
-            (hop_limit,) = _INTEGER.unpack(value)
-    if not destination or hop_limit is None:
-        return Arrived(data, None)
-    return Arrived(data, Envelope(source, destination, hop_limit))
-
-
-def _limit(sock: socket.socket, senders: Sequence[str] | None, *, ipv6: bool) -> str:
-    try:
-        if senders is None:
-            sock.setsockopt(socket.SOL_SOCKET, SO_DETACH_FILTER, 0)
-        else:
-            attach_filter(sock, accept_senders(senders, SAMPLE, ipv6=ipv6))
-    except OSError as error:
-        if senders is None and error.errno == errno.ENOENT:
-            return ""  # there was no filter
-        return error.strerror or str(error)
-    return ""
-
-
-def _raw_socket(spec: PortSpec, link: Link) -> socket.socket:
-    """Return a raw socket of one link: other LANs may have routers with the same numbers in the same group.
-
-    Its multicasts leave by this link too, whatever the routes say.
-    """
-    family, protocol = socket.AF_INET6 if ":" in spec.source else socket.AF_INET, ah.PROTOCOL if spec.ah else PROTOCOL
-    try:
-        sock = socket.socket(family, socket.SOCK_RAW | socket.SOCK_NONBLOCK, protocol)
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, link.name.encode())
-    except PermissionError as error:
-        hint = "run as root or with CAP_NET_RAW, or use vrrp_transport udp"
-        raise HostError("cannot open a raw socket for VRRP: not permitted", hint=hint) from error
-    except OSError as error:
-        raise HostError(f"cannot open a raw socket on {link.name}: {error.strerror}") from error
-    return sock
 
 
 class UdpPort:
@@ -258,7 +155,7 @@ class UdpPort:
         return Arrived(data, Envelope(source, self.source))
 
     def limit(self, senders: Sequence[str] | None) -> str:
-        """Receive from ``senders`` and a sample of others, or from everybody; return an empty string or the error."""
+        """Pass only ``senders`` and a sample of other packets; ``None`` removes the filter. Return the error, if any."""
         return _limit(self._socket, senders, ipv6=self._ipv6)
 
     def close(self) -> None:
@@ -273,19 +170,19 @@ class NeighbourSender:
         self._socket: socket.socket | None = None
 
     def send(self, link: Link, address: str, *, router: bool = False) -> str:
-        """Announce ``address`` on ``link``, of a ``router`` if that is IPv6; return an empty string or the error."""
+        """Announce ``address`` on ``link``; return the error, if any. ``router`` is the flag of an IPv6 advertisement."""
         if ":" in address:
             return self._send(link, ndp.ETHERTYPE, ndp.neighbour_advertisement(link.hardware_address, address, router=router))
         return self._send(link, arp.ETHERTYPE, arp.gratuitous_arp(link.hardware_address, address))
 
     def ask(self, link: Link, address: str) -> None:
-        """Ask on ``link`` who has ``address``. Where that cannot be sent, no announcement can, which is said."""
+        """Probe for another owner of ``address``. Errors are ignored: the announcement would fail alike, and be reported."""
         protocol = ndp if ":" in address else arp
         self._send(link, protocol.ETHERTYPE, protocol.probe(link.hardware_address, address))
 
     def _send(self, link: Link, ethertype: int, frame: bytes) -> str:
         try:
-            if self._socket is None:  # a node whose adverts travel in UDP may lack the right to open it, and does without
+            if self._socket is None:  # opened late: a node with UDP adverts may lack CAP_NET_RAW, and still runs
                 self._socket = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0)  # protocol 0: it receives nothing (packet(7))
             self._socket.sendto(frame, (link.name, ethertype))
         except OSError as error:
@@ -296,3 +193,105 @@ class NeighbourSender:
         """Close the socket."""
         if self._socket is not None:
             self._socket.close()
+
+
+def _enlarge_queue(receiver: socket.socket) -> None:
+    """Make room for the adverts of a thousand routers at once: after three lost adverts a live master is taken for dead."""
+    try:
+        receiver.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, QUEUE)
+    except OSError:  # without CAP_NET_ADMIN, net.core.rmem_max is the limit
+        receiver.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, QUEUE)
+
+
+def _prepare_receiver4(spec: PortSpec, link: Link, receiver: socket.socket) -> None:
+    if spec.group:
+        receiver.setsockopt(socket.IPPROTO_IP, _IP_MULTICAST_ALL, 0)  # or it also gets the groups that other sockets have joined
+        membership = struct.pack("=4s4si", socket.inet_aton(spec.group), bytes(4), link.index)  # struct ip_mreqn, ip(7)
+        receiver.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, membership)
+
+
+def _prepare_sender4(spec: PortSpec, sender: socket.socket) -> None:
+    if spec.ah:
+        # The digest covers the IP header with its identification field, so ``wire.ah`` builds the header instead of the kernel.
+        sender.setsockopt(socket.IPPROTO_IP, socket.IP_HDRINCL, 1)
+    sender.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_TTL, TTL)
+    sender.setsockopt(socket.IPPROTO_IP, socket.IP_TTL, spec.ttl or 1)  # ``unicast_ttl`` may be 0, which the kernel refuses
+    # Without this our receiver would get our own adverts. The option belongs to the sending socket (ip(7)).
+    sender.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_LOOP, 0)
+    sender.setsockopt(socket.IPPROTO_IP, socket.IP_TOS, TOS)
+
+
+def _prepare_receiver6(spec: PortSpec, link: Link, receiver: socket.socket) -> None:
+    if spec.group:
+        membership = socket.inet_pton(socket.AF_INET6, spec.group) + struct.pack("@I", link.index)
+        receiver.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_JOIN_GROUP, membership)
+    # An IPv6 raw socket never gets the IP header (RFC 3542 §3). These options deliver the fields that ``_receive6`` needs.
+    receiver.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
+    receiver.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVHOPLIMIT, 1)
+
+
+def _prepare_sender6(spec: PortSpec, sender: socket.socket) -> None:
+    if spec.sender is not None:  # a macvlan sends from an address of its base interface, which bind(2) would otherwise refuse
+        sender.setsockopt(socket.IPPROTO_IPV6, _IPV6_FREEBIND, 1)
+    sender.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_HOPS, TTL)
+    sender.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_UNICAST_HOPS, spec.ttl or 1)
+    sender.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_LOOP, 0)
+    sender.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_TCLASS, TOS)
+
+
+def _receive4(sock: socket.socket) -> Arrived:
+    data = sock.recv(MAX_PACKET)
+    packet = decode_ipv4(data)
+    if packet is None:
+        return Arrived(data, None)
+    return Arrived(packet.payload, Envelope(packet.source, packet.destination, packet.ttl))
+
+
+def _receive_ah(sock: socket.socket) -> Arrived:
+    data = sock.recv(MAX_PACKET)
+    unwrapped = ah.unwrap(data)
+    return Arrived(data, None) if unwrapped is None else Arrived(*unwrapped)
+
+
+def _receive6(sock: socket.socket) -> Arrived:
+    """Read an IPv6 packet, with its destination and hop limit from the ancillary data (RFC 3542 §6)."""
+    data, ancillary, _, (source, *_) = sock.recvmsg(MAX_PACKET, _ANCILLARY)
+    destination, hop_limit = "", None
+    for level, kind, value in ancillary:
+        if level != socket.IPPROTO_IPV6:
+            continue
+        if kind == socket.IPV6_PKTINFO and len(value) >= _IN6_ADDRESS:
+            destination = socket.inet_ntop(socket.AF_INET6, value[:_IN6_ADDRESS])
+        elif kind == socket.IPV6_HOPLIMIT and len(value) == _INTEGER.size:
+            (hop_limit,) = _INTEGER.unpack(value)
+    if not destination or hop_limit is None:
+        return Arrived(data, None)
+    return Arrived(data, Envelope(source, destination, hop_limit))
+
+
+def _limit(sock: socket.socket, senders: Sequence[str] | None, *, ipv6: bool) -> str:
+    try:
+        if senders is None:
+            sock.setsockopt(socket.SOL_SOCKET, SO_DETACH_FILTER, 0)
+        else:
+            attach_filter(sock, accept_senders(senders, SAMPLE, ipv6=ipv6))
+    except OSError as error:
+        if senders is None and error.errno == errno.ENOENT:
+            return ""  # there was no filter
+        return error.strerror or str(error)
+    return ""
+
+
+def _raw_socket(spec: PortSpec, link: Link) -> socket.socket:
+    """Return a raw socket that receives and sends on one link only: another LAN may use the same virtual router ids."""
+    family = socket.AF_INET6 if ":" in spec.source else socket.AF_INET
+    protocol = ah.PROTOCOL if spec.ah else PROTOCOL
+    try:
+        sock = socket.socket(family, socket.SOCK_RAW | socket.SOCK_NONBLOCK, protocol)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, link.name.encode())
+    except PermissionError as error:
+        hint = "run as root or with CAP_NET_RAW, or use vrrp_transport udp"
+        raise HostError("cannot open a raw socket for VRRP: not permitted", hint=hint) from error
+    except OSError as error:
+        raise HostError(f"cannot open a raw socket on {link.name}: {error.strerror}") from error
+    return sock

@@ -1,11 +1,17 @@
-"""The checks of all real servers: which are due, and which a reload keeps.
+"""Schedules the health checks of all real servers, and carries their state over reloads.
 
-Ten thousand checks must cost little, so two things are done for many at once::
+    for runner in checks.due(now):   # at checks.deadline()
+        ...                          # the worker starts a probe
+    checks.finish(key, result, now)  # when the probe ends; returns the verdicts
 
-    time     0.000  0.005  0.010 …            a slot: checks that are due at about the same time begin together
-    service A   10.0.0.1 TCP_CHECK ──────▶ probe ──┐
-    service B   10.0.0.1 TCP_CHECK ◀── result ─────┤   equal checks: one leads and asks, the others follow
-    service C   10.0.0.1 TCP_CHECK ◀── result ─────┘
+Two things keep ten thousand checks cheap. Time is divided into slots, and all checks of a slot start with one wake-up. And if
+several services have an equal check of the same server, only one of these checks, the leader, sends probes::
+
+    service A   10.0.0.1 TCP_CHECK ──────▶ probe ──┐    leader
+    service B   10.0.0.1 TCP_CHECK ◀── result ─────┤    follower
+    service C   10.0.0.1 TCP_CHECK ◀── result ─────┘    follower
+
+FILE_CHECK and BFD_CHECK (``ObservedCheck``) have no probes: ``observe`` gives them the value of their tracker.
 """
 
 from __future__ import annotations
@@ -31,15 +37,16 @@ FIRST_CHECK_S: Final = 1.0
 """The first check comes this long after the start, plus a random part of the warm-up (keepalived's rule)."""
 
 SLOTS_PER_S: Final = 200
-"""Checks begin together with those of the same slot of time: ten thousand of them would wake the process for each otherwise."""
+"""The resolution of the schedule. Without slots, each of ten thousand checks would wake the process."""
 LONG_SLOT, LONG_DELAY_S = 4, 1.0
-"""Slots in which checks begin together that have such a ``delay_loop`` at least."""
+"""A check with a ``delay_loop`` of at least ``LONG_DELAY_S`` needs less precision, and uses only every fourth slot."""
 
 LATE_SAMPLES: Final = 2000
+"""How many recent probes ``lateness_s`` covers."""
 
 
 class CheckKey(NamedTuple):
-    """What a reload finds a check by: the name of its service, its server, and its name there."""
+    """The identity of a check across reloads."""
 
     service: str
     server: Endpoint
@@ -47,65 +54,28 @@ class CheckKey(NamedTuple):
 
 
 class CheckRunner(msgspec.Struct, eq=False):
-    """One check of one real server. ``running`` while its probe runs.
-
-    Of equal checks of several services one is the ``leader``: its probes count for all ``followers``, which have none.
-    """
+    """One check of one real server in one service, with its state machine."""
 
     key: CheckKey
     server: RealServer
     check: Check
     machine: CheckMachine
     running: bool = False
-    knows: bool = False
-    """Whether its last result is one of this check, and not of what a reload has changed: it is of use to equal ones."""
+    """Whether its probe is under way."""
+    has_result: bool = False
+    """Whether it has had a result with its present settings, which an equal check may therefore copy."""
     weight: Weight | None = None
-    """What it makes of the server's weight."""
+    """The weight that it has reported for the server."""
     suspended: bool = False
     leader: CheckRunner | None = None
+    """The equal check whose probes count for this one."""
     followers: list[CheckRunner] | None = None
 
     @property
     def why_down(self) -> Reason:
-        """Return why a check is down."""
+        """The reason why the check is down."""
         last = self.machine.last
         return (last.reason if last is not None else None) or Reason(Why.NOT_CHECKED)
-
-
-def weigh(check: ObservedCheck, number: int) -> Result:
-    """Return what the value of a tracker means for a server (keepalived.conf(5), "FILE_CHECK", "BFD_CHECK")."""
-    if isinstance(check, BfdCheck):
-        return Result() if number else Result(Failure.SESSION, f"{check.session} is down")
-    if check.weight == 0:
-        fails = (number != 0) is not check.reverse
-        return Result(Failure.FILE, f"{check.track_file} has {number}") if fails else Result(detail=str(number))
-    change = number * check.weight * (-1 if check.reverse else 1)
-    if change <= FAULT_WEIGHT:
-        return Result(Failure.FILE, f"{check.track_file} has {number}")
-    return Result(detail=str(number), weight=Weight(change))
-
-
-def heard(machine: CheckMachine, result: Result) -> Result:
-    """Return what counts of an agent's ``result``: one that does not answer, or not in its words, has said nothing new.
-
-    With ``alpha`` a server waits for its first word.
-    """
-    last = machine.last
-    if result.failure in (None, Failure.AGENT) or not (last or machine.up):
-        return result
-    before = "" if last is None else last.detail
-    if isinstance(before, Reason) and before.kind == Why.SILENT:
-        before = before.values[0]
-    return replace(last or Result(), detail=Reason(Why.SILENT, (before, result.reason or "")))
-
-
-def _is_scheduled(at: float, runner: CheckRunner) -> bool:
-    """Whether a check has not been started, put off or given to another one since it was scheduled for ``at``."""
-    return runner.machine.deadline() == at and not runner.running and not runner.suspended and runner.leader is None
-
-
-def _knows_more(one: CheckRunner, other: CheckRunner) -> bool:
-    return (one.running, one.knows) > (other.running, other.knows)
 
 
 class Checks:
@@ -114,20 +84,20 @@ class Checks:
     def __init__(self, draw: Callable[[], float]) -> None:
         self.runners: dict[CheckKey, CheckRunner] = {}
         self._draw = draw
-        self._slots: dict[int, list[tuple[float, CheckRunner]]] = {}  # what is due, by slots of time
-        self._next: list[int] = []  # the slots, as a heap
-        self.numbers: dict[tuple[TrackerKind, str], int] = {}  # values of trackers
+        self._slots: dict[int, list[tuple[float, CheckRunner]]] = {}  # slot number → checks, with their exact times
+        self._next: list[int] = []  # the keys of ``_slots``, as a heap
+        self.numbers: dict[tuple[TrackerKind, str], int] = {}  # the last value of each tracker
         self._by_source: dict[tuple[TrackerKind, str], list[CheckRunner]] = {}
         self._late: deque[float] = deque(maxlen=LATE_SAMPLES)
 
     @property
     def lateness_s(self) -> float:
-        """How late checks begin: of the last ones, 99 in 100 began within this time after they were due."""
+        """The 99th percentile of the delay with which recent probes have started."""
         late = sorted(self._late)
         return late[len(late) * 99 // 100] if late else 0.0
 
     def copy(self) -> Checks:
-        """Return a copy that can be configured without any effect on this one. It starts no probe."""
+        """Return a copy for ``relevo plan``: it can be reconfigured without affecting this one, and has nothing scheduled."""
         twin = copy(self)
         twin.runners = {key: replace(runner, machine=runner.machine.copy()) for key, runner in self.runners.items()}
         twin._slots, twin._next = {}, []
@@ -139,8 +109,8 @@ class Checks:
     ) -> list[CheckKey]:
         """Use the checks of these services; return the checks whose running probes must be cancelled.
 
-        An existing check keeps its state; changed settings take effect with the next probe, which comes soon. A new check of a
-        ``known`` server begins with the verdict on that server: an edit of the file does not change it.
+        An existing check keeps its state; if its settings have changed, its next probe comes soon. A new check starts with its
+        server's verdict in ``known``, so that editing the configuration does not move a server in or out of service.
         """
         former, self.runners = self.runners, {}
         self._by_source = {}
@@ -150,110 +120,107 @@ class Checks:
                 verdict = known.get((service.name, server.endpoint))
                 for name, check in check_names(server):
                     key = CheckKey(service.name, server.endpoint, name)
-                    present = former.get(key)
-                    if present is None:
+                    existing = former.get(key)
+                    if existing is None:
                         self._add(key, server, check, verdict, now)
-                    elif self._keep(present, server, check, now):
+                    elif self._keep(existing, server, check, now):
                         abandoned.append(key)
-        gone = [key for key, runner in former.items() if key not in self.runners and runner.running]
-        self._share(now)
-        return [*gone, *abandoned]
+        removed = [key for key, runner in former.items() if key not in self.runners and runner.running]
+        self._assign_leaders(now)
+        return [*removed, *abandoned]
 
     def suspend(self, services: Collection[str], now: float) -> tuple[list[str], list[str]]:
-        """Ask nothing for these services from now on, and for all others; return which begin and which end to wait.
+        """Suspend the probes of exactly these services; return the newly suspended services, and the resumed ones.
 
-        Checks that go on ask soon: what they know may be old.
+        A resumed check is probed soon, because its last result may be old.
         """
-        began: dict[str, None] = {}
-        ended: dict[str, None] = {}
+        newly_suspended: dict[str, None] = {}
+        resumed: dict[str, None] = {}
         for (service, *_), runner in self.runners.items():
             suspended = service in services
             if suspended is runner.suspended or isinstance(runner.check, ObservedCheck):
                 continue
             runner.suspended = suspended
-            (began if suspended else ended)[service] = None
+            (newly_suspended if suspended else resumed)[service] = None
             if not suspended and not runner.running:
                 runner.machine.reconfigure(runner.check.timing, self._first_at(runner.check, now))
-                self._arm(runner)
-        if began or ended:
-            self._share(now)
-        return list(began), list(ended)
+                self._schedule(runner)
+        if newly_suspended or resumed:
+            self._assign_leaders(now)
+        return list(newly_suspended), list(resumed)
 
-    def _share(self, now: float) -> None:
-        """Let one of each set of equal checks ask for all: the same server in a hundred services is asked once.
-
-        One that is asking, or has asked, goes on doing so. A new check begins with what it knows.
-        """
-        leaders = self._leaders()
+    def _assign_leaders(self, now: float) -> None:
+        """Choose a leader for each group of equal checks, and make the others follow it."""
+        leaders = self._choose_leaders()
         for runner in self.runners.values():
             leader = None if runner.suspended else leaders.get(runner.check)
             if leader is None or leader is runner:
-                self._part(runner, now)
+                self._stop_following(runner, now)
             else:
                 self._follow(runner, leader)
 
-    def _leaders(self) -> dict[Check, CheckRunner]:
-        """Return who asks for all equal checks, without followers yet."""
+    def _choose_leaders(self) -> dict[Check, CheckRunner]:
+        """Return the leader for each distinct check. All lists of followers are cleared."""
         leaders: dict[Check, CheckRunner] = {}
         for runner in self.runners.values():
             runner.followers = None
             if not isinstance(runner.check, ObservedCheck) and not runner.suspended:
-                present = leaders.setdefault(runner.check, runner)
-                if present is not runner and _knows_more(runner, present):
+                leader = leaders.setdefault(runner.check, runner)
+                if leader is not runner and _is_better_leader(runner, leader):
                     leaders[runner.check] = runner
         return leaders
 
-    def _part(self, runner: CheckRunner, now: float) -> None:
-        """Have a check ask for itself again, if another one has asked for it."""
+    def _stop_following(self, runner: CheckRunner, now: float) -> None:
+        """Let a follower send its own probes again."""
         if runner.leader is None:
             return
         runner.leader = None
-        # A check that began as the copy of one that was asking has no time for its next probe.
+        # A machine that was copied from a leader in the middle of a probe has no deadline.
         if runner.machine.deadline() is None and not runner.running:
             runner.machine.reconfigure(runner.check.timing, now)
-        self._arm(runner)
+        self._schedule(runner)
 
     def _follow(self, runner: CheckRunner, leader: CheckRunner) -> None:
         runner.leader = leader
         if leader.followers is None:
             leader.followers = []
         leader.followers.append(runner)
-        if runner.machine.last is None and leader.knows:
-            self._inform(runner, leader)
+        if runner.machine.last is None and leader.has_result:
+            self._catch_up(runner, leader)
 
-    def _inform(self, runner: CheckRunner, leader: CheckRunner) -> None:
-        """Let a new check begin with what an equal one knows; if its server has a verdict already, soon have a result for it."""
+    def _catch_up(self, runner: CheckRunner, leader: CheckRunner) -> None:
+        """Give a new follower the leader's state. If it already has a verdict, advance the leader's next probe instead."""
         if runner.machine.is_unproven:
-            runner.machine, runner.weight, runner.knows = leader.machine.copy(), leader.weight, True
+            runner.machine, runner.weight, runner.has_result = leader.machine.copy(), leader.weight, True
             return
         due = runner.machine.deadline()
         if due is not None and not leader.running:
             leader.machine.reconfigure(leader.check.timing, due)
-            self._arm(leader)
+            self._schedule(leader)
 
     def _add(self, key: CheckKey, server: RealServer, check: Check, verdict: bool | None, now: float) -> None:
         machine = CheckMachine(check.timing, self._first_at(check, now), up=verdict)
         runner = self.runners[key] = CheckRunner(key, server, check, machine)
-        self._look_or_arm(runner, now)
+        self._start(runner, now)
 
     def _keep(self, runner: CheckRunner, server: RealServer, check: Check, now: float) -> bool:
-        """Keep a check; return whether a probe with its former settings is running."""
+        """Carry a check over a reload; return whether a probe with its old settings is running, and must be cancelled."""
         self.runners[runner.key] = runner
         runner.server = server
         if runner.check == check:
             if isinstance(check, ObservedCheck):
                 self._by_source.setdefault(check.source, []).append(runner)
             return False
-        runner.check, runner.knows = check, False
+        runner.check, runner.has_result = check, False
         runner.machine.reconfigure(check.timing, self._first_at(check, now))
         abandoned, runner.running = runner.running, False
-        self._look_or_arm(runner, now)
+        self._start(runner, now)
         return abandoned
 
-    def _look_or_arm(self, runner: CheckRunner, now: float) -> None:
-        """Schedule the first probe; what a file says is known at once."""
+    def _start(self, runner: CheckRunner, now: float) -> None:
+        """Schedule the first probe of a check. An ``ObservedCheck`` takes the present value of its tracker instead."""
         if not isinstance(runner.check, ObservedCheck):
-            self._arm(runner)
+            self._schedule(runner)
             return
         self._by_source.setdefault(runner.check.source, []).append(runner)
         number = self.numbers.get(runner.check.source)
@@ -266,7 +233,7 @@ class Checks:
         return now + min(FIRST_CHECK_S, check.timing.delay_loop_s) + self._draw() * check.timing.warmup_s
 
     def deadline(self) -> float | None:
-        """Return when the next checks are due: those of about the same time begin together."""
+        """Return the time of the first slot that has a valid entry."""
         while self._next:
             slot = self._next[0]
             if any(_is_scheduled(at, runner) and self.runners.get(runner.key) is runner for at, runner in self._slots[slot]):
@@ -279,7 +246,7 @@ class Checks:
         while self._next and self._next[0] / SLOTS_PER_S <= now:
             for at, runner in self._drop_slot():
                 if _is_scheduled(at, runner) and self.runners.get(runner.key) is runner:
-                    runner.machine.expire(max(at, now))  # they may differ in the last digit
+                    runner.machine.expire(max(at, now))  # ``at`` may exceed ``now`` by a rounding error
                     self._late.append(max(0.0, now - at))
                     runner.running = True
                     yield runner
@@ -288,35 +255,73 @@ class Checks:
         return self._slots.pop(heappop(self._next))
 
     def observe(self, source: tuple[TrackerKind, str], number: int | None) -> list[tuple[CheckRunner, Result]]:
-        """Take the value of a tracker; return its checks with their results. A file that cannot be read has 0."""
+        """Process the value of a tracker; return the checks that use it, with their results. An unreadable file counts as 0."""
         self.numbers[source] = number or 0
         runners = self._by_source.get(source, ())
         return [(runner, weigh(runner.check, number or 0)) for runner in runners if isinstance(runner.check, ObservedCheck)]
 
     def finish(self, key: CheckKey, result: Result, now: float) -> list[tuple[CheckRunner, list[checking.Effect]]]:
-        """Process the result of a probe, for all checks that it is for: none if the check is gone or the probe was cancelled."""
+        """Give a probe's result to its check and all followers; return their effects. A cancelled probe has none."""
         runner = self.runners.get(key)
         if runner is None or not runner.running:
             return []
         runner.running = False
         if isinstance(runner.check, AgentCheck):
-            result = heard(runner.machine, result)
+            result = _agent_result(runner.machine, result)
         verdicts = [(runner, runner.machine.receive(result, now))]
-        runner.knows = True
+        runner.has_result = True
         for follower in runner.followers or ():
-            if not follower.running:  # else its own probe is under way, from before it had a leader
-                follower.knows = True
+            if not follower.running:  # otherwise its own probe, from before it had a leader, is still under way
+                follower.has_result = True
                 verdicts.append((follower, follower.machine.receive(result, now)))
-        self._arm(runner)
+        self._schedule(runner)
         return verdicts
 
-    def _arm(self, runner: CheckRunner) -> None:
+    def _schedule(self, runner: CheckRunner) -> None:
+        """Put a check into the slot of its machine's deadline."""
         due = runner.machine.deadline()
         if due is not None:
-            slot = math.ceil(due * SLOTS_PER_S - 1e-6)  # the time of a slot is in it, whatever its last digit
+            slot = math.ceil(due * SLOTS_PER_S - 1e-6)  # the margin keeps a rounding error from choosing the next slot
             if runner.check.timing.delay_loop_s >= LONG_DELAY_S:
-                slot = -(-slot // LONG_SLOT) * LONG_SLOT
+                slot += -slot % LONG_SLOT  # round up to a multiple
             if slot not in self._slots:
                 self._slots[slot] = []
                 heappush(self._next, slot)
             self._slots[slot].append((due, runner))
+
+
+def _is_scheduled(at: float, runner: CheckRunner) -> bool:
+    """Whether an entry in a slot is still valid. Entries are never removed: they are skipped when their time comes."""
+    return runner.machine.deadline() == at and not runner.running and not runner.suspended and runner.leader is None
+
+
+def _is_better_leader(candidate: CheckRunner, leader: CheckRunner) -> bool:
+    """Prefer a check whose probe is under way, then one that has a result."""
+    return (candidate.running, candidate.has_result) > (leader.running, leader.has_result)
+
+
+def weigh(check: ObservedCheck, number: int) -> Result:
+    """Turn the value of a tracker into the result of a check (keepalived.conf(5), "FILE_CHECK", "BFD_CHECK")."""
+    if isinstance(check, BfdCheck):
+        return Result() if number else Result(Failure.SESSION, f"{check.session} is down")
+    if check.weight == 0:
+        fails = (number != 0) is not check.reverse
+        return Result(Failure.FILE, f"{check.track_file} has {number}") if fails else Result(detail=str(number))
+    change = number * check.weight * (-1 if check.reverse else 1)
+    if change <= FAULT_WEIGHT:
+        return Result(Failure.FILE, f"{check.track_file} has {number}")
+    return Result(detail=str(number), weight=Weight(change))
+
+
+def _agent_result(machine: CheckMachine, result: Result) -> Result:
+    """Return the result of an agent check. If the agent is unreachable or sends nonsense, its last result stays in force.
+
+    The exception is a server that started as down (``alpha``): it stays down until its agent first answers.
+    """
+    last = machine.last
+    if result.failure in (None, Failure.AGENT) or not (last or machine.up):
+        return result
+    before = "" if last is None else last.detail
+    if isinstance(before, Reason) and before.kind == Why.SILENT:  # do not nest the reason deeper at every failure
+        before = before.values[0]
+    return replace(last or Result(), detail=Reason(Why.SILENT, (before, result.reason or "")))

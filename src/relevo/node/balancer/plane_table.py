@@ -1,7 +1,13 @@
-"""The table of the data plane: what it must have, what it was refused, and how it synchronises connections.
+"""Decides how to bring the data plane's table in line with the pools, and tracks the plane's errors and settings.
 
-The plane belongs to others as well. Services that this daemon has never declared stay, whoever has made them: an administrator by
-``relevo ipvsadm``, or another program in the kernel's table.
+After every change, and every few seconds, the worker does this::
+
+    observed = await plane.observe()
+    operations = table.operations(observed, shared=...)
+    ...  # it applies them, and reports the result as ``TableMatched`` or ``PlaneFailed``
+
+Services that this daemon has never declared are left alone. An administrator may have added them by ``relevo ipvsadm``, and the
+kernel's IPVS table is shared with other programs.
 """
 
 from __future__ import annotations
@@ -25,11 +31,11 @@ from relevo.node.balancer.table import reconcile
 from relevo.node.director.observation import PlaneReady
 
 MAX_NAMED: Final = 3
-"""Refusals of the plane that a condition names."""
+"""How many of the plane's refusals a condition lists."""
 
 
 class PlaneTable:
-    """Compares the table with what the pools of ``services`` want of it."""
+    """The part of the balancer that reconciles the plane's table with the pools of ``services``."""
 
     INPUTS: ClassVar[tuple[type, ...]] = (Masters, TableMatched, PlaneFailed)
 
@@ -38,19 +44,21 @@ class PlaneTable:
         """The VRRP instances that are master here: they decide the roles in connection synchronisation."""
         self.manual = ManualChanges()
         self.error = ""
-        """Why the plane does not answer."""
+        """Why the plane does not answer; empty if it does."""
         self.ready = False
-        """Whether it has had the desired table once."""
+        """Whether the plane has had the desired table at least once."""
         self._services = services
-        self._ours: set[ServiceKey] | None = None  # of a shared table: what this daemon has ever declared; ``None`` at first
-        self._problems: set[str] = set()
-        self._refused = ""
+        self._ours: set[ServiceKey] | None = (
+            None  # in a shared table, every service ever declared; ``None`` before the first look
+        )
+        self._problems: set[str] = set()  # already logged
+        self._refused = ""  # already reported
         self._shields = ShieldWatch()
-        self._timeouts: PlaneTimeouts | None = None  # those that the plane has
-        self._sysctls: tuple[Sysctl, ...] = ()
+        self._timeouts: PlaneTimeouts | None = None  # as last given to the plane
+        self._sysctls: tuple[Sysctl, ...] = ()  # likewise
 
     def copy(self, services: Services) -> PlaneTable:
-        """Return a copy for a copy of the services, which can be configured without any effect on this one."""
+        """Return a copy for ``relevo plan``, which can be reconfigured without affecting this table."""
         twin = copy(self)
         twin._services = services
         twin._ours = None if self._ours is None else set(self._ours)
@@ -59,29 +67,33 @@ class PlaneTable:
     # -- inputs ------------------------------------------------------------------------------------------------
 
     def receive(self, observed: Input, now: float) -> list[Effect]:
-        """Process what has become of the table, and who is master."""
+        """Process the result of a reconciliation, or a change of the VRRP masters."""
         match observed:
             case Masters(instances=instances):
-                changed, self.masters = instances != self.masters, instances
-                return [MatchTable()] if changed else []
+                if instances == self.masters:
+                    return []
+                self.masters = instances
+                return [MatchTable()]
             case PlaneFailed(reason=reason):
-                new, self.error = reason != self.error, reason
-                return [Symptom(reason, kind=Kind.PLANE_FAILED)] if new else []
+                if reason == self.error:
+                    return []
+                self.error = reason
+                return [Symptom(reason, kind=Kind.PLANE_FAILED)]
             case TableMatched():
                 return [*self._note_match(observed), *self._shields.follow(observed.observed, now)]
         raise AssertionError(observed)
 
     def _note_match(self, matched: TableMatched) -> list[Effect]:
-        """Record a reconciliation. It is repeated every few seconds, and what goes wrong is logged once."""
+        """Process a finished reconciliation. Each problem is reported only when it is new."""
         for operation in matched.operations:
             self.manual.forget(operation)
         effects: list[Effect] = [Log("the data plane answers again")] if self.error else []
         self.error = ""
         refused = [f"it refused {type(operation).__name__}: {reason}" for operation, reason in matched.refused]
-        why = "; ".join(sorted(set(refused))[:MAX_NAMED])
-        if why != self._refused:
-            self._refused = why
-            effects.append(hold_if(Kind.PLANE_LIMITED, "data plane", why, ask="relevo status --listing"))
+        refusals = "; ".join(sorted(set(refused))[:MAX_NAMED])
+        if refusals != self._refused:
+            self._refused = refusals
+            effects.append(hold_if(Kind.PLANE_LIMITED, "data plane", refusals, ask="relevo status --listing"))
         symptoms = {state.listening: Kind.SERVICE_DOWN for state in matched.observed if state.cannot_listen}
         if matched.problem:
             symptoms[f"connection synchronisation: {matched.problem}"] = Kind.SYNC_FAILS
@@ -93,7 +105,7 @@ class PlaneTable:
         return effects
 
     def deadline(self) -> float | None:
-        """Nothing here happens by time: the worker looks at the table every few seconds."""
+        """Return ``None``: the worker has the timer for the periodic reconciliation."""
         return None
 
     def expire(self, now: float) -> list[Effect]:
@@ -107,26 +119,24 @@ class PlaneTable:
         return [item for pool in self._services.pools.values() for item in pool.desired()]
 
     def operations(self, observed: Sequence[ServiceState], *, shared: bool) -> list[Operation]:
-        """Return the operations from the observed to the desired table; other programs' services in a ``shared`` table stay.
-
-        A service that waits for its checks stays as a former run left it.
-        """
+        """Return the operations that turn the observed table into the desired one. ``shared``: other programs use it too."""
         desired = self.desired()
         ours = self.ours(observed, desired, shared=shared)
-        if awaited := self._services.first_round.awaited:  # in neither table, so that nothing is done about them
+        # A service that waits for its first checks stays as the previous run left it: hide it from both sides of the comparison.
+        if awaited := self._services.first_round.awaited:
             waiting = {key for name in awaited for key in self._services.pools[name].service.keys}
             desired = [item for item in desired if item.service.key not in waiting]
             ours = [state for state in ours if state.service.key not in waiting]
         return reconcile(desired, ours)
 
     def ours(self, observed: Iterable[ServiceState], desired: Sequence[Desired], *, shared: bool) -> list[ServiceState]:
-        """Return the observed services that the present or a former configuration declares.
+        """Return the observed services that this daemon may change or remove.
 
-        With ``lvs_flush`` the first call returns all services, because keepalived clears the table at its start.
+        With ``lvs_flush``, all services of the first call count as ours, because keepalived clears the table at its start.
         """
         declared = {item.service.key for item in desired}
-        if not shared:  # the plane is this daemon's alone: whatever is in it is ours, but for what was added by hand
-            return [s for s in observed if s.service.key in declared or s.service.key not in self.manual.services]
+        if not shared:  # everything is ours, except the services that were added by hand
+            return [state for state in observed if state.service.key in declared or state.service.key not in self.manual.services]
         observed = list(observed)
         if self._ours is None:
             flushes = self._services.configuration.global_defs.lvs_flush
@@ -135,7 +145,7 @@ class PlaneTable:
         return [state for state in observed if state.service.key in self._ours]
 
     def recall(self, removed: frozenset[ServiceKey]) -> None:
-        """Take over from a balancer that died: a reload has removed these services since, and they are still in the table."""
+        """After a crash of the balancer: adopt the services that a reload has removed, but that may still be in the table."""
         self._ours = set(removed)
 
     def removals(self, observed: Sequence[ServiceState], *, shared: bool) -> list[Operation]:
@@ -146,17 +156,14 @@ class PlaneTable:
     # -- settings ----------------------------------------------------------------------------------------------
 
     def begin(self, configuration: Configuration) -> bool:
-        """Note the time-outs of the first configuration, with which the plane was made; return whether this is the first."""
+        """Return whether this is the first configuration; if so, record its timeouts, with which the plane was created."""
         first = self._timeouts is None
         if first:
             self._timeouts = configuration.global_defs.lvs_timeouts
         return first
 
     def wanted_timeouts(self, usual: PlaneTimeouts) -> PlaneTimeouts | None:
-        """Return the time-outs to set, ``None`` if nothing changed since the last call or the plane's creation.
-
-        ``usual`` are those that the plane has by itself.
-        """
+        """Return the timeouts to set now; ``None`` if the plane has them already. ``usual`` are the plane's defaults."""
         declared, former = self._services.configuration.global_defs.lvs_timeouts, self._timeouts
         if former is None or declared == former:
             return None
@@ -164,7 +171,7 @@ class PlaneTable:
         return declared.in_place_of(former, usual)
 
     def wanted_sysctls(self) -> tuple[Sysctl, ...] | None:
-        """Return the settings of IPVS, ``None`` if nothing changed since the last call."""
+        """Return the sysctls of IPVS to set now; ``None`` if they are the same as at the last call."""
         declared = self._services.configuration.global_defs.lvs_sysctls
         if DRAINS.name not in {sysctl.name for sysctl in declared}:
             declared = (*declared, DRAINS)
@@ -174,25 +181,25 @@ class PlaneTable:
         return declared
 
     def sync_task(self) -> SyncTask | None:
-        """Return the roles and settings of synchronisation: master where the instance is master, else backup.
+        """Return the settings of connection synchronisation; ``None`` if there is no ``lvs_sync_daemon``.
 
-        Without an instance the node has both roles.
+        The role follows the state of the VRRP instance that it names. Without an instance the node has both roles.
         """
         configuration = self._services.configuration
         daemon = configuration.global_defs.lvs_sync_daemon
         if daemon is None:
             return None
-        numbers = {instance.name: instance.virtual_router_id for instance in configuration.vrrp_instances}
+        router_ids = {instance.name: instance.virtual_router_id for instance in configuration.vrrp_instances}
         roles = frozenset(SyncRole)
         if daemon.instance:
             roles = frozenset((SyncRole.MASTER if daemon.instance in self.masters else SyncRole.BACKUP,))
         settings = {sysctl.name: sysctl.values[0] for sysctl in configuration.global_defs.lvs_sysctls}
-        usual_id = numbers.get(daemon.instance, 0)  # as in keepalived: both ends must have the same one
+        default_id = router_ids.get(daemon.instance, 0)  # as in keepalived: both directors must have the same id
         return SyncTask(
             ports=settings.get("sync_ports", 1),
             roles=roles,
             interface=daemon.interface,
-            sync_id=usual_id if daemon.sync_id is None else daemon.sync_id,
+            sync_id=default_id if daemon.sync_id is None else daemon.sync_id,
             max_length=daemon.max_length,
             group=daemon.group,
             port=daemon.port,

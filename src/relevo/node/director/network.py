@@ -1,8 +1,12 @@
-"""Reconciliation of addresses: ordered operations from the observed to the desired state. Equal states give none.
+"""Reconciles the IP addresses on the interfaces with the virtual addresses that this node must have.
 
-Only three kinds of addresses are removed: those that this node set, those that its predecessor left, and declared virtual
-addresses on their declared interfaces. The interface's own addresses stay, also when one of ours is the primary of their
-subnet and the kernel would remove them with it (``RemoveAddress.survivors``).
+    desired = wanted_addresses(masters, world)
+    for operation in reconcile(desired, world, ours, left_over(instances, world)):  # AddAddress, RemoveAddress
+        world = expected_after(world, operation)
+
+An address is removed only if this process or its predecessor has added it, or if it is a configured virtual address on its
+configured interface. All other addresses must survive. That needs care in IPv4: when the kernel removes the primary address of a
+subnet, it removes the secondary addresses too, so a removal lists them as ``survivors``.
 """
 
 from __future__ import annotations
@@ -21,7 +25,7 @@ from relevo.node.director.observation import ObservedAddress, SetAddress, World,
 from relevo.wire import rtnetlink
 
 SCOPES = {"global": 0, "site": 200, "link": 253, "host": 254, "nowhere": 255}
-"""Names of scopes (iproute2's ``rt_scopes``); others are numbers."""
+"""The named scopes of iproute2's ``rt_scopes``. Any other scope is written as a number."""
 
 _OPTIONS: Final = {
     "home": rtnetlink.HOME,
@@ -33,35 +37,99 @@ _OPTIONS: Final = {
 Operation = AddAddress | RemoveAddress
 
 
+def wanted_addresses(instances: Iterable[VrrpInstance], world: World) -> dict[tuple[int, str, int], SetAddress]:
+    """Return the addresses of these instances by ``SetAddress.key``. Of two declarations of an address, the first wins."""
+    desired: dict[tuple[int, str, int], SetAddress] = {}
+    for instance in instances:
+        for address in virtual_addresses(instance):
+            resolved = resolve(address, instance, world)
+            if resolved is not None:
+                desired.setdefault(resolved.key, resolved)
+    return desired
+
+
+def left_over(instances: Iterable[VrrpInstance], world: World) -> frozenset[tuple[int, str]]:
+    """Return (interface index, address) of every configured virtual address: a previous run may have left it there.
+
+    An address owner (priority 255) is skipped, because its addresses are the interface's own.
+    """
+    declared: set[tuple[int, str]] = set()
+    for instance in instances:
+        if instance.priority == PRIORITY_OWNER:
+            continue
+        for address in virtual_addresses(instance):
+            link = world.links.get(address.device or instance.interface)
+            if link is not None:
+                declared.add((link.index, address.address))
+    return frozenset(declared)
+
+
+def reconcile(
+    desired: dict[tuple[int, str, int], SetAddress],
+    world: World,
+    ours: Iterable[tuple[int, str, int]],
+    declared: frozenset[tuple[int, str]],
+) -> list[Operation]:
+    """Return the operations that lead from the observed to the desired addresses; none if they are equal.
+
+    ``ours`` are the keys of the addresses that this process or its predecessor has added. ``declared`` is from ``left_over``.
+    """
+    ours = frozenset(ours)
+    present = {observed.set.key: observed for observed in world.addresses}
+    surplus = []
+    for key, observed in present.items():
+        if key not in desired and (key in ours or (observed.set.index, observed.set.address) in declared):
+            surplus.append(observed)
+
+    kept = [observed for observed in world.addresses if observed not in surplus]
+    # A new address becomes secondary to any address of its subnet that is still there, so it must survive that one's removal.
+    kept += [ObservedAddress(address, secondary=True) for key, address in desired.items() if key not in present]
+
+    # Add before removing, so that an address that moves to another interface is never absent.
+    operations: list[Operation] = []
+    for key, address in desired.items():
+        if key not in present:
+            operations.append(AddAddress(address))
+        elif present[key].set != address:  # an attribute has changed, and the kernel refuses a second address with this key
+            operations += [removal(present[key], kept), AddAddress(address)]
+    return operations + [removal(observed, kept) for observed in surplus]
+
+
+def removal(removed: ObservedAddress, kept: Iterable[ObservedAddress]) -> RemoveAddress:
+    """Return the operation that removes an address, and saves those of its secondary addresses that are in ``kept``."""
+    primary = removed.set
+    if removed.secondary or ":" in primary.address:  # IPv6 has no secondary addresses
+        return RemoveAddress(primary)
+    subnet = ip_interface(f"{primary.address}/{primary.prefix_length}").network
+    survivors = tuple(
+        observed.set
+        for observed in kept
+        if observed.secondary
+        and observed.set.index == primary.index
+        and observed.set.prefix_length == primary.prefix_length
+        and observed.set.key != primary.key
+        and ip_address(observed.set.address) in subnet
+    )
+    return RemoveAddress(primary, survivors)
+
+
+def expected_after(world: World, operation: Operation) -> World:
+    """Return the network as it will be if the operation succeeds. It is used until the kernel is read again."""
+    key = operation.address.key
+    others = tuple(observed for observed in world.addresses if observed.set.key != key)
+    if isinstance(operation, AddAddress):
+        others += (ObservedAddress(operation.address),)
+    return replace(world, addresses=others)
+
+
 def virtual_addresses(instance: VrrpInstance) -> tuple[VirtualAddress, ...]:
     """Return all virtual addresses of an instance, without loopback ones."""
     addresses = (*instance.addresses, *instance.excluded_addresses)
     return tuple(address for address in addresses if not is_local_everywhere(address.address))
 
 
-def static_network(configuration: Configuration) -> VrrpInstance:
-    """Return what a node always has, as an instance that is always master."""
-    static = configuration.static
-    return VrrpInstance(
-        name="static",
-        interface="",
-        virtual_router_id=1,  # any: it has no machine, and sends no adverts
-        excluded_addresses=static.addresses,
-        routes=static.routes,
-        rules=static.rules,
-    )
-
-
-def with_static_last(world: World, static: StaticNetwork) -> World:
-    """Return the world for the choice of a source: an interface's own address comes before one that this node has set there."""
-    if not static.addresses:
-        return world
-    ours = {address.address for address in static.addresses}
-    return replace(world, addresses=tuple(sorted(world.addresses, key=lambda observed: observed.set.address in ours)))
-
-
 def resolve(address: VirtualAddress, instance: VrrpInstance, world: World) -> SetAddress | None:
-    """Return the address with the index of its interface, ``None`` if that interface does not exist."""
+    """Return a configured address as the kernel would list it; ``None`` if its interface does not exist."""
     link = world.links.get(address.device or instance.interface)
     if link is None:
         return None
@@ -95,86 +163,22 @@ def _scope(name: str) -> int:
     return SCOPES.get(name, int(name) if name.isdecimal() else 0)
 
 
-def wanted_addresses(instances: Iterable[VrrpInstance], world: World) -> dict[tuple[int, str, int], SetAddress]:
-    """Return the addresses of these instances, which have them now; the first declaration of an address counts."""
-    wanted: dict[tuple[int, str, int], SetAddress] = {}
-    for instance in instances:
-        for address in virtual_addresses(instance):
-            resolved = resolve(address, instance, world)
-            if resolved is not None:
-                wanted.setdefault(resolved.key, resolved)
-    return wanted
-
-
-def left_over(instances: Iterable[VrrpInstance], world: World) -> frozenset[tuple[int, str]]:
-    """Return (index, address) of the declared virtual addresses: if they exist there, a predecessor has left them.
-
-    An owner's addresses are the interface's own, so this leaves them out.
-    """
-    declared: set[tuple[int, str]] = set()
-    for instance in instances:
-        if instance.priority == PRIORITY_OWNER:
-            continue
-        for address in virtual_addresses(instance):
-            link = world.links.get(address.device or instance.interface)
-            if link is not None:
-                declared.add((link.index, address.address))
-    return frozenset(declared)
-
-
-def reconcile(
-    wanted: dict[tuple[int, str, int], SetAddress],
-    world: World,
-    ours: Iterable[tuple[int, str, int]],
-    declared: frozenset[tuple[int, str]],
-) -> list[Operation]:
-    """Return the operations from the observed to the wanted addresses, as far as they are ours.
-
-    ``ours`` are keys that this node or its predecessor set, ``declared`` the pairs of ``left_over``. Additions come before
-    removals, so that an address that changes its interface is never absent. One that changes an attribute must be removed
-    first, because the kernel identifies addresses by interface, address and prefix length.
-    """
-    known = frozenset(ours)
-    present = {observed.set.key: observed for observed in world.addresses}
-    operations: list[Operation] = []
-    unwanted = [
-        observed
-        for key, observed in present.items()
-        if key not in wanted and (key in known or (observed.set.index, observed.set.address) in declared)
-    ]
-    # A new address is a secondary one of whatever is still there, and the kernel would remove it with that.
-    fresh = [ObservedAddress(address, secondary=True) for key, address in wanted.items() if key not in present]
-    kept = (*(observed for observed in world.addresses if observed not in unwanted), *fresh)
-    for key, address in wanted.items():
-        observed = present.get(key)
-        if observed is None:
-            operations.append(AddAddress(address))
-        elif observed.set != address:
-            operations += [removal(observed, kept), AddAddress(address)]
-    return [*operations, *(removal(observed, kept) for observed in unwanted)]
-
-
-def removal(gone: ObservedAddress, kept: Iterable[ObservedAddress]) -> RemoveAddress:
-    """Return the operation that removes ``gone`` and keeps those of ``kept`` that depend on it."""
-    if gone.secondary or ":" in gone.set.address:  # IPv6 has no secondary addresses
-        return RemoveAddress(gone.set)
-    network = ip_interface(f"{gone.set.address}/{gone.set.prefix_length}").network
-    survivors = tuple(
-        other.set
-        for other in kept
-        if other.secondary
-        and other.set.index == gone.set.index
-        and other.set.prefix_length == gone.set.prefix_length
-        and other.set.key != gone.set.key
-        and ip_address(other.set.address) in network
+def static_network(configuration: Configuration) -> VrrpInstance:
+    """Return the static addresses, routes and rules as a pseudo-instance, which the caller treats as always master."""
+    static = configuration.static
+    return VrrpInstance(
+        name="static",
+        interface="",
+        virtual_router_id=1,  # unused: the instance has no state machine, and sends no adverts
+        excluded_addresses=static.addresses,
+        routes=static.routes,
+        rules=static.rules,
     )
-    return RemoveAddress(gone.set, survivors)
 
 
-def expected_after(world: World, operation: Operation) -> World:
-    """Return the assumed state of the network after an operation, valid until the next observation."""
-    key = operation.address.key
-    others = tuple(observed for observed in world.addresses if observed.set.key != key)
-    if isinstance(operation, AddAddress):
-        others += (ObservedAddress(operation.address),)
-    return replace(world, addresses=others)
+def with_static_last(world: World, static: StaticNetwork) -> World:
+    """Sort the static addresses last, so that an interface's own address is preferred as the source of adverts."""
+    if not static.addresses:
+        return world
+    static_ips = {address.address for address in static.addresses}
+    return replace(world, addresses=tuple(sorted(world.addresses, key=lambda observed: observed.set.address in static_ips)))

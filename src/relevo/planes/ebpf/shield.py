@@ -1,6 +1,10 @@
-"""The shields of an instance: what each does, and how it is (``bpf/shield.h``, ``bpf/limit.h``).
+"""Configures and reads the flood protection of the eBPF plane. A service's shield has two optional parts:
 
-The programs put a shield up and down by themselves, so that it works while no daemon runs. From here they have its numbers.
+    guard    ``syn_proof``: during a SYN flood, a new client must first prove that it owns its address   (``bpf/shield.h``)
+    limit    ``src_conn_rate``, ``src_conn_cur``: limits for each source prefix                           (``bpf/limit.h``)
+
+The eBPF programs raise and lower a guard by themselves, so it also works while no daemon runs. This module only writes their
+settings into memory-mapped maps and reads their counters. Times in the maps are 32-bit jiffies, which wrap around.
 """
 
 from __future__ import annotations
@@ -21,58 +25,59 @@ from relevo.planes.ebpf.listings import text_of_prefix
 from relevo.planes.ebpf.slots import Slots
 
 KEY_LIFE_S: Final = 3600.0
-"""Seconds after which the numbers that strangers are sent get another key. Who is being asked just then is asked again."""
+"""Seconds after which the key of the challenges is replaced. A client that is being challenged just then is challenged again."""
 LATELY_S: Final = 60.0
-"""Seconds for which a source that was refused is named."""
+"""Seconds for which the status names the sources that were refused."""
 MAX_OFFENDERS: Final = 5
 BATCH: Final = 4096
+"""Entries of the map of sources that one system call reads."""
 
 
 class Shields:
-    """The shields of all services, by the numbers of these."""
+    """The shields of all services. ``number`` is always the index of a service in the maps."""
 
     def __init__(self, instance: Instance) -> None:
         self._instance = instance
         self._guards = Slots(instance.maps["guards"], Guard)
         self._limits = Slots(instance.maps["limits"], Limit)
         self._keys = ShieldKeys.from_buffer(instance.maps["shield_keys"].mapped())
-        self._renewed_at: float | None = None  # the key: the one that a former daemon has left may be of any age
-        self._times: dict[tuple[int, str], tuple[int, float]] = {}  # jiffies, and Unix seconds as they were worked out first
-        self._offenders: dict[int, tuple[Offender, ...]] = {}  # by service, those who were refused most
+        self._renewed_at: float | None = None  # ``None``: the key is a previous daemon's, of unknown age
+        self._times: dict[tuple[int, str], tuple[int, float]] = {}  # the cache of ``_unix_time``
+        self._offenders: dict[int, tuple[Offender, ...]] = {}  # the most refused sources of each service
 
-    # -- what they do ------------------------------------------------------------------------------------------
+    # -- settings ----------------------------------------------------------------------------------------------
 
-    def describe(self, number: int, former: int, shield: Shield, *, ipv6: bool) -> ServiceFlag:
-        """Write what a service's shield does, and return its flags; ``former`` are those that the service has had."""
+    def describe(self, number: int, old_flags: int, shield: Shield, *, ipv6: bool) -> ServiceFlag:
+        """Write the settings of a service's shield; return the flags that the service needs for it."""
         flags = ServiceFlag(0)
-        if shield.syn_proof is not None:  # 0: always up
-            self._describe_guard(number, former, shield.syn_proof)
+        if shield.syn_proof is not None:  # a threshold of 0 keeps the guard up permanently
+            self._describe_guard(number, old_flags, shield.syn_proof)
             flags |= ServiceFlag.SYN_PROOF
         if shield.src_conn_rate or shield.src_conn_cur:
             limit = self._limits[number]
-            if not former & ServiceFlag.LIMITED:
+            if not old_flags & ServiceFlag.LIMITED:
                 ctypes.memset(ctypes.byref(limit), 0, ctypes.sizeof(limit))
             limit.mask.bytes[:] = mask_bytes(shield.src_prefix_v6 if ipv6 else shield.src_prefix_v4, ipv6)
             limit.burst, limit.rate, limit.open = shield.src_conn_burst, shield.src_conn_rate, shield.src_conn_cur
             flags |= ServiceFlag.LIMITED
         return flags
 
-    def _describe_guard(self, number: int, former: int, above: int) -> None:
+    def _describe_guard(self, number: int, old_flags: int, above: int) -> None:
         guard = self._guards[number]
-        if not former & ServiceFlag.SYN_PROOF or guard.above != above:  # an edit of anything else leaves it up
+        if not old_flags & ServiceFlag.SYN_PROOF or guard.above != above:  # other edits must not lower a raised guard
             ctypes.memset(ctypes.byref(guard), 0, ctypes.sizeof(guard))
             guard.since = guard.began = self._instance.jiffies()
             guard.above, guard.up = above, not above
         self.renew_keys()
 
     def declared(self, number: int, flags: int, *, ipv6: bool) -> Shield:
-        """Return what a service's shield does."""
+        """Read the settings of a service's shield back from the maps."""
         syn_proof = int(self._guards[number].above) if flags & ServiceFlag.SYN_PROOF else None
         if not flags & ServiceFlag.LIMITED:
             return Shield(syn_proof=syn_proof)
         limit = self._limits[number]
-        length = int.from_bytes(bytes(limit.mask.bytes), "big").bit_count()
-        prefix = {"src_prefix_v6": length} if ipv6 else {"src_prefix_v4": length - 96}
+        length = _prefix_length(limit)
+        prefix = {"src_prefix_v6": length} if ipv6 else {"src_prefix_v4": length - 96}  # IPv4 is the last 32 of 128 bits
         return Shield(
             syn_proof=syn_proof,
             src_conn_rate=int(limit.rate),
@@ -82,71 +87,73 @@ class Shields:
         )
 
     def renew_keys(self) -> None:
-        """Replace the key if it is an hour old, or another daemon's."""
+        """Replace the key of the challenges if it is an hour old, or left by a previous daemon."""
         now = time.monotonic()
         if self._renewed_at is None or now - self._renewed_at >= KEY_LIFE_S:
             self._renewed_at = now
             self._keys.key[0], self._keys.key[1] = secrets.randbits(64), secrets.randbits(64)
 
-    # -- how they are ------------------------------------------------------------------------------------------
+    # -- status ------------------------------------------------------------------------------------------------
 
     def state(self, number: int, flags: int) -> ShieldState | None:
-        """Return how a service's shield is; ``None`` if it has none."""
+        """Return the state and counters of a service's shield; ``None`` if it has no shield."""
         if not flags & (ServiceFlag.SYN_PROOF | ServiceFlag.LIMITED):
             return None
         guard, limit = self._guards[number], self._limits[number]
-        now, hz = self._instance.jiffies(), self._instance.settings.hz
-        asks = bool(flags & ServiceFlag.SYN_PROOF)
-        # The next SYN takes a shield down whose time is over; until one comes, ``up`` says nothing.
-        up = asks and bool(guard.up) and (not guard.above or signed(guard.until - now) >= 0)
-        limited = bool(flags & ServiceFlag.LIMITED and limit.refused)
-        refused_ago_s = (now - limit.refused_at & 0xFFFFFFFF) / hz
-        # The programs work a rate out when the next second has a SYN: without one, the last rate is old.
-        is_recent = (now - guard.began & 0xFFFFFFFF) / hz < 2
+        now = self._instance.jiffies()
+        guarded = bool(flags & ServiceFlag.SYN_PROOF)
+        # The programs run only when a SYN arrives. Until the next one, an expired guard still has ``up``, and its rate is stale.
+        up = guarded and bool(guard.up) and (not guard.above or signed(guard.until - now) >= 0)
+        has_fresh_rate = guarded and self._age_s(guard.began, now) < 2
+        has_refused = bool(flags & ServiceFlag.LIMITED and limit.refused)
+        has_refused_lately = has_refused and self._age_s(limit.refused_at, now) < LATELY_S
         return ShieldState(
             up=up,
-            above=int(guard.above) if asks else None,
-            since_at=self._time(number, "up", int(guard.since), (now - guard.since & 0xFFFFFFFF) / hz) if up else None,
-            strangers_per_s=int(guard.rate) if asks and is_recent else 0,
-            asked=int(guard.asked) if asks else 0,
-            proven=int(guard.proven) if asks else 0,
-            refused=int(limit.refused) if limited else 0,
-            refused_at=self._time(number, "refused", int(limit.refused_at), refused_ago_s) if limited else None,
-            offenders=self._offenders.get(number, ()) if limited and refused_ago_s < LATELY_S else (),
+            above=int(guard.above) if guarded else None,
+            since_at=self._unix_time(number, "up", guard.since, now) if up else None,
+            strangers_per_s=int(guard.rate) if has_fresh_rate else 0,
+            asked=int(guard.asked) if guarded else 0,
+            proven=int(guard.proven) if guarded else 0,
+            refused=int(limit.refused) if has_refused else 0,
+            refused_at=self._unix_time(number, "refused", limit.refused_at, now) if has_refused else None,
+            offenders=self._offenders.get(number, ()) if has_refused_lately else (),
         )
 
-    def _time(self, number: int, what: str, jiffies: int, ago_s: float) -> float:
-        """Return when something was: the same each time, whatever the clocks do."""
-        before, moment = self._times.get((number, what), (None, 0.0))
-        if before != jiffies:  # something new
-            moment = time.time() - ago_s
-            self._times[number, what] = jiffies, moment
-        return moment
+    def refuses(self, number: int, flags: int) -> bool:
+        """Whether a service has refused a source within ``LATELY_S``."""
+        if not flags & ServiceFlag.LIMITED:
+            return False
+        limit = self._limits[number]
+        return bool(limit.refused) and self._age_s(limit.refused_at, self._instance.jiffies()) < LATELY_S
 
     def look_for_offenders(self) -> None:
-        """Find the sources that were refused most. With a hundred thousand sources this takes a tenth of a second."""
+        """Find the most refused sources of each service. With a hundred thousand sources this takes a tenth of a second."""
         refusals: defaultdict[int, list[tuple[int, bytes]]] = defaultdict(list)
         for keys, values in self._instance.maps["sources"].batches(BATCH):
-            for place in range(len(values) // ctypes.sizeof(Source)):
-                refused = Source.from_buffer_copy(values, place * ctypes.sizeof(Source)).refused
+            for index in range(len(values) // ctypes.sizeof(Source)):
+                refused = Source.from_buffer_copy(values, index * ctypes.sizeof(Source)).refused
                 if refused:
-                    key = SourceKey.from_buffer_copy(keys, place * ctypes.sizeof(SourceKey))
+                    key = SourceKey.from_buffer_copy(keys, index * ctypes.sizeof(SourceKey))
                     refusals[key.service].append((refused, bytes(key.client.bytes)))
-        self._offenders = {
-            number: tuple(
-                Offender(source=self._source(number, client), refused=refused)
-                for refused, client in nlargest(MAX_OFFENDERS, sources)
-            )
-            for number, sources in refusals.items()
-        }
+        self._offenders = {number: self._worst(number, sources) for number, sources in refusals.items()}
 
-    def _source(self, number: int, client: bytes) -> str:
-        return text_of_prefix(int.from_bytes(bytes(self._limits[number].mask.bytes), "big").bit_count(), client)
+    def _worst(self, number: int, sources: list[tuple[int, bytes]]) -> tuple[Offender, ...]:
+        length = _prefix_length(self._limits[number])
+        worst = nlargest(MAX_OFFENDERS, sources)
+        return tuple(Offender(source=text_of_prefix(length, client), refused=refused) for refused, client in worst)
 
-    def refuses(self, number: int, flags: int) -> bool:
-        """Whether a service has refused some source lately."""
-        limit = self._limits[number] if flags & ServiceFlag.LIMITED else None
-        if limit is None or not limit.refused:
-            return False
-        ago = self._instance.jiffies() - limit.refused_at & 0xFFFFFFFF
-        return bool(ago < LATELY_S * self._instance.settings.hz)
+    def _age_s(self, jiffies: int, now: int) -> float:
+        return float(((now - jiffies) & 0xFFFFFFFF) / self._instance.settings.hz)
+
+    def _unix_time(self, number: int, event: str, jiffies: int, now: int) -> float:
+        """Convert the time of an event to Unix seconds, once: a new conversion would give a slightly different result."""
+        cached_jiffies, moment = self._times.get((number, event), (None, 0.0))
+        if cached_jiffies != jiffies:
+            moment = time.time() - self._age_s(jiffies, now)
+            self._times[number, event] = jiffies, moment
+        return moment
+
+
+def _prefix_length(limit: Limit) -> int:
+    """Return the length of a limit's mask, out of 128 bits."""
+    return int.from_bytes(bytes(limit.mask.bytes), "big").bit_count()
