@@ -94,6 +94,13 @@ class Reload(_Request[Reloaded], frozen=True):
     """Read the configuration file again. A file with fatal findings changes nothing and is refused."""
 
 
+class ReloadFormer(_Request[Reloaded], frozen=True):
+    """Use the configuration that was in use before the present one. The file stays as it is.
+
+    A command of its own: a former release would skip a field of ``reload`` that it does not know, and read the file.
+    """
+
+
 class ReloadPlan(msgspec.Struct, frozen=True):
     """What a reload would do now."""
 
@@ -331,6 +338,7 @@ Request = (
     | Record
     | Rates
     | Reload
+    | ReloadFormer
     | Plan
     | Stop
     | Plane
@@ -350,6 +358,7 @@ ANSWERS: Final = {
     Record: Recording,
     Rates: RateHistory,
     Reload: Reloaded,
+    ReloadFormer: Reloaded,
     Plan: ReloadPlan,
     Stop: Done,
     Plane: PlaneName,
@@ -380,10 +389,10 @@ def changes(request: _Request[Any]) -> bool:
         case Table():
             return bool(request.operations or request.zero or request.zero_all or request.timeouts != PlaneTimeouts())
         case _:
-            return isinstance(request, Reload | Stop | Failover | Server | TestAlert)
+            return isinstance(request, Reload | ReloadFormer | Stop | Failover | Server | TestAlert)
 
 
-_LONG: Final = (Connections, Access, Trace, Table, Failover, Sync, Reload, Plan, Record)
+_LONG: Final = (Connections, Access, Trace, Table, Failover, Sync, Reload, ReloadFormer, Plan, Record)
 
 
 def limit_s(request: _Request[Any]) -> float:

@@ -42,7 +42,7 @@ COMMANDS = {
     "alert": ("relevo.cli.alert", "alert", "Try whether mails arrive."),
     "sync": ("relevo.cli.sync", "sync", "Show the state of connection synchronisation."),
     "plan": ("relevo.cli.plan", "plan", "Say what a reload would do, and what it would break."),
-    "reload": ("relevo.cli.status", "reload", "Reload the configuration file."),
+    "reload": ("relevo.cli.reload", "reload", "Reload the configuration file."),
     "stop": ("relevo.cli.stop", "stop", "Stop the daemon gracefully."),
     "doctor": ("relevo.cli.doctor", "doctor", "Show which data planes work on this machine, and why others do not."),
     "exabgp": ("relevo.cli.exabgp", "exabgp", "Pass the routes of the daemon on to ExaBGP, which runs this."),

@@ -9,24 +9,33 @@ import click
 
 from relevo.api.client import ask_daemon
 from relevo.api.schema import Plan, ReloadPlan
-from relevo.cli.options import PATH, run_dir_option
+from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo, json_of
-from relevo.observe.plan import line_of
+from relevo.errors import ControlError
+from relevo.model.plan import Certainty
+from relevo.observe.plan import HEADINGS, counted, line_of, subjects_of
 
 
 @click.command()
-@click.argument("file", type=PATH, default="")
+@click.argument("file", default="")
+@click.option("--former", is_flag=True, help="The plan of relevo reload --former.")
 @click.option("-j", "--json", "as_json", is_flag=True, help="The plan as JSON.")
 @run_dir_option
-def plan(file: str, as_json: bool, run_dir: str | None) -> None:
-    """Say what a reload with FILE would do now, and what clients would lose by it. Nothing changes.
+def plan(file: str, former: bool, as_json: bool, run_dir: str | None) -> None:
+    """Say what a reload with FILE would do now: what clients notice, what they do not, and what nobody knows from here.
 
-    Without FILE: with the file of the running daemon. First come the changes of the configuration, as ``relevo diff`` shows
-    them, then the operations in order. The daemon carries them out on a copy of itself, so that is what ``relevo reload`` does.
+    Without FILE: with the file of the running daemon. First come the findings of the file, then its changes, as ``relevo diff``
+    shows them, the operations in order, and what all that means. Nothing changes. A new or changed health check is asked once;
+    no script is run.
 
     Exit 0 when the reload would work, 1 when it would be refused or no daemon runs.
     """
-    reload = ask_daemon(run_dir, Plan(os.path.abspath(file) if file else ""))  # the daemon has another working directory
+    if file and former:
+        raise click.UsageError("give FILE or --former, not both")
+    # The daemon has another working directory.
+    reload = ask_daemon(run_dir, Plan(os.path.abspath(file) if file else "", former=former, ask_checks=True))
+    if former and reload.consequences is None:  # it has skipped the field, and planned its file
+        raise keeps_no_former()
     if as_json:
         echo(json_of(reload))
     else:
@@ -34,18 +43,40 @@ def plan(file: str, as_json: bool, run_dir: str | None) -> None:
     sys.exit(1 if reload.refused else 0)
 
 
+def keeps_no_former() -> ControlError:
+    """Return the error for ``--former`` with a daemon that does not know it."""
+    return ControlError("the daemon is of a release that keeps no former file: nothing is changed", hint="restart it")
+
+
 def _show(reload: ReloadPlan) -> None:
+    for finding in reload.findings:
+        echo(finding, err=True)
     if reload.refused:
         echo(f"relevo: the reload would be refused: {reload.refused}", err=True)
         return
-    for change in reload.changes:
-        echo(str(change))
-    if reload.changes and reload.steps:
-        echo()
-    for step in reload.steps:
-        echo(line_of(step))
+    parts = [[str(change) for change in reload.changes], [line_of(step) for step in reload.steps]]
+    for certainty, heading in HEADINGS.items():
+        consequences = [consequence for consequence in reload.consequences or () if consequence.certainty is certainty]
+        if consequences:
+            parts.append([f"{heading}:", *(f"  {subjects_of(consequence)}: {consequence.why}" for consequence in consequences)])
+    if any(parts):
+        echo("\n\n".join("\n".join(lines) for lines in parts if lines))
     for problem in reload.problems:
         echo(f"relevo: {problem}", err=True)
-    broken = sum(bool(step.breaks) for step in reload.steps)
-    counts = f"{len(reload.changes)} changes, {len(reload.steps)} operations"
-    echo(f"{counts}, {broken or 'none'} of which clients notice", err=True)
+    findings = f"; the file has {counted(len(reload.findings), 'finding')}" if reload.findings else ""
+    echo(
+        f"{counted(len(reload.changes), 'change')}, {counted(len(reload.steps), 'operation')}{verdict(reload)}{findings}",
+        err=True,
+    )
+
+
+def verdict(reload: ReloadPlan) -> str:
+    """Return the end of the last line. It calls a reload harmless only if every change is known to be so."""
+    certainties = {consequence.certainty for consequence in reload.consequences or ()}
+    if Certainty.HAPPENS in certainties or any(step.breaks for step in reload.steps):
+        return ": clients notice it"
+    if reload.consequences is None:
+        return ": a daemon of a former release does not know whether clients notice it"
+    if Certainty.NOT_KNOWN in certainties or reload.problems:
+        return ": not known whether clients notice it"
+    return ", none of which clients notice"

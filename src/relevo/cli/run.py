@@ -54,4 +54,4 @@ def run(file: str, run_dir: str | None, state_dir: str | None, log_console: bool
         strict=strict,
         config_id=config_id,
     )
-    hand_over(Start(options, reading.configuration))
+    hand_over(Start(options, reading.configuration, texts=reading.texts))

@@ -1,4 +1,4 @@
-"""``relevo status`` and ``reload``: short requests to a running daemon."""
+"""``relevo status``: its options. ``quick.status`` does the work."""
 
 from __future__ import annotations
 
@@ -6,13 +6,9 @@ from typing import Any
 
 import click
 
-from relevo.api import schema
-from relevo.api.client import ask_daemon
 from relevo.cli import completion
 from relevo.cli.options import run_dir_option
-from relevo.cli.output import echo, json_of
 from relevo.cli.quick.status import status as show
-from relevo.observe.plan import line_of
 
 
 @click.command()
@@ -36,23 +32,3 @@ def status(name: tuple[str, ...], **options: Any) -> None:
     With --plugin exit 0 if all is well, 1 with warnings, 2 when clients feel it, and 3 whenever that is not known.
     """
     show(*name, **options)
-
-
-@click.command()
-@click.option("-j", "--json", "as_json", is_flag=True, help="What was done as JSON.")
-@run_dir_option
-def reload(as_json: bool, run_dir: str | None) -> None:
-    """Reload the configuration file, and print what that did. The daemon refuses a bad file and changes nothing.
-
-    Exit 1 when it refuses. ``relevo plan`` says beforehand what a reload would do.
-    """
-    reloaded = ask_daemon(run_dir, schema.Reload())
-    if as_json:
-        echo(json_of(reloaded))
-        return
-    for step in reloaded.steps:
-        echo(line_of(step))
-    if not reloaded.steps:
-        echo("nothing to do", err=True)
-    for problem in reloaded.problems:
-        echo(f"relevo: {problem}", err=True)

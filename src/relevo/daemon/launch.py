@@ -21,6 +21,7 @@ from typing import Any, NoReturn
 
 import msgspec
 
+from relevo.daemon.files.reading import Texts, to_end
 from relevo.daemon.options import EXIT_FAILED, Options, with_own_folders
 from relevo.errors import RelevoError
 from relevo.host.processes import process_one
@@ -35,6 +36,7 @@ class Start(msgspec.Struct, frozen=True):
     background: bool = False
     umask: int | None = None
     core_dumps: bool = False
+    texts: Texts = msgspec.field(default_factory=Texts)
 
 
 def _encode_path(value: Any) -> str:  # msgspec knows no paths
@@ -78,7 +80,6 @@ def hand_over(start: Start) -> NoReturn:
 
 def _become_daemon(program: str, child: int, sock: socket.socket) -> NoReturn:
     signal.signal(signal.SIGINT, signal.SIG_DFL)  # the daemon has its own handler, once it is there
-    from relevo.daemon.files.reading import to_end
     from relevo.daemon.supervisor import run
 
     data = to_end(sock)
@@ -87,6 +88,7 @@ def _become_daemon(program: str, child: int, sock: socket.socket) -> NoReturn:
     if not data:
         _end_like(os.waitstatus_to_exitcode(status))
     start = msgspec.msgpack.decode(data, type=Start, dec_hook=_decode_path)
+    del data  # this function lasts as long as the daemon
     if start.umask is not None:
         os.umask(start.umask)
     if start.core_dumps:
@@ -94,7 +96,7 @@ def _become_daemon(program: str, child: int, sock: socket.socket) -> NoReturn:
         resource.setrlimit(resource.RLIMIT_CORE, (hard, hard))
     leave = _go_into_background() if start.background else _say  # it forks, and so comes before the event loop
     try:
-        sys.exit(run(with_own_folders(start.options), start.configuration, lambda: leave("", 0)))
+        sys.exit(run(with_own_folders(start.options), start.configuration, start.texts, lambda: leave("", 0)))
     except RelevoError as error:
         hint = f"  hint: {error.hint}\n" if error.hint else ""
         leave(f"{program}: {error}\n{hint}", EXIT_FAILED)

@@ -21,7 +21,7 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from relevo.alerts.journal import Journal
-from relevo.api.schema import Reloaded, ReloadPlan
+from relevo.api.schema import Plan, Reloaded, ReloadPlan
 from relevo.daemon.clock import Clock
 from relevo.daemon.confinement import Role
 from relevo.daemon.control.record import Record
@@ -183,12 +183,12 @@ class Daemon:
         """Return everything that the daemon knows, or knew ``age_s`` ago; those who ask at the same time get the same."""
         raise NotImplementedError
 
-    async def reload(self) -> Reloaded | str:
-        """Read the configuration again; return what that did, or why nothing was changed."""
+    async def reload(self, *, former: bool = False) -> Reloaded | str:
+        """Read the configuration again, or use the ``former`` one; return what that did, or why nothing was changed."""
         raise NotImplementedError
 
-    async def plan(self, file: str) -> ReloadPlan:
-        """Return what a reload would do if the configuration file were ``file``; empty means the daemon's own."""
+    async def plan(self, request: Plan) -> ReloadPlan:
+        """Return what a reload would do."""
         raise NotImplementedError
 
     def stop(self, at_stop: PlaneAtStop | None = None) -> None:

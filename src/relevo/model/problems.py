@@ -35,6 +35,7 @@ class Kind(enum.StrEnum):
     # -- the daemon and its files
     NOTHING_CONFIGURED = "nothing_configured", "has no virtual router, server or route: this node does nothing"
     RELOAD_REFUSED = "reload_refused", "was refused at the last reload: the former one counts"
+    FORMER_IN_USE = "former_in_use", "is not in use, and the next reload or restart reads it", "mend the file, and reload"
     FILE_FAULTY = "file_faulty", "has errors, and is used in part only", "mend the file, and reload"
     NOT_IN_FORCE = "not_in_force", "is not in force", "mend the cause, and reload"
     PROCESS_SILENT = "process_silent", "does not answer", "the log says why; one that hangs is replaced when it is killed"

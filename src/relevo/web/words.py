@@ -142,6 +142,7 @@ SPANISH: Final[dict[str, str]] = {
     "and {} more": "y {} más",
     "The reload would be refused: {reason}": "La recarga sería rechazada: {reason}",
     "The file says what is in use.": "El fichero dice lo que está en uso.",
+    "is not in use, and the next reload or restart reads it": "no está en uso, y la próxima recarga o reinicio lo lee",
     # -- pages
     "{} ago": "hace {}",
     "This page has the latest events alone: relevo events --since has older ones.": (

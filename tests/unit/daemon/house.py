@@ -39,7 +39,7 @@ class House(Daemon):
     def find(self, kind: type[Any]) -> Any:
         return self.other
 
-    def reload(self) -> Any:
+    def reload(self, *, former: bool = False) -> Any:
         self.reloads += 1
         self.reloaded.set()
         return asyncio.sleep(0, "")

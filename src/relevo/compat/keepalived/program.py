@@ -197,6 +197,7 @@ def _start(arguments: Arguments, file: str, config_id: str | None) -> int:
             background="n" not in arguments.flags,
             umask=umask,
             core_dumps="m" in arguments.flags or "M" in arguments.values,
+            texts=reading.texts,
         )
     )
 

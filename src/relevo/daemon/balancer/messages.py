@@ -10,10 +10,12 @@ from relevo.api.schema import Access, ConnectionList, Connections, Sync, Table, 
 from relevo.daemon.bgp.messages import SpeakerReport
 from relevo.daemon.messages import Answer, Ready, Rehearse, Reload, StepsTaken, Stop, TakeSnapshot
 from relevo.host.files.tls_files import TlsFiles
+from relevo.machines.check import Result
 from relevo.machines.events import QuorumChanged, ServerChanged
 from relevo.machines.said import Said
 from relevo.model import Configuration, ServerOrder, ServiceKey
 from relevo.model.access import AccessPart, Listings
+from relevo.model.checks import AskedCheck
 from relevo.model.table import SyncState
 from relevo.node.balancer.bgp import Drained, RouteChanged
 from relevo.node.balancer.cluster import Parting, Standing
@@ -91,6 +93,12 @@ class PlaneAnswer(Answer, frozen=True, tag=True):
     error: str = ""
 
 
+class AskedOnce(Answer, frozen=True, tag=True):
+    """Answer to ``AskOnce``: the result of each check, ``None`` of one that has none in time."""
+
+    results: tuple[Result | None, ...]
+
+
 class RunCheck(msgspec.Struct, frozen=True, tag=True):
     """Run the command of MISC_CHECK ``check`` of a real server, counted from 0; the answer is ``CheckEnded``."""
 
@@ -124,6 +132,7 @@ FromWorker = (
     | Report
     | PlaneAnswer
     | StepsTaken
+    | AskedOnce
     | RunCheck
     | CancelCheck
 )
@@ -145,6 +154,14 @@ class CheckEnded(msgspec.Struct, frozen=True, tag=True):
     number: int
     status: int | None
     reason: str = ""
+
+
+class AskOnce(msgspec.Struct, frozen=True, tag=True):
+    """Ask the checks of a planned file once, with its certificates."""
+
+    number: int
+    checks: tuple[AskedCheck, ...]
+    tls_files: TlsFiles
 
 
 class ReadAccess(msgspec.Struct, frozen=True, tag_field="command", tag="readaccess"):
@@ -175,6 +192,7 @@ ToWorker = (
     | Reload
     | TlsFiles
     | Rehearse
+    | AskOnce
     | Stop
     | LocalAddresses
     | Masters

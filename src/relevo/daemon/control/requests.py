@@ -96,6 +96,8 @@ def _describe(request: Request) -> str:
             return f"server {server} of {service} {mode}{f' {weight}' if mode is ServerMode.WEIGHT else ''}"
         case schema.Failover(instance=instance, back=back):
             return f"failover {instance}{' back' if back else ''}"
+        case schema.ReloadFormer():
+            return "reload --former"
         case schema.Connections():
             return "drop connections"
         case schema.Access(deny=deny, allow=allow, forget=forget):
@@ -140,8 +142,8 @@ async def _rates(_: schema.Rates, daemon: Daemon) -> schema.RateHistory:
 
 
 @answer.register
-async def _reload(_: schema.Reload, daemon: Daemon) -> schema.Reloaded:
-    done = await daemon.reload()
+async def _reload(request: schema.Reload | schema.ReloadFormer, daemon: Daemon) -> schema.Reloaded:
+    done = await daemon.reload(former=isinstance(request, schema.ReloadFormer))
     if isinstance(done, str):
         raise ControlError(done)
     return done
@@ -149,7 +151,7 @@ async def _reload(_: schema.Reload, daemon: Daemon) -> schema.Reloaded:
 
 @answer.register
 async def _plan(request: schema.Plan, daemon: Daemon) -> schema.ReloadPlan:
-    return await daemon.plan(request.file)
+    return await daemon.plan(request)
 
 
 @answer.register

@@ -50,7 +50,10 @@ def refusal(request: Request, web: Web | None) -> str:
         return "" if web is not None and web.may_change else "nobody may change anything: the web block has no write_token"
     if not isinstance(request, READ):
         return "not by the web worker"
-    return "not another file than the daemon's" if isinstance(request, schema.Plan) and request.file else ""
+    if isinstance(request, schema.Plan) and (request.file or request.former):
+        return "not another file than the daemon's"
+    sends = isinstance(request, schema.Plan) and request.ask_checks  # packets to servers: that is more than to look
+    return "no check is asked: the web block has no write_token" if sends and not (web is not None and web.may_change) else ""
 
 
 class WebPart(WorkerPart[ToWorker]):

@@ -1,0 +1,58 @@
+"""The page that asks whether a reload is meant has its plan."""
+
+from __future__ import annotations
+
+import re
+
+import msgspec
+
+from relevo.api import schema
+from relevo.daemon.web.part import refusal
+from relevo.model.plan import Certainty, Consequence
+from relevo.model.reason import Reason, Why
+from relevo.model.web import Web
+from relevo.web.access import Access
+from tests.unit.web.asking import EVIL, Asker, FakeDaemon
+
+TOKEN = "t" * 32
+
+
+class Planning(FakeDaemon):
+    plan = schema.ReloadPlan(
+        findings=[f"f:3: error: {EVIL}"],
+        consequences=[Consequence(Certainty.NOT_KNOWN, ("V",), Reason(Why.MUST_AGREE, ("advert_int",)))],
+    )
+
+    async def ask(self, request):
+        answer = await super().ask(request)
+        return msgspec.json.encode(self.plan) if isinstance(request, schema.Plan) else answer
+
+
+def writer(daemon):
+    return Asker(daemon, Access(write_token=TOKEN), authorization=f"Bearer {TOKEN}")
+
+
+def test_findings_and_consequences_stand_before_the_button_as_text():
+    page = Asker(Planning())("/change?do=reload", accept_language="es").body
+    assert (
+        page.index("f:3: error: &lt;script") < page.index("V: todos los nodos deben coincidir en advert_int") < page.index("/do")
+    )
+
+
+def test_checks_are_asked_only_for_who_may_reload():
+    daemon = Planning()
+    Asker(daemon)("/change?do=reload")
+    writer(daemon)("/change?do=reload")
+    assert [request.ask_checks for request in daemon.asked if isinstance(request, schema.Plan)] == [False, True]
+    assert refusal(schema.Plan(ask_checks=True), Web())
+    assert refusal(schema.Plan(former=True), Web(write_token="/t"))
+
+
+def test_a_file_that_is_edited_after_the_question_is_asked_about_again():
+    daemon = Planning()
+    (known,) = re.findall(r'name="known" value="(\w+)"', writer(daemon)("/change?do=reload").body)
+    reloads = []
+    for daemon.plan in (schema.ReloadPlan(findings=["another"]), Planning.plan):
+        writer(daemon)("/do", "POST", f"do=reload&sure=yes&known={known}".encode())
+        reloads.append(sum(isinstance(request, schema.Reload) for request in daemon.asked))
+    assert reloads == [0, 1]
