@@ -63,6 +63,11 @@ class Journal:
             self._lost += 1
         return self.flush()
 
+    @property
+    def loses_lines(self) -> bool:
+        """Whether so many lines wait that further ones are lost."""
+        return bool(self._lost)
+
     def flush(self) -> bool:
         """Write the lines that wait; return whether all have been taken."""
         while self._waiting and self._put(self._waiting[0]):

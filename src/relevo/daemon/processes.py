@@ -15,7 +15,7 @@ import os
 import socket
 import time
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, ClassVar, Final, Generic, TypeVar
+from typing import Any, ClassVar, Final, Generic, TypeVar, get_args
 
 import msgspec
 
@@ -65,7 +65,7 @@ class WorkerPart(Part, Generic[To]):
 
     entry: ClassVar[Entry]
     says: ClassVar[Any] = None
-    """The messages of the worker; ``None``: it says nothing, not even that it is ready."""
+    """The messages of the worker; ``None``: it says nothing."""
     hears: ClassVar[Any] = None
     """What the worker understands."""
     section: ClassVar[str] = ""
@@ -192,7 +192,7 @@ class WorkerPart(Part, Generic[To]):
             self._restarts += 1
         self.process = process
         self._depends_on = self.depends_on()
-        self._ready = self.says is None  # one that cannot say it counts as ready
+        self._ready = Ready not in get_args(self.says)  # one that cannot say it counts as ready
         if self._ready:
             self._succeeded()
         self._renewed = self._given_up = False

@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import socket
-import sys
 from collections.abc import Callable
 from ctypes import CDLL
 from functools import partial
 
 from relevo.daemon import confinement
 from relevo.daemon.balancer import ROLES
+from relevo.daemon.channel import pack
 from relevo.daemon.part import Daemon
 from relevo.daemon.processes import WorkerPart
 from relevo.daemon.proxy import ENTRY, ROLE
 from relevo.host.sockets.unix_socket import private_listener
+from relevo.machines.said import Said, limited
 from relevo.model import Configuration
 from relevo.planes import catalogue
 from relevo.planes.proxy import compiled, worker
@@ -23,7 +24,7 @@ from relevo.severity import Severity
 class ProxyPart(WorkerPart[object]):
     """Listens for the balancer. The process has no channel, and ends when the supervisor does."""
 
-    entry = ENTRY
+    entry, says = ENTRY, Said
 
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)
@@ -59,6 +60,5 @@ class ProxyPart(WorkerPart[object]):
 
 
 def _serve(listener: socket.socket, library: CDLL | None, alive: socket.socket) -> None:
-    for problem in confinement.confine(ROLE):
-        sys.stderr.write(f"relevo-proxy: {problem}\n")  # it has no channel to the log
+    alive.sendall(pack(limited("proxy", confinement.confine(ROLE))))  # all that it ever says
     worker.serve(listener, alive, library=library)

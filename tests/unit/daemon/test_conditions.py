@@ -1,0 +1,129 @@
+"""What begins and ends in the ledger reaches the history, the recipients of alerts and the other directors."""
+
+import asyncio
+import time
+from types import SimpleNamespace
+
+import pytest
+from msgspec.structs import replace
+
+from relevo.daemon import conditions
+from relevo.daemon.conditions import MAX_CHANGES, MAX_TOLD, ConditionsPart
+from relevo.machines.said import Hold, Incident, Release
+from relevo.model import Configuration, VrrpInstance
+from relevo.model.problems import MAILS, Kind, Mishap
+from relevo.model.reason import in_words
+from relevo.node import ledger
+from relevo.node.director.effects import InstanceChanged
+from tests.unit.daemon.house import House, until
+from tests.unit.observe.test_verdict import node
+
+
+class Watched(House):
+    """A daemon whose only part is that of the conditions. ``state`` is its snapshot."""
+
+    def __init__(self, folder):
+        self.alerts = []
+        super().__init__(folder, SimpleNamespace(mailbox=SimpleNamespace(send=self._alert)))
+        instance = VrrpInstance(name="VI_1", interface="eth0", virtual_router_id=1, smtp_alert=True)
+        self.configuration, self.state = Configuration(vrrp_instances=(instance,)), node()
+        self.part = ConditionsPart(self)
+        self.part.start()
+
+    def _alert(self, alert, *, mail):
+        self.alerts.append((alert.subject, mail))
+
+    def tell(self, news):
+        self.part.hear(news)
+
+    async def snapshot(self, age_s=0.0):
+        return replace(self.state, **await self.part.snapshot())
+
+    def events(self):
+        return [(event.name, event.state, event.reason) for event in self.record.history.latest(999)]
+
+
+@pytest.fixture
+def run(tmp_path, monkeypatch):
+    for name, seconds in {"SOON_S": 0.01, "PASSING_S": 0.05, "GATHER_S": 0.01, "SHARE": 1.0}.items():
+        monkeypatch.setattr(conditions, name, seconds)
+    monkeypatch.setattr(ledger, "ALL_CLEAR_S", 0.01)
+
+    async def watched(story):
+        await story(Watched(tmp_path))
+
+    return lambda story: asyncio.run(watched(story))
+
+
+def test_a_thousand_of_one_cause_are_one_event_and_one_alert_at_each_end(run):
+    async def story(daemon):
+        for number in range(1000):
+            daemon.say(Hold(Kind.NOTIFY_FAILED, f"VI_{number}", "status 1"))
+        await until(lambda: daemon.alerts)
+        daemon.say(Release(Kind.NOTIFY_FAILED))
+        await until(lambda: len(daemon.alerts) == 2)
+        what = "has a script that failed"
+        assert daemon.events() == [("VI_0", state, f"{what} (1000 in all): status 1") for state in ("WARNING", "OVER")]
+        assert daemon.alerts == [(f"Problem {state} - VI_0 {what}", True) for state in ("WARNING", "OVER")]
+
+    run(story)
+
+
+def test_no_mail_is_sent_that_the_file_does_not_ask_for_or_that_tells_of_mails(run):
+    async def story(daemon):
+        daemon.say(Hold(Kind.ALERTS_LOST, MAILS, "554"))
+        await until(lambda: daemon.alerts)
+        daemon.configuration = Configuration()
+        daemon.say(Hold(Kind.PIPE_FAILS, "/run/events", "full"))
+        await until(lambda: len(daemon.alerts) == 2)
+        assert [mail for _, mail in daemon.alerts] == [False, False]
+
+    run(story)
+
+
+def test_what_the_state_shows_is_told_when_it_has_lasted_and_is_not_shown_twice(run):
+    async def story(daemon):
+        daemon.state = node(reload_error="line 3")
+        await until(daemon.events)
+        snapshot = await daemon.snapshot()
+        assert (snapshot.conditions, list(snapshot.noticed_at)) == ((), [f"reload_refused {snapshot.file}"])
+        daemon.state = node()
+        await until(lambda: len(daemon.events()) == 2)
+        assert [state for _, state, _ in daemon.events()] == ["WARNING", "OVER"]
+
+    run(story)
+
+
+def test_a_clock_that_is_set_leaves_a_condition_its_age(run, monkeypatch):
+    async def story(daemon):
+        daemon.say(Hold(Kind.PIPE_FAILS, "/run/events", "full"))
+        later = time.time() + 86_400
+        monkeypatch.setattr(time, "time", lambda: later)
+        (condition,) = (await daemon.snapshot()).conditions
+        assert 0 <= later - condition.since_at < 60
+
+    run(story)
+
+
+def test_what_changes_its_state_all_the_time_is_a_condition_in_either_state(run):
+    async def story(daemon):
+        for number in range(MAX_CHANGES):
+            assert daemon.ledger.present() == []
+            daemon.tell(InstanceChanged("VI_1", ("FAULT", "BACKUP")[number % 2], 100, in_words("a file")))
+        assert [(held.kind, held.subject) for held in daemon.ledger.present()] == [(Kind.FLAPPING, "VI_1")]
+
+    run(story)
+
+
+def test_incidents_are_events_and_a_flood_of_one_kind_leaves_room_for_others(run):
+    async def story(daemon):
+        for number in range(1000):
+            daemon.say(Incident(f"packet {number}", kind=Mishap.LEFT_OUT))
+        daemon.say(Incident("put back", kind=Mishap.SET_RIGHT))
+        assert daemon.events()[MAX_TOLD - 1 :] == [
+            ("left_out", "PAST", f"packet {MAX_TOLD - 1}"),
+            ("set_right", "PAST", "put back"),
+        ]
+        assert len(daemon.lines) == 1001
+
+    run(story)
