@@ -11,7 +11,7 @@ import pytest
 
 from relevo.errors import PlaneError
 from relevo.model import Endpoint, Protocol, Shield
-from relevo.model.access import Access, AccessChange, AccessPart, Listing, Listings
+from relevo.model.access import Access, AccessChange, AccessPart, Ended, Listing, Listings, ListRead
 from relevo.model.table import Flow, Traced
 from relevo.planes.ebpf.layout import SettingFlag, packed
 from relevo.planes.ebpf.listings import AccessLists, key_of, text_of
@@ -39,7 +39,8 @@ def change(director: Director, limit: int = 9, **wanted: tuple[str, ...]) -> Lis
 
 
 def read(director: Director, text: str, access: Access = Access.DENY, **part: bool) -> str:
-    return asyncio.run(director.plane.read_access(AccessPart(access=access, file="list", lines=text.encode(), **part)))
+    told = asyncio.run(director.plane.read_access(AccessPart(access=access, file="list", lines=text.encode(), **part)))
+    return "; ".join(filter(None, (told.summary, told.mistakes)))
 
 
 @families
@@ -48,7 +49,7 @@ def test_who_is_denied_gets_nothing_and_loses_his_connections(director: Director
     director.serve(family, Protocol.UDP)
     for packet in (syn(family), datagram(family), syn(family, client=VIRTUAL[family][:-3] + "77")):
         assert director.run(packet)[0] == REDIRECT
-    change(director, deny=(AROUND[family],))
+    assert change(director, deny=(AROUND[family],)).ended == Ended(clients=1, connections=2)
     assert len(director.connections()) == 1
     for packet in (syn(family), syn(family, flags="A"), datagram(family)):
         assert director.tc(packet).reasons == {Reason.DROP_DENIED: 1}
@@ -90,13 +91,13 @@ def test_a_prefix_is_listed_once_and_forgotten_alone(director: Director) -> None
 def test_a_file_is_read_anew_and_leaves_what_was_commanded(director: Director) -> None:
     change(director, deny=("192.0.2.1",))
     said = read(director, "# bad ones\n10.7.0.0/16 ; why\n\n2001:db8::/32\nnonsense\n10.8.0.0/99\n")
-    assert said == "list: 2 prefixes are denied; 2 lines have no address or prefix, the first is line 5"
+    assert said == "list: 2 prefixes are denied; 2 lines have no address or prefix, the first is line 5; the other lines count"
     assert read(director, "10.7.0.2\n", Access.ALLOW) == "list: 1 prefixes are always allowed"
     assert read(director, "10.9.0.0/16\n", last=False) == ""
     assert read(director, "10.10.0.0/16\n", first=False) == "list: 2 prefixes are denied"
     found = {each.prefix: each.from_file for each in change(director).first}
     assert found == {"192.0.2.1": False, "10.9.0.0/16": True, "10.10.0.0/16": True, "10.7.0.2": True}
-    assert asyncio.run(director.plane.read_access(AccessPart(access=Access.DENY, file=""))) == ""
+    assert asyncio.run(director.plane.read_access(AccessPart(access=Access.DENY, file=""))) == ListRead()
     assert (director.plane.access_counts(), change(director).denied) == ((1, 1), 1)
 
 
@@ -153,3 +154,28 @@ def test_more_than_there_is_room_for_is_refused_in_words(director: Director, mon
         read(director, "192.0.2.1")
     monkeypatch.undo()
     assert read(director, "192.0.2.1") == "list: 1 prefixes are denied"
+
+
+@pytest.mark.parametrize(
+    ("deny", "allow", "versions"),
+    [
+        (("0.0.0.0/0",), (), ("IPv4",)),
+        (("0.0.0.0/1", "128.0.0.0/2", "192.0.0.0/2"), (), ("IPv4",)),
+        (("0.0.0.0/1", "128.0.0.0/2"), (), ()),
+        (("0.0.0.0/0",), ("192.0.2.7",), ()),
+        (("::/0",), (), ("IPv4", "IPv6")),
+        (("::/0",), ("2001:db8::7",), ("IPv4",)),
+    ],
+)
+def test_it_is_known_when_nobody_is_let_in(
+    director: Director, deny: tuple[str, ...], allow: tuple[str, ...], versions: tuple[str, ...]
+) -> None:
+    director.serve()
+    assert change(director, deny=deny, allow=allow).everybody_denied == director.plane.everybody_denied() == versions
+    assert AccessLists(director.instance).listings(0).everybody_denied == versions, "the next daemon knows it too"
+    assert "IPv4" not in versions or director.tc(syn(4)).reasons == {Reason.DROP_DENIED: 1}
+    assert change(director, forget=deny).everybody_denied == ()
+
+
+def test_a_prefix_with_bits_behind_its_length_is_told(director: Director) -> None:
+    assert change(director, deny=("192.0.2.7/24", "192.0.2.7", "10.0.0.0/8")).widened == {"192.0.2.7/24": "192.0.2.0/24"}

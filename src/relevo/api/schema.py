@@ -243,6 +243,8 @@ class ServersSet(msgspec.Struct, frozen=True):
 
     servers: list[ServerOrder] = []
     """One for each server that was named."""
+    not_kept: str = ""
+    """Why a restart would not know them, though it should: they count now, and are written when the disk takes them."""
 
 
 class Server(_Request[ServersSet], frozen=True):

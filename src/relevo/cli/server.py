@@ -60,32 +60,41 @@ def server(
     weight N  this weight, in place of that of the file and the checks
     ready     what the file and the checks say
 
-    Nothing is asked before. The answer says what remains: the weight in service and the open connections.
+    Nothing is asked before. The answer says what remains: the weight in service and the open connections. An order is of this
+    node alone. Exit 1 too if the disk refuses what a restart has to know: the order counts all the same.
     """
     if (weight is not None) is not (mode == ServerMode.WEIGHT):
         raise click.UsageError("'weight' needs a number, and nothing else has one")
     request = schema.Server(service, server, ServerMode(mode), weight or 0, keep, reason)
-    orders = ask_daemon(run_dir, request).servers
+    answer = ask_daemon(run_dir, request)
+    orders = answer.servers
     for order in orders:
         echo(f"{order.server} of {order.service}: {order}")
-    if mode != ServerMode.READY:
-        _say_what_remains(run_dir, orders)
+    if answer.not_kept:
+        echo(f"relevo: not kept: {answer.not_kept}", err=True)
+        echo("  the order is in force now, and a restart would undo it; it is written as soon as the disk takes it", err=True)
+    _say_what_remains(run_dir, orders, takes_away=mode != ServerMode.READY)
     if wait and mode in (ServerMode.DRAIN, ServerMode.MAINT):
         _wait(run_dir, orders, timeout)
+    if answer.not_kept:
+        sys.exit(1)
 
 
-def _say_what_remains(run_dir: str | None, orders: list[ServerOrder]) -> None:
+def _say_what_remains(run_dir: str | None, orders: list[ServerOrder], *, takes_away: bool) -> None:
     """Print what the services have left. The orders are given: a daemon that does not say it makes the command no failure."""
     try:
-        services = remaining(ask_daemon(run_dir, schema.Status()), orders)
+        snapshot = ask_daemon(run_dir, schema.Status())
     except ControlError as error:
         echo(f"relevo: what remains is not known: {error}", err=True)
         return
-    for service in services:
+    for service in remaining(snapshot, orders) if takes_away else ():
         echo(service)
         if service.weight < service.quorum:
             sorry = ": the sorry server answers" if service.uses_sorry_server else ""
             echo(f"relevo: {service.service} is below its quorum{sorry}", err=True)
+    # A master does not hear its backups: whoever has a virtual router, or announces routes, is taken to have other nodes.
+    if snapshot.director.instances or snapshot.bgp.routes or snapshot.balancer.directors:
+        echo("relevo: this order is of this node alone: give it on the other directors too", err=True)
 
 
 def _wait(run_dir: str | None, orders: list[ServerOrder], timeout: float) -> None:

@@ -29,6 +29,15 @@ class Listing(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Whether it is in a file; a reload restores what files say."""
 
 
+class Ended(msgspec.Struct, frozen=True, kw_only=True):
+    """What a denial has ended."""
+
+    clients: int = 0
+    """Clients that had open connections."""
+    connections: int = 0
+    """Their connections."""
+
+
 class Listings(msgspec.Struct, frozen=True, kw_only=True):
     """What is listed."""
 
@@ -38,6 +47,12 @@ class Listings(msgspec.Struct, frozen=True, kw_only=True):
     """How many are always allowed."""
     first: tuple[Listing, ...] = ()
     """Those with the most packets, up to the limit."""
+    everybody_denied: tuple[str, ...] = ()
+    """``IPv4``, ``IPv6``: the versions of which no client is let in."""
+    widened: dict[str, str] = {}
+    """Prefixes of this request that have bits behind their length, and the network that each means."""
+    ended: Ended | None = None
+    """What this request has ended, if it denies something."""
 
 
 class AccessChange(msgspec.Struct, frozen=True, kw_only=True):
@@ -59,3 +74,10 @@ class AccessPart(msgspec.Struct, frozen=True, kw_only=True):
     lines: bytes = b""
     first: bool = True
     last: bool = True
+
+
+class ListRead(msgspec.Struct, frozen=True):
+    """What a file had, as a line for the log, and what is wrong with its lines; both are empty before its last part."""
+
+    summary: str = ""
+    mistakes: str = ""

@@ -41,6 +41,12 @@ class Kind(enum.StrEnum):
     PROCESS_SILENT = "process_silent", "does not answer", "the log says why; one that hangs is replaced when it is killed"
     PROCESS_LIMITED = "process_limited", "does not run as it should", "give the daemon what it lacks, and restart it"
     STATE_NOT_KEPT = "state_not_kept", "cannot be written: a restart would lose orders and alerts", "make room, or mend its mode"
+    ORDERS_LOST = (
+        "orders_lost",
+        "has orders that cannot be read: their servers may be in service",
+        "give them again, or any other",
+    )
+    LIST_FAULTY = "list_faulty", "has wrong lines", "mend the list, and reload"
     WEB_FAILS = "web_fails", "cannot be used by the dashboard, the API and the metrics", "mend it, and reload"
     FLAPPING = "flapping", "comes and goes"
     # -- virtual routers, and the other directors
@@ -65,6 +71,7 @@ class Kind(enum.StrEnum):
     SERVERS_DOWN = "servers_down", "lacks servers"
     CHECK_NOT_RUN = "check_not_run", "cannot run: nobody looks at what it guards", "mend it, and reload"
     SOURCE_UNUSABLE = "source_unusable", "gives no usable answer", "its last good answer counts until the source is mended"
+    EVERYBODY_DENIED = "everybody_denied", "lets nobody in", "end it with relevo access forget, or mend the deny_file"
     UNDER_ATTACK = "under_attack", "is under attack, and its shield is up"
     SOURCES_LIMITED = "sources_limited", "refuses sources above their limits"
     CERTIFICATE_ENDS = "certificate_ends", "must be replaced"

@@ -146,6 +146,7 @@ class Why(enum.StrEnum):
     CERTIFICATE_ENDED = "ended_on", "it ended on {}"
     CERTIFICATE_ENDS = "ends_on", "it ends on {}"
     CERTIFICATE_EARLY = "not_valid_before", "it is not valid before {}"
+    ALL_DENIED = "all_denied", "every {} client is denied"
     HOSTS_FAIL = "hosts_fail", "the servers at {} fail"
     RIVAL_ADVERTS = "rival_adverts", "{} is master too: its adverts come, and it hears none of this node"
     USES_TOO = "uses_too", "{} uses {} too"

@@ -405,6 +405,8 @@ class BalancerSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """Prefixes whose packets are dropped (``relevo access``)."""
     allowed: int = 0
     """Prefixes that the shield always lets in."""
+    everybody_denied: tuple[str, ...] = ()
+    """``IPv4``, ``IPv6``: the versions of which no client is let in."""
     sync: SyncState | None = None
     """Connection synchronisation; ``None`` if the plane has none."""
     directors: tuple[DirectorPeerSnapshot, ...] = ()

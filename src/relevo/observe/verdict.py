@@ -54,7 +54,7 @@ def verdict(snapshot: Snapshot) -> Verdict:
 
 def shown(snapshot: Snapshot) -> Iterator[Condition]:
     """Yield the conditions that the state of a node shows, each subject by itself."""
-    for area in (_node, _cluster, _instances, _services, _attacked, _certificates):
+    for area in (_node, _cluster, _instances, _services, _denied, _attacked, _certificates):
         yield from area(snapshot)
 
 
@@ -243,6 +243,14 @@ def _who_is_out(service: ServiceSnapshot, out: list[ServerSnapshot]) -> Reason:
         named = [(_some(names), why) for why, names in list(alike.items())[:MAX_NAMED]]
         details = [in_words(names) if why is None else Reason(Why.WHO, (names, why)) for names, why in named]
     return Reason(Why.OF, (head, several(details))) if details else head
+
+
+def _denied(snapshot: Snapshot) -> Iterator[Condition]:
+    for service in snapshot.balancer.services:
+        version = "IPv6" if ":" in service.address else "IPv4"
+        if version in snapshot.balancer.everybody_denied:
+            why = Reason(Why.ALL_DENIED, (version,))
+            yield Condition.of(Level.CRITICAL, Kind.EVERYBODY_DENIED, title(service), why, ask="relevo access")
 
 
 def _attacked(snapshot: Snapshot) -> Iterator[Condition]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from relevo.errors import PlaneError
-from relevo.model.access import AccessChange, AccessPart, Listings
+from relevo.model.access import AccessChange, AccessPart, Listings, ListRead
 
 
 class NoLists:
@@ -13,10 +13,14 @@ class NoLists:
         """Refuse it."""
         raise PlaneError("only the ebpf plane denies or allows prefixes", hint="deny them by the firewall of this machine")
 
-    async def read_access(self, part: AccessPart) -> str:
+    async def read_access(self, part: AccessPart) -> ListRead:
         """Do nothing."""
-        return ""
+        return ListRead()
 
     def access_counts(self) -> tuple[int, int]:
         """Return zeros."""
         return 0, 0
+
+    def everybody_denied(self) -> tuple[str, ...]:
+        """Return no IP version."""
+        return ()

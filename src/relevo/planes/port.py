@@ -22,7 +22,7 @@ import msgspec
 
 from relevo.model import Forwarding, PlaneTimeouts, Sysctl, TunnelChecksum, TunnelKind
 from relevo.model import Protocol as Transport
-from relevo.model.access import AccessChange, AccessPart, Listings
+from relevo.model.access import AccessChange, AccessPart, Listings, ListRead
 from relevo.model.configuration import KERNEL_TIMEOUTS
 from relevo.model.table import (
     Connection,
@@ -151,12 +151,16 @@ class Plane(ConnectionSync, Protocol):
         """Deny or always allow prefixes; return what is listed. ``PlaneError`` where the plane cannot, or if one is no prefix."""
         ...
 
-    async def read_access(self, part: AccessPart) -> str:
-        """Deny or allow what some lines of a file have; after the last ones return a line for the log."""
+    async def read_access(self, part: AccessPart) -> ListRead:
+        """Deny or allow what some lines of a file have; after the last ones return what it had."""
         ...
 
     def access_counts(self) -> tuple[int, int]:
         """Return how many prefixes are denied, and how many allowed."""
+        ...
+
+    def everybody_denied(self) -> tuple[str, ...]:
+        """Return the IP versions of which no client is let in: ``IPv4``, ``IPv6``."""
         ...
 
     async def trace(self, flow: Flow) -> Trace:

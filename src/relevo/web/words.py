@@ -291,6 +291,15 @@ SPANISH: Final[dict[str, str]] = {
     "has other services than this node": "tiene otros servicios que este nodo",
     "must be replaced": "hay que reemplazarlo",
     "has errors, and is used in part only": "tiene errores, y solo se usa en parte",
+    "has orders that cannot be read: their servers may be in service": (
+        "tiene órdenes que no se pueden leer: sus servidores pueden estar en servicio"
+    ),
+    "give them again, or any other": "vuelva a darlas, o dé cualquier otra",
+    "has wrong lines": "tiene líneas erróneas",
+    "mend the list, and reload": "corrija la lista y recargue",
+    "lets nobody in": "no deja entrar a nadie",
+    "end it with relevo access forget, or mend the deny_file": "termínelo con relevo access forget, o corrija el deny_file",
+    "every {} client is denied": "se deniega a todos los clientes {}",
     "is not in force": "no está en vigor",
     "does not run as it should": "no se ejecuta como debería",
     "cannot be written: a restart would lose orders and alerts": "no se puede escribir: un reinicio perdería órdenes y alertas",

@@ -9,7 +9,7 @@ from click.testing import CliRunner
 
 from relevo.api import schema
 from relevo.cli import access
-from relevo.model.access import Access, Listing, Listings
+from relevo.model.access import Access, Ended, Listing, Listings
 
 FOUND = Listings(
     denied=2,
@@ -43,3 +43,55 @@ def test_an_action_needs_a_prefix(asked: list[Any]) -> None:
     assert CliRunner().invoke(access.access, []).exit_code == 0
     assert CliRunner().invoke(access.access, ["forget", "::/0"]).exit_code == 0
     assert asked == [schema.Access(limit=20), schema.Access(forget=["::/0"], limit=0)]
+
+
+@pytest.fixture
+def changes(monkeypatch: pytest.MonkeyPatch) -> list[schema.Access]:
+    requests: list[schema.Access] = []
+
+    def answer(_: str | None, request: Any) -> Any:
+        if isinstance(request, schema.Connections):
+            return schema.ConnectionList(total=7)
+        requests.append(request)
+        return Listings(
+            denied=1, ended=Ended(clients=3, connections=7), everybody_denied=("IPv4",) * ("0.0.0.0/0" in request.deny)
+        )
+
+    monkeypatch.setattr(access, "ask_daemon", answer)
+    return requests
+
+
+@pytest.mark.parametrize(
+    ("prefixes", "who"),
+    [
+        ("0.0.0.0/0", "every IPv4 client that is not always allowed"),
+        ("0.0.0.0/1 128.0.0.0/1", "every IPv4 client that is not always allowed"),
+        ("::/0", "every IPv4 and IPv6 client that is not always allowed"),
+        ("192.0.2.7/24", "all of them"),
+    ],
+)
+def test_a_terminal_is_asked_before_what_looks_like_a_slip(
+    prefixes: str, who: str, changes: list[schema.Access], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(access, "_has_terminal", lambda: True)
+    words = ["deny", *prefixes.split()]
+    refused = CliRunner().invoke(access.access, words, input="\n")
+    assert f"Deny {who}? Connections from there: " in refused.stderr
+    assert (refused.exit_code, changes) == (1, [])
+    CliRunner().invoke(access.access, words, input="y\n")
+    CliRunner().invoke(access.access, [*words, "--yes"])
+    CliRunner().invoke(access.access, ["deny", "192.0.2.0/24"])
+    assert len(changes) == 3
+
+
+@pytest.mark.parametrize(
+    ("prefix", "said"),
+    [
+        ("0.0.0.0/0", "nobody is let in: every IPv4 client is denied"),
+        ("192.0.2.7/24", "192.0.2.7/24 means 192.0.2.0/24: 256 addresses"),
+    ],
+)
+def test_a_script_is_obeyed_and_told(prefix: str, said: str, changes: list[schema.Access]) -> None:
+    done = CliRunner().invoke(access.access, ["deny", prefix])
+    assert (done.exit_code, done.stderr, len(changes)) == (0, f"relevo: {said}\n", 1)
+    assert done.stdout.splitlines()[1] == "clients with open connections: 3; connections ended: 7"

@@ -8,23 +8,31 @@ from typing import Any
 
 import pytest
 from click.testing import CliRunner, Result
+from msgspec.structs import replace
 
 from relevo.api import schema
 from relevo.cli import server
 from relevo.errors import ControlError
 from relevo.host.processes import caller
 from relevo.model import ServerMode, ServerOrder
-from relevo.observe.snapshot import Snapshot
-from tests.unit.observe.test_verdict import node, service
+from relevo.observe.snapshot import DirectorSnapshot, ServiceSnapshot, Snapshot
+from tests.unit.observe.test_verdict import node as in_a_pair
 from tests.unit.observe.test_verdict import server as real
+from tests.unit.observe.test_verdict import service
 
 SERVICE, SERVER = "192.0.2.80:80", "10.0.0.1:80"
 NAME = "[192.0.2.80]:tcp:80"
 DRAINED = real(1, order="drain", weight=0, active=7)
 
 
+def node(*services: ServiceSnapshot) -> Snapshot:
+    return replace(in_a_pair(*services), director=DirectorSnapshot())
+
+
 class Daemon:
     """Notes what it is asked, and shows one snapshot; without one it does not answer."""
+
+    not_kept = ""
 
     def __init__(self, shown: Snapshot | None) -> None:
         self.shown = shown
@@ -33,7 +41,7 @@ class Daemon:
     def answer(self, _: str | None, request: Any) -> Any:
         self.asked.append(request)
         if isinstance(request, schema.Server):
-            return schema.ServersSet([ServerOrder(NAME, name, request.mode) for name in request.server.split(",")])
+            return schema.ServersSet([ServerOrder(NAME, name, request.mode) for name in request.server.split(",")], self.not_kept)
         if self.shown is None:
             raise ControlError("no answer")
         return self.shown
@@ -80,8 +88,21 @@ def test_an_order_that_is_given_is_no_failure_when_nobody_says_what_remains(monk
 
 
 def test_ready_takes_nothing_away(monkeypatch: pytest.MonkeyPatch) -> None:
-    daemon, done = run(monkeypatch, None, SERVICE, SERVER, "ready")
-    assert (len(daemon.asked), done.stderr) == (1, "")
+    _, done = run(monkeypatch, node(service(DRAINED, quorum=4)), SERVICE, SERVER, "ready")
+    assert (done.stdout, done.stderr) == (f"{SERVER} of {NAME}: ready\n", "")
+
+
+@pytest.mark.parametrize("mode", ["drain", "ready"])
+def test_an_order_is_said_to_be_of_this_node_where_there_are_others(mode: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    shown = in_a_pair(service(DRAINED, real(2)))
+    assert "of this node alone" in run(monkeypatch, shown, SERVICE, SERVER, mode)[1].stderr
+
+
+def test_an_order_that_is_not_kept_fails_and_says_what_is_in_force(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Daemon, "not_kept", "orders.json: No space left on device")
+    _, done = run(monkeypatch, node(), SERVICE, SERVER, "maint", "--keep")
+    assert (done.exit_code, done.stdout) == (1, f"{SERVER} of {NAME}: maint\n")
+    assert done.stderr.startswith("relevo: not kept: orders.json: No space left on device\n  the order is in force now")
 
 
 def test_a_server_of_every_port_is_waited_for_too(monkeypatch: pytest.MonkeyPatch) -> None:

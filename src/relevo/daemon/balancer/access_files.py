@@ -2,51 +2,43 @@
 
 from __future__ import annotations
 
-import os
-import stat
 from collections.abc import Awaitable, Callable
-from typing import Any, BinaryIO, Final
 
-from relevo.daemon.balancer.messages import ReadAccess
+from relevo.daemon.balancer.messages import PlaneAnswer, ReadAccess
 from relevo.errors import ControlError
-from relevo.host.files.configuration_file import without_waiting
+from relevo.machines.said import Say, hold_if
 from relevo.model import GlobalDefs
 from relevo.model.access import Access, AccessPart
+from relevo.model.problems import Kind
 
-PART: Final = 1 << 20
-"""Bytes of a message, and the line that ends after them."""
-MAX_FILE: Final = 64 << 20
-"""Bytes of a file: a million of the longest prefixes with a comment each."""
-
-Call = Callable[[ReadAccess], Awaitable[Any]]
+Call = Callable[[ReadAccess], Awaitable[PlaneAnswer]]
 
 
-async def pass_on(settings: GlobalDefs, call: Call) -> list[str]:
-    """Have the balancer read each file anew, and forget what it has of a former one; return what went wrong."""
-    problems = []
+async def pass_on(settings: GlobalDefs, call: Call, say: Say) -> None:
+    """Have the balancer read each file anew, and forget what it has of a former one. What goes wrong is a condition."""
     for access, path in ((Access.DENY, settings.deny_file), (Access.ALLOW, settings.allow_file)):
+        failure = mistakes = ""
         try:
-            if not path:
-                await call(ReadAccess(AccessPart(access=access, file="")))
-                continue
-            with open(path, "rb", opener=without_waiting) as file:
-                await _pass_file(file, access, path, call)
+            mistakes = await _pass_file(access, path, call)
         except OSError as error:
-            problems.append(f"{path} cannot be read: {error.strerror or error}: what it had before counts")
+            failure = f"{path} cannot be read: {error.strerror or error}: what it had before counts"
         except ControlError as error:
-            problems.append(f"the prefixes of {path or 'a former file'} are not in the data plane: {error}")
-    return problems
+            failure = f"the prefixes of {path or 'a former file'} are not in the data plane: {error}"
+        say(hold_if(Kind.NOT_IN_FORCE, f"{access}_file", failure))
+        say(hold_if(Kind.LIST_FAULTY, f"{access}_file", mistakes and f"{path}: {mistakes}"))
 
 
-async def _pass_file(file: BinaryIO, access: Access, path: str, call: Call) -> None:
-    state = os.fstat(file.fileno())
-    if not stat.S_ISREG(state.st_mode):
-        raise OSError("it is no file")
-    if state.st_size > MAX_FILE:
-        raise OSError(f"it has more than {MAX_FILE >> 20} MB")
-    first = True
-    lines = file.read(PART) + file.readline(PART)  # up to the end of a line: no prefix is cut in two
-    while first or lines:  # an empty file has a message too: what was listed before goes
-        following = file.read(PART) + file.readline(PART)
-        await call(ReadAccess(AccessPart(access=access, file=path, lines=lines, first=first, last=not following)))
+async def _pass_file(access: Access, path: str, call: Call) -> str:
+    """Return what is wrong with its lines."""
+    if not path:
+        return (await call(ReadAccess(AccessPart(access=access, file="")))).mistakes
+    from relevo.host.files.prefix_lists import parts_of  # few daemons have a list
+
+    parts = parts_of(path)
+    first, lines = True, next(parts, b"")  # an empty file has a message too: what was listed before goes
+    while True:
+        following = next(parts, b"")
+        answer = await call(ReadAccess(AccessPart(access=access, file=path, lines=lines, first=first, last=not following)))
+        if not following:
+            return answer.mistakes
         first, lines = False, following

@@ -82,9 +82,10 @@ class Report(Answer, frozen=True, tag=True):
 
 
 class PlaneAnswer(Answer, frozen=True, tag=True):
-    """Answer to ``PlaneCall``: a result or the ``error``. ``total`` counts synced connections."""
+    """Answer to ``PlaneCall``: a result or the ``error``. ``total`` counts synced connections, ``mistakes`` are of a list."""
 
     total: int = 0
+    mistakes: str = ""
     connections: ConnectionList | None = None
     access: Listings | None = None
     trace: TraceReport | None = None

@@ -176,7 +176,8 @@ async def _test_alert(_: schema.TestAlert, daemon: Daemon) -> schema.Done:
 @answer.register
 async def _server(request: schema.Server, daemon: Daemon) -> schema.ServersSet:
     orders = daemon.find(BalancerPart).orders
-    return schema.ServersSet(orders.give(request, daemon.configuration, _who(request)))
+    given = orders.give(request, daemon.configuration, _who(request))
+    return schema.ServersSet(given, orders.not_kept(given))
 
 
 @answer.register

@@ -5,6 +5,8 @@
 ``orders.json`` then has, for the next run of the daemon:
 
     [{"service": "[192.0.2.1]:tcp:80", "server": "10.0.0.3:80", "mode": "drain", "keep": true, "reason": "disk swap", …}]
+
+An order counts at once, also when the disk refuses it. Whoever gave it is told so, and it is written when the disk takes it.
 """
 
 from __future__ import annotations
@@ -22,8 +24,11 @@ from relevo.api import schema
 from relevo.errors import ControlError, UnknownName
 from relevo.host.files.configuration_file import without_waiting
 from relevo.host.files.files import write_at_once
+from relevo.machines.events import Log
+from relevo.machines.said import Hold, Release, Say, hold_if
 from relevo.machines.server_health import MAX_WEIGHT
 from relevo.model import Configuration, Endpoint, ServerMode, ServerOrder, VirtualServer
+from relevo.model.problems import Kind
 from relevo.observe.names import is_same, plain, server_and_service
 from relevo.octets import in_one_line
 from relevo.severity import Severity
@@ -32,16 +37,25 @@ NAMED: Final = 20
 """Services or servers in an error."""
 MAX_FILE: Final = 64 << 20
 """Longest file that is read, in bytes: a hundred thousand orders with long reasons."""
+AGAIN_S: Final = 5.0
+"""Seconds until a file that could not be written is tried again."""
+
+Later = Callable[[float, Callable[[], None]], None]
+"""Has a function called after some seconds."""
 
 
 class ServerOrders:
     """The orders that count; ``changed`` is called with them. Those for later runs of the daemon are in ``file``."""
 
-    def __init__(self, file: Path, changed: Callable[[tuple[ServerOrder, ...]], None], log: Callable[[str, int], None]) -> None:
+    def __init__(self, file: Path, changed: Callable[[tuple[ServerOrder, ...]], None], say: Say, later: Later) -> None:
         self.present: tuple[ServerOrder, ...] = ()
         self._file = file
         self._changed = changed
-        self._log = log
+        self._say = say
+        self._later = later
+        self._written: tuple[ServerOrder, ...] = ()  # what a restart would find
+        self._refusal = ""  # why that is not what it should find
+        self._tries_again = False
         self._unknown: list[msgspec.Raw] = []  # entries of a later release, which may run here again: they stay in the file
 
     def recover(self, configuration: Configuration) -> None:
@@ -55,16 +69,17 @@ class ServerOrders:
             aside = self._file.with_suffix(".unread")  # the next order would overwrite it
             with contextlib.suppress(OSError):
                 self._file.rename(aside)
-            self._log(f"relevo server: what a former run kept cannot be read, and is now {aside}: {error}", Severity.WARNING)
+            self._say(Hold(Kind.ORDERS_LOST, str(self._file), f"{error}; the file is now {aside}"))
             return
         kept = tuple(order for entry in entries if (order := self._read(entry)) is not None)
         self.present = _of(configuration, kept)
-        if self.present != kept and configuration.virtual_servers:  # a daemon for VRRP alone has none
-            self._save()
+        self._written = kept if configuration.virtual_servers else ()  # a daemon for VRRP alone leaves the file as it is
+        self.save()
         for order in self.present:
-            self._log(
-                f"relevo server: {order.server} of VS {order.service}: {order.told()}, as before the restart", Severity.NOTICE
-            )
+            self._log(order, ", as before the restart")
+
+    def _log(self, order: ServerOrder, more: str = "") -> None:
+        self._say(Log(f"relevo server: {order.server} of VS {order.service}: {order.told()}{more}", Severity.NOTICE))
 
     def _read(self, entry: msgspec.Raw) -> ServerOrder | None:
         """Return an order of the file; ``None`` for one that this release does not know."""
@@ -72,7 +87,7 @@ class ServerOrders:
             order = msgspec.json.decode(entry, type=ServerOrder)
         except msgspec.ValidationError as error:
             self._unknown.append(msgspec.Raw(bytes(entry)))
-            self._log(f"relevo server: an entry of {self._file} is not known, and stays there: {error}", Severity.WARNING)
+            self._say(Hold(Kind.ORDERS_LOST, str(self._file), f"an entry is not known, and stays there: {error}"))
             return None
         return order if 0 <= order.weight <= MAX_WEIGHT else None
 
@@ -97,26 +112,50 @@ class ServerOrders:
         orders = before | {(order.service, order.server): order for order in given}
         self._use(tuple(order for order in orders.values() if order.mode is not ServerMode.READY))
         for order in given:
-            self._log(f"relevo server: {order.server} of VS {order.service}: {order.told()}", Severity.NOTICE)
+            self._log(order)
+        self._say(Release(Kind.ORDERS_LOST))  # somebody looks after the servers again
         return given
 
-    def _use(self, orders: tuple[ServerOrder, ...]) -> None:
-        if orders == self.present:
-            return
-        before, self.present = self.present, orders
-        self._changed(orders)
-        if [order for order in orders if order.keep] != [order for order in before if order.keep]:
-            self._save()
+    def not_kept(self, given: list[ServerOrder]) -> str:
+        """Return why a restart would now find something else of these servers than their orders ask for; else nothing."""
+        servers = {(order.service, order.server) for order in given}
+        differing = set(self._written).symmetric_difference(self._to_keep())
+        return self._refusal if any((order.service, order.server) in servers for order in differing) else ""
 
-    def _save(self) -> None:
-        kept = [*(order for order in self.present if order.keep), *self._unknown]
+    def _use(self, orders: tuple[ServerOrder, ...]) -> None:
+        if orders != self.present:
+            self.present = orders
+            self._changed(orders)
+        self.save()
+
+    def _to_keep(self) -> tuple[ServerOrder, ...]:
+        return tuple(order for order in self.present if order.keep)
+
+    def save(self) -> None:
+        """Write the file, if it does not have what is to be kept."""
+        kept, refusal = self._to_keep(), ""
         try:
-            if kept:
-                write_at_once(self._file, msgspec.json.encode(kept), 0o600)
-            else:
-                self._file.unlink(missing_ok=True)
+            if kept != self._written:
+                self._write([*kept, *self._unknown])
+                self._written = kept
         except OSError as error:
-            self._log(f"relevo server: a restart will not know this: {self._file}: {error.strerror}", Severity.ERROR)
+            refusal = f"{self._file}: {error.strerror}"
+            if not self._tries_again:
+                self._tries_again = True
+                self._later(AGAIN_S, self._save_again)
+        if refusal != self._refusal:
+            self._refusal = refusal
+            self._say(hold_if(Kind.STATE_NOT_KEPT, "state folder", refusal))
+
+    def _save_again(self) -> None:
+        self._tries_again = False
+        self.save()
+
+    def _write(self, entries: list[ServerOrder | msgspec.Raw]) -> None:
+        if entries:
+            write_at_once(self._file, msgspec.json.encode(entries), 0o600)
+        else:
+            self._file.unlink(missing_ok=True)
 
 
 def _after(before: ServerOrder | None, order: ServerOrder) -> ServerOrder:

@@ -22,7 +22,7 @@ import re
 import socket
 import stat
 from collections.abc import Iterator
-from ipaddress import IPv4Address, IPv4Network, IPv6Address, ip_address, summarize_address_range
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, summarize_address_range
 from typing import BinaryIO, Final
 
 import msgspec
@@ -124,8 +124,22 @@ def prefixes_in(lines: bytes, tally: Tally) -> Iterator[Prefix]:
                 tally.wrong += 1
                 tally.first_wrong = tally.first_wrong or tally.lines
             continue
+        if prefixes[0][0] <= 96 and b":" in words[0]:
+            prefixes = [part for prefix in prefixes for part in _without_ipv4(prefix)]
         tally.prefixes += len(prefixes)
         yield from prefixes
+
+
+def _without_ipv4(prefix: Prefix) -> list[Prefix]:
+    """Return a prefix of IPv6 without the mapped addresses: ::/8 is reserved, and on a list it must not mean all of IPv4.
+
+    ::/0 is everybody.
+    """
+    bits, data = prefix
+    if not bits or (int.from_bytes(data) ^ int.from_bytes(MAPPED + bytes(4))) >> 128 - bits:
+        return [prefix]
+    others = IPv6Network((data, bits), strict=False).address_exclude(IPv6Network((MAPPED + bytes(4), 96)))
+    return [(network.prefixlen, network.network_address.packed) for network in others]
 
 
 def _of_line(line: bytes, words: list[bytes]) -> list[Prefix]:

@@ -1,10 +1,6 @@
 """Who is let in and who is not: the map of prefixes that the programs look up for packets without connection.
 
-Prefixes come by command, and from files that are read again at each reload. The first word of a line counts:
-
-    # from example.org, at noon
-    203.0.113.0/24 ; spammers
-    2001:db8:bad::/48
+Prefixes come by command, and from files that are read again at each reload (``host.files.prefix_lists``).
 
 Each prefix has the number of its source. So a file is read over the former one: what has an older number afterwards was not in
 it, and goes. Nobody who stays denied is let in meanwhile.
@@ -13,7 +9,6 @@ it, and goes. Nobody who stays denied is let in meanwhile.
 from __future__ import annotations
 
 import errno
-import socket
 import struct
 import threading
 import time
@@ -21,14 +16,17 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from heapq import nlargest
 from ipaddress import ip_network
+from itertools import starmap
+from socket import IPPROTO_TCP
 from typing import Final
 
 import msgspec
 
 from relevo.errors import PlaneError
-from relevo.model.access import Access, AccessChange, AccessPart, Listing, Listings
+from relevo.host.files.prefix_lists import Tally, prefix_of, prefixes_in
+from relevo.model.access import Access, AccessChange, AccessPart, Ended, Listing, Listings, ListRead
 from relevo.planes.ebpf.instance import Instance
-from relevo.planes.ebpf.layout import MAPPED, SettingFlag
+from relevo.planes.ebpf.layout import MAPPED, ConnectionFlag, SettingFlag, TcpState, signed
 
 NUMBERS: Final = {Access.DENY: 1, Access.ALLOW: 2}
 """``enum access``."""
@@ -41,34 +39,24 @@ COMMAND: Final = 0
 """The source of what an administrator has listed; other numbers name the reading of a file."""
 BATCH: Final = 16_384
 """Prefixes in one system call."""
-COMMENTS: Final = (b"#", b";", b"/")
-"""Beginnings of lines that are comments, as published lists have them."""
+EVERYBODY: Final = {"IPv4": (96, int.from_bytes(MAPPED + bytes(4))), "IPv6": (0, 0)}
+"""All addresses of each version: bits, and the first address."""
+PIECES_BITS: Final = 8
+"""Everybody is known to be denied if prefixes up to this length say so together, as 0.0.0.0/1 and 128.0.0.0/1 do."""
+CLOSED: Final = (TcpState.TIME_WAIT, TcpState.CLOSE)
+"""States of entries whose end nobody notices."""
 
 
 class Reading(msgspec.Struct):
-    """A file while it is being read: the number that its entries have, and how many lines there were, right and wrong."""
+    """A file while it is being read: the number that its entries have, and what its lines were."""
 
     source: int
-    right: int = 0
-    wrong: int = 0
-    first_wrong: int = 0
-    lines: int = 0
+    tally: Tally = msgspec.field(default_factory=Tally)
 
 
 def key_of(prefix: bytes) -> bytes:
-    """Return the key of an address or network; ``ValueError`` or ``OSError`` if it is none.
-
-    A file may have a million of them, for which Python's ``ip_network`` would take four times as long.
-    """
-    address, slash, length = prefix.partition(b"/")
-    if b":" in address:
-        data, offset, longest = socket.inet_pton(socket.AF_INET6, address.decode("ascii")), 0, 128
-    else:
-        data, offset, longest = MAPPED + socket.inet_pton(socket.AF_INET, address.decode("ascii")), 96, 32
-    bits = int(length) if slash else longest
-    if not 0 <= bits <= longest:
-        raise ValueError(f"no prefix is so long: {bits}")
-    return KEY.pack(offset + bits, data)
+    """Return the key of an address or network; ``ValueError`` or ``OSError`` if it is none."""
+    return KEY.pack(*prefix_of(prefix))
 
 
 def _canonical(key: bytes) -> bytes:
@@ -101,6 +89,7 @@ class AccessLists:
         self._readings: dict[Access, Reading] = {}
         self._counts: Counter[int] | None = None  # by access; None: not counted yet
         self._commanded: set[bytes] = set()  # keys that a file must not change, since when they were counted
+        self.everybody_denied: tuple[str, ...] = ()
 
     def counts(self) -> tuple[int, int]:
         """Return how many prefixes are denied, and how many allowed, as they were counted last."""
@@ -125,6 +114,20 @@ class AccessLists:
 
     def _tell_programs(self) -> None:
         self._instance.set_flag(SettingFlag.LISTINGS, on=bool(self._counts and self._counts.total()))
+        versions = [version for version, everybody in EVERYBODY.items() if self._is_all_denied(*everybody, PIECES_BITS)]
+        if versions and self.counts()[1]:  # to deny all but those who are allowed is a policy, and no slip
+            allowed = (key for key, access, _, _ in self._entries() if access == NUMBERS[Access.ALLOW])
+            excepted = {"IPv6" if ":" in text_of(key) else "IPv4" for key in allowed}
+            versions = [version for version in versions if version not in excepted]
+        self.everybody_denied = tuple(versions)
+
+    def _is_all_denied(self, bits: int, first: int, halvings: int) -> bool:
+        """Whether a network is denied as a whole, or each of its halves is."""
+        value = self._map.lookup(KEY.pack(bits, first.to_bytes(16)))  # the longest prefix that is no longer than this one
+        if value is not None and VALUE.unpack(value)[0] == NUMBERS[Access.DENY]:
+            return True
+        halves = (first, first | 1 << 127 - bits)
+        return bool(halvings) and all(self._is_all_denied(bits + 1, half, halvings - 1) for half in halves)
 
     # -- changes -----------------------------------------------------------------------------------------------
 
@@ -156,8 +159,8 @@ class AccessLists:
                 raise
             raise PlaneError(f"no more than {self._map.max_entries:,} prefixes can be listed") from error
 
-    def read(self, part: AccessPart) -> str:
-        """List what a part of a file has. After its last one return what the file had, as a line for the log."""
+    def read(self, part: AccessPart) -> ListRead:
+        """List what a part of a file has. After its last one return what the file had."""
         with self._busy:
             self._counted()
             if part.first:
@@ -166,7 +169,7 @@ class AccessLists:
             reading = self._readings[part.access]
             value = VALUE.pack(NUMBERS[part.access], reading.source, 0)
             keys: list[bytes] = []
-            for key in _keys_in(part.lines, reading):
+            for key in starmap(KEY.pack, prefixes_in(part.lines, reading.tally)):
                 if self._commanded and _canonical(key) in self._commanded:
                     continue
                 keys.append(key)
@@ -177,10 +180,13 @@ class AccessLists:
                 self._store(keys, value)
             self._instance.set_flag(SettingFlag.LISTINGS, on=True)
             if not part.last:
-                return ""
+                return ListRead()
             del self._readings[part.access]
-            self._forget_former(part.access, reading.source)
-            return _summary(part, reading) if part.file else ""
+            if reading.tally.is_no_list:
+                self._tell_programs()
+            else:
+                self._forget_former(part.access, reading.source)
+            return _told(part, reading.tally)
 
     def _forget_former(self, access: Access, source: int) -> None:
         """Forget what only former readings had, and count what is left."""
@@ -207,6 +213,7 @@ class AccessLists:
         return Listings(
             denied=counts[NUMBERS[Access.DENY]],
             allowed=counts[NUMBERS[Access.ALLOW]],
+            everybody_denied=self.everybody_denied,
             first=tuple(
                 Listing(prefix=text_of(key), access=ACCESS_OF[access], packets=packets, from_file=source != COMMAND)
                 for key, access, source, packets in most
@@ -218,17 +225,27 @@ class AccessLists:
         value = self._map.lookup(KEY.pack(128, address))
         return value is not None and VALUE.unpack(value)[0] == NUMBERS[Access.DENY]
 
-    def end_connections(self) -> int:
-        """Delete the connections of who is denied; return how many."""
+    def end_connections(self) -> Ended:
+        """Delete the connections of who is denied; return how many were open."""
         denied: dict[bytes, bool] = {}  # most clients have many connections, and each look-up is a system call
-        ended = 0
+        ended: Counter[bytes] = Counter()
+        now = self._instance.jiffies()
         for place, entry in self._instance.entries():
             client = bytes(entry.client.bytes)
             if client not in denied:
                 denied[client] = self.is_denied(client)
             if denied[client]:
-                ended += self._instance.delete(place, entry.client_port)
-        return ended
+                is_over = entry.flags & ConnectionFlag.TEMPLATE or signed(entry.expires - now) <= 0
+                is_open = not is_over and not (entry.protocol == IPPROTO_TCP and entry.state in CLOSED)
+                if self._instance.delete(place, entry.client_port) and is_open:
+                    ended[client] += 1
+        return Ended(clients=len(ended), connections=ended.total())
+
+
+def widened(prefixes: Iterable[str]) -> dict[str, str]:
+    """Return the networks that those prefixes mean which have bits behind their length."""
+    keys = {prefix: key_of(prefix.encode()) for prefix in prefixes}
+    return {prefix: text_of(key) for prefix, key in keys.items() if key != _canonical(key)}
 
 
 def _keys(prefixes: Iterable[str]) -> list[bytes]:
@@ -241,22 +258,9 @@ def _keys(prefixes: Iterable[str]) -> list[bytes]:
     return keys
 
 
-def _keys_in(lines: bytes, reading: Reading) -> Iterator[bytes]:
-    """Yield the keys of lines; what follows the first word of one is a comment."""
-    for line in lines.splitlines():
-        reading.lines += 1
-        words = line.split(None, 1)
-        if not words or words[0].startswith(COMMENTS):
-            continue
-        try:
-            yield key_of(words[0])
-            reading.right += 1
-        except (ValueError, OSError):
-            reading.wrong += 1
-            reading.first_wrong = reading.first_wrong or reading.lines
-
-
-def _summary(part: AccessPart, reading: Reading) -> str:
+def _told(part: AccessPart, tally: Tally) -> ListRead:
+    if tally.is_no_list:
+        return ListRead(mistakes=f"{tally.mistakes()}; as no line is right, what it had before counts")
     what = "denied" if part.access is Access.DENY else "always allowed"
-    wrong = f"; {reading.wrong} lines have no address or prefix, the first is line {reading.first_wrong}" if reading.wrong else ""
-    return f"{part.file}: {reading.right} prefixes are {what}{wrong}"
+    mistakes = tally.mistakes() and f"{tally.mistakes()}; the other lines count"
+    return ListRead(f"{part.file}: {tally.prefixes} prefixes are {what}" if part.file else "", mistakes)

@@ -9,23 +9,43 @@ from pathlib import Path
 import pytest
 
 from relevo.daemon.balancer import access_files
-from relevo.daemon.balancer.messages import ReadAccess
+from relevo.daemon.balancer.messages import PlaneAnswer, ReadAccess
 from relevo.errors import NoAnswer
+from relevo.host.files import prefix_lists
+from relevo.machines.said import Hold, Said
 from relevo.model import GlobalDefs
 from relevo.model.access import Access, AccessPart
+from relevo.model.problems import Kind
+
+
+def held(settings: GlobalDefs, call: access_files.Call) -> list[Hold]:
+    said: list[Said] = []
+    asyncio.run(access_files.pass_on(settings, call, said.append))
+    assert len({(word.kind, word.subject) for word in said}) == 4, "what is not held is released"
+    return [word for word in said if isinstance(word, Hold)]
 
 
 def passed(settings: GlobalDefs) -> tuple[list[AccessPart], list[str]]:
     asked = []
 
-    async def call(request: ReadAccess) -> None:
+    async def call(request: ReadAccess) -> PlaneAnswer:
         asked.append(request.part)
+        return PlaneAnswer(0)
 
-    return asked, asyncio.run(access_files.pass_on(settings, call))
+    return asked, [str(hold.why) for hold in held(settings, call)]
+
+
+def test_wrong_lines_are_a_condition(tmp_path: Path) -> None:
+    async def call(request: ReadAccess) -> PlaneAnswer:
+        return PlaneAnswer(0, mistakes="line 1" if request.part.file else "")
+
+    (tmp_path / "list").touch()
+    (hold,) = held(GlobalDefs(deny_file=str(tmp_path / "list")), call)
+    assert hold == Hold(Kind.LIST_FAULTY, "deny_file", f"{tmp_path}/list: line 1")
 
 
 def test_a_file_comes_in_parts_of_whole_lines(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(access_files, "PART", 50)
+    monkeypatch.setattr(prefix_lists, "PART", 50)
     file = tmp_path / "denied"
     lines = [f"10.0.{number}.0/24\n" for number in range(20)]
     file.write_text("".join(lines))
@@ -53,7 +73,7 @@ def test_what_cannot_be_read_is_said_and_changes_nothing(tmp_path: Path, monkeyp
         "No such file or directory: what it had before counts",
         "it is no file: what it had before counts",
     ]
-    monkeypatch.setattr(access_files, "MAX_FILE", 3)
+    monkeypatch.setattr(prefix_lists, "MAX_FILE", 3)
     (tmp_path / "big").write_text("::/0")
     assert passed(GlobalDefs(deny_file=str(tmp_path / "big")))[1] != []
 
@@ -62,5 +82,5 @@ def test_a_balancer_that_does_not_answer_is_said(tmp_path: Path) -> None:
     async def call(_: ReadAccess) -> None:
         raise NoAnswer("the balancer died")
 
-    problems = asyncio.run(access_files.pass_on(GlobalDefs(), call))
+    problems = [hold.why for hold in held(GlobalDefs(), call)]
     assert problems == ["the prefixes of a former file are not in the data plane: the balancer died"] * 2

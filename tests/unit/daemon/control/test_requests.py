@@ -41,13 +41,15 @@ def test_a_refusal_is_in_the_log_too(tmp_path: Path) -> None:
     "request_", [schema.Failover("VI_9"), schema.Server("192.0.2.9", "10.0.0.1", ServerMode.DRAIN)], ids=["instance", "service"]
 )
 def test_what_does_not_exist_is_refused_as_such(tmp_path: Path, request_: schema.Request) -> None:
-    part = SimpleNamespace(orders=ServerOrders(tmp_path / "orders.json", lambda _: None, lambda *_: None), process=None)
+    part = SimpleNamespace(
+        orders=ServerOrders(tmp_path / "orders.json", lambda _: None, lambda _: None, lambda *_: None), process=None
+    )
     with pytest.raises(UnknownName, match="there is no"):
         asyncio.run(handle(House(tmp_path, part), request_))
 
 
 def test_the_event_of_an_order_says_who_gave_it_and_why(tmp_path: Path) -> None:
-    orders = ServerOrders(tmp_path / "orders.json", lambda _: None, lambda *_: None)
+    orders = ServerOrders(tmp_path / "orders.json", lambda _: None, lambda _: None, lambda *_: None)
     house = House(tmp_path, SimpleNamespace(orders=orders))
     house.configuration = configuration(1)
     request = schema.Server("all", "10.0.0.1", ServerMode.DRAIN, reason="disk\nswap", by="uid 0, anna")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -13,8 +14,10 @@ import pytest
 from relevo.api import schema
 from relevo.daemon.files.server_orders import ServerOrders
 from relevo.errors import ControlError
+from relevo.machines.said import Hold, Release, Said
 from relevo.model import Configuration, Endpoint, Protocol, RealServer, ServerMode, ServerOrder, VirtualServer
 from relevo.model.discovery import Discovery, Source, SourceKind
+from relevo.model.problems import Kind
 
 NAME = "[192.0.2.1]:tcp:80"
 
@@ -33,8 +36,19 @@ class Daemon:
         self.configuration = configuration(*numbers)
         self.passed: tuple[ServerOrder, ...] = ()
         self.lines: list[str] = []
-        self.orders = ServerOrders(folder / "orders.json", self._take, lambda text, severity: self.lines.append(text))
+        self.held: dict[Kind, str] = {}
+        self.due: list[Callable[[], None]] = []
+        self.orders = ServerOrders(folder / "orders.json", self._take, self._hear, lambda _, work: self.due.append(work))
         self.orders.recover(self.configuration)
+
+    def _hear(self, said: Said) -> None:
+        match said:
+            case Hold():
+                self.held[said.kind] = str(said.why)
+            case Release():
+                self.held.pop(said.kind, None)
+            case _:
+                self.lines.append(said.text)
 
     def _take(self, orders: tuple[ServerOrder, ...]) -> None:
         self.passed = orders
@@ -74,8 +88,9 @@ def test_a_file_that_cannot_be_read_is_said_and_nothing_is_lost_but_that(tmp_pat
     (tmp_path / "orders.json").write_bytes(content)
     daemon = Daemon(tmp_path, 1)
     assert daemon.orders.present == ()
-    assert "cannot be read" in daemon.lines[0]
+    assert "orders.unread" in daemon.held[Kind.ORDERS_LOST]
     daemon.say("10.0.0.1", "maint", keep=True)
+    assert not daemon.held
     assert len(Daemon(tmp_path, 1).orders.present) == 1
     assert (tmp_path / "orders.unread").read_bytes() == content, "somebody may still read it"
 
@@ -87,7 +102,7 @@ def test_an_entry_of_a_later_release_costs_no_other_and_stays(tmp_path: Path) ->
     file.write_text(json.dumps([*unknown, *json.loads(file.read_text())]))
     after = Daemon(tmp_path, 1)
     assert [str(order) for order in after.orders.present] == ["drain"]
-    assert "is not known, and stays there" in after.lines[0]
+    assert "is not known, and stays there" in after.held[Kind.ORDERS_LOST]
     after.say("10.0.0.1", "maint", keep=True)
     assert json.loads(file.read_text())[1:] == unknown
 
@@ -98,11 +113,28 @@ def test_a_weight_that_none_can_have_is_not_taken_over(tmp_path: Path) -> None:
     assert Daemon(tmp_path, 1).orders.present == ()
 
 
-def test_a_state_folder_that_cannot_be_written_to_is_said(tmp_path: Path) -> None:
-    daemon = Daemon(tmp_path / "missing", 1)
-    daemon.say("10.0.0.1", "maint", keep=True)
+def test_what_the_disk_refuses_counts_is_said_and_is_written_later(tmp_path: Path) -> None:
+    folder = tmp_path / "missing"
+    daemon = Daemon(folder, 1, 2)
+    refusal = f"{folder}/orders.json: No such file or directory"
+    for _ in range(2):  # whoever asks again is told again
+        assert daemon.orders.not_kept(daemon.say("10.0.0.1", "maint", keep=True)) == refusal
     assert daemon.passed
-    assert any("a restart will not know this" in line for line in daemon.lines)
+    assert daemon.orders.not_kept(daemon.say("10.0.0.2", "drain")) == "", "nobody asked to keep that"
+    daemon.due.pop()()
+    assert (daemon.held, len(daemon.due)) == ({Kind.STATE_NOT_KEPT: refusal}, 1)
+    folder.mkdir()
+    daemon.due.pop()()
+    assert (daemon.held, daemon.due) == ({}, [])
+    assert [str(order) for order in Daemon(folder, 1, 2).orders.present] == ["maint"]
+
+
+def test_an_order_that_a_restart_would_bring_back_is_said(tmp_path: Path) -> None:
+    (tmp_path / "state").mkdir()
+    daemon = Daemon(tmp_path / "state", 1, 2)
+    daemon.say("10.0.0.1,10.0.0.2", "maint", keep=True)
+    (tmp_path / "state").rename(tmp_path / "elsewhere")
+    assert "orders.json" in daemon.orders.not_kept(daemon.say("10.0.0.1", "ready"))
 
 
 def test_unknown_names_are_answered_with_those_that_exist(tmp_path: Path) -> None:
@@ -121,9 +153,9 @@ def test_what_was_forgotten_at_a_start_does_not_come_back(tmp_path: Path) -> Non
 
 def test_a_daemon_without_virtual_servers_forgets_nothing(tmp_path: Path) -> None:
     Daemon(tmp_path, 1).say("10.0.0.1", "maint", keep=True)
-    lines: list[str] = []
-    orders = ServerOrders(tmp_path / "orders.json", lambda _: None, lambda text, _: lines.append(text))
+    orders = ServerOrders(tmp_path / "orders.json", lambda _: None, lambda _: None, lambda *_: None)
     orders.recover(Configuration())
+    orders.configure(Configuration())
     assert len(Daemon(tmp_path, 1).orders.present) == 1
 
 

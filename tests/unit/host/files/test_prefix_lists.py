@@ -75,3 +75,10 @@ def test_a_list_is_read_however_it_was_saved(tmp_path: Path, encoding: str) -> N
     (tmp_path / "list").write_bytes("192.0.2.7\r\n192.0.2.8\r\n".encode(encoding))
     (lines,) = parts_of(str(tmp_path / "list"))
     assert lines.splitlines() == [b"192.0.2.7", b"192.0.2.8"]
+
+
+@pytest.mark.parametrize(
+    ("line", "addresses"), [("::/8", 2**120 - 2**32), ("::ffff:0:0/96", 0), ("100::/8", 2**120), ("::/0", 2**128)]
+)
+def test_a_reserved_prefix_of_ipv6_leaves_ipv4_alone(line: str, addresses: int) -> None:
+    assert sum(2 ** (128 - bits) for bits, _ in prefixes_in(line.encode(), Tally())) == addresses
