@@ -5,11 +5,10 @@ from typing import Final
 from relevo.alerts import notify
 from relevo.config.services import groups
 from relevo.config.text import diagnostics, macros, preprocess, source, tree
-from relevo.daemon.balancer import access_files
 from relevo.daemon.files import reading
 from relevo.discovery import file as files
 from relevo.discovery import streams
-from relevo.host.files import configuration_file, includes
+from relevo.host.files import configuration_file, includes, prefix_lists
 from relevo.host.processes import run_command
 from relevo.machines import mail_queue
 from relevo.node import discovery
@@ -31,7 +30,12 @@ SECTIONS: Final[dict[str, tuple[Row, ...]]] = {
         ("lines in all files", preprocess.MAX_LINES, "", REFUSED),
         ("statements in all files", tree.MAX_STATEMENTS, "", REFUSED),
         ("blocks in one another", tree.MAX_BLOCK_DEPTH, "", "an error"),
-        ("members of a `virtual_server_group` or `local_address_group`", groups.MAX_MEMBERS, "", "the group is left out, with a finding"),
+        (
+            "members of a `virtual_server_group` or `local_address_group`",
+            groups.MAX_MEMBERS,
+            "",
+            "the group is left out, with a finding",
+        ),
         ("findings of one severity that are listed", diagnostics.MAX_FINDINGS, "", "the others are counted"),
         ("memory of the process that reads them", reading.MAX_MEMORY, "bytes", "a daemon goes on with what it has"),
         ("time of a reading", reading.READ_S, "s", "the same"),
@@ -53,9 +57,19 @@ SECTIONS: Final[dict[str, tuple[Row, ...]]] = {
         ("a file of `discover`", files.MAX_SIZE, "bytes", "the same"),
         ("a line of a stream of `discover`", streams.MAX_LINE, "bytes", "the same"),
         ("servers of a service on the `ebpf` plane", layout.MAX_SERVERS, "", "the others are refused, with a line in the log"),
-        ("addresses and prefixes that are denied or always allowed", layout.MAX_LISTINGS, "", "the others are left out, with a line in the log"),
-        ("a `deny_file` or `allow_file`", access_files.MAX_FILE, "bytes", "the former one counts"),
-        ("clients of a service that keep their server on the `proxy` plane", persistence.MAX_TEMPLATES, "", "others get any server"),
+        (
+            "addresses and prefixes that are denied or always allowed",
+            layout.MAX_LISTINGS,
+            "",
+            "the others are left out, with a line in the log",
+        ),
+        ("a `deny_file` or `allow_file`", prefix_lists.MAX_FILE, "bytes", "the former one counts"),
+        (
+            "clients of a service that keep their server on the `proxy` plane",
+            persistence.MAX_TEMPLATES,
+            "",
+            "others get any server",
+        ),
     ),
     "Alerts, events and clients": (
         ("mails that wait, and as many webhooks", mail_queue.MAX_QUEUED, "", "further ones are dropped, counted and logged"),
