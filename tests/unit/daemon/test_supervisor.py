@@ -72,7 +72,7 @@ def test_a_burst_of_scripts_that_end_loses_no_signal(tmp_path: Path, monkeypatch
     async def work() -> None:
         supervisor = supervisor_in(tmp_path)
         stopped = asyncio.Event()
-        monkeypatch.setattr(supervisor, "stop", stopped.set)
+        monkeypatch.setattr(supervisor, "stop", lambda _: stopped.set())
         supervisor._handle_signals(asyncio.get_running_loop())
         for _ in range(BURST):
             os.waitpid(os.posix_spawn("/bin/true", ["true"], {}), 0)
