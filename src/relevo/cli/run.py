@@ -52,6 +52,7 @@ def run(file: str, run_dir: str | None, state_dir: str | None, log_console: bool
         state_directory(state_dir, runtime),
         console=log_console or sys.stderr.isatty(),  # somebody watches
         strict=strict,
+        left_out=reading.left_out,
         config_id=config_id,
     )
     hand_over(Start(options, reading.configuration, texts=reading.texts))

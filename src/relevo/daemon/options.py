@@ -40,6 +40,8 @@ class Options(msgspec.Struct, frozen=True):
     """Whether the log goes to standard error, also where there is a journal or syslog."""
     strict: bool = False
     """Whether a file with findings is refused."""
+    left_out: str = ""
+    """The errors that have cost a part of the file at the start."""
     config_id: str | None = None
     """Which lines with ``@id`` count; ``None``: those with the name of this machine."""
     scope: Scope = Scope.ALL

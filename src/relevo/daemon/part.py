@@ -28,8 +28,9 @@ from relevo.daemon.control.record import Record
 from relevo.daemon.messages import StepsTaken
 from relevo.daemon.options import Options, part_of
 from relevo.machines.events import Log
-from relevo.machines.said import Incident, Said, own_fault
+from relevo.machines.said import Hold, Incident, Said, own_fault
 from relevo.model import Configuration
+from relevo.model.problems import Kind
 from relevo.model.process import PlaneAtStop
 from relevo.node.ledger import Ledger
 from relevo.observe.snapshot import Snapshot
@@ -155,6 +156,8 @@ class Daemon:
     def _log_later(self) -> None:
         waits = not self._journal.flush()
         self._log_timer = asyncio.get_running_loop().call_later(LOG_AGAIN_S, self._log_later) if waits else None
+        if self._journal.loses_lines:
+            self.say(Hold(Kind.PIPE_FAILS, "the log", "nobody takes its lines: further ones are lost", lasts_s=3 * LOG_AGAIN_S))
 
     def tell(self, news: object) -> None:
         """Have all parts hear what has happened; a fault in one keeps it from no other."""

@@ -47,12 +47,12 @@ class Kind(enum.StrEnum):
         "give them again, or any other",
     )
     LIST_FAULTY = "list_faulty", "has wrong lines", "mend the list, and reload"
-    WEB_FAILS = "web_fails", "cannot be used by the dashboard, the API and the metrics", "mend it, and reload"
+    WEB_FAILS = "web_fails", "fails: dashboard, API and metrics may not answer", "mend it, and reload"
     FLAPPING = "flapping", "comes and goes"
     # -- virtual routers, and the other directors
     INSTANCE_FAULT = "instance_fault", "is in FAULT"
     TRACKER_FAILS = "tracker_fails", "has a tracker that fails"
-    TWO_MASTERS = "two_masters", "may have two masters", "let VRRP pass every firewall and switch between them"
+    TWO_MASTERS = "two_masters", "may have two masters", "let VRRP pass between the two, or take the address from the other"
     ADDRESS_TAKEN = "address_taken", "is this node's own address, and another host's too", "give one of them another address"
     CANNOT_SEND = "cannot_send", "cannot reach its neighbours", "look at the routes and the firewall of this node"
     ADVERTS_FLOOD = "adverts_flood", "hears a flood of adverts", "find the sender"

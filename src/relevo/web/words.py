@@ -303,7 +303,7 @@ SPANISH: Final[dict[str, str]] = {
     "is not in force": "no está en vigor",
     "does not run as it should": "no se ejecuta como debería",
     "cannot be written: a restart would lose orders and alerts": "no se puede escribir: un reinicio perdería órdenes y alertas",
-    "cannot be used by the dashboard, the API and the metrics": "no sirve para el panel, la API y las métricas",
+    "fails: dashboard, API and metrics may not answer": "falla: el panel, la API y las métricas pueden no responder",
     "comes and goes": "va y viene",
     "has a tracker that fails": "vigila algo que falla",
     "is this node's own address, and another host's too": "es la dirección propia de este nodo, y también la de otro equipo",
@@ -336,7 +336,9 @@ SPANISH: Final[dict[str, str]] = {
     "give the daemon what it lacks, and restart it": "dé al demonio lo que le falta y reinícielo",
     "make room, or mend its mode": "haga sitio, o corrija sus permisos",
     "mend it, and reload": "corríjalo y recargue",
-    "let VRRP pass every firewall and switch between them": "deje pasar VRRP por cada cortafuegos y conmutador entre ambos",
+    "let VRRP pass between the two, or take the address from the other": (
+        "deje pasar VRRP entre ambos, o quite la dirección al otro"
+    ),
     "give one of them another address": "dé otra dirección a uno de los dos",
     "look at the routes and the firewall of this node": "mire las rutas y el cortafuegos de este nodo",
     "find the sender": "busque al emisor",

@@ -33,10 +33,10 @@ def test_the_log_repeats_only_what_no_worker_has_said() -> None:
 def test_the_marker_is_there_and_empty_while_the_configuration_is_read(tmp_path: Path) -> None:
     marker, said = tmp_path / "reading", list[str]()
     marker.write_text("from another program")
-    with pytest.raises(KeyError), being_read(str(marker), lambda text, severity: said.append(text)):
+    with pytest.raises(KeyError), being_read(str(marker), lambda incident: said.append(incident.text)):
         assert marker.read_text() == ""
         raise KeyError
     assert not marker.exists()
-    with being_read(str(tmp_path / "nowhere" / "reading"), lambda text, severity: said.append(text)):
+    with being_read(str(tmp_path / "nowhere" / "reading"), lambda incident: said.append(incident.text)):
         pass
     assert len(said) == 1 and "No such file or directory" in said[0]

@@ -180,6 +180,7 @@ def _start(arguments: Arguments, file: str, config_id: str | None) -> int:
         runtime,
         state,
         console="l" in arguments.flags or "G" in arguments.flags,
+        left_out=reading.left_out,
         config_id=config_id,
         scope=Scope.VRRP if "P" in arguments.flags else Scope.SERVICES if "C" in arguments.flags else Scope.ALL,
         pid_files=pid_files,

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 
 import msgspec
@@ -16,12 +16,11 @@ from relevo.daemon.files.reading import READ_S, TOO_SLOW, Reading, Texts, begin,
 from relevo.daemon.options import Options, part_of
 from relevo.errors import PlaneError
 from relevo.host.processes.fork import end
+from relevo.machines.said import Incident, Say
 from relevo.model import Configuration
+from relevo.model.problems import Mishap
 from relevo.planes import catalogue
-from relevo.severity import Severity
 from relevo.wire.framing import MAX_BODY
-
-Log = Callable[[str, int], None]
 
 
 async def read_candidate(
@@ -79,7 +78,7 @@ async def read_while_serving(file: str | Texts, options: Options) -> Reading:
 
 
 @contextmanager
-def being_read(marker: str, log: Log) -> Iterator[None]:
+def being_read(marker: str, say: Say) -> Iterator[None]:
     """Have the file ``marker`` exist, empty, while the configuration is read; an empty name is none."""
     if not marker:
         yield
@@ -89,7 +88,7 @@ def being_read(marker: str, log: Log) -> Iterator[None]:
     try:
         os.close(os.open(marker, flags, 0o644))
     except OSError as error:
-        log(f"reload_file {marker} cannot be made: {error.strerror}", Severity.WARNING)
+        say(Incident(f"reload_file {marker} cannot be made: {error.strerror}", kind=Mishap.NOT_WRITTEN))
     try:
         yield
     finally:

@@ -90,7 +90,7 @@ class Reading(msgspec.Struct, frozen=True):
 
     ``findings`` are a line each for the log, ``rendered`` the same with an excerpt of the text. ``blocking`` says why the file
     must not be used, and ``status`` is keepalived's exit status for it. ``torn`` says why it looks as if somebody were still
-    writing it. ``error`` says why there is no configuration at all.
+    writing it. ``error`` says why there is no configuration at all. ``left_out`` names the errors that have cost a part of it.
     """
 
     configuration: Configuration = Configuration()
@@ -99,6 +99,7 @@ class Reading(msgspec.Struct, frozen=True):
     blocking: str = ""
     status: int = 0
     torn: str = ""
+    left_out: str = ""
     error: str = ""
     hint: str = ""
     texts: Texts = msgspec.field(default_factory=Texts)
@@ -311,9 +312,11 @@ def _compile(reader: socket.socket, file: str, config_id: str | None, strict: bo
 
 
 def _describe(compiled: Compiled, blocking: str, refused: list[str]) -> Reading:
-    from relevo.config import exit_status, render
+    from relevo.config import Severity, exit_status, render
 
     findings = compiled.findings.in_order()
+    errors = [f"{finding.place}: {finding.message}" for finding in findings if finding.severity is Severity.ERROR]
+    more = f", and {len(errors) - 1} more" if len(errors) > 1 else ""
     return Reading(
         compiled.configuration,
         (*refused, *(_encodable(f"{finding.place}: {finding.severity.value}: {finding.message}") for finding in findings)),
@@ -321,6 +324,7 @@ def _describe(compiled: Compiled, blocking: str, refused: list[str]) -> Reading:
         _encodable(blocking),
         exit_status(compiled.findings),
         _encodable(compiled.findings.torn),
+        _encodable(f"{errors[0]}{more}" if errors else ""),
     )
 
 
