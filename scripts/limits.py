@@ -5,6 +5,7 @@ from typing import Final
 from relevo.alerts import notify
 from relevo.config.services import groups
 from relevo.config.text import diagnostics, macros, preprocess, source, tree
+from relevo.daemon.control import event_files
 from relevo.daemon.files import reading
 from relevo.discovery import file as files
 from relevo.discovery import streams
@@ -63,6 +64,7 @@ SECTIONS: Final[dict[str, tuple[Row, ...]]] = {
         ("output of a command", run_command.MAX_OUTPUT, "bytes", "it counts as failed"),
         ("events of servers that are kept", history.MAX_SERVER_EVENTS, "", "the oldest is forgotten"),
         ("other events that are kept", history.MAX_OTHER_EVENTS, "", "the oldest is forgotten"),
+        ("each file of events in the state folder", event_files.MAX_FILE, "bytes", "it takes the place of the one before"),
         ("clients of the dashboard, API and metrics", serving.MAX_CLIENTS, "", "others get status 503"),
     ),
 }
