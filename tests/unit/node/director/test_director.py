@@ -204,8 +204,8 @@ def test_who_uses_a_virtual_address_is_another_host_on_its_interface(interface, 
 
 def test_with_adverts_in_udp_nobody_is_heard_who_uses_the_addresses():
     transport = VrrpTransport(udp_port=1985)
-    assert started()._heard == {"10.0.0.1", "10.0.0.9"}
-    assert not started(instance(source_address="10.0.0.1", unicast_peers=(PEER,), transport=transport))._heard
+    assert started()._watched == {"10.0.0.1", "10.0.0.9"}
+    assert not started(instance(source_address="10.0.0.1", unicast_peers=(PEER,), transport=transport))._watched
 
 
 # -- BFD --------------------------------------------------------------------------------------------------------------
