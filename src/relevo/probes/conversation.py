@@ -1,6 +1,6 @@
-"""One exchange on its socket: the conversation connects, introduces itself, encrypts, and passes on what each side says.
+"""The socket side of one health probe: it connects, adds the PROXY header, does TLS, and carries the bytes of an ``Exchange``.
 
-epoll says what the socket is ready for; the exchange hears what has come of it:
+The exchange is the protocol, such as HTTP, and has no socket. The engine calls ``Conversation.on`` for each epoll event:
 
     epoll      conversation                                         exchange
     ─────      ────────────                                         ────────
@@ -29,23 +29,18 @@ from relevo.wire.proxy_protocol import header
 
 MAX_DATAGRAM: Final = 65_536
 MAX_UNSENT: Final = 1 << 20
-"""Bytes that wait to be sent, of a server that does not read."""
+"""The most bytes that may wait for a server that does not read."""
 
 _IN, _OUT, _FAILED = select.EPOLLIN, select.EPOLLOUT, select.EPOLLERR | select.EPOLLHUP
 
 Outcome = Result | Exchange[Any] | None
-"""What an event leads to: the result, the next exchange, or ``None`` while this one goes on."""
+"""The result of an event: the probe's result, another exchange to run next, or ``None`` to keep waiting."""
 
 K = TypeVar("K")
 
 
 class Conversation(Generic[K]):
-    """One exchange on its socket, and what the engine notes about it.
-
-    ``interest`` has the events that it waits for; ``has_more``: there may be more to read. It ends by ``ends_at`` at the latest;
-    ``allowed_again``: it has got its time once more. Of the certificates that the server has shown, ``certificate`` is the one
-    that ends first.
-    """
+    """One exchange on its non-blocking socket. The engine reads and sets the public attributes."""
 
     __slots__ = (
         "_connecting", "_contexts", "_sock", "_tls", "_unsent", "allowed_again", "certificate", "descriptor", "ended", "ends_at",
@@ -56,15 +51,15 @@ class Conversation(Generic[K]):
         self, key: K, exchange: Exchange[Any], ends_at: float, contexts: TlsContexts, certificate: Certificate | None
     ) -> None:
         self._contexts = contexts
-        self.certificate = certificate
+        self.certificate = certificate  # of the server's certificates so far, the one that expires first
         self.key = key
         self.exchange = exchange
-        self.ends_at = ends_at
+        self.ends_at = ends_at  # the timeout
         self.descriptor = -1
-        self.interest = _OUT  # a socket is writable once it is connected; a datagram socket is at once
+        self.interest = _OUT  # the epoll events to wait for: a socket becomes writable when it is connected
         self.ended = False
-        self.has_more = False
-        self.allowed_again = False
+        self.has_more = False  # the last read has filled the buffer, so more may be waiting
+        self.allowed_again = False  # the engine has already extended the timeout once
         self._connecting = True
         self._sock: socket.SocketType | None = None
         self._unsent = b""
@@ -80,22 +75,22 @@ class Conversation(Generic[K]):
         if check.device:  # before `bind`, which looks for an address in the table of the device's VRF
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, check.device.encode())
         if check.bind is not None:
-            # A probe closes first, and keeps its port in TIME_WAIT for a minute.
+            # A probe closes first, so its port stays in TIME_WAIT for a minute.
             if check.bind.port:
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            else:  # `connect` finds a port that is free towards this server, `bind` one that is free towards all: 28 000 a minute
+            else:  # let `connect` choose the port: `bind` would take one that is free for all servers, of only 28 000 a minute
                 sock.setsockopt(socket.IPPROTO_IP, socket.IP_BIND_ADDRESS_NO_PORT, 1)
             sock.bind((check.bind.address, check.bind.port))
-        # Datagram sockets connect too: the kernel reports a refusal by ICMP to no others, and drops what other hosts send.
-        # `connect_ex`, because `connect` would raise an exception for every connection that is not there at once.
+        # Datagram sockets connect too: only then does the kernel report ICMP errors, and drop packets of other hosts.
+        # `connect_ex` saves the exception that `connect` raises for every connection in progress.
         error = sock.connect_ex((check.connect.address, check.connect.port))
         if error not in (0, errno.EINPROGRESS):
             raise OSError(error, os.strerror(error))
 
     def on(self, events: int) -> Outcome:
-        """Act on what the socket is ready for; ``OSError`` if the connection fails."""
+        """Handle epoll events; ``OSError`` if the connection fails."""
         if self._connecting:
-            return self._connected(events)  # what can be read as well, epoll reports again: it is level-triggered
+            return self._connected(events)  # if data is readable too, epoll reports that again: it is level-triggered
         if self._unsent and events & _OUT:
             self._send(b"")
         if events & (_IN | _FAILED):
@@ -103,14 +98,14 @@ class Conversation(Generic[K]):
         return None
 
     def close(self) -> None:
-        """Close the socket: by FIN, or by a reset if the server has sent more than was read."""
+        """Close the socket. The kernel sends a FIN, or a reset if unread data is left."""
         self.ended, self.has_more = True, False
         if self._sock is not None:
             self._sock.close()
             self._sock = None
 
     def _connected(self, events: int) -> Outcome:
-        if events & _FAILED:  # without these there is no error, and no need to ask the kernel
+        if events & _FAILED:  # otherwise there is no error, and the system call is saved
             assert self._sock is not None
             error = self._sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
             if error:
@@ -118,24 +113,24 @@ class Conversation(Generic[K]):
         self._connecting = False
         self.interest = _IN
         opening = self.exchange.opening
-        if self.exchange.check.proxy_protocol:  # before `_tls` is there, which would encrypt the header
-            self._introduce(stream=opening.transport is Transport.STREAM)
+        if self.exchange.check.proxy_protocol:  # before TLS begins: the header is not encrypted
+            self._send_proxy_header(stream=opening.transport is Transport.STREAM)
         if opening.tls:
             context = self._contexts.context(verify=opening.verify, named=bool(opening.server_name))
             self._tls = Tls(context, opening.server_name)
             return self._shake_hands()
-        return self._take(self.exchange.opened())
+        return self._advance(self.exchange.opened())
 
-    def _introduce(self, *, stream: bool) -> None:
-        """Say by the PROXY protocol who asks: at once, or with the first datagram.
+    def _send_proxy_header(self, *, stream: bool) -> None:
+        """Send the PROXY header: on a stream at once, otherwise in front of the first datagram.
 
-        Some servers reject ``UNKNOWN``, so that a check names its own address like that of a client (proxy-protocol.txt, 2.1).
+        It names the probe's own address as the client, because some servers reject ``UNKNOWN`` (proxy-protocol.txt, 2.1).
         """
         assert self._sock is not None
         check: NetworkCheck = self.exchange.check
         address, port = self._sock.getsockname()[:2]
-        own = Endpoint(address.partition("%")[0], port)  # a link-local address comes with its interface: fe80::1%eth0
-        self._unsent = header(check.proxy_protocol, own, check.connect, stream=stream)
+        local = Endpoint(address.partition("%")[0], port)  # a link-local address comes with its interface: fe80::1%eth0
+        self._unsent = header(check.proxy_protocol, local, check.connect, stream=stream)
         if stream:
             self._send(b"")
 
@@ -150,24 +145,23 @@ class Conversation(Generic[K]):
         self.has_more = len(data) == READ_SIZE
         if self._tls is not None:
             return self._receive_encrypted(data)
-        if not data and stream:  # an empty datagram is an answer
-            return self._take(self.exchange.closed())
-        return self._take(self.exchange.received(data))
+        if not data and stream:  # an empty datagram is a reply, not the end
+            return self._advance(self.exchange.closed())
+        return self._advance(self.exchange.received(data))
 
     def _receive_encrypted(self, data: bytes) -> Outcome:
         assert self._tls is not None
         self._tls.feed(data)
         if not self._tls.ready:
             return self._shake_hands()
-        while text := self._tls.read():  # until nothing is left: epoll does not know of bytes that TLS holds back
-            outcome = self._take(self.exchange.received(text))
+        while plaintext := self._tls.read():  # read everything: epoll does not see the bytes that TLS has buffered
+            outcome = self._advance(self.exchange.received(plaintext))
             if outcome is not None:
                 return outcome
         if self._tls.ended:
-            return self._take(self.exchange.closed())
-        self._send(
-            b""
-        )  # up to TLS 1.2 a server may ask for another handshake before it answers, and waits for this side to begin
+            return self._advance(self.exchange.closed())
+        # Up to TLS 1.2 a server may request a renegotiation before it replies, and then waits for our side of the handshake.
+        self._send(b"")
         return None
 
     def _shake_hands(self) -> Outcome:
@@ -176,12 +170,13 @@ class Conversation(Generic[K]):
         self._send(b"")
         if not ready:
             return None
-        shown = self._tls.certificate
-        if self.certificate is None or (shown is not None and shown.ends_at < self.certificate.ends_at):
-            self.certificate = shown
-        return self._take(self.exchange.opened())
+        certificate = self._tls.certificate
+        if self.certificate is None or (certificate is not None and certificate.ends_at < self.certificate.ends_at):
+            self.certificate = certificate
+        return self._advance(self.exchange.opened())
 
-    def _take(self, step: Step) -> Outcome:
+    def _advance(self, step: Step) -> Outcome:
+        """Send the bytes that the exchange has returned, or pass its outcome on."""
         if not isinstance(step, bytes):
             return step
         if step:
@@ -189,7 +184,7 @@ class Conversation(Generic[K]):
         return None
 
     def _send(self, data: bytes) -> None:
-        """Send ``data`` after what waits; without any, what waits and what TLS itself has to say."""
+        """Queue ``data`` and send as much as possible. Without data, this flushes the queue and pending TLS records."""
         assert self._sock is not None
         if self._tls is not None:
             data = self._tls.write(data)
@@ -208,7 +203,7 @@ _STREAM, _DATAGRAM = socket.SOCK_STREAM | socket.SOCK_NONBLOCK, socket.SOCK_DGRA
 
 
 def _socket(opening: Opening, ipv6: bool) -> socket.SocketType:
-    """Open a socket, of the plain type below ``socket.socket``: there are thousands in a second."""
+    """Open a socket of the C type, without the Python wrapper ``socket.socket``: there are thousands a second."""
     family = socket.AF_INET6 if ipv6 else socket.AF_INET
     if opening.transport is Transport.DATAGRAM:
         return socket.SocketType(family, _DATAGRAM)
@@ -216,20 +211,20 @@ def _socket(opening: Opening, ipv6: bool) -> socket.SocketType:
         return socket.SocketType(family, _DATAGRAM, socket.IPPROTO_ICMPV6 if ipv6 else socket.IPPROTO_ICMP)
     sock = socket.SocketType(family, _STREAM)
     if not opening.server_first:
-        # The request, or the FIN, acknowledges the server's SYN too: a packet less. A server that is to speak first would not
-        # know for 0.2 s that the connection is open (TCP_DELACK_MAX).
+        # Delay the handshake's last ACK, so that the request or the FIN carries it: one packet less. Not if the server speaks
+        # first, because it would learn of the connection 0.2 s late (TCP_DELACK_MAX).
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)
     return sock
 
 
 _LOCAL: Final = (errno.ENETUNREACH, errno.ENETDOWN, errno.EADDRNOTAVAIL)
-"""Errors of a node without an address, a route or a link."""
+"""Errors that mean that this node lacks an address, a route or a link: the server is not to blame."""
 _UNREACHABLE: Final = (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.ENETDOWN, errno.EHOSTDOWN)
 
 
 def failed(error: OSError) -> Result:
     """Return the result of a connection that failed."""
-    match error:  # Python makes the subclass that belongs to the number: OSError(ECONNREFUSED, …) is a ConnectionRefusedError
+    match error:  # Python picks the subclass by the number: OSError(ECONNREFUSED, …) is a ConnectionRefusedError
         case ConnectionRefusedError():
             return Result(Failure.REFUSED)
         case ssl.SSLCertVerificationError():

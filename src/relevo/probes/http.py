@@ -1,6 +1,7 @@
-"""HTTP_GET and SSL_GET: pages answer with the declared status, and have the declared digest or text.
+"""The checks HTTP_GET and SSL_GET: fetch each ``url``, and compare its status, MD5 digest or text with the configuration.
 
-The status is read as leniently as keepalived reads it. If a body is to be hashed or searched, h11 reads what is valid HTTP.
+If only the status counts, ``_LenientReader`` parses the response, as tolerantly as keepalived. If the body counts,
+``_StrictReader`` decodes it with h11, and the lenient reader takes over when h11 rejects the headers.
 
     ─▶ GET /alive HTTP/1.0
        Host: www.example.com
@@ -31,20 +32,20 @@ from relevo.octets import bytes_of
 from relevo.probes.exchange import READ_SIZE, Exchange, Opening, Step, exchange_for
 
 MAX_HEADERS: Final = 65_536
-"""Longest status line and headers in bytes: eight times the limit of Apache."""
+"""The longest status line and headers in bytes: eight times the limit of Apache."""
 MAX_BODY: Final = 64 << 20
-"""Longest body in bytes that is hashed. A page for a health check is small."""
+"""The longest body in bytes that is hashed. A page for a health check is small."""
 MAX_SEARCHED: Final = 1 << 20
-"""Bytes at the beginning of a body that are kept and searched."""
+"""Bytes at the beginning of a body that are kept for ``regex``."""
 _STATUS_LINE = re.compile(rb"\A(?:HTTP/\d(?:\.\d)?|ICY) +(\d{3})(?!\d)")
-"""``ICY`` is what SHOUTcast servers say; keepalived reads the status after the first blank, whatever is before it."""
+"""SHOUTcast servers send ``ICY``. keepalived accepts that, as it ignores everything before the first blank."""
 _INTERIM = re.compile(rb"\AHTTP/\d\.\d 1(?!01)\d\d(?!\d)")
-"""Statuses that another one follows; with 101 the server speaks another protocol."""
+"""A 1xx status, which the final response follows. 101 is final: the server switches to another protocol."""
 _END_OF_HEAD = re.compile(rb"\r?\n\r?\n")
 
 
 class Page(msgspec.Struct):
-    """Status of an answer, and of its body the MD5 and the beginning, if that was read."""
+    """A response: its status and, if the body was read, the body's MD5 digest and its first ``MAX_SEARCHED`` bytes."""
 
     status: int
     digest: str = ""
@@ -52,7 +53,7 @@ class Page(msgspec.Struct):
 
 
 class BadResponse(Exception):
-    """The answer cannot be used; ``result`` is that of the check."""
+    """The response is malformed or too large; ``result`` is the failed result of the check."""
 
     def __init__(self, failure: Failure, detail: str) -> None:
         super().__init__(detail)
@@ -61,7 +62,7 @@ class BadResponse(Exception):
 
 @exchange_for(HttpCheck)
 class HttpExchange(Exchange[HttpCheck]):
-    """Asks for page ``number`` of a check, by a connection of its own; the exchange for the next page follows if it is right."""
+    """Fetches URL ``number`` of a check on a connection of its own. If that passes, the exchange for the next URL follows."""
 
     def __init__(self, check: HttpCheck, number: int = 0) -> None:
         super().__init__(check)
@@ -69,30 +70,32 @@ class HttpExchange(Exchange[HttpCheck]):
         self._url = check.urls[number]
         self._host = self._url.virtualhost or check.virtualhost
         self.page: Page | None = None
-        """The page, once it is there."""
+        """The response, once it is complete."""
         reads_body = bool(self._url.digest or self._url.regex)
-        self._answer: _Valid | _Lenient = _Valid(_Body(keeps=bool(self._url.regex))) if reads_body else _Lenient(None)
+        self._reader: _StrictReader | _LenientReader = (
+            _StrictReader(_Body(keeps=bool(self._url.regex))) if reads_body else _LenientReader(None)
+        )
 
     @property
     def opening(self) -> Opening:
-        """Return the socket, and the name in the handshake."""
+        """Whether to use TLS, and with which server name."""
         check = self.check
         if not check.tls:
             return self.plain
-        # keepalived sends a name with `enable_sni` only. Who verifies a certificate needs the name anyway.
+        # keepalived sends the name only with `enable_sni`. Verifying a certificate needs the name in any case.
         name = (check.sni_name or _name_of(self._host)) if check.verify or check.enable_sni else ""
         return Opening(tls=True, server_name=name, verify=check.verify)
 
     def opened(self) -> Step:
-        """Ask for the page."""
+        """Return the request."""
         return _request(self.check, self._url, self._host)
 
     def received(self, data: bytes) -> Step:
-        """Take a part of the answer, or its end: no bytes."""
+        """Process the next bytes of the response; empty bytes mean its end."""
         try:
             self.page = self._read(data)
-        except BadResponse as bad:
-            return bad.result
+        except BadResponse as error:
+            return error.result
         if self.page is None:
             return b""
         verdict = judge(self._url, self.page)
@@ -101,22 +104,25 @@ class HttpExchange(Exchange[HttpCheck]):
         return verdict
 
     def closed(self) -> Step:
-        """Take the end of the answer."""
+        """Process the end of the connection."""
         return self.received(b"")
 
     def _read(self, data: bytes) -> Page | None:
-        page = self._answer.feed(data)
-        if isinstance(self._answer, _Lenient) or not self._answer.invalid:
+        page = self._reader.feed(data)
+        if isinstance(self._reader, _LenientReader) or not self._reader.invalid:
             return page
-        # h11 refuses all of an answer for one odd header. keepalived reads none but Content-Length: who passes there passes here.
-        seen = bytes(self._answer.seen)
-        self._answer = _Lenient(self._answer.body)
-        page = self._answer.feed(seen)
-        return self._answer.feed(b"") if page is None and not data else page  # what was seen does not have the end
+        # h11 rejects a whole response for one malformed header. keepalived does not, and a server that passes there must pass
+        # here.
+        seen = bytes(self._reader.seen)
+        self._reader = _LenientReader(self._reader.body)
+        page = self._reader.feed(seen)
+        if page is None and not data:  # the connection has ended, which the new reader has yet to learn
+            return self._reader.feed(b"")
+        return page
 
 
 def _name_of(host: str) -> str:
-    """Return the name or address in a Host header, as certificates have it: without port, brackets and final dot."""
+    """Return the host of a Host header as a certificate names it: without port, brackets and final dot."""
     try:
         return (urlsplit(f"//{host}").hostname or "").removesuffix(".")
     except ValueError:
@@ -124,7 +130,7 @@ def _name_of(host: str) -> str:
 
 
 def judge(url: Url, page: Page) -> Result:
-    """Compare a page with its declaration. Without status codes or a digest, those of ``SUCCESS`` pass."""
+    """Compare a response with its ``url`` block. With neither status codes nor a digest there, ``SUCCESS`` passes."""
     ranges = url.status_codes or (() if url.digest else (SUCCESS,))
     if ranges and not any(low <= page.status <= high for low, high in ranges):
         declared = " ".join(str(low) if low == high else f"{low}-{high}" for low, high in ranges)
@@ -137,7 +143,7 @@ def judge(url: Url, page: Page) -> Result:
 
 
 def _search(url: Url, beginning: bytes) -> str:
-    """Return what is wrong with the text of a page; an empty string if nothing is."""
+    """Apply ``regex`` to a body; return why the check fails, or an empty string."""
     try:
         offset = pcre.pattern(url.regex, url.regex_options).search(beginning, url.regex_min_offset)
     except HostError as error:
@@ -165,7 +171,7 @@ def _host_header(target: Endpoint, tls: bool) -> str:
 
 
 class _Body:
-    """Hashes a body piece by piece, up to ``MAX_BODY``, and ``keeps`` its beginning."""
+    """Hashes a body piece by piece, up to ``MAX_BODY``. With ``keeps``, it also stores the beginning."""
 
     def __init__(self, *, keeps: bool) -> None:
         self._md5 = hashlib.md5(usedforsecurity=False)  # else a system in FIPS mode refuses it
@@ -182,16 +188,16 @@ class _Body:
             self._kept += data[: MAX_SEARCHED - len(self._kept)]
 
     def complete(self, status: int) -> Page:
-        """Return the page of this body."""
+        """Return the finished response."""
         return Page(status, self._md5.hexdigest(), bytes(self._kept or b""))
 
 
 _REQUEST: Final = h11.Request(method="GET", target="/", headers=[("Host", "probe")])
-"""What h11 believes to have sent: the length of an answer depends on the method (RFC 9112 §6.3)."""
+"""A stand-in for our request, which h11 must have seen: the length of a response depends on the method (RFC 9112 §6.3)."""
 
 
-class _Valid:
-    """Reads an answer that is HTTP. If it turns out not to be before its body, it is ``invalid``, and ``seen`` is all of it."""
+class _StrictReader:
+    """Parses valid HTTP with h11. If the headers are malformed it sets ``invalid``, and ``seen`` has all bytes so far."""
 
     def __init__(self, body: _Body) -> None:
         self.body = body
@@ -203,10 +209,10 @@ class _Valid:
         self._connection.send(h11.EndOfMessage())
 
     def feed(self, data: bytes) -> Page | None:
-        """Take a part of the answer, or its end; return the page when it is complete. ``BadResponse`` if there is none."""
+        """Process the next bytes, empty at the end; return the response once it is complete, or raise ``BadResponse``."""
         if not self._status:
             self.seen += data
-            if len(self.seen) > MAX_HEADERS + READ_SIZE:  # h11 limits each of the interim answers, not how many there are
+            if len(self.seen) > MAX_HEADERS + READ_SIZE:  # h11 limits the size of each interim response, but not their number
                 raise BadResponse(Failure.TOO_LARGE, f"more than {MAX_HEADERS} bytes of headers")
         try:
             self._connection.receive_data(data)
@@ -221,7 +227,7 @@ class _Valid:
         return None
 
     def _take(self, event: object) -> Page | None:
-        match event:  # an InformationalResponse is passed over: another answer follows
+        match event:  # an InformationalResponse is skipped: the final response follows
             case h11.Response(status_code=status):
                 self._status = status
             case h11.Data(data=data):
@@ -231,8 +237,8 @@ class _Valid:
         return None
 
 
-class _Lenient:
-    """Reads any answer with a status line; the body follows the first empty line. Without one to read the status is enough."""
+class _LenientReader:
+    """Parses anything with a status line; the body is all after the first empty line. Without a ``body`` it stops there."""
 
     def __init__(self, body: _Body | None) -> None:
         self._body = body
@@ -241,7 +247,7 @@ class _Lenient:
         self._status = 0
 
     def feed(self, data: bytes) -> Page | None:
-        """Take a part of the answer, or its end; return the page when it is complete. ``BadResponse`` if there is none."""
+        """Process the next bytes, empty at the end; return the response once it is complete, or raise ``BadResponse``."""
         if not self._status:
             self._head += data
             end = self._find_end()
@@ -266,9 +272,9 @@ class _Lenient:
         return int(match[1])
 
     def _find_end(self) -> re.Match[bytes] | None:
-        """Return the end of the headers; an interim answer before them is passed over (RFC 9110 §15.2)."""
+        """Return the empty line that ends the headers, after dropping any interim responses (RFC 9110 §15.2)."""
         while (end := _END_OF_HEAD.search(self._head, self._searched)) is not None and _INTERIM.match(self._head):
             del self._head[: end.end()]
             self._searched = 0
-        self._searched = max(0, len(self._head) - 3)  # the end may have begun: it has up to four bytes
+        self._searched = max(0, len(self._head) - 3)  # three of its four bytes may have arrived already
         return end

@@ -1,7 +1,12 @@
-"""``real_server`` blocks → the servers of a pool, with settings inherited from their service.
+"""Builds the real servers of a virtual server, and their checks, from ``real_server`` blocks.
 
-Ten thousand servers of a service differ in their addresses alone. What they have in common is therefore worked out once:
-``_Usual`` has what a server gets that says nothing, and its ``plain`` server is copied for each further one of that kind.
+    real_server 10.0.0.1 80 {
+        weight 2
+        TCP_CHECK { }
+    }
+
+A service may have ten thousand servers that differ in little but their addresses. So the first plain server of a service is built
+in full, and the others are copies of it (``_Defaults.plain``). Checks with equal settings are copied likewise.
 """
 
 from __future__ import annotations
@@ -32,30 +37,30 @@ from relevo.model import Check, Endpoint, Forwarding, RealServer
 from relevo.model.checks import NEVER, AgentCheck, CheckTiming, DnsCheck, HttpCheck, NetworkCheck, SmtpCheck, TcpCheck, UdpCheck
 from relevo.model.discovery import ANY
 
-_AS_ASKED: Final = (Forwarding.DR, Forwarding.TUN)
-"""How servers are reached that see the address and port that the client asked: its packet arrives unchanged."""
-_FEW: Final = frozenset(("endpoint", WEIGHT.key, CHECKS))
-"""What most servers say of themselves."""
+_KEEPS_PORT: Final = (Forwarding.DR, Forwarding.TUN)
+"""The forwarding methods that cannot change the port: the server gets the client's packet as it is."""
+_PLAIN_KEYS: Final = frozenset(("endpoint", WEIGHT.key, CHECKS))
+"""The settings of a plain server, which are all that most ``real_server`` blocks have."""
 _STREAMS: Final = (TcpCheck, HttpCheck, SmtpCheck, AgentCheck)
 _DATAGRAMS: Final = (UdpCheck, DnsCheck)
-"""The checks that ask as clients of TCP and of UDP do."""
+"""The checks over TCP, and those over UDP."""
 
 
-def real_servers(fields: Fields, service: Endpoint, asked: Set[int]) -> tuple[RealServer, ...]:
-    """Return the servers of a service: of one IP version but for tunnels, and none twice.
+def real_servers(fields: Fields, service: Endpoint, client_ports: Set[int]) -> tuple[RealServer, ...]:
+    """Return the real servers of a service. Duplicates, and servers of another IP version without a tunnel, are refused.
 
-    ``asked`` are the ports that clients ask for, as far as the service names them: a firewall mark names none.
+    ``client_ports`` are the ports of the service's addresses; a firewall-mark service has none.
     """
     servers: dict[Endpoint, RealServer] = {}
     blocks: list[Fields] = fields.given(REAL_SERVERS, [])
     above = fields.above.with_block(fields)
-    usual = _Usual.of(fields, service, asked)
+    defaults = _Defaults.of(fields, service, client_ports)
     ipv6 = ":" in service.address
     for block in blocks:
-        if endpoint_of(block).address == ANY.address:
+        if endpoint_of(block).address == ANY.address:  # ``real_server *`` is the template for ``discovered``
             continue
         block.above = above
-        server = _server(block, fields, service, usual)
+        server = _server(block, fields, service, defaults)
         block.above = NO_BLOCKS  # a cycle would keep the whole tree in memory
         if (":" in server.endpoint.address) != ipv6 and server.forwarding is not Forwarding.TUN:
             message = f"{server.endpoint} and the virtual server are of different IP versions: left out"
@@ -66,8 +71,8 @@ def real_servers(fields: Fields, service: Endpoint, asked: Set[int]) -> tuple[Re
     return tuple(servers.values())
 
 
-def discovered(fields: Fields, service: Endpoint, asked: Set[int]) -> RealServer:
-    """Return what discovered servers are made of: the last ``real_server *``, else one with the settings of the service."""
+def discovered(fields: Fields, service: Endpoint, client_ports: Set[int]) -> RealServer:
+    """Return the template for discovered servers: the last ``real_server *``, else a server with the service's settings."""
     blocks: list[Fields] = [block for block in fields.given(REAL_SERVERS, []) if endpoint_of(block).address == ANY.address]
     if not blocks:
         method = fields.effective(KIND)
@@ -75,50 +80,54 @@ def discovered(fields: Fields, service: Endpoint, asked: Set[int]) -> RealServer
         return RealServer(endpoint=ANY, weight=weight, forwarding=method.forwarding, tunnel=method.tunnel)
     template, declared = blocks[-1], endpoint_of(blocks[-1])
     template["endpoint"], template.above = ANY, fields.above.with_block(fields)  # checks go to the port of each server
-    server = _server(template, fields, service, _Usual.of(fields, service, asked))
+    server = _server(template, fields, service, _Defaults.of(fields, service, client_ports))
     template.above = NO_BLOCKS
     return msgspec.structs.replace(server, endpoint=declared)
 
 
 def inherited_port(fields: Fields, service: Endpoint) -> int:
-    """Return the port of a server that names none. A group's servers have that of the address that the client asked."""
+    """Return the port of a server that names none. For a ``group`` it is 0: each packet keeps its port."""
     return 0 if "group" in fields else service.port
 
 
-class _Usual(msgspec.Struct):
-    """What the servers of a service have that say nothing else."""
+class _Defaults(msgspec.Struct):
+    """The settings that the servers of a service have unless they set their own."""
 
     method: Method
     weight: int
     slow_start_s: float
     port: int
-    as_asked: bool
-    asked: Set[int]
-    """The ports that clients ask for."""
+    keeps_port: bool
+    client_ports: Set[int]
     plain: RealServer | None = None
-    """A server that says no more than ``_FEW``, and of which there was nothing to report."""
+    """A server that has only ``_PLAIN_KEYS`` and caused no finding: the original for further plain servers."""
 
     @classmethod
-    def of(cls, service: Fields, endpoint: Endpoint, asked: Set[int]) -> _Usual:
-        """Return what ``service`` says, or what its servers have by default."""
+    def of(cls, service: Fields, endpoint: Endpoint, client_ports: Set[int]) -> _Defaults:
+        """Read the settings from the ``virtual_server`` block, or take the language's defaults."""
         method = service.effective(KIND)
         weight = service.given(WEIGHT, default_of(REAL_SERVER, WEIGHT))
         slow_start_s = service.given(SLOW_START, default_of(REAL_SERVER, SLOW_START))
-        return cls(method, weight, slow_start_s, inherited_port(service, endpoint), method.forwarding in _AS_ASKED, asked)
+        return cls(
+            method, weight, slow_start_s, inherited_port(service, endpoint), method.forwarding in _KEEPS_PORT, client_ports
+        )
 
 
-def _server(fields: Fields, outer: Fields, service: Endpoint, usual: _Usual) -> RealServer:
+def _server(fields: Fields, outer: Fields, service: Endpoint, defaults: _Defaults) -> RealServer:
+    """Build one server from its block. ``outer`` is the block of its service."""
     declared = endpoint_of(fields)
-    # A server of another port is not plain where forwarding keeps the port: there is a warning about each.
-    is_plain = fields.keys() <= _FEW and bool(declared.port) and (declared.port == usual.port or not usual.as_asked)
-    if is_plain and usual.plain is not None:
-        weight, own_checks = fields.get(WEIGHT.key, usual.weight), checks(fields, declared, declared.port)
-        return msgspec.structs.replace(usual.plain, endpoint=declared, weight=weight, checks=own_checks)
-    method = fields.given(METHOD, usual.method)
-    endpoint = _reached_at(fields, declared, method, usual)
+    # With DR or TUN, a server with another port than the service's gets a warning, so it cannot be a copy.
+    is_plain = (
+        fields.keys() <= _PLAIN_KEYS and bool(declared.port) and (declared.port == defaults.port or not defaults.keeps_port)
+    )
+    if is_plain and defaults.plain is not None:
+        weight, own_checks = fields.get(WEIGHT.key, defaults.weight), checks(fields, declared, declared.port)
+        return msgspec.structs.replace(defaults.plain, endpoint=declared, weight=weight, checks=own_checks)
+    method = fields.given(METHOD, defaults.method)
+    endpoint = _forwarded_to(fields, declared, method, defaults)
     server = fields.into(
         RealServer,
-        slow_start_s=_slow_start(fields, usual),
+        slow_start_s=_slow_start(fields, defaults),
         endpoint=endpoint,
         forwarding=method.forwarding,
         tunnel=method.tunnel,
@@ -126,50 +135,50 @@ def _server(fields: Fields, outer: Fields, service: Endpoint, usual: _Usual) -> 
         **_thresholds(fields),
     )
     if not server.proxy_protocol:
-        if is_plain and not usual.slow_start_s:
-            usual.plain = server
+        if is_plain and not defaults.slow_start_s:
+            defaults.plain = server
         return server
-    alike = _STREAMS if outer.effective(PROTOCOL) == "TCP" else _DATAGRAMS
-    return _introduced(server, Endpoint(declared.address, endpoint.port or service.port), alike)
+    kinds = _STREAMS if outer.effective(PROTOCOL) == "TCP" else _DATAGRAMS
+    return _with_proxy_header(server, Endpoint(declared.address, endpoint.port or service.port), kinds)
 
 
-def _reached_at(fields: Fields, declared: Endpoint, method: Method, usual: _Usual) -> Endpoint:
-    """Return where packets for a server go: with DR and TUN to the port that the client asked, as IPVS has it."""
-    as_asked = method.forwarding in _AS_ASKED
-    if as_asked and declared.port and usual.asked - {declared.port}:
-        message = f"{method.forwarding} cannot change the port: {usual.port or 'that of the packet'} is used"
+def _forwarded_to(fields: Fields, declared: Endpoint, method: Method, defaults: _Defaults) -> Endpoint:
+    """Return the destination of a server's packets. With DR and TUN that is always the service's port, as in IPVS."""
+    keeps_port = method.forwarding in _KEEPS_PORT
+    if keeps_port and declared.port and defaults.client_ports - {declared.port}:
+        message = f"{method.forwarding} cannot change the port: {defaults.port or 'that of the packet'} is used"
         message += f"; checks go to {declared.port}" if fields.get(CHECKS) else ""
         fields.report(Severity.WARNING, "", message, "write the port of the virtual server")
-    return Endpoint(declared.address, usual.port) if as_asked or not declared.port else declared
+    return Endpoint(declared.address, defaults.port) if keeps_port or not declared.port else declared
 
 
 def _thresholds(fields: Fields) -> dict[str, int]:
-    """Return no thresholds at all if those of a server contradict each other, else leave them as they are."""
-    if LTHRESHOLD.key not in fields or not fields[LTHRESHOLD.key] > fields.effective(UTHRESHOLD) > 0:
+    """Return overrides that clear both thresholds if they contradict each other; otherwise no overrides."""
+    if LTHRESHOLD.key not in fields or not 0 < fields.effective(UTHRESHOLD) < fields[LTHRESHOLD.key]:
         return {}
     fields.report(Severity.ERROR, LTHRESHOLD.key, "lthreshold is above uthreshold: both are ignored")
     return {"upper_threshold": 0, "lower_threshold": 0}
 
 
-def _slow_start(fields: Fields, usual: _Usual) -> float:
-    slow_start_s = fields.given(SLOW_START, usual.slow_start_s)
-    if not slow_start_s or fields.given(WEIGHT, usual.weight) != 1:
+def _slow_start(fields: Fields, defaults: _Defaults) -> float:
+    slow_start_s = fields.given(SLOW_START, defaults.slow_start_s)
+    if not slow_start_s or fields.given(WEIGHT, defaults.weight) != 1:
         return slow_start_s
-    # Weights are whole numbers: between none and 1 there is nothing to grow through.
+    # Weights are integers: there is no step between 0 and 1.
     message = "slow_start needs a weight above 1: this server comes with its full weight at once"
     fields.report(Severity.WARNING, SLOW_START.key, message, "write weight 100 in every server of the service")
     return 0.0
 
 
-def _introduced(server: RealServer, served: Endpoint, alike: tuple[type[NetworkCheck], ...]) -> RealServer:
-    """Have checks that ask as clients do begin with the PROXY header: a server refuses who sends none where it is ``served``."""
-    changed = tuple(
-        msgspec.structs.replace(check, proxy_protocol=server.proxy_protocol)
-        if isinstance(check, alike) and check.connect in (served, Endpoint(served.address, 0))
-        else check
-        for check in server.checks
-    )
-    return msgspec.structs.replace(server, checks=changed)
+def _with_proxy_header(server: RealServer, served: Endpoint, kinds: tuple[type[NetworkCheck], ...]) -> RealServer:
+    """Make the checks of the ``served`` port send the PROXY header too: the server refuses a connection without it."""
+    adapted: list[Check] = []
+    for check in server.checks:
+        if isinstance(check, kinds) and check.connect in (served, Endpoint(served.address, 0)):
+            adapted.append(msgspec.structs.replace(check, proxy_protocol=server.proxy_protocol))
+        else:
+            adapted.append(check)
+    return msgspec.structs.replace(server, checks=tuple(adapted))
 
 
 # -- checks ------------------------------------------------------------------------------------------------------------
@@ -178,8 +187,7 @@ def _introduced(server: RealServer, served: Endpoint, alike: tuple[type[NetworkC
 def checks(server: Fields, declared: Endpoint, inherited_port: int) -> tuple[Check, ...]:
     """Return the checks of a real server.
 
-    They go to the port that the server declares, also where forwarding keeps the service's (DR, TUN); a server without one is
-    checked at ``inherited_port``.
+    They go to the port that the server declares, even with DR and TUN. A server without a port is checked at ``inherited_port``.
     """
     blocks = server.get(CHECKS)
     if not blocks:
@@ -190,7 +198,7 @@ def checks(server: Fields, declared: Endpoint, inherited_port: int) -> tuple[Che
         fields.above = above
         check = _check(fields, declared, inherited_port)
         fields.above = NO_BLOCKS  # a cycle would keep the whole tree in memory
-        if isinstance(check, list):  # an old SMTP_CHECK has one for each ``host``
+        if isinstance(check, list):  # an old-style SMTP_CHECK yields a check for each ``host``
             checks += check
         elif check is not None:
             checks.append(check)
@@ -203,20 +211,21 @@ def _check(fields: Fields, declared: Endpoint, inherited_port: int) -> Check | l
     if kind.over_network:
         connect = connect_to(fields, kind.name, declared, inherited_port)
         bind = bind_to(fields, connect)
-    # Below the same blocks, checks with the same settings differ in nothing but where they connect to.
-    known, settings = fields.above.checks, (kind.name, *fields.items()) if kind.alike and bind is None else None
-    alike: Check | None = known.get(settings)
-    if alike is not None:
-        return msgspec.structs.replace(alike, connect=connect)
+    # Below the same blocks, checks with the same settings differ only in their destination: copy the first one.
+    cache = fields.above.checks
+    settings = (kind.name, *fields.items()) if kind.alike and bind is None else None
+    original: Check | None = cache.get(settings)
+    if original is not None:
+        return msgspec.structs.replace(original, connect=connect)
     timing = fields.shared(CheckTiming, _timing) if CheckTiming in fields.block.models else NEVER
     check = kind.build(fields, Common(timing, connect, bind, declared, inherited_port))
     if settings is not None:
-        known[settings] = check
+        cache[settings] = check
     return check
 
 
 def _timing(values: dict[str, Any]) -> CheckTiming:
-    """Make the times of a check; those that nothing says are those of its interval, as in keepalived."""
+    """Build the timing of a check. As in keepalived, the warm-up and the retry delay default to ``delay_loop``."""
     values.setdefault(WARMUP.target, values["delay_loop_s"])
     values.setdefault("delay_before_retry_s", values["delay_loop_s"])
     return CheckTiming(**values)

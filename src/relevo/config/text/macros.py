@@ -1,17 +1,17 @@
-"""Lines that select, define and repeat: ``@id``, ``$NAME=``, ``${NAME}``, ``~SEQ`` and ``~LST`` (keepalived.conf(5)).
+"""Expands the macros of keepalived.conf(5): conditional lines (``@id``), definitions (``$NAME=``), and loops (``~SEQ``, ``~LST``).
 
-One written line becomes none, one or many::
+``Expander.expand`` turns one line of the file into any number of lines::
 
     $SERVER=real_server 10.0.0.$N 80 { \\
         TCP_CHECK { \\
         } \\
     }
-    @lb1 priority 150                  counts on the node lb1 alone
-    ~SEQ(N, 1, 9) $SERVER              makes nine servers, of four lines each
+    @lb1 priority 150                  only on the node lb1
+    ~SEQ(N, 1, 9) $SERVER              nine servers, of four lines each
 
-A definition is replaced where it is used, again and again until nothing is left to replace; a name that is not defined stays as
-it is. A definition may have several lines: at the end of a line it stands for the first of them, and the others follow.
-Everything that could go on for ever has a limit, because a definition may contain itself.
+Substitution is repeated until no defined name is left; an undefined name stays as it is. A definition of several lines can be
+used only at the end of a line: its first line is substituted, and the others follow. A definition may refer to itself, so every
+loop here has a limit.
 """
 
 from __future__ import annotations
@@ -29,79 +29,61 @@ from relevo.config.text.source import MAX_LINE_LENGTH, Line, located_words, with
 from relevo.octets import bytes_of, text_of
 
 MAX_REPLACED: Final = 1000
-"""Definitions replaced in one line: more are a definition that contains itself."""
+"""Substitutions in one line. More mean that a definition refers to itself."""
 MAX_SCANNED: Final = 16 * MAX_LINE_LENGTH
-"""Characters read again while the definitions of one line are replaced: a quarter of a million takes 20 ms."""
+"""Characters that the substitutions in one line may scan again: a quarter of a million takes 20 ms."""
 MAX_DEPTH: Final = 64
-"""Repetitions and lines of definitions within one another."""
+"""How deeply loops and multi-line definitions may nest."""
 MAX_LINES: Final = 1_000_000
-"""Lines that definitions and repetitions make of a configuration."""
+"""Lines that all macros of a configuration may generate."""
 MAX_STEPS: Final = 8
-"""Definitions that a finding names."""
+"""Definitions that a finding lists as the origin of a line."""
 
 SPECIAL: Final = re.compile(r"[$@~]")
-"""What a line has in it that this module looks at."""
+"""A line without these characters needs no expansion."""
 
 Draw = Callable[[int, int], int]
-"""``draw(low, high)`` returns a random number of that range."""
+"""``draw(low, high)`` returns a random number in that range."""
 
-# Patterns are compiled on first use: most files need none of them, and compiling them all takes longer than reading those files.
+# These are compiled on first use: most files need none of them, and compiling takes longer than reading such a file.
 _DEFINITION: Final = r"(?a)\$([A-Za-z_]\w*)=[ \t]*"
 _USE: Final = r"(?a)\$(?:\{([A-Za-z_]\w*)((?: +\w+)*) *\}|([A-Za-z_]\w*)(?=[ \t,)]|\Z))"
+"""``${NAME ARGUMENTS}`` as groups 1 and 2, or ``$NAME`` as group 3."""
 _SELECTED: Final = r"(?s)@(\^?)([^ \t]*)[ \t]+(.*)"
 _NAMED: Final = r"(?m)^[ \t]*instance[ \t]+([^\s{}#!\"]+)[ \t]*(?:[#!].*)?$"
 _SEED: Final = r"(?m)^[ \t]*random_seed[ \t]+([0-9]{1,10})"
 
 
 class Surroundings(msgspec.Struct, frozen=True):
-    """What a file can ask about the machine: nothing that a test or another machine could not say instead.
-
-    ``config_id`` selects ``@id`` lines; ``folder`` is that of the file, ``environment`` for ``${_ENV NAME}``. ``random`` makes
-    the source of ``${_RANDOM}`` of a seed, ``None`` for any. ``tables`` are the names of routing tables.
-    """
+    """The facts of a machine that a configuration can use. They are passed in, so that any machine can compile any file."""
 
     config_id: str = ""
+    """The id that ``@id`` lines are compared with."""
     folder: str = ""
+    """The folder of the configuration file."""
     instance: str = ""
     environment: Mapping[str, str] = {}
+    """The variables for ``${_ENV NAME}``."""
     tables: Mapping[str, int] = {}
+    """The numbers of routing tables by name."""
     random: Callable[[int | None], Draw] = lambda seed: lambda low, high: low
+    """Makes the generator for ``${_RANDOM}`` from ``random_seed``, which may be ``None``."""
 
 
 NOWHERE: Final = Surroundings()
-"""Surroundings without any name, for texts that are not a machine's."""
+"""Empty surroundings, for a text that belongs to no machine."""
 
 
 class Definition(msgspec.Struct, frozen=True):
-    """The lines that a name stands for, and where it is defined."""
+    """The lines that a name stands for, and the place of the definition. Predefined names and loop variables have no file."""
 
     lines: tuple[str, ...]
     file: str = ""
     number: int = 0
 
 
-class ExpandedLine(Line):
-    """A line that is not written as it is read; its words stand where the ``written`` ones do, if they are as many."""
-
-    written: str = ""
-
-    def place(self, word: int | None = None) -> Place:
-        """Place of word ``word`` in the written line; the whole line where the words do not correspond."""
-        written, read = located_words(self.written), located_words(self.text)
-        before = len(written) - len(read)  # @id
-        if word is not None and (before == 0 or (before > 0 and _texts(written)[before:] == _texts(read))) and written:
-            _, column, length = written[min(word + before, len(written) - 1)]
-            return Place(self.file, self.number, column, length, self.chain)
-        bare = self.written.strip()
-        return Place(self.file, self.number, self.written.find(bare) + 1, max(1, len(bare)), self.chain)
-
-
-def _texts(located: list[tuple[str, int, int]]) -> list[str]:
-    return [word for word, _, _ in located]
-
-
 class Expander:
-    """Expands lines one after the other; definitions hold from their line on, in all files."""
+    """Expands the lines of a configuration in order. A definition holds from its line on, also in included files."""
 
     def __init__(self, surroundings: Surroundings, findings: Findings) -> None:
         self._surroundings = surroundings
@@ -111,9 +93,9 @@ class Expander:
         self._draw: Draw | None = None
         self._seed: int | None = None
         self._instance = ""
-        self._made = 0  # lines that are not written
-        self._noted: set[str] = set()  # names of which it is said that they are not defined
-        self._stopped = False  # after a line that never ends: the others would not either
+        self._generated = 0  # lines, for ``MAX_LINES``
+        self._reported: set[str] = set()  # undefined names that already have a finding
+        self._stopped = False  # a limit was exceeded: all further lines are dropped
 
     @property
     def collecting(self) -> bool:
@@ -121,8 +103,8 @@ class Expander:
         return self._open is not None
 
     def see(self, text: str) -> None:
-        """Look for ``random_seed`` and ``instance`` in a file: they count before the lines that set them."""
-        # Most files have the word in ``vrrp_instance`` alone, and a pattern takes longer to compile than such a file to read.
+        """Scan a file for ``random_seed`` and ``instance`` beforehand: they also apply to the lines above them."""
+        # Most files have the word only in ``vrrp_instance``. Counting is cheaper than compiling the pattern.
         has_word = text.count("instance") > text.count("_instance")
         if not self._instance and has_word and (named := re.search(_NAMED, text)):
             self._instance = named[1]
@@ -130,7 +112,7 @@ class Expander:
             self._seed = int(seed[1])
 
     def expand(self, line: Line, folder: str) -> Iterator[Line]:
-        """Yield the lines that ``line`` stands for. ``folder`` is that of its file."""
+        """Yield the lines to which ``line`` expands. ``folder`` is that of its file."""
         text = without_comment(line.text)
         if self._open is not None:
             self._continue(text, line)
@@ -138,7 +120,7 @@ class Expander:
             yield from self._process(text, line, folder, line.chain, 0)
 
     def finish(self) -> None:
-        """End the definition that is being read, at the end of a file."""
+        """At the end of a file, end a multi-line definition that is still open."""
         if self._open is not None:
             self._close()
 
@@ -146,7 +128,7 @@ class Expander:
 
     def _define(self, name: str, value: str, line: Line) -> None:
         if not value.endswith("\\"):
-            self._keep(name, (value,), line)
+            self._store(name, (value,), line)
             return
         first = value[:-1].rstrip()
         self._open = (name, [first] if first else [], line)
@@ -154,11 +136,11 @@ class Expander:
     def _continue(self, text: str, line: Line) -> None:
         assert self._open is not None
         lines = self._open[1]
-        if not line.text.strip():  # a definition ends with an empty line too; one with only a comment does not end it
+        if not line.text.strip():  # an empty line ends the definition; a line with only a comment does not
             self._close()
         elif text.endswith("\\"):
-            part = text[:-1].rstrip()
-            lines.extend([part] if part else [])
+            if part := text[:-1].rstrip():
+                lines.append(part)
         elif text:
             lines.append(text)
             self._close()
@@ -167,15 +149,15 @@ class Expander:
         assert self._open is not None
         name, lines, line = self._open
         self._open = None
-        self._keep(name, tuple(lines) or ("",), line)
+        self._store(name, tuple(lines) or ("",), line)
 
-    def _keep(self, name: str, lines: tuple[str, ...], line: Line) -> None:
+    def _store(self, name: str, lines: tuple[str, ...], line: Line) -> None:
         self._defined[name] = Definition(lines, line.file, line.number)
-        if is_secret(name):  # the lines that use it do not look as if they had a secret
+        if is_secret(name):  # mask the value wherever it appears: a line that uses it does not look secret
             self._findings.secrets.update(filter(None, lines))
 
-    def _find(self, name: str, arguments: str, folder: str) -> Definition | None:
-        """Return what a name stands for, ``None`` if it is not defined. A definition comes before a predefined name."""
+    def _look_up(self, name: str, arguments: str, folder: str) -> Definition | None:
+        """Return the definition of a name; ``None`` if it has none. The user's definition overrides a predefined name."""
         defined = self._defined.get(name)
         words = arguments.split()
         if defined is not None:
@@ -205,20 +187,20 @@ class Expander:
     # -- lines -------------------------------------------------------------------------------------------------
 
     def _process(self, text: str, line: Line, folder: str, chain: tuple[Step, ...], depth: int) -> Iterator[Line]:
-        """Yield the lines that ``text`` stands for; ``line`` is the written one, ``chain`` how ``text`` came of it."""
+        """Yield the expansion of ``text``. It stems from the written ``line``, through the definitions in ``chain``."""
         if self._stopped:
             return
         if depth > MAX_DEPTH:
-            self._refuse(line, f"definitions and repetitions stand more than {MAX_DEPTH} deep in one another")
+            self._abort(line, f"definitions and repetitions stand more than {MAX_DEPTH} deep in one another")
             return
-        follow: list[tuple[str, tuple[Step, ...]]] = []  # further lines of definitions, to come after this one
+        follow: list[tuple[str, tuple[Step, ...]]] = []  # the remaining lines of multi-line definitions
         used: list[Definition] = []
         scanned = 0
-        # One use is replaced in each round. What stands for it may select, define or repeat in its turn: all is looked at again.
+        # Each round substitutes one name. The result may be a condition, a definition or a loop, so it is examined again.
         while True:
             scanned += len(text)
             if text.startswith("@"):
-                text = self._selected(text)
+                text = self._apply_conditions(text)
             if not text:
                 break
             if defined := re.match(_DEFINITION, text):
@@ -229,56 +211,59 @@ class Expander:
                 break
             use = self._next_use(text, folder)
             if use is None:
-                yield from self._made_line(line, text, chain, used)
+                yield from self._emit(line, text, chain, used)
                 break
             match, definition = use
             used.append(definition)
             if len(used) > MAX_REPLACED or len(text) > MAX_LINE_LENGTH or scanned > MAX_SCANNED:
-                self._refuse(line, f"the line does not come to an end: ${match[1] or match[3]} probably contains itself")
+                self._abort(line, f"the line does not come to an end: ${match[1] or match[3]} probably contains itself")
                 break
-            chain = self._step(chain, definition)
+            chain = self._extend_chain(chain, definition)
             text = without_comment(text[: match.start()] + definition.lines[0] + text[match.end() :])
-            follow[:0] = [(more, chain) for more in definition.lines[1:]]
-        for more, how in follow:
-            yield from self._process(more, line, folder, how, depth + 1)
+            follow[:0] = [(next_text, chain) for next_text in definition.lines[1:]]
+        for next_text, next_chain in follow:
+            yield from self._process(next_text, line, folder, next_chain, depth + 1)
 
-    def _selected(self, text: str) -> str:
-        """Return what follows ``@id`` or ``@^id`` if this node is meant, else nothing; the next ``@`` is looked at too."""
+    def _apply_conditions(self, text: str) -> str:
+        """Strip the leading ``@id`` and ``@^id`` conditions; return an empty string if one excludes this node."""
         while text.startswith("@"):
             match = re.match(_SELECTED, text)
             if match is None:
                 return ""
-            meant = bool(match[2]) and match[2] == self._surroundings.config_id
-            if meant is bool(match[1]):
+            negated, node, text = match.groups()
+            is_this_node = bool(node) and node == self._surroundings.config_id
+            if is_this_node == bool(negated):
                 return ""
-            text = match[3]
         return text
 
     def _next_use(self, text: str, folder: str) -> tuple[re.Match[str], Definition] | None:
-        """Return the first use of a definition in ``text``; one of several lines counts only at the end."""
-        for match in re.finditer(_USE, text) if "$" in text else ():
-            definition = self._find(match[1] or match[3], match[2] or "", folder)
+        """Return the first defined name in ``text``. A multi-line definition counts only at the end of the text."""
+        if "$" not in text:
+            return None
+        for match in re.finditer(_USE, text):
+            definition = self._look_up(match[1] or match[3], match[2] or "", folder)
             if definition is not None and (len(definition.lines) == 1 or match.end() == len(text)):
                 return match, definition
         return None
 
     @staticmethod
-    def _step(chain: tuple[Step, ...], definition: Definition) -> tuple[Step, ...]:
+    def _extend_chain(chain: tuple[Step, ...], definition: Definition) -> tuple[Step, ...]:
         step = Step(How.EXPANDED, definition.file, definition.number)
         if not definition.file or step in chain or sum(earlier.how is How.EXPANDED for earlier in chain) >= MAX_STEPS:
             return chain
         return (step, *chain)
 
-    def _made_line(self, line: Line, text: str, chain: tuple[Step, ...], used: list[Definition]) -> Iterator[Line]:
+    def _emit(self, line: Line, text: str, chain: tuple[Step, ...], used: list[Definition]) -> Iterator[Line]:
+        """Yield a fully expanded line, and register the secrets that the expansion has put into it."""
         if text == without_comment(line.text):
             self._note_undefined(line)
             yield line
             return
-        self._made += 1
-        if self._made > MAX_LINES:
-            self._refuse(line, f"definitions and repetitions make more than {MAX_LINES} lines")
+        self._generated += 1
+        if self._generated > MAX_LINES:
+            self._abort(line, f"definitions and repetitions make more than {MAX_LINES} lines")
         elif len(text) > MAX_LINE_LENGTH:
-            self._refuse(line, f"the line has {len(text)} characters after its definitions are replaced")
+            self._abort(line, f"the line has {len(text)} characters after its definitions are replaced")
         else:
             secret = text[secret_start(text) :]
             if secret:
@@ -291,26 +276,27 @@ class Expander:
             yield expanded
 
     def _note_undefined(self, line: Line) -> None:
-        """Note a name that is not defined, once; not in a line with a secret, of which it may be a part."""
-        for match in re.finditer(_USE, line.text.rstrip()) if "$" in line.text else ():
+        """Report each undefined name once. A line with a secret is skipped, because the name may be part of the secret."""
+        if "$" not in line.text:
+            return
+        for match in re.finditer(_USE, line.text.rstrip()):
             name = match[1] or match[3]
-            if name not in self._noted and secret_start(line.text) == len(line.text):
-                self._noted.add(name)
+            if name not in self._reported and secret_start(line.text) == len(line.text):
+                self._reported.add(name)
                 message = f"${name} is not defined: it is taken as it is written, as in keepalived"
                 place = line.place() if isinstance(line, ExpandedLine) else _place(line, match)
                 self._findings.add(Severity.NOTE, place, message, f"define it above: ${name}=…")
 
-    def _refuse(self, line: Line, why: str) -> None:
+    def _abort(self, line: Line, why: str) -> None:
         if not self._stopped:
             self._stopped = True
-            self._findings.add(
-                Severity.FATAL, line.place(), f"{why}: the rest is left out", "look at the definitions that it uses"
-            )
+            hint = "look at the definitions that it uses"
+            self._findings.add(Severity.FATAL, line.place(), f"{why}: the rest is left out", hint)
 
-    # -- repetitions -------------------------------------------------------------------------------------------
+    # -- loops -------------------------------------------------------------------------------------------------
 
     def _repeat(self, text: str, line: Line, folder: str, chain: tuple[Step, ...], depth: int) -> Iterator[Line]:
-        from relevo.config.text.repetitions import listed  # few files repeat lines
+        from relevo.config.text.repetitions import listed  # imported late: few files have loops
 
         repeated = self._sequence(text, folder) if text.startswith("~SEQ") else listed(text)
         if repeated is None:
@@ -328,7 +314,7 @@ class Expander:
             if self._stopped:
                 return
             for name, value in row:
-                self._defined[name] = Definition((value,))  # and stays so behind the repetition
+                self._defined[name] = Definition((value,))  # the variable keeps its last value after the loop
             yield from self._process(body, line, folder, chain, depth + 1)
 
     def _sequence(self, text: str, folder: str) -> tuple[Iterator[list[tuple[str, str]]], str] | None:
@@ -338,13 +324,37 @@ class Expander:
         if match is None:
             return None
         limits = match[3]
-        for _ in range(MAX_DEPTH):  # the numbers may be definitions, also of an outer repetition
+        for _ in range(MAX_DEPTH):  # the limits may use definitions, or the variable of an outer loop
             use = self._next_use(limits, folder)
-            if use is None or len(use[1].lines) > 1:
+            if use is None:
                 break
-            limits = limits[: use[0].start()] + use[1].lines[0] + limits[use[0].end() :]
+            name, definition = use
+            if len(definition.lines) > 1:
+                break
+            limits = limits[: name.start()] + definition.lines[0] + limits[name.end() :]
         rows = sequence(match[2], limits, hexadecimal=bool(match[1]), most=MAX_LINES + 1)
         return None if rows is None else (rows, text[match.end() :])
+
+
+class ExpandedLine(Line):
+    """A line after expansion. ``written`` is the line in the file, to which findings point."""
+
+    written: str = ""
+
+    def place(self, word: int | None = None) -> Place:
+        """Return the place of a word in the written line; of the whole line if the words cannot be matched up."""
+        written, expanded = located_words(self.written), located_words(self.text)
+        skipped = len(written) - len(expanded)  # the words of an @id prefix
+        words_match = skipped == 0 or (skipped > 0 and _texts(written)[skipped:] == _texts(expanded))
+        if word is not None and written and words_match:
+            _, column, length = written[min(word + skipped, len(written) - 1)]
+            return Place(self.file, self.number, column, length, self.chain)
+        bare = self.written.strip()
+        return Place(self.file, self.number, self.written.find(bare) + 1, max(1, len(bare)), self.chain)
+
+
+def _texts(located: list[tuple[str, int, int]]) -> list[str]:
+    return [word for word, _, _ in located]
 
 
 def _place(line: Line, match: re.Match[str]) -> Place:

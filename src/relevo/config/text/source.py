@@ -1,12 +1,12 @@
-"""Lines and words with their origin: a ``Line`` has its file and its includes, and positions of its words.
+"""Splits a line of a configuration into words, and finds the column of a word for a finding.
 
-Blanks separate words, double quotes group them, ``#`` and ``!`` begin comments, and braces are words of their own.
+    words('notify "/bin/a b" {  # why')  →  ["notify", Quoted("/bin/a b"), OPEN]
 
-The rules are keepalived's (keepalived.conf(5) and its parser): a quote also ends the word before it, single quotes have
-no meaning, ``\\#`` and ``\\!`` are the characters themselves. ``tree`` and the keywords interpret the words.
+The rules are those of keepalived's parser. Blanks separate words, and a brace is a word of its own. Double quotes group words,
+and also end the word before them; single quotes mean nothing. ``#`` and ``!`` begin a comment, unless a backslash precedes them.
 
-A configuration of 10 000 servers has 80 000 lines. Most of them have no quotes, no comments, and at most a brace at the end;
-``str.split`` splits those. ``Line.place`` computes the position of a word only for lines with a finding.
+A configuration of 10 000 servers has 80 000 lines, so speed matters. Most lines have no quotes, no comment, and at most a brace
+at the end: ``str.split`` handles these. Columns are computed only for the lines with a finding.
 """
 
 from __future__ import annotations
@@ -21,17 +21,17 @@ from relevo.config.text.place import Place, Step
 from relevo.octets import text_of
 
 MAX_LINE_LENGTH: Final = 16_384
-"""Characters in a line. keepalived refuses longer ones too; it keeps a hostile file from filling memory by findings."""
+"""Characters in a line. keepalived refuses longer lines too. The limit keeps a hostile file from filling memory with findings."""
 
 
 class Brace(str):
-    """An unquoted brace. ``"{"`` in quotes is an ordinary word with the same text: only type and identity tell them apart."""
+    """An unquoted brace. A quoted ``"{"`` is an ordinary word that compares equal to it, so test with ``is OPEN``."""
 
     __slots__ = ()
 
 
 class Quoted(str):
-    """A word in double quotes, without the quotes. Commands and expressions read it otherwise than a bare one."""
+    """A word that was in double quotes, without them. Commands and regular expressions treat it differently from a bare word."""
 
     __slots__ = ()
 
@@ -40,24 +40,24 @@ OPEN: Final = Brace("{")
 CLOSE: Final = Brace("}")
 
 _USUAL = re.compile(r"[\t\r %&'()*+,\-./0-9:;<=>?A-Z\[\]^_`a-z|]*(\{?)[\t\r ]*\Z")
-"""A line without quotes, comments, definitions and odd characters: four in five of the different lines of a large file."""
+"""A line without quotes, comments, macros or unusual characters: four in five of the distinct lines of a large file."""
 _PLAIN = re.compile(r'[^"#!\\{}]*\Z')
 """A line that ``str.split`` splits as keepalived does."""
-# "80{" is a word and a brace, and a quote ends the word before it. What is open at the end of a line ends there.
+# The tokens of any other line. "80{" is a word and a brace. A quote that is not closed ends with the line.
 _PART: Final = r"""(?xs)
       (?P<blank>\s+)
     | (?P<comment>[#!].*)
     | (?P<brace>[{}])
     | "(?P<quoted>[^"]*)(?P<closed>"?)
     | (?P<word>(?:\\[#!]|[^\s"#!{}])+)
-    """  # compiled on first use, as are those below
+    """  # compiled on first use, like the other patterns that are strings
 _ESCAPED: Final = r"\\([#!])"
 
 
 class Line(msgspec.Struct, eq=False, gc=False):
-    """One line of text as the tree reads it: after includes, and after expansions where there are any.
+    """One line as the parser gets it, after includes and macros.
 
-    ``text`` has its words; ``chain`` lists the includes and expansions that produced it, the nearest first.
+    ``chain`` lists the includes and definitions that have produced it, the nearest first.
     """
 
     file: str
@@ -66,52 +66,55 @@ class Line(msgspec.Struct, eq=False, gc=False):
     chain: tuple[Step, ...] = ()
 
     def place(self, word: int | None = None) -> Place:
-        """Place of word ``word`` (from 0); past the last one, where the line ends; without a number, the line as a whole."""
+        """Return the place of word number ``word``, from 0; beyond the last word, the end of the line; else the whole line."""
         if word is None:
             return Place(self.file, self.number, chain=self.chain)
-        spots = columns(self.text)
-        if word < len(spots):
-            return Place(self.file, self.number, *spots[word], self.chain)
-        if spots:
-            column, length = spots[-1]
+        spans = columns(self.text)
+        if word < len(spans):
+            return Place(self.file, self.number, *spans[word], self.chain)
+        if spans:
+            column, length = spans[-1]
             return Place(self.file, self.number, column + length, 1, self.chain)
         return Place(self.file, self.number, chain=self.chain)
 
 
 class Words(msgspec.Struct, frozen=True, eq=False, gc=False):
-    """The words of a line. Equal lines share them.
-
-    A ``single`` line is one statement: ``keyword``, ``args``, and perhaps the brace at the end that ``opens`` its block. One that
-    ``closes`` a block does nothing else. ``others`` are the words of a line that is not ``single``.
-    """
+    """The words of a line, classified for the parser. Equal lines share one object, so it must not be changed."""
 
     single: bool = False
+    """Whether the line is exactly one statement: ``keyword``, ``args``, and perhaps a final brace that ``opens`` a block."""
     keyword: str = ""
     args: list[str] = []
     opens: bool = False
     closes: bool = False
+    """Whether the line is just a closing brace."""
     others: list[str] = []
+    """All words of a line that is not ``single``."""
 
     @property
     def all(self) -> list[str]:
-        """Return the words and braces in their order."""
-        return [self.keyword, *self.args, *([OPEN] if self.opens else [])] if self.single else self.others
+        """The words and braces in their order."""
+        if not self.single:
+            return self.others
+        return [self.keyword, *self.args, OPEN] if self.opens else [self.keyword, *self.args]
 
     @classmethod
     def usual(cls, line: str) -> Words | None:
-        """Split a line that has words, and nothing but a brace at its end to look at; ``None`` for another one."""
+        """The fast path: split a line of plain words with an optional final brace; ``None`` for any other line."""
         match = _USUAL.match(line)
-        words = line[: match.start(1)].split() if match is not None else None
-        return cls(True, words.pop(0), words, bool(match[1])) if match is not None and words else None
+        if match is None:
+            return None
+        words = line[: match.start(1)].split()
+        return cls(True, words.pop(0), words, bool(match[1])) if words else None
 
     @classmethod
     def of(cls, line: str) -> Words:
-        """Split ``line`` into words."""
-        read = words(line)
-        opens = len(read) > 1 and read[-1] is OPEN
-        statement = read[:-1] if opens else read
+        """Split any line."""
+        tokens = words(line)
+        opens = len(tokens) > 1 and tokens[-1] is OPEN
+        statement = tokens[:-1] if opens else tokens
         if not statement or Brace in map(type, statement):
-            return cls(closes=len(read) == 1 and read[0] is CLOSE, others=read)
+            return cls(closes=len(tokens) == 1 and tokens[0] is CLOSE, others=tokens)
         return cls(True, statement[0], statement[1:], opens)
 
 
@@ -128,7 +131,7 @@ def words(line: str) -> list[str]:
 
 
 def located_words(line: str) -> list[tuple[str, int, int]]:
-    """Words of ``line`` with column (from 1) and length as written."""
+    """Return each word of ``line`` with its column, from 1, and its length as written."""
     located: list[tuple[str, int, int]] = []
     for match in re.finditer(_PART, line):
         kind = match.lastgroup
@@ -158,39 +161,44 @@ def without_comment(line: str) -> str:
 
 def open_quote(line: str) -> int:
     """Return the column of a double quote that is never closed, 0 if there is none."""
-    return next((m.start() + 1 for m in re.finditer(_PART, line) if m.group("quoted") is not None and not m.group("closed")), 0)
+    for match in re.finditer(_PART, line):
+        if match.group("quoted") is not None and not match.group("closed"):
+            return match.start() + 1
+    return 0
 
 
-@lru_cache(maxsize=64)  # of one line several places may be asked for: each finding has one
+@lru_cache(maxsize=64)  # one line may have several findings
 def columns(line: str) -> list[tuple[int, int]]:
-    """Column and length of every word that ``words`` yields."""
+    """Return the column and length of each word of ``line``."""
     return [(column, length) for _, column, length in located_words(line)]
 
 
 def odd_blanks(line: str) -> list[tuple[int, str]]:
-    """Return column and character of each blank outside quotes and comments that keepalived reads as part of a word.
+    """Return the column and character of each Unicode blank, such as a no-break space, outside quotes and comments.
 
-    keepalived's blanks are space, tab, form feed, carriage return and vertical tab; a no-break space is none.
+    keepalived knows only the ASCII blanks, and reads any other as part of a word.
     """
     if line.isascii():
         return []
     odd = []
     for match in re.finditer(_PART, line):
         if match.lastgroup == "blank":
-            odd += [(match.start() + i + 1, c) for i, c in enumerate(match.group()) if c not in " \t\n\f\r\v"]
+            odd += [(column, char) for column, char in enumerate(match.group(), match.start() + 1) if char not in " \t\n\f\r\v"]
     return odd
 
 
 def control_characters(line: str) -> list[int]:
-    """Return the columns of control characters within words; a tab in quotes is none."""
+    """Return the columns of the control characters in words. A tab in quotes is allowed."""
     return [
-        match.start() + number
+        column
         for match in re.finditer(_PART, line.rstrip())
         if match.lastgroup not in ("blank", "comment")
-        for number, character in enumerate(match.group(), 1)
-        if (character < " " and character != "\t") or "\x7f" <= character <= "\x9f"
+        for column, char in enumerate(match.group(), match.start() + 1)
+        if (char < " " and char != "\t") or "\x7f" <= char <= "\x9f"
     ]
 
+
+# -- the command line of a script --------------------------------------------------------------------------------------
 
 _SCRIPT_WORD: Final = r"""(?s)\s*((?:"(?:\\.|[^"\\])*"?|'[^']*'?|\\.|[^\s"'\\])+)"""
 _SCRIPT_PART: Final = r'(?s)"((?:\\.|[^"\\])*)"?|\'([^\']*)\'?|(\\(?:[0-7]{1,3}|x[0-9A-Fa-f]{1,2}|c.|.))|([^"\'\\]+)'
@@ -199,19 +207,19 @@ _ESCAPE: Final = r"(?s)\\([0-7]{1,3}|x[0-9A-Fa-f]{1,2}|c.|.)"
 
 
 def script_words(text: str) -> tuple[str, ...]:
-    """Split a command as keepalived's "script" keywords do: both quotes group, and C escapes work."""
+    """Split a command as keepalived does for scripts: both kinds of quotes group words, and C escapes work."""
     return tuple(_unquote(match.group(1)) for match in re.finditer(_SCRIPT_WORD, text))
 
 
 def _unquote(word: str) -> str:
     parts: list[str] = []
-    for double, single, escaped, bare in re.findall(_SCRIPT_PART, word):  # one of the four has the part
+    for double, single, escaped, bare in re.findall(_SCRIPT_PART, word):  # at most one of the four groups is not empty
         parts.append(re.sub(_ESCAPE, _escape, double) or single or re.sub(_ESCAPE, _escape, escaped) or bare)
     return "".join(parts)
 
 
 def _escape(match: re.Match[str]) -> str:
-    # Numbers stand for bytes, as in C: two of them may make one character.
+    # As in C, a numeric escape is a byte: two of them may form one UTF-8 character.
     body = match.group(1)
     if body[0] in "01234567":
         return text_of(bytes((int(body, 8) & 0xFF,)))

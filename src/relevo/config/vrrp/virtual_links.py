@@ -1,10 +1,18 @@
-"""The interfaces that an instance makes for its addresses, and which address is on which of them.
+"""Works out the macvlans and ipvlans of a VRRP instance, and moves its virtual addresses onto them.
 
-A macvlan has the virtual hardware address (RFC 9568 §7.3), so that hosts need not learn another one at a takeover. An ipvlan has
-the hardware address of its base, for networks that allow one for each port. As in keepalived:
+    vrrp_instance VI_1 {
+        interface eth0
+        virtual_router_id 51
+        use_vmac                           # creates the macvlan vrrp.51 on eth0
+        virtual_ipaddress { 192.0.2.80 }   # the address is set on vrrp.51
+    }
 
-- An address of the adverts' IP version on the instance's interface is on the macvlan or ipvlan of ``use_vmac`` or ``use_ipvlan``.
-- Each other pair of interface and version has a macvlan if ``use_vmac_addr`` or the address's own ``use_vmac`` asks for it.
+A macvlan has the virtual MAC address (RFC 9568 §7.3), so hosts need not learn a new one at a takeover. An ipvlan shares the MAC
+address of its base interface, for networks that allow only one on each port. Addresses are placed as in keepalived:
+
+- An address on the instance's interface, of the same IP version as the adverts, goes to the main link: that of ``use_vmac`` or
+  ``use_ipvlan``.
+- Any other address gets a macvlan for its interface and IP version if ``use_vmac_addr``, or its own ``use_vmac``, asks for it.
 """
 
 from __future__ import annotations
@@ -28,12 +36,12 @@ from relevo.model.vrrp import virtual_hardware_address
 
 
 def with_links(instance: VrrpInstance, fields: Fields, names: LinkNames) -> VrrpInstance:
-    """Return the instance with its links, and its addresses on them."""
-    main = _main(instance, fields, names)
-    others = _Others(instance, fields, names, main)
-    addresses = tuple(map(others.place, instance.addresses))
-    excluded = tuple(map(others.place, instance.excluded_addresses))
-    links = (*((main,) if main else ()), *others.links.values())
+    """Return the instance with its virtual links, and with each address on its link."""
+    main = _main_link(instance, fields, names)
+    placer = _AddressPlacer(instance, fields, names, main)
+    addresses = tuple(map(placer.place, instance.addresses))
+    excluded = tuple(map(placer.place, instance.excluded_addresses))
+    links = (*((main,) if main else ()), *placer.links.values())
     if not links:
         if fields.effective(ON_BASE):
             fields.report(Severity.WARNING, ON_BASE.key, "vmac_xmit_base is for use_vmac: ignored", "remove the line")
@@ -47,7 +55,8 @@ def with_links(instance: VrrpInstance, fields: Fields, names: LinkNames) -> Vrrp
     )
 
 
-def _main(instance: VrrpInstance, fields: Fields, names: LinkNames) -> VirtualLink | None:
+def _main_link(instance: VrrpInstance, fields: Fields, names: LinkNames) -> VirtualLink | None:
+    """Return the link of ``use_vmac`` or ``use_ipvlan``; ``None`` if there is none."""
     vmac, ipvlan = fields.given(VMAC), fields.given(IPVLAN)
     if vmac is None and ipvlan is None:
         return None
@@ -60,11 +69,11 @@ def _main(instance: VrrpInstance, fields: Fields, names: LinkNames) -> VirtualLi
         return None
     ipv6 = instance.is_ipv6
     chosen = vmac if vmac is not None else ipvlan
-    asked_for = chosen.name if chosen is not None else ""
-    name = names.choose(asked_for, instance.virtual_router_id, ipv6=ipv6)
-    if asked_for not in ("", name):
+    requested = chosen.name if chosen is not None else ""
+    name = names.choose(requested, instance.virtual_router_id, ipv6=ipv6)
+    if requested not in ("", name):
         fields.report(
-            Severity.ERROR, keyword.key, f"another instance has the interface {asked_for}: {name} is used", "choose another name"
+            Severity.ERROR, keyword.key, f"another instance has the interface {requested}: {name} is used", "choose another name"
         )
     if vmac is not None:
         return _macvlan(name, instance.interface, instance, vmac, ipv6=ipv6)
@@ -73,7 +82,7 @@ def _main(instance: VrrpInstance, fields: Fields, names: LinkNames) -> VirtualLi
 
 def _macvlan(name: str, base: str, instance: VrrpInstance, vmac: Vmac, *, ipv6: bool) -> VirtualLink:
     hardware_address = vmac.hardware_address or virtual_hardware_address(instance.virtual_router_id, ipv6=ipv6)
-    if hardware_address.count(":") == 4:  # five octets: one line can be in the files of all instances
+    if hardware_address.count(":") == 4:  # with five octets the router id is the sixth, so all instances can have the same line
         hardware_address += f":{instance.virtual_router_id:02x}"
     return VirtualLink(name=name, base=base, hardware_address=hardware_address, group=vmac.group)
 
@@ -89,7 +98,7 @@ def _ipvlan(name: str, instance: VrrpInstance, fields: Fields, ipvlan: Ipvlan) -
 
 
 def _advert_link(instance: VrrpInstance, fields: Fields, main: VirtualLink | None) -> str:
-    """Return the link that sends adverts; empty for the interface itself. Unicast packets must come from where answers go."""
+    """Return the name of the link that sends the adverts; empty for the base interface."""
     if main is None or main.kind is LinkKind.IPVLAN:
         return ""
     on_base = fields.effective(ON_BASE)
@@ -97,76 +106,81 @@ def _advert_link(instance: VrrpInstance, fields: Fields, main: VirtualLink | Non
         message = "in strict mode adverts have the virtual hardware address: vmac_xmit_base is ignored, as in keepalived"
         fields.report(Severity.WARNING, ON_BASE.key, message, "remove the line")
         on_base = False
-    if instance.unicast_peers and not on_base:
+    if instance.unicast_peers and not on_base:  # a unicast packet must leave by the interface that has its source address
         message = "unicast adverts are sent by the interface itself, as with vmac_xmit_base"
         fields.report(Severity.NOTE, VMAC.key, message, "write vmac_xmit_base")
         return ""
     return "" if on_base else main.name
 
 
-class _Others:
-    """The macvlans of addresses elsewhere than on the instance's own link."""
+class _AddressPlacer:
+    """Chooses the link of each address, and creates the additional macvlans."""
 
     def __init__(self, instance: VrrpInstance, fields: Fields, names: LinkNames, main: VirtualLink | None) -> None:
-        self.links: dict[tuple[str, bool], VirtualLink] = {}  # by interface and IP version: each has its own virtual address
-        self._instance, self._names, self._main = instance, names, main
-        self._all = fields.effective(VMAC_ADDRESSES)
+        self.links: dict[tuple[str, bool], VirtualLink] = {}  # by interface and IP version: each version has its own virtual MAC
+        self._instance, self._names, self._main_link = instance, names, main
+        self._use_vmac_addr = fields.effective(VMAC_ADDRESSES)
         self._vmac = msgspec.structs.replace(fields.given(VMAC) or Vmac(), name="")
 
     def place(self, address: VirtualAddress) -> VirtualAddress:
-        """Return an address with the link that it is on."""
+        """Return the address with its link as the device."""
         base, ipv6 = address.device or self._instance.interface, ":" in address.address
-        # An ipvlan has no virtual hardware address, of which there is one for each IP version, and takes both.
-        version_is_ours = ipv6 is self._instance.is_ipv6 or (self._main is not None and self._main.kind is LinkKind.IPVLAN)
-        own = base == self._instance.interface and version_is_ours
-        if own and self._main is not None:
-            return placed(address, self._main.name)
-        if OWN_LINK in address.options or (self._all and not own):
-            return placed(address, (self.links.get((base, ipv6)) or self._make(base, ipv6=ipv6)).name)
+        main = self._main_link
+        takes_both_versions = main is not None and main.kind is LinkKind.IPVLAN  # it has no virtual MAC, which has a version
+        fits_main = base == self._instance.interface and (ipv6 is self._instance.is_ipv6 or takes_both_versions)
+        if fits_main and main is not None:
+            return placed(address, main.name)
+        if OWN_LINK in address.options or (self._use_vmac_addr and not fits_main):
+            link = self.links.get((base, ipv6)) or self._make(base, ipv6=ipv6)
+            return placed(address, link.name)
         return address
 
     def _make(self, base: str, *, ipv6: bool) -> VirtualLink:
-        number = self._instance.virtual_router_id
-        name = self._names.choose("", number, ipv6=ipv6, for_address=True)
+        router_id = self._instance.virtual_router_id
+        name = self._names.choose("", router_id, ipv6=ipv6, for_address=True)
         link = self.links[base, ipv6] = _macvlan(name, base, self._instance, self._vmac, ipv6=ipv6)
         return link
 
 
 class LinkNames(msgspec.Struct, eq=False):
-    """The names of all links that are made. One that no one chose is ``vrrp.51``, as keepalived's."""
+    """Hands out unique names for the links of all instances. The default is keepalived's: ``vrrp.51`` for router id 51."""
 
     prefix: str
     address_prefix: str = ""
     reserved: set[str] = msgspec.field(default_factory=set)
-    """Those that somebody chose, perhaps further below: no other link takes one before its instance is there."""
+    """The names written in the configuration. No generated name may take one, even if its instance comes later."""
     taken: set[str] = msgspec.field(default_factory=set)
     counted: dict[tuple[str, int], int] = msgspec.field(default_factory=dict)
-    """The last number behind that of a virtual router, by prefix and router: those below it are taken or reserved."""
+    """For each prefix and router id, the last suffix that was tried; the search continues there."""
 
     @classmethod
     def of(cls, defaults: Fields, instances: Sequence[Fields]) -> LinkNames:
-        """Return the names that ``global_defs`` and the instances ask for."""
-        chosen = (fields.given(row) for fields in instances for row in (VMAC, IPVLAN))
-        reserved = {link.name for link in chosen if link is not None}
+        """Start with the prefixes of ``global_defs``, and reserve the names that the instances have written."""
+        links = (fields.given(row) for fields in instances for row in (VMAC, IPVLAN))
+        reserved = {link.name for link in links if link is not None}
         return cls(defaults.effective(PREFIX), defaults.given(ADDRESS_PREFIX, ""), reserved)
 
-    def choose(self, wanted: str, number: int, *, ipv6: bool, for_address: bool = False) -> str:
-        """Return a name that nothing else has: ``wanted``, or one with the number of the virtual router."""
-        prefix = (self.address_prefix if for_address else "") or self.prefix
-        beginnings = [prefix, *([f"{prefix}6"] if ipv6 else [])]
-        usual = (_fit(beginning, f".{number}") for beginning in beginnings)
-        free = (name for name in itertools.chain(usual, self._more(prefix, number)) if name not in self.taken)
-        name = wanted if wanted and wanted not in self.taken else next(name for name in free if name not in self.reserved)
+    def choose(self, requested: str, router_id: int, *, ipv6: bool, for_address: bool = False) -> str:
+        """Take the ``requested`` name if it is free, else the first free generated one."""
+        if requested and requested not in self.taken:
+            name = requested
+        else:
+            prefix = self.address_prefix if for_address and self.address_prefix else self.prefix
+            candidates = self._candidates(prefix, router_id, ipv6=ipv6)
+            name = next(name for name in candidates if name not in self.taken and name not in self.reserved)
         self.taken.add(name)
         return name
 
-    def _more(self, prefix: str, number: int) -> Iterator[str]:
-        """Yield further names for a virtual router, after those that were tried before."""
-        for again in itertools.count(self.counted.get((prefix, number), 1)):
-            self.counted[prefix, number] = again
-            yield _fit(prefix, f".{number}.{again}")
+    def _candidates(self, prefix: str, router_id: int, *, ipv6: bool) -> Iterator[str]:
+        """Yield ``vrrp.51``, for IPv6 ``vrrp6.51``, and then ``vrrp.51.1``, ``vrrp.51.2`` and so on."""
+        yield _fit(prefix, f".{router_id}")
+        if ipv6:
+            yield _fit(f"{prefix}6", f".{router_id}")
+        for suffix in itertools.count(self.counted.get((prefix, router_id), 1)):
+            self.counted[prefix, router_id] = suffix
+            yield _fit(prefix, f".{router_id}.{suffix}")
 
 
-def _fit(beginning: str, number: str) -> str:
-    """Return a name that the kernel takes. Its beginning is cut if it is too long, because the number tells routers apart."""
-    return beginning[: MAX_INTERFACE_NAME - len(number)] + number
+def _fit(prefix: str, suffix: str) -> str:
+    """Return a name within the kernel's limit. The prefix is cut, because the suffix tells the links apart."""
+    return prefix[: MAX_INTERFACE_NAME - len(suffix)] + suffix

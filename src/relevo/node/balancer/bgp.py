@@ -1,12 +1,12 @@
-"""Which routes a node has announced for it (``bgp``), and why not: only what the node can serve.
+"""Decides which BGP routes a node announces: only those for prefixes that it can serve. ``speakers`` carries the decision out.
 
-A node that comes announces last: addresses, data plane, the first round of checks, routes. One that goes begins with the routes::
+``BgpRoutes.judge`` compares each ``announce`` line with the node's state, and emits a ``RouteChanged`` for each difference. A
+node that starts announces last, when its data plane is ready and every check has a result. A node that stops drains first::
 
-    announced ── Leave ──▶ marked ── quiet ──▶ withdrawn ── quiet ──▶ Drained: the node may go
-                           │
-                           neighbours prefer other nodes (RFC 8326), so the traffic moves while every packet still has a way
+    announced ── Leave ──▶ marked ── quiet ──▶ withdrawn ── quiet ──▶ Drained: the node may stop
 
-*Quiet* is a second without a packet, or the drain time.
+A marked route has the graceful-shutdown community (RFC 8326). Neighbours then prefer other nodes, so the traffic moves while
+every packet still has a route. Each step ends after a second without a packet (*quiet*), or at the latest after the drain time.
 """
 
 from __future__ import annotations
@@ -28,14 +28,14 @@ from relevo.model.bgp import Announcement, Bgp, BgpRoute
 from relevo.model.problems import Kind
 
 QUIET_S: Final = 1.0
-"""Seconds without a packet after which the traffic of a node that leaves has moved."""
+"""Seconds without a packet after which a draining node's traffic counts as moved."""
 LOOK_S: Final = 0.25
-"""Seconds between two looks at that traffic."""
+"""Seconds between two readings of the traffic counters while draining."""
 REMEMBERED_S: Final = 600.0
-"""A route that was withdrawn several times within so long waits before it comes back."""
+"""Flap damping: a route that was withdrawn more than once in this time must wait before it is announced again."""
 LONGEST_WAIT_S: Final = 60.0
 REMEMBERED: Final = 16
-"""Withdrawals of a route that count, more than the longest wait needs."""
+"""How many withdrawals of a route are kept: more than it takes to reach ``LONGEST_WAIT_S``."""
 
 
 class Withheld(enum.StrEnum):
@@ -51,28 +51,28 @@ class Withheld(enum.StrEnum):
     """VRRP has the address on another node."""
     QUORUM = "quorum"
     DIFFERENT = "different"
-    """Most directors have other virtual servers, or another table."""
+    """Most other directors have different virtual servers, or a different table."""
     FLAPPING = "flapping"
-    """It was withdrawn several times lately: neighbours suppress a route that comes and goes (RFC 2439)."""
+    """The route was withdrawn several times lately, and neighbours would suppress it (RFC 2439)."""
     DRAINED = "drained"
-    """The node is leaving, or was told to serve nobody."""
+    """The node is stopping, or was ordered to drain."""
 
 
 UNDECIDED: Final = frozenset((Withheld.STARTING, Withheld.FIRST_CHECKS))
-"""What is not known yet withdraws nothing: a balancer that was started again finds the routes of the former one."""
+"""These withdraw no route: a restarted balancer leaves its predecessor's routes in place until it knows better."""
 CAUSES: Final = {Withheld.QUORUM: Kind.SERVICE_DOWN, Withheld.DATA_PLANE: Kind.PLANE_FAILED}
-"""The conditions that a withheld route follows from. With another reason it is a condition itself."""
+"""The condition of which a withheld route is only a symptom. For the other reasons, the route itself is the condition."""
 
 
 class Reason(msgspec.Struct, frozen=True):
-    """Why a route is withheld, and the rest of the sentence for people."""
+    """Why a route is withheld, as a value and as text for the log."""
 
     why: Withheld
     text: str
 
 
 class RouteChanged(msgspec.Struct, frozen=True, tag=True):
-    """Announce ``route`` for ``prefix`` from now on; ``None`` withdraws it, ``why`` is empty if it is no longer declared."""
+    """Announce ``route`` for ``prefix``, or withdraw it with ``None``. ``why`` is empty if a reload has removed the prefix."""
 
     prefix: str
     route: BgpRoute | None
@@ -81,34 +81,32 @@ class RouteChanged(msgspec.Struct, frozen=True, tag=True):
 
 
 class Drained(msgspec.Struct, frozen=True, tag=True):
-    """The routes are withdrawn, and the traffic has moved or the time is over."""
+    """The routes are withdrawn, and the traffic has moved or the drain time is over."""
 
 
 Effect = Log | RouteChanged | Drained
 
 
 class Serving(msgspec.Struct, frozen=True):
-    """What a node can serve now. ``elsewhere`` are virtual addresses that VRRP has on another node.
-
-    ``awaited`` are the services whose first checks are not done, ``refused`` those that the data plane does not have, with the
-    reason. ``different`` says what most other directors have instead.
-    """
+    """The state of the node, as far as it decides about routes."""
 
     ready: bool
+    """Whether the data plane has had its table."""
     plane_error: str
     elsewhere: AddressIndex[str]
+    """The virtual addresses that VRRP has on another node."""
     awaited: Collection[str]
+    """The services whose first checks are not done."""
     pools: Mapping[str, PoolMachine]
     refused: Mapping[str, str]
+    """The services that the data plane has refused, each with the reason."""
     different: str = ""
+    """How this node differs from most other directors; empty if it does not."""
 
     def judge(self, announcement: Announcement) -> Reason | BgpRoute:
-        """Return how a route can be announced, or why it cannot.
-
-        Where only a sorry server answers, the route is marked: neighbours prefer a node that has servers.
-        """
+        """Return the route to announce, or the reason to withhold it."""
         services = announcement.services
-        # Before what is undecided: a plane that never answers a new balancer must end the routes of the former one.
+        # Before the ``UNDECIDED`` reasons: if the plane never answers a restarted balancer, the old routes must go.
         if self.plane_error:
             return Reason(Withheld.DATA_PLANE, self.plane_error)
         if not self.ready:
@@ -127,13 +125,13 @@ class Serving(msgspec.Struct, frozen=True):
         down = [name for name in services if name in self.refused or self.pools[name].state is not State.UP]
         if not down or (announcement.any_service and len(down) < len(services)):
             return announcement.route
-        if all(self.pools[name].uses_sorry for name in down):
+        if all(self.pools[name].uses_sorry for name in down):  # neighbours are to prefer a node that has real servers
             return announcement.route.marked()
         return Reason(Withheld.QUORUM, f"{down[0]} has no quorum")
 
 
 class _RouteState(msgspec.Struct):
-    """What was said last of a prefix: the ``route`` that is announced, or ``why`` there is none."""
+    """The last decision for a prefix: the announced ``route``, or ``why`` there is none."""
 
     announcement: Announcement
     route: BgpRoute | None = None
@@ -141,40 +139,44 @@ class _RouteState(msgspec.Struct):
     withdrawn_at: deque[float] = msgspec.field(default_factory=lambda: deque(maxlen=REMEMBERED))
 
     def waits_until(self, now: float) -> float:
-        """Return when it may come back: at once after the first withdrawal, then after ever longer pauses."""
+        """Return when the route may be announced again: at once after one withdrawal, then after 2, 4, 8 … seconds."""
         recent = [at for at in self.withdrawn_at if at > now - REMEMBERED_S]
-        return recent[-1] + min(LONGEST_WAIT_S, 2.0 ** (len(recent) - 1)) if len(recent) > 1 else now
+        if len(recent) <= 1:
+            return now
+        return recent[-1] + min(LONGEST_WAIT_S, 2.0 ** (len(recent) - 1))
 
 
 class _Leaving(msgspec.Struct, frozen=True):
-    """A node that leaves, and is ``marked`` until its routes are withdrawn. Either step ends at ``until``."""
+    """The progress of draining."""
 
     until: float
+    """When the present step ends at the latest."""
     marked: bool = True
-    traffic: int = -1  # unlike any, so that the first look begins the silence
+    """True in the first step, with marked routes; false in the second, with withdrawn routes."""
+    traffic: int = -1  # the last reading; -1 differs from any, so the first reading starts the quiet time
     quiet_since: float = 0.0
-    told: bool = False
-    """Whether ``Drained`` has said that it may go."""
+    done: bool = False
+    """Whether ``Drained`` has been emitted."""
 
 
 class BgpRoutes:
-    """The routes of a configuration."""
+    """The state of every ``announce`` line, and of draining."""
 
     def __init__(self) -> None:
         self._declared: Bgp | None = None
         self._states: dict[str, _RouteState] = {}  # by prefix
         self._leaving: _Leaving | None = None
-        self._again_at: float | None = None
-        self._present: frozenset[BgpRoute] = frozenset()
+        self._due_at: float | None = None
+        self._in_speaker: frozenset[BgpRoute] = frozenset()
 
     def copy(self) -> BgpRoutes:
-        """Return a copy that can be configured without any effect on this one."""
+        """Return a copy for ``relevo plan``, which can be reconfigured without affecting this object."""
         twin = copy(self)
         twin._states = {prefix: replace(state, withdrawn_at=state.withdrawn_at.copy()) for prefix, state in self._states.items()}
         return twin
 
     def configure(self, declared: Bgp | None) -> list[Effect]:
-        """Use these declarations; a route that stays keeps its state."""
+        """Apply a ``bgp`` block. A prefix that stays keeps its state; one that was removed is withdrawn."""
         self._declared = declared
         former, self._states = self._states, {}
         for announcement in declared.announcements if declared is not None else ():
@@ -183,62 +185,67 @@ class BgpRoutes:
             state.announcement = announcement
         return [RouteChanged(prefix, None) for prefix in former]
 
-    # -- leaving -----------------------------------------------------------------------------------------------
+    # -- draining ----------------------------------------------------------------------------------------------
 
     def leave(self, now: float, *, gone: bool = False) -> list[Effect]:
-        """Begin to leave: ``Drained`` says when that is done. ``gone``: a former balancer has marked the routes already."""
-        if gone and self._leaving is None:
+        """Start draining, which ends with ``Drained``. ``gone``: a previous balancer has done the first step already."""
+        if self._leaving is not None:
+            return [Drained()] if self._leaving.done else []
+        if gone:
             self._leaving = _Leaving(now, marked=False)
             return []
-        if self._leaving is None and self._declared is not None:
-            self._leaving = _Leaving(now + self._declared.drain_time_s)
-            return [Log("Marking the BGP routes: neighbours may prefer other nodes")]
-        return [] if self._leaving is not None and not self._leaving.told else [Drained()]
+        if self._declared is None:
+            return [Drained()]
+        self._leaving = _Leaving(now + self._declared.drain_time_s)
+        return [Log("Marking the BGP routes: neighbours may prefer other nodes")]
 
     def come_back(self) -> None:
-        """End that: what can be served is announced again."""
+        """Stop draining: the next ``judge`` announces the routes again."""
         self._leaving = None
 
     def observe_present(self, routes: frozenset[BgpRoute]) -> None:
-        """Take the routes that the program which speaks BGP has from us."""
-        self._present = routes
+        """Record which of our routes the routing daemon has now."""
+        self._in_speaker = routes
 
     def observe_traffic(self, traffic: int, now: float) -> list[Effect]:
-        """Take the packets and bytes that came so far, and go on with leaving."""
+        """Advance the draining, given the sum of the traffic counters."""
         leaving = self._leaving
-        if leaving is None or leaving.told:
+        if leaving is None or leaving.done:
             return []
-        unmarked = leaving.marked and any(state.route and state.route not in self._present for state in self._states.values())
-        if traffic != leaving.traffic or unmarked:  # silence before neighbours can know of the mark means nothing
+        # Quiet counts only once the routing daemon has the marked routes: before that, neighbours had no reason to move.
+        mark_pending = leaving.marked and any(
+            state.route and state.route not in self._in_speaker for state in self._states.values()
+        )
+        if traffic != leaving.traffic or mark_pending:
             leaving = replace(leaving, traffic=traffic, quiet_since=now)
         over = now >= leaving.until or now - leaving.quiet_since >= QUIET_S
         if over and leaving.marked:
             assert self._declared is not None
             leaving = replace(leaving, marked=False, until=now + self._declared.drain_time_s, quiet_since=now)
         elif over:
-            leaving = replace(leaving, told=True)
+            leaving = replace(leaving, done=True)
         self._leaving = leaving
-        return [Drained()] if leaving.told else []
+        return [Drained()] if leaving.done else []
 
     def announced(self) -> list[str]:
         """Return the prefixes that are announced."""
         return [prefix for prefix, state in self._states.items() if state.route is not None]
 
-    # -- judging -----------------------------------------------------------------------------------------------
+    # -- deciding ----------------------------------------------------------------------------------------------
 
     def deadline(self) -> float | None:
-        """Return when to look again."""
-        return self._again_at
+        """Return when ``judge`` must be called again."""
+        return self._due_at
 
     def expire(self, now: float) -> bool:
-        """Whether it is time to look again; ``judge`` says when next."""
-        due = self._again_at is not None and self._again_at <= now
+        """Return whether ``judge`` is due. It sets the next deadline."""
+        due = self._due_at is not None and self._due_at <= now
         if due:
-            self._again_at = None
+            self._due_at = None
         return due
 
     def judge(self, serving: Serving, now: float) -> list[Effect]:
-        """Decide about every route; return what changes."""
+        """Decide about every route; return the changes."""
         effects: list[Effect] = []
         waits = []
         for prefix, state in self._states.items():
@@ -246,9 +253,9 @@ class BgpRoutes:
             if isinstance(decision, Reason) and decision.why is Withheld.FLAPPING:
                 waits.append(state.waits_until(now))
             effects += self._change(prefix, state, decision, now)
-        if self._leaving is not None and not self._leaving.told:
+        if self._leaving is not None and not self._leaving.done:
             waits.append(now + LOOK_S)
-        self._again_at = min(waits, default=None)
+        self._due_at = min(waits, default=None)
         return effects
 
     def _decide(self, state: _RouteState, serving: Serving, now: float) -> Reason | BgpRoute:
@@ -266,19 +273,20 @@ class BgpRoutes:
 
     @staticmethod
     def _change(prefix: str, state: _RouteState, decision: Reason | BgpRoute, now: float) -> list[Effect]:
+        """Record a decision; return its effects if it differs from the last one."""
+        was_announced = state.route is not None
         if isinstance(decision, BgpRoute):
             if decision == state.route:
                 return []
-            new, state.route, state.why = state.route is None, decision, None
-            text = f"Announcing {prefix}" if new else f"Announcing {prefix} with other attributes"
+            state.route, state.why = decision, None
+            text = f"Announcing {prefix} with other attributes" if was_announced else f"Announcing {prefix}"
             return [Log(text), RouteChanged(prefix, decision)]
         if decision.why in UNDECIDED or decision.why is state.why:
             return []
-        withdrawn, state.route, state.why = state.route is not None, None, decision.why
-        is_meant = decision.why in (Withheld.DRAINED, Withheld.ELSEWHERE)
-        if withdrawn and not is_meant:  # an address that moves between nodes is no flapping route
+        state.route, state.why = None, decision.why
+        is_planned = decision.why in (Withheld.DRAINED, Withheld.ELSEWHERE)
+        if was_announced and not is_planned:  # only failures count as flapping
             state.withdrawn_at.append(now)
-        word = "Withdrawing" if withdrawn else "Not announcing"
-        text = f"{word} {prefix}: {decision.text}"
-        line = Log(text) if is_meant else Symptom(text, kind=CAUSES.get(decision.why, Kind.ROUTE_UNHEARD))
+        text = f"{'Withdrawing' if was_announced else 'Not announcing'} {prefix}: {decision.text}"
+        line = Log(text) if is_planned else Symptom(text, kind=CAUSES.get(decision.why, Kind.ROUTE_UNHEARD))
         return [line, RouteChanged(prefix, None, decision.why, decision.text)]

@@ -1,12 +1,13 @@
-"""Directors that work at the same time: who is there, and whether all have the same virtual servers and the same table.
+"""The group of directors that are active together: it exchanges hellos, notices silent directors, and compares their tables.
 
-Routers move connections when a director comes or goes. The next director must choose the same server for them, so one whose table
-differs from that of most must announce nothing::
+Each director sends a ``Hello`` every second, with digests of its configuration and of its table. When a director comes or goes,
+routers move connections to another one, which must choose the same real servers. So a director whose digest differs from the
+majority's withdraws its BGP routes::
 
-    d1   d2   d3   d4       announces nothing
+    d1   d2   d3   d4       withdraws
     A    A    A    B        d4
-    A    A    B    B        nobody: more than half of all must agree, so that no two can make everybody withdraw
-    A    A    B    none     d3: who announces nothing has no say
+    A    A    B    B        none: it takes more than half of all directors, so a tie cannot make all withdraw
+    A    A    B    -        d3: a director that announces no route has no vote
 """
 
 from __future__ import annotations
@@ -30,38 +31,40 @@ from relevo.node.director.effects import DirectorChanged
 from relevo.wire.hello import MAX_MASTERS, MAX_NAME, MAX_NAMED, MAX_TEXT, Departure, Hello, shortened
 
 HELLO_S: Final = 1.0
-"""Seconds between two messages."""
-LOST_S: Final = 5.0
-"""Seconds without a message after which a director counts no more."""
-FILE_PATIENCE_S: Final = 5.0
-"""Seconds that other virtual servers are tolerated: all directors read a new file one after the other."""
-TABLE_PATIENCE_S: Final = 30.0
-"""Seconds that another table is, and longer if checks are slow: those of one director notice a failure sooner than another's."""
-REMEMBERED_S: Final = 600.0
-"""Seconds for which messages of a director that fell silent stay old: who recorded them could send them again."""
+"""Seconds between two hellos."""
 SILENT_S: Final = 3.0
-"""Seconds without a message after which a director is told to be silent: about as long as a backup waits for its master."""
+"""Seconds without a hello after which a director is reported as silent: about as long as a backup waits for its master."""
+LOST_S: Final = 5.0
+"""Seconds without a hello after which a director loses its vote."""
+REMEMBERED_S: Final = 600.0
+"""Seconds for which the last hello of a lost director is kept, to recognise replays of its hellos."""
+FILE_PATIENCE_S: Final = 5.0
+"""Seconds for which a different configuration is tolerated: directors are reloaded one after the other."""
+TABLE_PATIENCE_S: Final = 30.0
+"""Seconds for which a different table is tolerated, or longer with slow checks: directors notice a failure at different times."""
 
 
 class Standing(msgspec.Struct, frozen=True, tag=True):
-    """How a director is: the level of its worst problem, their number, and the worst one in words."""
+    """The health of a director: the level of its worst problem, the number of its problems, and the worst one as text."""
 
     level: str = ""
     problems: int = 0
     worst: str = ""
     why: Reason | None = None
-    """The worst one as a value."""
+    """The worst problem as a value."""
 
 
 class Parting(msgspec.Struct, frozen=True, tag=True):
-    """What this node has ``left``: VRIDs, why, and when. ``ending`` is why its daemon ends."""
+    """Why this node has stopped being master, so that its successor can name the cause in its alert."""
 
     left: tuple[tuple[bytes, Reason, float], ...] = ()
+    """The virtual router ids that it has given up, with the reason and the time."""
     ending: Reason | None = None
+    """Why its daemon is stopping, if it is."""
 
 
 class SendHello(msgspec.Struct, frozen=True):
-    """Send this to the other directors."""
+    """Send this hello to the other directors."""
 
     hello: Hello
 
@@ -70,116 +73,57 @@ Effect = Log | Hold | SendHello | DirectorChanged
 
 
 class Peer(msgspec.Struct):
-    """Another director, as it was heard last. ``rate`` counts its new connections a second."""
+    """Another director's last hello. ``rate`` is its new connections a second."""
 
     hello: Hello
     heard_at: float
     rate: float = 0.0
 
 
-def digest(entries: Iterable[Desired]) -> str:
-    """Return what two tables have in common only if they send every client to the same server.
-
-    The order of servers and weights that grow are left out: they change less than a hundredth of a hash table.
-    """
-    described = sorted(
-        (
-            str(entry.service.key),
-            entry.service.scheduler,
-            *sorted(entry.service.scheduler_flags),
-            *sorted(f"{server.endpoint} {server.forwarding}" for server in entry.servers if server.weight),
-        )
-        for entry in entries
-    )
-    return hashlib.blake2b(msgspec.msgpack.encode(described), digest_size=4).hexdigest()
-
-
-def declared_digest(configuration: Configuration) -> str:
-    """Return a digest of what a file declares of its virtual servers, as far as clients notice it.
-
-    Discovered servers are not in it: each director hears of them at a time of its own.
-    """
-    described = sorted(
-        (
-            service.name,
-            service.scheduler,
-            service.persistence_timeout_s,
-            *sorted(service.scheduler_flags),
-            *sorted(f"{s.endpoint} {s.weight} {s.forwarding}" for s in service.possible_servers if not s.source),
-            *(map(str, service.discovery.sources) if service.discovery is not None else ()),
-        )
-        for service in configuration.virtual_servers
-    )
-    return hashlib.blake2b(msgspec.msgpack.encode(described), digest_size=4).hexdigest()
-
-
-def slowest_notice_s(configuration: Configuration) -> float:
-    """Return the seconds after which every check has noticed a server that is silent."""
-    servers = (server for service in configuration.virtual_servers for server in service.possible_servers)
-    return max((check.timing.silent_s(check.limit_s) for server in servers for check in server.checks), default=0.0)
-
-
-class _Difference(msgspec.Struct):
-    """One of the digests: since when most others agree on another one."""
-
-    what: str
-    patience_s: float
-    since: float | None = None
-
-    def judge(self, own: str, others: list[str], now: float) -> str:
-        """Return in words that most others have something else, once they have had it for long enough."""
-        common, count = Counter(others).most_common(1)[0] if others else (own, 0)
-        directors = len(others) + 1
-        differs = bool(own) and common != own and 2 * count > directors
-        if not differs:
-            self.since = None
-            return ""
-        self.since = now if self.since is None else self.since
-        return f"{count} of {directors} directors have {self.what}" if now - self.since >= self.patience_s else ""
-
-
 class Cluster(msgspec.Struct):
-    """All directors that are heard, by address. This one runs on ``host`` since ``started_at`` (Unix seconds)."""
+    """This director's view of the group. Other directors are known by their addresses."""
 
     host: str = ""
     started_at: float = 0.0
+    """In Unix seconds."""
     router_id: str = ""
     peers: dict[str, Peer] = msgspec.field(default_factory=dict)
     services: str = ""
+    """The ``declared_digest`` of this director's configuration."""
     table: str = ""
+    """The ``digest`` of its table."""
     connections: int = 0
     rate: float = 0.0
     """New connections a second."""
     silent: dict[str, tuple[str, float]] = msgspec.field(default_factory=dict)
-    """Directors that should be heard: each with its name, if that is known, and since when it is silent."""
+    """The expected directors that send no hellos, each with its name, if known, and the start of its silence."""
     standing: Standing = Standing()
     parting: Parting = Parting()
     refused: Counter[str] = msgspec.field(default_factory=Counter)
-    _lost: dict[str, Peer] = msgspec.field(default_factory=dict)  # former peers, whose messages stay old
+    """The number of refused hellos, by reason."""
+    _lost: dict[str, Peer] = msgspec.field(default_factory=dict)  # see ``REMEMBERED_S``
     _announces_differing: bool = False
-    _told: set[str] = msgspec.field(default_factory=set)  # silent directors that were told of
-    _refusal_due: dict[str, float] = msgspec.field(default_factory=dict)  # when it is said again that one is not understood
-    _number: int = 0
-    _next_at: float | None = None
-    _counted: int = 0  # connections at the last message
-    _file: _Difference = msgspec.field(
-        default_factory=lambda: _Difference("other virtual servers in their file", FILE_PATIENCE_S)
-    )
-    _tables: _Difference = msgspec.field(default_factory=lambda: _Difference("another table of servers", TABLE_PATIENCE_S))
+    _reported: set[str] = msgspec.field(default_factory=set)  # the silent directors that have been reported
+    _refusal_due: dict[str, float] = msgspec.field(default_factory=dict)  # when a director's bad hellos may be reported again
+    _number: int = 0  # of the last hello sent
+    _next_at: float | None = None  # of the next hello; ``None`` without ``directors``
+    _connections_before: int = 0  # at the last hello
+    _file: _Vote = msgspec.field(default_factory=lambda: _Vote("other virtual servers in their file", FILE_PATIENCE_S))
+    _tables: _Vote = msgspec.field(default_factory=lambda: _Vote("another table of servers", TABLE_PATIENCE_S))
 
     @property
     def name(self) -> str:
-        """What the others call this director."""
+        """The name by which the other directors know this one."""
         return self.router_id or self.host
 
     def copy(self) -> Cluster:
-        """Return a copy that can be configured without any effect on this one."""
+        """Return a copy for ``relevo plan``, which can be reconfigured without affecting this object."""
         return replace(
             self,
             peers=dict(self.peers),
             silent=dict(self.silent),
             _lost=dict(self._lost),
-            _told=set(self._told),
+            _reported=set(self._reported),
             _file=copy(self._file),
             _tables=copy(self._tables),
         )
@@ -199,11 +143,11 @@ class Cluster(msgspec.Struct):
         self._next_at = now if self._next_at is None else self._next_at
 
     def await_others(self, addresses: Iterable[str], now: float) -> None:
-        """Expect to hear these directors: those of the file but this one."""
+        """Expect hellos from these addresses: the configured directors other than this one."""
         self.silent |= {address: ("", now) for address in addresses if address not in self.peers}
 
     def observe(self, observed: Iterable[ServiceState]) -> None:
-        """Take the table of the data plane."""
+        """Update the digest and the connection count from the data plane's table."""
         if self._next_at is None:
             return
         states = list(observed)
@@ -215,33 +159,38 @@ class Cluster(msgspec.Struct):
         return self._next_at
 
     def expire(self, announced: Sequence[str], now: float, masters: Iterable[str] = ()) -> list[Effect]:
-        """Say hello when it is time, with the routes and instances that this node has, and forget who has not."""
+        """Send the periodic hello, with this node's routes and master instances, and notice directors that have gone silent."""
         if self._next_at is None or self._next_at > now:
             return []
-        self._next_at = max(self._next_at + HELLO_S, now)  # a process that was stopped says one hello, and not all that it missed
+        self._next_at = max(self._next_at + HELLO_S, now)  # a process that was suspended does not make up for missed hellos
         self._number += 1
-        self.rate, self._counted = max(0, self.connections - self._counted) / HELLO_S, self.connections
-        return [*self._tell_of_silent(now), *self._forget_lost(now), SendHello(self._hello(announced, masters, now))]
+        self.rate = max(0, self.connections - self._connections_before) / HELLO_S
+        self._connections_before = self.connections
+        return [*self._report_silent(now), *self._forget_lost(now), SendHello(self._hello(announced, masters, now))]
 
     def part(self, parting: Parting, announced: Sequence[str], masters: Iterable[str], now: float) -> list[SendHello]:
-        """Say at once why this node leaves: its successor takes over within a skew time, and sends an alert."""
-        is_news, self.parting = parting != self.parting, parting
-        if self._next_at is None or not is_news:
+        """Send a changed ``Parting`` at once: the successor takes over within the skew time, and then sends its alert."""
+        changed = parting != self.parting
+        self.parting = parting
+        if self._next_at is None or not changed:
             return []
         self._number += 1
         return [SendHello(self._hello(announced, masters, now))]
 
-    def _tell_of_silent(self, now: float) -> list[DirectorChanged]:
-        """Tell of each director that has just been silent for long enough, or that was never heard."""
-        peers = self.peers.items()
-        self.silent |= {address: (peer.hello.name, peer.heard_at) for address, peer in peers if now - peer.heard_at > SILENT_S}
-        silent = [(address, name) for address, (name, since) in self.silent.items() if now - since > SILENT_S]
-        news = [DirectorChanged(address, name, heard=False) for address, name in silent if address not in self._told]
-        self._told.update(change.address for change in news)
-        return news
+    def _report_silent(self, now: float) -> list[DirectorChanged]:
+        """Report, once, each director that has sent no hello for ``SILENT_S``."""
+        for address, peer in self.peers.items():
+            if now - peer.heard_at > SILENT_S:
+                self.silent[address] = (peer.hello.name, peer.heard_at)
+        reports = []
+        for address, (name, since) in self.silent.items():
+            if now - since > SILENT_S and address not in self._reported:
+                self._reported.add(address)
+                reports.append(DirectorChanged(address, name, heard=False))
+        return reports
 
     def _forget_lost(self, now: float) -> list[Log]:
-        """Forget the directors that count no more, but for the numbers of their last messages."""
+        """Move the directors that have sent no hello for ``LOST_S`` from ``peers`` to ``_lost``."""
         self._lost = {address: peer for address, peer in self._lost.items() if now - peer.heard_at <= REMEMBERED_S}
         lost = {address: peer for address, peer in self.peers.items() if now - peer.heard_at > LOST_S}
         for address in lost:
@@ -253,7 +202,7 @@ class Cluster(msgspec.Struct):
         ]
 
     def _hello(self, announced: Sequence[str], masters: Iterable[str], now: float) -> Hello:
-        """Return the next message, cut to what it has room for."""
+        """Return the next hello, with texts and lists cut to the limits of the format."""
         return Hello(
             name=self.name,
             started_at=self.started_at,
@@ -267,56 +216,120 @@ class Cluster(msgspec.Struct):
             problems=self.standing.problems,
             worst=shortened(self.standing.worst, MAX_TEXT),
             masters=tuple(shortened(name, MAX_NAME) for name in sorted(masters)[:MAX_MASTERS]),
-            why=self.standing.why,  # beside the words, for releases that read no values
+            why=self.standing.why,  # ``worst`` has the same as text, for releases that do not know this field
             departures=tuple(Departure(routers, why, now - at) for routers, why, at in self.parting.left),
             ending=self.parting.ending,
         )
 
     def hear(self, address: str, message: Hello | str, now: float) -> list[Effect]:
-        """Take what another director says, or why that is refused. One message after another counts, and none twice."""
+        """Process a hello. A string in its place is the reason why it could not be decoded."""
         if isinstance(message, str):
             return self._refuse(address, message, now)
-        former = self.peers.get(address) or self._lost.get(address)
-        # The start comes first: a daemon that was started again counts from 1.
-        if former is not None and (message.started_at, message.number) <= (former.hello.started_at, former.hello.number):
+        previous = self.peers.get(address) or self._lost.get(address)
+        # Refuse replays. The start time is compared first, because a restarted daemon counts from 1 again.
+        if previous is not None and (message.started_at, message.number) <= (previous.hello.started_at, previous.hello.number):
             self.refused["old"] += 1
             return []
-        effects: list[Effect] = [*self._take(address, message, now)]
+        effects: list[Effect] = [*self._store(address, message, now)]
         if address in self.silent:
             del self.silent[address]
-            if address in self._told:
-                self._told.remove(address)
+            if address in self._reported:
+                self._reported.remove(address)
                 effects.append(DirectorChanged(address, message.name, heard=True))
         return effects
 
     def _refuse(self, address: str, why: str, now: float) -> list[Effect]:
-        """Count a message that is not understood. Of a director that is silent otherwise, that is the cause: another key."""
+        """Count a hello that could not be decoded. If its sender is reported as silent, this is the cause: often a wrong key."""
         self.refused[why] += 1
-        if address in self._told and now >= self._refusal_due.get(address, now):
-            self._refusal_due[address] = now + HELLO_S  # anybody can send such messages by the thousand
+        if address in self._reported and now >= self._refusal_due.get(address, now):
+            self._refusal_due[address] = now + HELLO_S  # rate-limited: any host can send such packets by the thousand
             name = self.silent[address][0] if address in self.silent else ""
             return [Hold(Kind.DIRECTOR_SILENT, f"director {name or address}", f"it is not understood: {why}", lasts_s=SILENT_S)]
         return [Incident(f"director {address} is not understood: {why}", kind=Mishap.LEFT_OUT)] if self.refused[why] == 1 else []
 
-    def _take(self, address: str, hello: Hello, now: float) -> list[Log]:
-        """Keep a new message; return what has changed since the last one."""
-        former = self.peers.get(address)
-        if former is None:
+    def _store(self, address: str, hello: Hello, now: float) -> list[Log]:
+        """Store a valid hello; log a new director, or a change of its configuration."""
+        previous = self.peers.get(address)
+        if previous is None:
             self._lost.pop(address, None)
             self.peers[address] = Peer(hello, now)
             return [Log(f"director {hello.name} ({address}) is there")]
-        passed = now - former.heard_at
-        rate = max(0, hello.connections - former.hello.connections) / passed if passed > 0 else former.rate
+        elapsed = now - previous.heard_at
+        rate = max(0, hello.connections - previous.hello.connections) / elapsed if elapsed > 0 else previous.rate
         self.peers[address] = Peer(hello, now, rate)
-        if hello.services == former.hello.services:
+        if hello.services == previous.hello.services:
             return []
         verdict = "the same virtual servers as this one" if hello.services == self.services else "other virtual servers"
         return [Log(f"director {hello.name} ({address}) reads another file now, with {verdict}")]
 
     def differing(self, now: float) -> str:
-        """Return why this node is to announce nothing; empty if it may. Only who announces something has a say."""
+        """Return why this node must withdraw its routes; empty if it need not. Only directors with routes have a vote."""
         others = [peer.hello for peer in self.peers.values() if peer.hello.routes and peer.hello.table]
         file = self._file.judge(self.services, [hello.services for hello in others], now)
-        # Another file makes another table: the shorter patience decides first, and names the cause.
+        # A different configuration also makes a different table. It has the shorter patience, so the message names the cause.
         reason = file or self._tables.judge(self.table, [hello.table for hello in others], now)
         return "" if self._announces_differing else reason
+
+
+class _Vote(msgspec.Struct):
+    """Compares one digest of this director with those of the others."""
+
+    subject: str
+    """What the majority has, for the message."""
+    patience_s: float
+    since: float | None = None
+    """Since when this director has been outvoted."""
+
+    def judge(self, own: str, others: list[str], now: float) -> str:
+        """Return a message if a majority has had another digest for ``patience_s``; otherwise an empty string."""
+        commonest, count = Counter(others).most_common(1)[0] if others else (own, 0)
+        directors = len(others) + 1
+        outvoted = bool(own) and commonest != own and 2 * count > directors
+        if not outvoted:
+            self.since = None
+            return ""
+        if self.since is None:
+            self.since = now
+        return f"{count} of {directors} directors have {self.subject}" if now - self.since >= self.patience_s else ""
+
+
+def digest(entries: Iterable[Desired]) -> str:
+    """Return a digest of a table. Two tables with the same digest send clients to the same servers.
+
+    The order of the servers and their exact weights are left out: they change less than a hundredth of a hash table.
+    """
+    summary = sorted(
+        (
+            str(entry.service.key),
+            entry.service.scheduler,
+            *sorted(entry.service.scheduler_flags),
+            *sorted(f"{server.endpoint} {server.forwarding}" for server in entry.servers if server.weight),
+        )
+        for entry in entries
+    )
+    return hashlib.blake2b(msgspec.msgpack.encode(summary), digest_size=4).hexdigest()
+
+
+def declared_digest(configuration: Configuration) -> str:
+    """Return a digest of the configured virtual servers, as far as their settings affect clients.
+
+    Discovered servers are left out, because each director learns of them at a different time.
+    """
+    summary = sorted(
+        (
+            service.name,
+            service.scheduler,
+            service.persistence_timeout_s,
+            *sorted(service.scheduler_flags),
+            *sorted(f"{real.endpoint} {real.weight} {real.forwarding}" for real in service.possible_servers if not real.source),
+            *(map(str, service.discovery.sources) if service.discovery is not None else ()),
+        )
+        for service in configuration.virtual_servers
+    )
+    return hashlib.blake2b(msgspec.msgpack.encode(summary), digest_size=4).hexdigest()
+
+
+def slowest_notice_s(configuration: Configuration) -> float:
+    """Return the longest time that any check needs to notice a server that does not answer."""
+    servers = (server for service in configuration.virtual_servers for server in service.possible_servers)
+    return max((check.timing.silent_s(check.limit_s) for server in servers for check in server.checks), default=0.0)

@@ -1,14 +1,13 @@
-"""The virtual servers of a node: what their checks find out, what administrators order, and what their pools make of both.
+"""Connects the health checks of all virtual servers with their pools, and applies reloads and orders to both.
 
-A check belongs to one real server of one virtual server. Its verdict goes to the pool, and the pool's changes to the plane, the
-log and whoever gets alerts::
+A check belongs to one real server of one virtual server. Its verdict goes to the pool, which answers with effects::
 
-    ProbeFinished ─▶ TCP connection to [10.0.0.1]:tcp:80 failed (timeout).                         Log, in keepalived's words
-                     Removing service [10.0.0.1]:tcp:80 from VS [192.0.2.1]:tcp:80                 Log
-                     ServerChanged, and QuorumChanged if too few are left                          for scripts, mails, status
-                     MatchTable                                                                    for the plane
+    ProbeFinished ─▶ TCP connection to [10.0.0.1]:tcp:80 failed (timeout).             Log, in keepalived's wording
+                     Removing service [10.0.0.1]:tcp:80 from VS [192.0.2.1]:tcp:80     Log
+                     ServerChanged, and QuorumChanged if too few servers are left      for scripts, mails and status
+                     MatchTable                                                        for the data plane
 
-Nothing here knows the plane: a pool says what the table must have, and ``MatchTable`` that it has changed.
+This module does not touch the data plane. ``MatchTable`` only asks the worker to reconcile the plane with the pools.
 """
 
 from __future__ import annotations
@@ -36,7 +35,8 @@ from relevo.node.director.effects import LocalAddresses
 from relevo.node.director.observation import Observation
 from relevo.node.director.sources import tracked_services
 
-Found = Mapping[str, Mapping[Endpoint, Mapping[CheckName, Reason]]]
+# By virtual server, real server and check:
+Failing = Mapping[str, Mapping[Endpoint, Mapping[CheckName, Reason]]]
 Weights = Mapping[str, Mapping[Endpoint, Mapping[CheckName, Weight]]]
 
 
@@ -52,21 +52,23 @@ class Services:
         self.first_round = FirstRound()
         self.orders: tuple[ServerOrder, ...] = ()
         self.local: frozenset[str] | None = None
-        """The virtual addresses on this node; ``None`` without VRRP, where every address is here."""
-        self._suspends = False  # whether a service has suspended checks, or may have
-        self._growing: frozenset[str] = frozenset()  # services in which a slow start may be under way
+        """The virtual addresses that this node holds; ``None`` without VRRP, where it holds all."""
+        self._may_have_suspended = False  # false only if no check is suspended: it saves a scan of all checks
+        self._growing: frozenset[str] = frozenset()  # the services in which a slow start may be under way
 
     def copy(self) -> Services:
-        """Return a copy that can be configured without any effect on this one; they share what does not change."""
+        """Return a copy for ``relevo plan``, which can be reconfigured without affecting this object."""
         twin = copy(self)
-        twin.pools = {name: copy(pool) for name, pool in self.pools.items()}  # a pool gets new servers, not changed ones
+        twin.pools = {name: copy(pool) for name, pool in self.pools.items()}  # shallow: a reload replaces a pool's servers
         twin.checks, twin.first_round = self.checks.copy(), copy(self.first_round)
         return twin
 
     def floating(self) -> frozenset[str]:
         """Return the virtual addresses of all VRRP instances."""
         instances = self.configuration.vrrp_instances
-        return frozenset(address.address for i in instances for address in (*i.addresses, *i.excluded_addresses))
+        return frozenset(
+            address.address for instance in instances for address in (*instance.addresses, *instance.excluded_addresses)
+        )
 
     def shutdown_notice(self) -> dict[str, tuple[str, ...]]:
         """Return the ``omega`` services with their servers in the plane, for the notifications at a stop."""
@@ -75,13 +77,15 @@ class Services:
     # -- inputs ------------------------------------------------------------------------------------------------
 
     def receive(self, observed: Input, now: float) -> list[Effect]:
-        """Process a result, the value of a tracker that checks look at, orders, or which addresses are here."""
+        """Process a probe's result, a tracker's value, the orders of ``relevo server``, or a change of the local addresses."""
         match observed:
             case ProbeFinished():
                 return self._finish_probe(observed, now)
             case Observation(name=name, value=number):
-                results = self.checks.observe((observed.kind, name), number)
-                return [e for runner, result in results for e in self._judge(runner, runner.machine.receive(result, now), now)]
+                effects: list[Effect] = []
+                for runner, result in self.checks.observe((observed.kind, name), number):
+                    effects += self._apply_result(runner, runner.machine.receive(result, now), now)
+                return effects
             case Orders(orders=orders):
                 self.orders = orders
                 return [*self._follow_orders(now), MatchTable()]
@@ -91,63 +95,63 @@ class Services:
         raise AssertionError(observed)
 
     def _finish_probe(self, finished: ProbeFinished, now: float) -> list[Effect]:
-        """Process the result of a probe, which may be that of equal checks in other services too."""
+        """Apply a probe's result to its check, and to the equal checks of other services."""
         effects: list[Effect] = []
         for runner, verdicts in self.checks.finish(finished.key, finished.result, now):
-            effects += self._judge(runner, verdicts, now)
+            effects += self._apply_result(runner, verdicts, now)
             if self.first_round.awaited and self.first_round.finish(runner.key):
-                effects += [_opened(runner.key.service), MatchTable()]
+                effects += [_ready_line(runner.key.service), MatchTable()]
         return effects
 
-    def _judge(self, runner: CheckRunner, verdicts: list[checking.Effect], now: float) -> list[Effect]:
-        """Act on the last result of a check.
+    def _apply_result(self, runner: CheckRunner, verdicts: list[checking.Effect], now: float) -> list[Effect]:
+        """Pass a check's verdicts and weight to the pool.
 
-        A server comes with its new weight, and leaves with the old one, so that neither is a change of weight beside.
+        The weight is set before a server enters service, and cleared after it has left, so that no change of weight is logged.
         """
         effects: list[Effect] = []
         result = runner.machine.last
         if result is not None and result.passed:
-            effects += self._weigh(runner, result.weight, now)
+            effects += self._apply_weight(runner, result.weight, now)
         service, endpoint, name = runner.key
         pool = self.pools[service]
         for verdict in verdicts:
             match verdict:
                 case checking.Verdict(up=up, reason=reason):
                     effects += self._verdict_lines(runner, up, reason)
-                    effects += self._carry(pool, pool.receive(CheckVerdict(endpoint, name, up, reason), now))
+                    effects += self._pass_on(pool, pool.receive(CheckVerdict(endpoint, name, up, reason), now))
                     effects.append(MatchTable())
                 case checking.FailureNoted(number=number, reason=reason):
                     effects += self._failure_line(runner, number, reason)
         if not runner.machine.up and pool.servers[endpoint].kept_since is None:
-            effects += self._weigh(runner, None, now)
+            effects += self._apply_weight(runner, None, now)
         return effects
 
-    def _weigh(self, runner: CheckRunner, weight: Weight | None, now: float) -> list[Effect]:
-        """Take what a check makes of the weight of its server."""
+    def _apply_weight(self, runner: CheckRunner, weight: Weight | None, now: float) -> list[Effect]:
+        """Pass the weight that a check reports to the pool, if it has changed."""
         if weight == runner.weight:
             return []
         runner.weight = weight
         service, endpoint, name = runner.key
         pool = self.pools[service]
-        return [*self._carry(pool, pool.receive(CheckWeight(endpoint, name, weight), now)), MatchTable()]
+        return [*self._pass_on(pool, pool.receive(CheckWeight(endpoint, name, weight), now)), MatchTable()]
 
     def _follow_orders(self, now: float) -> list[Effect]:
-        """Pass the orders on to the pools, and that there are none any more."""
+        """Give each server its present order, or none."""
         orders = {(order.service, order.server): order for order in self.orders}
         effects: list[Effect] = []
         for name, pool in self.pools.items():
             for endpoint, health in pool.servers.items():
                 order = orders.get((name, str(endpoint))) if orders else None  # ten thousand servers, and usually no order
                 if order != health.order:
-                    effects += self._carry(pool, pool.set_order(endpoint, order, now))
+                    effects += self._pass_on(pool, pool.set_order(endpoint, order, now))
         return effects
 
     def _suspend(self, now: float) -> list[Effect]:
         """Suspend the checks of services with ``ha_suspend`` whose addresses are on another node (keepalived.conf(5))."""
         services = [service for service in self.configuration.virtual_servers if service.ha_suspend]
-        if not services and not self._suspends:
+        if not services and not self._may_have_suspended:
             return []
-        self._suspends = bool(services)
+        self._may_have_suspended = bool(services)
         elsewhere = self.floating() - self.local if self.local is not None else frozenset()
         names = {service.name for service in services if all(key.endpoint.address in elsewhere for key in service.keys)}
         began, ended = self.checks.suspend(names, now)
@@ -166,12 +170,12 @@ class Services:
         """Start the probes that are due, and let weights grow."""
         effects: list[Effect] = [StartProbe(runner.key, runner.check) for runner in self.checks.due(now)]
         for name in sorted(self._growing):
-            effects += self._carry(self.pools[name], self.pools[name].expire(now))
+            effects += self._pass_on(self.pools[name], self.pools[name].expire(now))
         self._growing = frozenset(name for name in self._growing if self.pools[name].deadline() is not None)
         return effects
 
-    def _carry(self, pool: PoolMachine, changes: list[PoolEffect]) -> list[Effect]:
-        """Pass on what a pool wants, and note whether weights will grow in it."""
+    def _pass_on(self, pool: PoolMachine, changes: list[PoolEffect]) -> list[Effect]:
+        """Return a pool's effects as the node's, and remember the pool if a slow start has begun in it."""
         if pool.deadline() is not None:
             self._growing |= {pool.service.name}
         return [MatchTable() if isinstance(change, Grown) else change for change in changes]
@@ -179,47 +183,52 @@ class Services:
     # -- configuration -----------------------------------------------------------------------------------------
 
     def configure(self, configuration: Configuration, now: float, *, starting: bool) -> list[Effect]:
-        """Use a configuration, at the start or by a reload."""
-        former, self.configuration = self.configuration, configuration
-        known = {
+        """Apply a configuration, at the start or at a reload."""
+        previous, self.configuration = self.configuration, configuration
+        services = configuration.virtual_servers
+
+        # The checks first: the pools start from their verdicts.
+        verdicts = {
             (name, endpoint): health.passes for name, pool in self.pools.items() for endpoint, health in pool.servers.items()
         }
-        abandoned = self.checks.configure(configuration.virtual_servers, known, now)
-        effects: list[Effect] = [AbandonProbe(key) for key in abandoned]
-        for service in changes(former.virtual_servers, configuration.virtual_servers).removed:
-            effects += self._carry(self.pools[service.name], self.pools[service.name].end())
+        effects: list[Effect] = [AbandonProbe(key) for key in self.checks.configure(services, verdicts, now)]
         suspended = self._suspend(now)
-        former_pools, self.pools = self.pools, {}
+
+        for service in changes(previous.virtual_servers, services).removed:
+            effects += self._pass_on(self.pools[service.name], self.pools[service.name].end())
+        old_pools, self.pools = self.pools, {}
         failing, weights = self._failing(), self._weights()
-        for service in configuration.virtual_servers:
-            effects += self._use(service, former_pools.get(service.name), failing, weights, now, starting=starting)
+        for service in services:
+            effects += self._configure_pool(service, old_pools.get(service.name), failing, weights, now, starting=starting)
         self._growing &= self.pools.keys()
-        began, ended = self.first_round.configure(configuration.virtual_servers, self.checks.runners, former_pools)
-        effects += [Log(f"VS {name} takes no connections before each of its checks has had a result") for name in began]
-        effects += [_opened(name) for name in ended if name in self.pools]
+
+        waiting, ready = self.first_round.configure(services, self.checks.runners, old_pools)
+        effects += [Log(f"VS {name} takes no connections before each of its checks has had a result") for name in waiting]
+        effects += [_ready_line(name) for name in ready if name in self.pools]
         effects += self._follow_orders(now)
         if starting and configuration.global_defs.rs_init_notifies:
-            effects += self._found_servers()
-        return [*effects, *suspended, *self._found_services(former, former_pools)]
+            effects += self._initial_servers()
+        return [*effects, *suspended, *self._tracked_states(previous, old_pools)]
 
-    def _use(
-        self, service: VirtualServer, pool: PoolMachine | None, failing: Found, weights: Weights, now: float, *, starting: bool
+    def _configure_pool(
+        self, service: VirtualServer, pool: PoolMachine | None, failing: Failing, weights: Weights, now: float, *, starting: bool
     ) -> list[Effect]:
-        """Keep the pool of a service with its new declaration, or make one."""
+        """Reconfigure the pool of a service, or create it."""
         down, check_weights = failing.get(service.name, {}), weights.get(service.name, {})
         if pool is not None:
             self.pools[service.name] = pool
-            return [] if pool.service == service else self._carry(pool, pool.reconfigure(service, down, now, check_weights))
+            return [] if pool.service == service else self._pass_on(pool, pool.reconfigure(service, down, now, check_weights))
         reasons = [(endpoint, name, reason) for endpoint, names in down.items() for name, reason in names.items()]
         pool = self.pools[service.name] = PoolMachine(service, now, reasons, check_weights)
-        for order in self.orders:  # what it begins with is no change: its state is told once, as it is with them
-            for endpoint in [e for e in pool.servers if (order.service, order.server) == (service.name, str(e))]:
-                pool.set_order(endpoint, order, now)
+        for order in self.orders:  # the effects are dropped: ``begin`` reports the initial state, with the orders applied
+            for endpoint in pool.servers:
+                if order.service == service.name and order.server == str(endpoint):
+                    pool.set_order(endpoint, order, now)
         lines = [] if starting else [Log(f"Adding VS {service.name} by a reload")]
-        return [*lines, *self._carry(pool, pool.begin())]
+        return [*lines, *self._pass_on(pool, pool.begin())]
 
-    def _failing(self) -> Found:
-        """Return the checks that are down, with their reasons, by service and server."""
+    def _failing(self) -> Failing:
+        """Return the reasons of the checks that are down."""
         failing: dict[str, dict[Endpoint, dict[CheckName, Reason]]] = {}
         for (service, endpoint, name), runner in self.checks.runners.items():
             if not runner.machine.up:
@@ -227,22 +236,25 @@ class Services:
         return failing
 
     def _weights(self) -> Weights:
-        """Return what checks make of weights, by service and server."""
+        """Return the weights that checks have reported."""
         weights: dict[str, dict[Endpoint, dict[CheckName, Weight]]] = {}
         for (service, endpoint, name), runner in self.checks.runners.items():
             if runner.weight is not None:
                 weights.setdefault(service, {}).setdefault(endpoint, {})[name] = runner.weight
         return weights
 
-    def _found_services(self, former: Configuration, former_pools: Mapping[str, PoolMachine]) -> list[Effect]:
-        """Return the states of the services that VRRP instances track since now."""
-        known = tracked_services(former)
-        names = [name for name in sorted(tracked_services(self.configuration)) if name in self.pools]
-        new = (name for name in names if name not in known or self.pools[name] is not former_pools.get(name))
-        return [ServiceFound(name, self.pools[name].state is State.UP) for name in new]
+    def _tracked_states(self, previous: Configuration, old_pools: Mapping[str, PoolMachine]) -> list[Effect]:
+        """Report the state of each service that VRRP tracks, if the tracking or the service is new."""
+        tracked_before = tracked_services(previous)
+        effects: list[Effect] = []
+        for name in sorted(tracked_services(self.configuration)):
+            pool = self.pools.get(name)
+            if pool is not None and (name not in tracked_before or pool is not old_pools.get(name)):
+                effects.append(ServiceFound(name, pool.state is State.UP))
+        return effects
 
-    def _found_servers(self) -> list[Effect]:
-        """Return the servers that are in service from the start."""
+    def _initial_servers(self) -> list[Effect]:
+        """Report the servers that are in service from the start (``rs_init_notifies``)."""
         return [
             ServerFound(pool.service.name, endpoint.formatted(pool.service.protocol))
             for pool in self.pools.values()
@@ -250,7 +262,7 @@ class Services:
             if health.up
         ]
 
-    # -- log lines in keepalived's words -----------------------------------------------------------------------
+    # -- log lines, in keepalived's wording --------------------------------------------------------------------
 
     def _server_name(self, runner: CheckRunner) -> str:
         return runner.server.endpoint.formatted(self.pools[runner.key.service].service.protocol)
@@ -273,5 +285,5 @@ class Services:
         return [Log(f"{failed}: trying again.")] if runner.machine.up and number == 1 else []
 
 
-def _opened(service: str) -> Log:
+def _ready_line(service: str) -> Log:
     return Log(f"VS {service} takes connections: each of its checks has had a result")

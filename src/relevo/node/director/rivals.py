@@ -1,11 +1,11 @@
-"""Other hosts that have what is this node's: a second master, a printer with a virtual address, a clone with the own one.
+"""Detects address conflicts: a second VRRP master, another host with a virtual address, or a clone with this node's own address.
 
-    0 s   lb2 announces 192.0.2.80      a suspicion: at each takeover both have the address for a moment
-    1 s   who has 192.0.2.80?  lb2      asked each second: by itself a rival speaks ever more rarely, a printer never
-    2 s   who has 192.0.2.80?  lb2      Hold(TWO_MASTERS)
-    9 s   who has 192.0.2.80?           no answer since 4 s: Release(TWO_MASTERS)
+    0 s   lb2 announces 192.0.2.80      only a suspicion: at every takeover both nodes have the address for a moment
+    1 s   who has 192.0.2.80?  lb2      we probe every second, because a rival may never announce the address again
+    2 s   who has 192.0.2.80?  lb2      still there: Hold(TWO_MASTERS)
+    9 s   who has 192.0.2.80?           no reply since 4 s: Release(TWO_MASTERS)
 
-Adverts of a second master need no question: they come by themselves, as long as it does not hear ours.
+A second master that sends adverts needs no probes: it keeps sending as long as it does not receive ours.
 """
 
 from __future__ import annotations
@@ -25,63 +25,64 @@ from relevo.node.director.router import Router
 from relevo.node.director.situation import Situation
 
 CERTAIN_S: Final = 1.5
-"""Seconds between the first and a later sign of a rival. A former master lets go within one."""
+"""A rival is reported if it is still seen this many seconds after the first sign. A former master lets go within one second."""
 ASK_EVERY_S: Final = 1.0
 GONE_S: Final = 5.0
-"""Seconds without a sign after which a rival is gone; longer where adverts are rarer."""
+"""Seconds without a sign after which a rival counts as gone; longer if it sends adverts at long intervals."""
 
 
 class _Rival(msgspec.Struct):
     first_at: float
     gone_at: float = 0.0
-    claim: AddressClaimed | None = None  # the last one: what to ask for, and where
+    claim: AddressClaimed | None = None  # its last claim: the address to probe, and the interface
     ask_at: float | None = None
-    told: Reason | None = None
+    reported: Reason | None = None
 
 
 class Rivals:
-    """The signs of rivals, by the condition that each may become."""
+    """The suspected and confirmed rivals, by the kind and subject of the condition that reports them."""
 
     def __init__(self, situation: Situation) -> None:
         self._situation = situation
         self._rivals: dict[tuple[Kind, str], _Rival] = {}
 
     def hear_advert(self, router: Router, source: str, interval_s: float, now: float) -> list[Effect]:
-        """Take an advert that a master has heard, and has not given way to."""
-        why = Reason(Why.RIVAL_ADVERTS, (source,))
-        return self._note(Kind.TWO_MASTERS, router.instance.name, why, now, gone_s=max(GONE_S, 3.5 * interval_s))
+        """Record an advert of another master to which this master has not yielded."""
+        reason = Reason(Why.RIVAL_ADVERTS, (source,))
+        return self._record(Kind.TWO_MASTERS, router.instance.name, reason, now, gone_s=max(GONE_S, 3.5 * interval_s))
 
     def hear_claim(self, kind: Kind, subject: str, claim: AddressClaimed, now: float) -> list[Effect]:
-        """Take the claim of another host to the address of a master, or to this node's own."""
-        why = Reason(Why.USES_TOO, (claim.hardware_address.hex(":"), claim.address))
-        effects = self._note(kind, subject, why, now, gone_s=GONE_S)
+        """Record that another host uses a master's virtual address, or this node's own address."""
+        reason = Reason(Why.USES_TOO, (claim.hardware_address.hex(":"), claim.address))
+        effects = self._record(kind, subject, reason, now, gone_s=GONE_S)
         rival = self._rivals[kind, subject]
         rival.claim, rival.ask_at = claim, rival.ask_at or now + ASK_EVERY_S
         return effects
 
-    def _note(self, kind: Kind, subject: str, why: Reason, now: float, *, gone_s: float) -> list[Effect]:
+    def _record(self, kind: Kind, subject: str, reason: Reason, now: float, *, gone_s: float) -> list[Effect]:
         rival = self._rivals.setdefault((kind, subject), _Rival(now))
         rival.gone_at = max(rival.gone_at, now + gone_s)
-        # It is said once, and again for adverts alone: they name the rival by its address, and tell the cause.
-        says_more = rival.told is None or (why.kind == Why.RIVAL_ADVERTS != rival.told.kind)
-        if now - rival.first_at < CERTAIN_S or not says_more:
+        if now - rival.first_at < CERTAIN_S:
             return []
-        rival.told = why
-        return [Hold(kind, subject, why, Level.CRITICAL, f"relevo explain {subject}" if kind is Kind.TWO_MASTERS else "")]
+        # Report once. Report again only if adverts follow a claim: they show the rival's IP address, and the cause.
+        if rival.reported is not None and (reason.kind != Why.RIVAL_ADVERTS or rival.reported.kind == Why.RIVAL_ADVERTS):
+            return []
+        rival.reported = reason
+        return [Hold(kind, subject, reason, Level.CRITICAL, f"relevo explain {subject}" if kind is Kind.TWO_MASTERS else "")]
 
     def match_masters(self) -> list[Effect]:
-        """Forget the rivals of routers that are master no more."""
+        """Forget the rivals of the virtual routers that are no longer master."""
         routers = self._situation.routers
         names = [name for kind, name in self._rivals if kind is Kind.TWO_MASTERS]
-        former = [name for name in names if name not in routers or routers[name].machine.state is not State.MASTER]
-        return [effect for name in former for effect in self._forget(Kind.TWO_MASTERS, name)]
+        demoted = [name for name in names if name not in routers or routers[name].machine.state is not State.MASTER]
+        return [effect for name in demoted for effect in self._forget(Kind.TWO_MASTERS, name)]
 
     def deadline(self) -> float | None:
         """Return when ``expire`` must be called next."""
         return earliest(due for rival in self._rivals.values() for due in (rival.gone_at, rival.ask_at))
 
     def expire(self, now: float) -> list[Effect]:
-        """Ask for the addresses that others have claimed, and forget who has not answered."""
+        """Probe the claimed addresses, and forget the rivals that have stopped replying."""
         effects: list[Effect] = []
         for (kind, subject), rival in list(self._rivals.items()):
             if rival.gone_at <= now:
@@ -93,4 +94,4 @@ class Rivals:
         return effects
 
     def _forget(self, kind: Kind, subject: str) -> list[Effect]:
-        return [Release(kind, subject)] if self._rivals.pop((kind, subject)).told else []
+        return [Release(kind, subject)] if self._rivals.pop((kind, subject)).reported else []

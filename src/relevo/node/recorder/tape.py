@@ -1,13 +1,12 @@
-"""The memory of a recorder: a fixed number of pages, which one process writes and another reads.
+"""The storage of the flight recorder: a fixed block of shared memory, which a worker writes and the supervisor reads.
 
-The reader needs no answer of the writer, so that what it has noted last is there when it hangs, or has died of it.
+The reader takes no lock and asks the writer nothing, so the last notes are readable even if the writer hangs or has crashed.
 
-    | segment | place | decided | used |  of each page, in words of 32 bits
-    |  notes …  |  notes …  |             the pages
+    | header 0 | header 1 | … | page 0 | page 1 | …        a header: segment, place, decided, used (32 bits each)
 
-A segment is what a replay can begin with: the state of a node, and what came after. Its pages lie anywhere, and ``place`` counts
-them. When no page is free, a segment is given up as a whole: first those in which nothing was decided, the oldest of them before.
-So a takeover of last week is still there, and the quiet hours since then are not.
+A *segment* is the unit of replay: a snapshot of the node's state, followed by notes. It consists of any pages whose headers have
+its number, in the order of ``place``. When no page is free, a whole segment is evicted: the oldest in which nothing was decided,
+or else the oldest. So last week's takeover is kept, while the quiet hours since then are dropped.
 """
 
 from __future__ import annotations
@@ -20,39 +19,42 @@ import msgspec
 Memory = bytearray | memoryview
 
 PAGE: Final = 16 << 10
-"""Bytes of a page. A segment of a small node is a few of them, and there must be many segments to choose from."""
+"""Bytes of a page. A small node's segment has only a few, so that there are many segments to choose from for eviction."""
 PAGES: Final = 31
 SEGMENT: Final = 4
-"""Pages of a segment, unless the state at its beginning takes as many itself: an hour of one advert a second."""
+"""The usual pages of a segment: an hour of one advert a second. A segment with a large snapshot gets more."""
 _SEGMENT, _PLACE, _DECIDED, _USED, _WORDS = range(5)
-_HEADS: Final = 4 * _WORDS * PAGES
-"""Bytes before the pages. They are together, because memory that nobody has looked at costs nothing."""
-SIZE: Final = _HEADS + PAGES * PAGE
-"""Bytes for one process. Director and balancer have not quite a megabyte together."""
+"""The offsets of a header's words, and their number. Segment 0 marks a free page."""
+_HEADERS: Final = 4 * _WORDS * PAGES
+"""Bytes of all headers. They lie together, so that reading them touches no unused page, which would then take memory."""
+SIZE: Final = _HEADERS + PAGES * PAGE
+"""Bytes for one process. Director and balancer together have just under a megabyte."""
 MAX_STATE: Final = SIZE * 3 // 4
 _TRIES: Final = 10
+"""Attempts to copy the memory while the writer starts no page."""
 
 
 class Tape:
-    """Writes to ``memory``, behind what a former process has written there."""
+    """The writer. It keeps the segments that a crashed predecessor has left in ``memory``."""
 
     def __init__(self, memory: Memory) -> None:
         self._bytes = memoryview(memory)
-        self._heads = self._bytes[:_HEADS].cast("I")
-        self._segment = max(self._heads[_SEGMENT::_WORDS])
-        self._head = self._place = 0  # the present page: where its words begin, and its place in the segment
-        self._begins = self._at = self._end = 0  # its bytes
-        self._longest = -1
+        self._headers = self._bytes[:_HEADERS].cast("I")
+        self._segment = max(self._headers[_SEGMENT::_WORDS])
+        self._header = 0  # the index of the current page's header
+        self._place = 0  # the pages of the current segment so far
+        self._begins = self._at = self._end = 0  # the current page's start, write position and end
+        self._max_pages = -1
         self.turned = True
-        """Whether a page has been begun since somebody has looked. At first there is none."""
+        """Set when a page is started, and cleared by the caller: ``is_long`` can have changed only then."""
 
     @property
     def is_long(self) -> bool:
-        """Whether the segment is to end."""
-        return self._place > self._longest
+        """Whether the segment is full, and the caller should begin a new one."""
+        return self._place > self._max_pages
 
     def begin(self, state: bytes) -> None:
-        """Begin a segment with the state of the node, of at most ``MAX_STATE`` bytes."""
+        """Begin a segment with a snapshot of the node's state, of at most ``MAX_STATE`` bytes."""
         self._segment += 1
         self._place = 0
         self._take_page()
@@ -60,23 +62,23 @@ class Tape:
         self.settle()
 
     def settle(self) -> None:
-        """Let the segment become worth what it has so far, a state or a configuration; the next state needs room as well."""
-        self._longest = max(SEGMENT, self._place + 1, min(3 * self._place, PAGES // 2))
+        """Set the segment's length after a large note: thrice its size so far, but leaving half of the pages for the next one."""
+        self._max_pages = max(SEGMENT, self._place + 1, min(3 * self._place, PAGES // 2))
         self.turned = False
 
     def write(self, data: bytes) -> None:
-        """Add a note."""
+        """Append a note."""
         end = self._at + len(data)
         if end > self._end:
             self._write_over_pages(data)
             return
         self._bytes[self._at : end] = data
         self._at = end
-        self._heads[self._head + _USED] = end - self._begins  # last: a reader takes what is counted, and no half note
+        self._headers[self._header + _USED] = end - self._begins  # last, so that a reader never sees bytes that are not written
 
     def mark(self) -> None:
-        """Note that something was decided in this segment."""
-        self._heads[self._head + _DECIDED] = 1
+        """Record that something was decided in this segment, so that it is evicted late."""
+        self._headers[self._header + _DECIDED] = 1
 
     def _write_over_pages(self, data: bytes) -> None:
         while len(data) > (room := self._end - self._at):
@@ -86,49 +88,52 @@ class Tape:
         self.write(data)
 
     def _take_page(self) -> None:
-        free = (page for page in range(PAGES) if not self._heads[_WORDS * page + _SEGMENT])
+        free = (page for page in range(PAGES) if not self._headers[_WORDS * page + _SEGMENT])
         page = next(free, None)
         if page is None:
-            page = self._give_up_segment()
-        self._head = _WORDS * page
-        self._begins = self._at = _HEADS + PAGE * page
+            page = self._evict_segment()
+        self._header = _WORDS * page
+        self._begins = self._at = _HEADERS + PAGE * page
         self._end = self._begins + PAGE
-        self._heads[self._head + _PLACE] = self._place
-        self._heads[self._head + _DECIDED] = self._heads[self._head + _USED] = 0
-        self._heads[self._head + _SEGMENT] = self._segment  # last: with that it counts
+        self._headers[self._header + _PLACE] = self._place
+        self._headers[self._header + _DECIDED] = self._headers[self._header + _USED] = 0
+        self._headers[self._header + _SEGMENT] = self._segment  # last: this makes the page visible to a reader
         self._place += 1
         self.turned = True
 
-    def _give_up_segment(self) -> int:
-        """Free the pages of a segment, and return one of them."""
-        numbers, decided = self._heads[_SEGMENT::_WORDS].tolist(), self._heads[_DECIDED::_WORDS].tolist()
-        former = sorted({*numbers} - {self._segment})
-        if not former:  # one segment has filled all pages: what is left of it has no beginning, and is not read
-            former, self._segment = [self._segment], self._segment + 1
+    def _evict_segment(self) -> int:
+        """Free the pages of the least valuable segment, and return one of them."""
+        numbers, decided = self._headers[_SEGMENT::_WORDS].tolist(), self._headers[_DECIDED::_WORDS].tolist()
+        candidates = sorted(set(numbers) - {self._segment})
+        if not candidates:
+            # The current segment has filled all pages. Its rest gets a new number, and readers skip it, as it has no snapshot.
+            candidates = [self._segment]
+            self._segment += 1
+        if len(candidates) > 1:
+            candidates.pop()  # spare the newest: it shows how the present situation came about
         eventful = {number for number, is_decided in zip(numbers, decided, strict=True) if is_decided}
-        # The last of them says how it has come to what happens now.
-        given_up = min(former[:-1] or former, key=lambda number: (number in eventful, number))
-        pages = [page for page, number in enumerate(numbers) if number == given_up]
+        evicted = min(candidates, key=lambda number: (number in eventful, number))
+        pages = [page for page, number in enumerate(numbers) if number == evicted]
         for page in pages:
-            self._heads[_WORDS * page + _SEGMENT] = 0
+            self._headers[_WORDS * page + _SEGMENT] = 0
         return pages[0]
 
 
 class Segment(msgspec.Struct, frozen=True):
-    """The notes of a segment, in one piece. A number is missing where a segment was given up."""
+    """The notes of a segment, joined. A gap in the numbers means that a segment was evicted."""
 
     number: int
     notes: bytes
 
 
 def segments(memory: Memory) -> Iterator[Segment]:
-    """Yield what is kept, the oldest first."""
-    copy = _copied(memory)
-    heads = memoryview(copy)[:_HEADS].cast("I")
+    """The reader: yield the segments that have their first page, oldest first."""
+    copy = _consistent_copy(memory)
+    headers = memoryview(copy)[:_HEADERS].cast("I")
     parts: dict[int, list[tuple[int, bytes]]] = {}
     for page in range(PAGES):
-        number, place, _, used = heads[_WORDS * page : _WORDS * (page + 1)]
-        begins = _HEADS + PAGE * page
+        number, place, _, used = headers[_WORDS * page : _WORDS * (page + 1)]
+        begins = _HEADERS + PAGE * page
         if number:
             parts.setdefault(number, []).append((place, copy[begins : begins + used]))
     for number in sorted(parts):
@@ -137,10 +142,14 @@ def segments(memory: Memory) -> Iterator[Segment]:
             yield Segment(number, b"".join(notes))
 
 
-def _copied(memory: Memory) -> bytes:
-    """Return a copy in which no page has been begun anew meanwhile. The writer does not wait for it."""
+def _consistent_copy(memory: Memory) -> bytes:
+    """Copy the memory; try again if the writer has started a page meanwhile."""
     for _ in range(_TRIES):
         copy = bytes(memory)
-        if memoryview(copy)[:_HEADS].cast("I")[_SEGMENT::_WORDS] == memoryview(memory)[:_HEADS].cast("I")[_SEGMENT::_WORDS]:
+        if _segment_numbers(copy) == _segment_numbers(memory):
             break
     return copy
+
+
+def _segment_numbers(memory: Memory | bytes) -> list[int]:
+    return memoryview(memory)[:_HEADERS].cast("I")[_SEGMENT::_WORDS].tolist()
