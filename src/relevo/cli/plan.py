@@ -9,7 +9,7 @@ import click
 
 from relevo.api.client import ask_daemon
 from relevo.api.schema import Plan, ReloadPlan
-from relevo.cli.options import run_dir_option
+from relevo.cli.options import PATH, run_dir_option
 from relevo.cli.output import echo, json_of
 from relevo.errors import ControlError
 from relevo.model.plan import Certainty
@@ -17,7 +17,7 @@ from relevo.observe.plan import HEADINGS, counted, line_of, subjects_of
 
 
 @click.command()
-@click.argument("file", default="")
+@click.argument("file", type=PATH, default="")
 @click.option("--former", is_flag=True, help="The plan of relevo reload --former.")
 @click.option("-j", "--json", "as_json", is_flag=True, help="The plan as JSON.")
 @run_dir_option

@@ -35,7 +35,7 @@ async def foresee(
     situation = Situation(former, new, daemon.plane.name, instances, services)
     foreseen = [*consequences.of_settings(situation), *answered(changed, answers)]
     foreseen += [consequence for named in files for consequence in consequences.of_file(*named, situation)]
-    return consequences.together(foreseen, operations_break=any(step.breaks for step in steps))
+    return consequences.together(foreseen, steps)
 
 
 async def _answers(daemon: Daemon, new: Configuration, checks: tuple[AskedCheck, ...]) -> Mapping[Check, Result | None]:

@@ -10,10 +10,11 @@ from pathlib import Path
 import pytest
 
 from relevo.api import schema
-from relevo.cli import events, plan, status
+from relevo.cli import events, plan, reload, status
+from relevo.model.problems import Kind
 from tests.unit.running import FIRST, SECOND, Running, begin, service, status_of, until
 
-__all__ = ["events", "plan", "status"]  # they run in forks
+__all__ = ["events", "plan", "reload", "status"]  # they run in forks
 
 
 def test_a_plan_changes_nothing_and_has_the_lines_of_the_reload(
@@ -23,16 +24,32 @@ def test_a_plan_changes_nothing_and_has_the_lines_of_the_reload(
     assert running.relevo("reload") == (0, "", "nothing to do\n")
     Path("next").write_text(service(served_port, FIRST, check=""))
     planned = running.relevo("plan", "next")
-    changes, operations = planned.out.split("\n\n")
+    changes, operations, meaning = planned.out.split("\n\n")
     assert (planned.status, SECOND in changes, SECOND in operations, FIRST in planned.out) == (0, True, True, False)
+    assert meaning.startswith("What happens:") and SECOND in meaning
     assert json.loads(running.relevo("plan", "-j").out)["steps"] == []
     Path("next").replace(running.file)
-    assert running.relevo("reload") == (0, operations, "")
+    assert running.relevo("reload") == (0, f"{changes}\n\n{operations}\n", "")
     assert json.loads(running.relevo("reload", "-j").out)["steps"] == []
     running.file.unlink()
     for command in ("plan", "reload"):
         refused = running.relevo(command)
         assert (refused.status, refused.out, str(running.file) in refused.err) == (1, "", True)
+
+
+def test_the_way_back_leaves_the_file_and_warns_until_that_is_read_again(running: Running, served_port: int) -> None:
+    def kinds() -> list[str]:
+        return [condition.kind for condition in running.ask(schema.Status()).conditions]
+
+    assert "no former configuration" in running.relevo("reload", "--former").err
+    running.file.write_text(bad := service(served_port, FIRST, check="") + "virtual_servr {\n}\n")
+    assert "virtual_servr" in running.relevo("reload").err
+    planned, back = running.relevo("plan", "--former"), running.relevo("reload", "--former")
+    assert (back.status, f"add server {SECOND}" in back.out, planned.out.startswith(back.out)) == (0, True, True)
+    assert (running.file.read_text(), Kind.FORMER_IN_USE in kinds()) == (bad, True)
+    assert running.relevo("reload", "--former").out == ""
+    assert f"delete server {SECOND}" in running.relevo("reload").out
+    assert Kind.FORMER_IN_USE not in kinds()
 
 
 def test_events_are_chosen_by_kind_name_and_number_and_followed(running: Running) -> None:

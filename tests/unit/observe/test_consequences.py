@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from relevo.config import compile_text
 from relevo.machines.check import Failure, Result
 from relevo.model import Configuration
-from relevo.model.plan import Certainty
+from relevo.model.plan import Certainty, Do, Step
 from relevo.model.reason import Reason, Why
 from relevo.observe import consequences
 from relevo.observe.consequences import checks
@@ -52,10 +52,10 @@ def situation(former, new, running=MASTER, plane="ebpf", services=(SERVICE,)):
     return Situation(former, new, plane, {"V": running}, frozenset(services))
 
 
-def foreseen(old, new, file=FILE, breaks=False, **known):
+def foreseen(old, new, file=FILE, steps=(), **known):
     assert old in file
     judged = consequences.of_settings(situation(model(file), model(file.replace(old, new)), **known))
-    return consequences.together(judged, operations_break=breaks)
+    return consequences.together(judged, steps)
 
 
 def only(old, new, **known):
@@ -178,9 +178,19 @@ def test_another_lb_kind_says_once_what_the_servers_need(kind, needs):
 def test_a_weight_is_harmless_only_where_the_balancer_has_rehearsed_it_and_nothing_breaks():
     assert only("weight 2", "weight 0")[0] == HARMLESS
     assert only("weight 2", "weight 0", services=())[0] == NOT_KNOWN
-    assert foreseen("weight 2", "weight 0", breaks=True) == []
+    assert foreseen("weight 2", "weight 0", steps=[Step(Do.CHANGE_QUORUM, SERVICE, "lost", "no clients")]) == []
     assert only("weight 2", "weight 0", file=FILE.replace("wrr", "mh"))[0] == NOT_KNOWN
     assert "route to the clients" in only("weight 0", "weight 2", file=FILE.replace("weight 2", "weight 0"))[1]
+
+
+def test_a_server_that_leaves_by_harmless_settings_is_noticed_also_without_a_connection():
+    told = foreseen("weight 2", "weight 3", steps=[Step(Do.DELETE_SERVER, "10.0.0.6:80")])
+    assert (told[0].certainty, told[0].subjects) == (HAPPENS, ("10.0.0.6:80",))
+
+
+def test_a_sorry_server_needs_what_the_lb_kind_of_its_service_asks_for():
+    own = FILE.replace("{ weight", "{ lvs_method NAT\n weight").replace("protocol", "sorry_server 10.0.0.9 80\n protocol")
+    assert "without ARP" in only("lb_kind NAT", "lb_kind DR", file=own)[1]
 
 
 def test_a_service_that_goes_is_noticed_also_without_a_connection():

@@ -3,21 +3,21 @@
 The operations of a reload (``node.plan``) are what this node does. They do not say how other nodes and servers answer to that,
 and most settings make none. So each setting that differs is judged by its rule, and one without a rule is not known:
 
-    happens     [192.0.2.80]:tcp:80 10.0.0.1:80 HTTP_GET: asked once, and failed (status: 500): the server leaves the service
+    happens     [192.0.2.80]:tcp:80 10.0.0.1:80 HTTP_GET: asked once, and failed (status: 500): the server is out of …
     harmless    global_defs mail recipients: clients notice nothing of it
-    not known   VI_1 advert_interval_s: advert_int must agree on all nodes: until it does, two may be master
+    not known   VI_1 advert_interval_s: all nodes must agree on advert_int: until they do, two may be master
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 import msgspec
 
 from relevo.model import RealServer
 from relevo.model.diff import changed_fields
-from relevo.model.plan import Certainty, Consequence
+from relevo.model.plan import Certainty, Consequence, Do, Step
 from relevo.model.reason import Reason, Why
 from relevo.observe.consequences import checks
 from relevo.observe.consequences.change import Change, Rule, Situation, not_known
@@ -35,13 +35,18 @@ def of_file(purpose: str, path: str, situation: Situation) -> Iterable[Consequen
     return FILE_RULES.get(purpose, not_known)(Change(path, None, None, ()), situation)
 
 
-def together(consequences: Iterable[Consequence], *, operations_break: bool) -> list[Consequence]:
-    """Return one consequence for all subjects that have the same, the gravest first."""
+def together(consequences: Iterable[Consequence], steps: Sequence[Step]) -> list[Consequence]:
+    """Return one consequence for all subjects that have the same, the gravest first. ``steps`` are those of the same reload."""
+    operations_break = any(step.breaks for step in steps)
     subjects: dict[tuple[Certainty, Reason], dict[str, None]] = {}
     for consequence in consequences:
         # Which setting made an operation that breaks something is not known: a weight may cost the quorum.
         if not (operations_break and consequence.why.kind == Why.CONNECTIONS_STAY):
             subjects.setdefault((consequence.certainty, consequence.why), {}).update(dict.fromkeys(consequence.subjects))
+    # A server may leave by settings that are harmless each, as for a new check with ``alpha``, and get a connection before that.
+    leaving = dict.fromkeys(step.name for step in steps if step.do is Do.DELETE_SERVER)
+    if leaving and all(certainty is Certainty.HARMLESS for certainty, _ in subjects):
+        subjects[Certainty.HAPPENS, Reason(Why.SERVER_LEAVES)] = leaving
     merged = (Consequence(certainty, tuple(names), why) for (certainty, why), names in subjects.items())
     return sorted(merged, key=lambda consequence: list(Certainty).index(consequence.certainty))
 

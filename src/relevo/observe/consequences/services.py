@@ -53,8 +53,15 @@ def forwarding(change: Change, situation: Situation) -> list[Consequence]:
     return _needs(change, change.around(RealServer).forwarding, situation)
 
 
+def default_forwarding(change: Change, situation: Situation) -> list[Consequence]:
+    """Judge ``lb_kind`` of a service, for its sorry server: real servers inherit it, and are judged by themselves."""
+    service = change.around(VirtualServer)
+    inherits = service.sorry_server is not None and service.sorry_forwarding is None
+    return _needs(change, service.forwarding, situation) if inherits else []
+
+
 def inherited(_: Change, __: Situation) -> list[Consequence]:
-    """Say nothing of a setting that servers or checks inherit: it is judged there."""
+    """Say nothing of a setting that checks inherit: they are asked."""
     return []
 
 
