@@ -75,7 +75,7 @@ class Why(enum.StrEnum):
     # -- of a change of the file (``observe.consequences``)
     NOT_FORESEEN = "not_foreseen", "whether clients notice it is not known"
     UNNOTICED = "unnoticed", "clients notice nothing of it"
-    WEB_RESTARTS = "web_restarts", "only clients of the dashboard and the API notice: they connect anew"
+    WEB_RESTARTS = "web_restarts", "only clients of the dashboard, the API and the metrics may notice it"
     SCRIPT_NOT_RUN = "script_not_run", "a plan runs no script"
     KEEPS_OUT = "keeps_out", "it decides which clients are kept out"
     MUST_AGREE = "must_agree", "all nodes must agree on {}: until they do, two may be master"

@@ -63,8 +63,8 @@ SPANISH: Final[dict[str, str]] = {
     # -- the plan of a reload
     "whether clients notice it is not known": "no se sabe si los clientes lo notan",
     "clients notice nothing of it": "los clientes no notan nada",
-    "only clients of the dashboard and the API notice: they connect anew": (
-        "solo lo notan los clientes del panel y de la API: se conectan de nuevo"
+    "only clients of the dashboard, the API and the metrics may notice it": (
+        "solo pueden notarlo los clientes del panel, de la API y de las métricas"
     ),
     "a plan runs no script": "un plan no ejecuta ningún script",
     "it decides which clients are kept out": "decide qué clientes quedan fuera",
