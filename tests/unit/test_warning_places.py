@@ -11,8 +11,8 @@ HEAD = "from relevo.severity import Severity\n"
 def test_each_warning_is_a_condition_or_an_incident_and_each_kind_is_said_somewhere():
     listed = everywhere()
     assert [place.at for place in listed if place.way == UNTOLD] == [], "see relevo.machines.said"
-    # The kinds of a service are chosen before its condition is made.
-    said = {kind for place in listed for kind in place.kinds} | {Kind.SERVICE_ON_SORRY_SERVER}
+    # The kinds of a service, and of a rival, are chosen before the condition is made.
+    said = {kind for place in listed for kind in place.kinds} | {Kind.SERVICE_ON_SORRY_SERVER, Kind.ADDRESS_TAKEN}
     assert {*Kind, *Mishap} - said == set()
 
 
