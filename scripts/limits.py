@@ -12,7 +12,7 @@ from relevo.discovery import streams
 from relevo.host.files import configuration_file, includes, prefix_lists
 from relevo.host.processes import run_command
 from relevo.machines import mail_queue
-from relevo.node import discovery
+from relevo.node import discovery, ledger
 from relevo.observe import history
 from relevo.planes import persistence
 from relevo.planes.ebpf import layout
@@ -59,6 +59,7 @@ SECTIONS: Final[dict[str, tuple[Row, ...]]] = {
     ),
     "Alerts, events and clients": (
         ("mails that wait, and as many webhooks", mail_queue.MAX_QUEUED, "", "further ones are dropped, counted and logged"),
+        ("problems of one kind that a process holds", ledger.MAX_HELD, "", "one more stands for the others"),
         ("notify scripts that wait", notify.MAX_WAITING, "", "further ones are dropped, counted and logged"),
         ("notify scripts at the same time", notify.MAX_RUNNING, "", "the others wait"),
         ("output of a command", run_command.MAX_OUTPUT, "bytes", "it counts as failed"),
