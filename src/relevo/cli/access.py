@@ -115,5 +115,5 @@ def _ask_first(run_dir: str | None, networks: Collection[Network], versions: lis
         sum(ask_daemon(run_dir, request).total for request in requests) if len(clients) <= MAX_COUNTED else "not counted"
     )
     who = f"every {' and '.join(versions)} client that is not always allowed" if versions else "all of them"
-    if not click.confirm(f"Deny {who}? Connections from there: {connections}", err=True):
+    if not click.confirm(f"Deny {who}? Connections from there, open or just closed: {connections}", err=True):
         raise ControlError("nothing is changed")

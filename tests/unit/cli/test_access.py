@@ -76,7 +76,7 @@ def test_a_terminal_is_asked_before_what_looks_like_a_slip(
     monkeypatch.setattr(access, "_has_terminal", lambda: True)
     words = ["deny", *prefixes.split()]
     refused = CliRunner().invoke(access.access, words, input="\n")
-    assert f"Deny {who}? Connections from there: " in refused.stderr
+    assert f"Deny {who}? Connections from there" in refused.stderr
     assert (refused.exit_code, changes) == (1, [])
     CliRunner().invoke(access.access, words, input="y\n")
     CliRunner().invoke(access.access, [*words, "--yes"])

@@ -1,9 +1,11 @@
 """What ``relevo check`` adds to the compiler's findings: how a file fits this machine and its data plane."""
 
 import json
+import os
 import re
 from ipaddress import ip_network
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
@@ -249,15 +251,25 @@ def test_a_token_that_stands_in_place_of_its_file_is_not_printed(tmp_path):
     assert "sesame" not in finding["message"] + finding["hint"]
 
 
+def test_a_file_that_only_this_user_cannot_read_is_not_known(tmp_path, monkeypatch):
+    def refuse(*_):
+        raise PermissionError
+
+    monkeypatch.setattr(named_files, "os", SimpleNamespace(**{**vars(os), "open": refuse, "geteuid": lambda: 12345}))
+    (finding,) = found(tmp_path, LOCAL + "web {\nread_token /etc/token\n}\n")
+    assert (finding["severity"], finding["hint"]) == ("note", "run the command with sudo")
+
+
 def test_a_token_that_the_user_of_the_daemon_cannot_read_is_named(tmp_path, monkeypatch):
     monkeypatch.setattr(named_files, "_user_of_daemon", lambda: 12345)
     (finding,) = found(tmp_path, LOCAL + f"web {{\nread_token {written(tmp_path / 'token', b'sesame')}\n}}\n")
     assert "the daemon runs as user 12345, who may not read" in finding["message"]
 
 
-def test_a_certificate_that_openssl_refuses_is_named(tmp_path):
-    (finding,) = found(tmp_path, LOCAL + f"web {{\ncertificate {written(tmp_path / 'web.pem', b'nothing')}\n}}\n")
-    assert "web.pem" in finding["message"]
+@pytest.mark.parametrize(("content", "lacking"), [(b"nothing", "certificate"), (b"-----BEGIN CERTIFICATE-----", "key")])
+def test_a_certificate_that_openssl_refuses_is_named(tmp_path, content, lacking):
+    (finding,) = found(tmp_path, LOCAL + f"web {{\ncertificate {written(tmp_path / 'web.pem', content)}\n}}\n")
+    assert finding["message"].endswith(f"web.pem has no {lacking} in PEM")
 
 
 @pytest.mark.parametrize(

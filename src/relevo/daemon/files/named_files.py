@@ -40,7 +40,8 @@ def out_of_reach(file: str, path: Path) -> Remark | None:
         os.close(os.open(file, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC))
     except PermissionError:
         if os.geteuid() not in (0, _user_of_daemon()):
-            return Remark(Severity.NOTE, f"whether {file} can be used is not known: you may not read it", folders.WITH_SUDO, path)
+            message = f"whether {file} can be used is not known: you may not read it"
+            return Remark(Severity.NOTE, message, folders.WITH_SUDO, path, public=True)
     except (OSError, ValueError):
         pass  # whoever reads it says so
     return None

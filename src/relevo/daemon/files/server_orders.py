@@ -11,7 +11,6 @@ An order counts at once, also when the disk refuses it. Whoever gave it is told 
 
 from __future__ import annotations
 
-import contextlib
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -67,9 +66,11 @@ class ServerOrders:
             return
         except (OSError, ValueError, RecursionError) as error:  # a ValidationError is a ValueError
             aside = self._file.with_suffix(".unread")  # the next order would overwrite it
-            with contextlib.suppress(OSError):
+            try:
                 self._file.rename(aside)
-            self._say(Hold(Kind.ORDERS_LOST, str(self._file), f"{error}; the file is now {aside}"))
+            except OSError:
+                aside = self._file
+            self._say(Hold(Kind.ORDERS_LOST, str(self._file), f"{error}; what it has is in {aside}"))
             return
         kept = tuple(order for entry in entries if (order := self._read(entry)) is not None)
         self.present = _of(configuration, kept)

@@ -107,6 +107,10 @@ def _fault_of(*files: str) -> str:
             return f"{file} has a byte-order mark: save it without one"
         if re.search(rb"^(-----BEGIN ENCRYPTED|Proc-Type: 4,ENCRYPTED)", content, re.MULTILINE):
             return f"the key in {file} has a pass phrase: save it without one"
+    last = files[-1] or files[0]  # without a file of its own, the key is with the certificate
+    for file, word, what in ((files[0], b"CERTIFICATE-----", "certificate"), (last, b"PRIVATE KEY-----", "key")):
+        if (text := read_beginning(file, MAX_FILE)) is not None and word not in text:
+            return f"{file} has no {what} in PEM"
     return ""
 
 
