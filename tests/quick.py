@@ -76,11 +76,15 @@ def find_change() -> Change:
 def nearest_tests(change: Change) -> list[str]:
     """Return the files with tests of what has changed, the nearest first."""
     graph = grimp.build_graph("relevo", "tests", exclude_type_checking_imports=True, cache_dir=None)
+    modules = graph.modules
+    for source in Path("src").rglob("*.py"):  # commands and parts are imported by their names, when they are needed
+        for named in modules.intersection(re.findall(r'"(relevo\.[\w.]+)[:"]', source.read_text())):
+            graph.add_import(importer=name_of(str(source)), imported=named)
     tests = [str(path) for folder in FOLDERS for path in Path("tests", folder).rglob("test_*.py")]
     distances = defaultdict(list)
     for file in change:
         module = name_of(file)
-        users = graph.find_downstream_modules(module) if module in graph.modules else set()
+        users = graph.find_downstream_modules(module) if module in modules else set()
         for test in tests:
             common = common_names(test, file)
             if test == file:

@@ -78,6 +78,10 @@ def test_the_tests_of_a_module_come_before_those_that_reach_it_through_others() 
     assert nearest[0] == "tests/unit/wire/test_vrrp.py"
 
 
+def test_a_module_that_is_imported_by_its_name_has_tests_too() -> None:
+    assert "tests/unit/daemon/test_running.py" in quick.nearest_tests({"src/relevo/cli/run.py": {1}})
+
+
 MODULE = """\
 LIMIT = 3
 
