@@ -46,6 +46,14 @@ READ_BY: Final = {
     "tests/corpus/": "tests/unit/config/test_corpus",
 }
 """Where files are that are no modules, and the tests that read them."""
+WHOLES: Final = {
+    "tests/unit/daemon/test_running.py": ("api", "cli", "daemon", "observe"),
+    "tests/unit/daemon/test_on_a_network.py": ("daemon", "host"),
+    "tests/unit/config/test_corpus.py": ("config", "model"),
+}
+"""Tests of a whole, and the packages of which they run much that no other test does. By imports they are far from all."""
+OWN_FILES: Final = 2
+"""So many of the nearest files come before those."""
 FAR: Final = 99
 """Imports between a test and what it does not import: it runs a program, or reads a file."""
 NOT_COVERED: Final = 5
@@ -93,7 +101,10 @@ def nearest_tests(change: Change) -> list[str]:
                 distances[test].append((-common, len(graph.find_shortest_chain(name_of(test), module) or ())))
             elif common > 1 or any(file.startswith(folder) and test.startswith(readers) for folder, readers in READ_BY.items()):
                 distances[test].append((-common, FAR))
-    return sorted(distances, key=lambda test: (min(distances[test]), test))
+    nearest = sorted(distances, key=lambda test: (min(distances[test]), test))
+    packages = {file.split("/")[2] for file in change if file.startswith("src/relevo/")}
+    wholes = [test for test, of in WHOLES.items() if test in distances and packages.intersection(of)]
+    return list(dict.fromkeys([*nearest[:OWN_FILES], *wholes, *nearest]))
 
 
 def name_of(file: str) -> str:
@@ -102,8 +113,10 @@ def name_of(file: str) -> str:
 
 
 def common_names(test: str, file: str) -> int:
-    """Return how many names ``tests/unit/wire/test_dns.py`` has in common with ``src/relevo/wire/dns.py``."""
-    return len(set(name_of(test).replace("test_", "").split(".")[1:]) & set(name_of(file).split(".")[1:]))
+    """Return how many of a module's folders a test names. Its own name counts in its own folder: there are many workers."""
+    names = [name.removeprefix("test_") for name in name_of(test).removeprefix("tests.").removeprefix("unit.").split(".")]
+    *folders, own = name_of(file).removeprefix("relevo.").split(".")
+    return len({*names} & {*folders}) + (names[: len(folders) + 1] == [*folders, own])
 
 
 class Witness:
