@@ -1,14 +1,15 @@
 """The state machine of one BFD session in asynchronous mode (RFC 5880 §6.2, §6.8).
 
-Each packet has the state of its sender. Three of them bring a session up::
+Each packet carries the state of its sender. A three-way handshake brings the session up::
 
     this end:   DOWN ── down ──▶              ◀── init ──  UP ── up ──▶
     neighbour:                   DOWN → INIT                            INIT → UP
 
-An end is DOWN again when the other one says so, or says nothing for its detection time. Then both begin anew, with a packet a
-second until they have found each other.
+The session goes down when the neighbour reports that it is down, or sends nothing for the detection time. Both ends then start
+the handshake again, with one packet a second.
 
-Packets of the neighbour and the end of timers are the inputs; packets, and verdicts for whoever tracks the session, the effects.
+The inputs are the neighbour's packets and the timers. The effects are ``Send``, and a ``Verdict`` for the trackers of the
+session.
 """
 
 from __future__ import annotations
@@ -25,11 +26,11 @@ from relevo.model.bfd import BfdSession
 from relevo.wire.bfd import ControlPacket, Diagnostic, SessionState
 
 FIRST_VERDICT: Final = 3
-"""Idle intervals after which a session that has not come up counts as down: a handshake takes two packets of each end."""
+"""Idle intervals after which a new session that has not come up is reported as down; the handshake needs two."""
 
 
 class Symbol(enum.StrEnum):
-    """What can happen to a session: a packet with a state of the neighbour's, or the end of a timer."""
+    """The inputs of the transition table: a packet, by the neighbour's state in it, a stop, or a timer."""
 
     NEIGHBOUR_ADMIN_DOWN = "neighbour_admin_down"
     NEIGHBOUR_DOWN = "neighbour_down"
@@ -57,7 +58,7 @@ class Send(msgspec.Struct, frozen=True):
 
 
 class Verdict(msgspec.Struct, frozen=True):
-    """The session is ``up`` or not since now, because of ``reason``."""
+    """The session has gone up or down."""
 
     up: bool
     reason: str
@@ -67,7 +68,7 @@ Effect = Send | Verdict
 
 
 class BfdMachine:
-    """One end of a session. ``discriminator`` names it in packets; ``draw`` returns numbers in [0, 1) that spread packets."""
+    """One end of a session. ``discriminator`` is its id in packets; ``draw`` returns random numbers in [0, 1) for the jitter."""
 
     def __init__(self, session: BfdSession, discriminator: int, draw: Callable[[], float], now: float) -> None:
         self.session = session
@@ -75,17 +76,17 @@ class BfdMachine:
         self.state = DOWN
         self.since = now
         self.reason = "no packet received"
-        self.neighbour = 0
-        self.verdict: bool | None = None
+        self.neighbour = 0  # the neighbour's discriminator; 0 while it is unknown
+        self.verdict: bool | None = None  # the last one reported
         self._draw = draw
         self._diagnostic = Diagnostic.NONE
-        self._neighbours_rx_s = 0.000001  # RFC 5880 §6.8.1: a microsecond at first, as 0 would mean that it wants no packets
-        self._neighbours_tx_s = 0.0
-        self._neighbours_multiplier = session.multiplier
-        # The intervals in use. A change that would make one end late for the other waits until the neighbour has confirmed it.
+        self._remote_min_rx_s = 0.000001  # RFC 5880 §6.8.1: a microsecond at first, because 0 would mean "send no packets"
+        self._remote_min_tx_s = 0.0
+        self._remote_multiplier = session.multiplier
+        # The intervals in use. A change that could cause a false timeout takes effect only after a Poll Sequence (§6.5).
         self._tx_s = self._desired_tx_s
         self._rx_s = session.min_rx_s
-        self._polling = False  # whether packets ask the neighbour to confirm what they say
+        self._polling = False  # a Poll Sequence is running: our packets have the P bit until the neighbour sends the F bit
         self._timers: Timers[Symbol] = Timers()
         self._timers.set(Symbol.VERDICT_TIMER, now + FIRST_VERDICT * session.idle_tx_s)
         if not session.passive:
@@ -94,25 +95,26 @@ class BfdMachine:
     # -- interface of every machine ----------------------------------------------------------------------------
 
     def receive(self, packet: ControlPacket, now: float) -> list[Effect]:
-        """Process a packet that is for this session; return effects in order."""
+        """Process a packet of this session; return the effects, in order."""
         self.neighbour = packet.own
-        former_tx_s = max(self._tx_s, self._neighbours_rx_s)
-        self._neighbours_rx_s = packet.required_min_rx_s
-        self._neighbours_tx_s = packet.desired_min_tx_s
-        self._neighbours_multiplier = packet.multiplier
+        old_interval_s = max(self._tx_s, self._remote_min_rx_s)
+        self._remote_min_rx_s = packet.required_min_rx_s
+        self._remote_min_tx_s = packet.desired_min_tx_s
+        self._remote_multiplier = packet.multiplier
         if packet.final and self._polling:
-            self._polling, self._tx_s, self._rx_s = False, self._desired_tx_s, self.session.min_rx_s
+            self._polling = False
+            self._tx_s, self._rx_s = self._desired_tx_s, self.session.min_rx_s
         effects = self._step(_BY_STATE[packet.state], now)
         if self.state is ADMIN_DOWN:
             return effects
         self._timers.set(Symbol.DETECTION_TIMER, now + self.detection_s)
         if packet.poll:
-            effects.append(self._packet(final=True))  # at once, beside the regular ones (§6.8.7)
+            effects.append(self._packet(final=True))  # at once, in addition to the periodic packets (§6.8.7)
         due = self._timers.get(Symbol.TRANSMIT_TIMER)
-        if due is None and self._neighbours_rx_s:
-            self._schedule(now)  # a passive end has heard of its neighbour, or that one wants packets again
-        elif due is not None and max(self._tx_s, self._neighbours_rx_s) < former_tx_s:
-            self._schedule(now, due)  # the neighbour counts on the shorter interval since now
+        if due is None and self._remote_min_rx_s:
+            self._schedule(now)  # a passive end has found its neighbour, or the neighbour accepts packets again
+        elif due is not None and max(self._tx_s, self._remote_min_rx_s) < old_interval_s:
+            self._schedule(now, due)  # the interval has become shorter, and the neighbour already relies on that
         return effects
 
     def deadline(self) -> float | None:
@@ -127,15 +129,15 @@ class BfdMachine:
         return effects
 
     def stop(self, now: float) -> list[Effect]:
-        """End the session; the neighbour hears that this is on purpose."""
+        """End the session with ADMIN_DOWN, which tells the neighbour that this is no failure."""
         return self._step(Symbol.STOP, now)
 
     def reconfigure(self, session: BfdSession, now: float) -> None:
-        """Use other times from now on; the neighbour confirms them (RFC 5880 §6.8.3)."""
+        """Change the intervals. In a running session the neighbour must confirm them (RFC 5880 §6.8.3)."""
         former, self.session = self.session, session
         if (former.min_tx_s, former.min_rx_s) != (session.min_tx_s, session.min_rx_s) and self.state is UP:
             self._polling = True
-            # Until it is confirmed the cautious values count: send no less often than before, and wait no less long.
+            # Until then, use the safe values: send at least as often as before, and wait at least as long.
             self._tx_s, self._rx_s = min(self._tx_s, self._desired_tx_s), max(self._rx_s, session.min_rx_s)
             self._schedule(now)
 
@@ -156,16 +158,16 @@ class BfdMachine:
     @property
     def detection_s(self) -> float:
         """Seconds without a packet after which the neighbour counts as lost (RFC 5880 §6.8.4)."""
-        return self._neighbours_multiplier * max(self._rx_s, self._neighbours_tx_s)
+        return self._remote_multiplier * max(self._rx_s, self._remote_min_tx_s)
 
     def _schedule(self, now: float, latest_at: float = math.inf) -> None:
-        """Set when the next packet leaves: up to a quarter of the interval early, so that sessions do not beat in step."""
-        if not self._neighbours_rx_s:  # the neighbour wants none
+        """Schedule the next packet, with a jitter of up to a quarter of the interval so that sessions do not synchronise."""
+        if not self._remote_min_rx_s:  # the neighbour accepts no periodic packets
             self._timers.cancel(Symbol.TRANSMIT_TIMER)
             return
-        latest = 0.9 if self.session.multiplier == 1 else 1.0  # §6.8.7: a single late packet would end the session
-        share = 0.75 + (latest - 0.75) * self._draw()
-        at = now + max(self._tx_s, self._neighbours_rx_s) * share
+        longest = 0.9 if self.session.multiplier == 1 else 1.0  # §6.8.7: a single late packet would end the session
+        share = 0.75 + (longest - 0.75) * self._draw()
+        at = now + max(self._tx_s, self._remote_min_rx_s) * share
         self._timers.set(Symbol.TRANSMIT_TIMER, min(at, latest_at))
 
     # -- actions -----------------------------------------------------------------------------------------------
@@ -176,8 +178,8 @@ class BfdMachine:
     def _come_up(self, now: float) -> list[Effect]:
         self._diagnostic = Diagnostic.NONE
         self._timers.cancel(Symbol.VERDICT_TIMER)
-        self._polling = True  # the neighbour is to confirm the shorter interval: until now there was a packet a second
-        return [*self._enter(UP, "the neighbour hears this end", now), *self._judge(up=True)]
+        self._polling = True  # the interval shrinks from the idle one, which the neighbour must confirm
+        return [*self._enter(UP, "the neighbour hears this end", now), *self._report(up=True)]
 
     def _go_down(self, now: float) -> list[Effect]:
         self._diagnostic = Diagnostic.NEIGHBOUR_DOWN
@@ -186,30 +188,32 @@ class BfdMachine:
     def _expire(self, now: float) -> list[Effect]:
         self._diagnostic = Diagnostic.EXPIRED
         reason = f"no packet from {self.session.neighbour} for {self.detection_s:.3g} s"
-        self.neighbour = 0  # §6.8.1: it may come back with another discriminator, and drop packets with the former one
+        self.neighbour = 0  # §6.8.1: it may come back with a new discriminator, and would drop packets with the old one
         return self._leave(reason, now)
 
     def _leave(self, reason: str, now: float) -> list[Effect]:
         self._polling = False
         effects = self._enter(DOWN, reason, now)
-        return [*effects, *self._judge(up=False)] if self.verdict else effects  # a failed handshake is no news
+        if self.verdict:  # a session that never came up has nothing to report
+            effects += self._report(up=False)
+        return effects
 
     def _forget_neighbour(self, now: float) -> list[Effect]:
         self.neighbour = 0
         return []
 
     def _count_as_down(self, now: float) -> list[Effect]:
-        return self._judge(up=False) if self.verdict is None else []
+        return self._report(up=False) if self.verdict is None else []
 
     def _transmit(self, now: float) -> list[Effect]:
         if self.session.passive and not self.neighbour:
-            return []  # its neighbour is lost: it waits for a packet again
+            return []  # a passive end sends nothing until it receives a packet again
         self._schedule(now)
         return [self._packet()]
 
     def _stop(self, now: float) -> list[Effect]:
         self._diagnostic = Diagnostic.ADMIN_DOWN
-        effects = self._enter(ADMIN_DOWN, "stopped", now) if self.neighbour else []  # without one nobody has to know
+        effects = self._enter(ADMIN_DOWN, "stopped", now) if self.neighbour else []  # no packet without a known neighbour
         self.state = ADMIN_DOWN
         self._timers.clear()
         return effects
@@ -223,7 +227,7 @@ class BfdMachine:
         self._schedule(now)
         return [self._packet()]
 
-    def _judge(self, *, up: bool) -> list[Effect]:
+    def _report(self, *, up: bool) -> list[Effect]:
         self.verdict = up
         return [Verdict(up, self.reason)]
 
@@ -250,9 +254,9 @@ class BfdMachine:
         (DOWN, Symbol.TRANSMIT_TIMER): Rule(_transmit, (DOWN,)),
         (DOWN, Symbol.VERDICT_TIMER): Rule(_count_as_down, (DOWN,)),
         (DOWN, Symbol.STOP): Rule(_stop, (ADMIN_DOWN,)),
-        **ignored(DOWN, Symbol.NEIGHBOUR_UP),  # it has not noticed yet that the former session is over
-        **ignored(DOWN, Symbol.NEIGHBOUR_ADMIN_DOWN),  # it wants no session
-        # INIT: the neighbour is there; it must say that it hears this end.
+        **ignored(DOWN, Symbol.NEIGHBOUR_UP),  # the neighbour has not noticed yet that the old session is over
+        **ignored(DOWN, Symbol.NEIGHBOUR_ADMIN_DOWN),
+        # INIT: we receive the neighbour, and wait for it to confirm that it receives us.
         (INIT, Symbol.NEIGHBOUR_ADMIN_DOWN): Rule(_go_down, (DOWN,)),
         (INIT, Symbol.NEIGHBOUR_INIT): Rule(_come_up, (UP,)),
         (INIT, Symbol.NEIGHBOUR_UP): Rule(_come_up, (UP,)),

@@ -1,16 +1,16 @@
-"""Order and retries of outgoing alerts.
+"""The state machine of an alert queue: it decides which mails are sent next, and when to retry. ``alerts`` stores and sends them.
 
 ::
 
-          queued               failed for now, or many have left together
+          queued               temporary failure, or a batch was sent
     IDLE ───────▶ SENDING ───────────────────────────────────────────────▶ WAITING
-      ▲           │  ▲ └▶ next one                                           │
+      ▲           │  ▲ └▶ next mail                                          │
       └───────────┘  └──────────────────────── timer ────────────────────────┘
-        none left
+       queue empty
 
-Mails leave strictly in the order in which they were queued: one that cannot be delivered delays the others, so that a reader
-sees DOWN before UP. When many wait, they leave together as one: a rack that dies is a mail, not a thousand. A temporary failure
-is retried after a delay that doubles up to a limit; a permanent failure drops that mail alone. ``alerts`` stores and sends them.
+Mails are sent strictly in order, so that a reader sees DOWN before UP: one that cannot be delivered delays the others. If many
+are waiting, they are sent as one batch, so a dead rack causes one mail and not a thousand. A temporary failure is retried with
+exponential back-off. A permanent failure drops only that mail.
 """
 
 from __future__ import annotations
@@ -27,21 +27,21 @@ from relevo.machines.machine import Rule, Table, Timers, find_rule, ignored
 
 FIRST_RETRY_S: Final = 2.0
 LONGEST_RETRY_S: Final = 60.0
-"""A mail server is used again at most this long after it comes back."""
+"""The longest back-off, and so the longest delay after the mail server comes back."""
 MAX_QUEUED: Final = 25_000
-"""Mails kept while the server is away: ten thousand servers that leave and return, and their services. A flapping cluster must
-not fill the disk: further mails are dropped and counted.
+"""Mails kept while the server is away: enough for ten thousand servers that go down and come back, with their services. Further
+mails are dropped and counted, so that a flapping cluster cannot fill the disk.
 """
 MANY: Final = 10
-"""Mails that may wait and still leave one by one."""
+"""If more mails than this are waiting, they are batched."""
 MOST_TOGETHER: Final = 1000
-"""Alerts in one mail: a hundred kilobytes, which every mail server takes."""
+"""Alerts in one batch: a hundred kilobytes, which every mail server accepts."""
 GATHER_S: Final = 0.5
-"""Seconds after a mail about many in which others gather for the next one."""
+"""The pause after a batch, in which further alerts accumulate for the next batch."""
 
 
 class State(enum.StrEnum):
-    """What the queue does. WAITING: until the next retry, or while alerts gather."""
+    """The state of the queue. It is WAITING for a retry, or in the pause after a batch."""
 
     IDLE = "idle"
     SENDING = "sending"
@@ -59,7 +59,7 @@ class Symbol(enum.StrEnum):
 
 
 class Queued(msgspec.Struct, frozen=True):
-    """Mail ``number`` is stored; numbers grow."""
+    """Mail ``number`` has been stored. Numbers only increase."""
 
     number: int
 
@@ -71,7 +71,7 @@ class Sent(msgspec.Struct, frozen=True):
 
 
 class Failed(msgspec.Struct, frozen=True):
-    """Delivery failed; ``permanent`` if the server will never accept this mail. The next try is in ``wait_s`` at the earliest."""
+    """Delivery has failed; ``permanent`` if the server will never accept this mail. ``wait_s`` is the least back-off."""
 
     number: int
     reason: str
@@ -80,7 +80,7 @@ class Failed(msgspec.Struct, frozen=True):
 
 
 class Deliver(msgspec.Struct, frozen=True):
-    """Deliver these mails now, several as one; the answer is ``Sent`` or ``Failed`` with the first number."""
+    """Send these alerts now, as one mail. The reply is ``Sent`` or ``Failed``, with the first number."""
 
     numbers: tuple[int, ...]
 
@@ -102,7 +102,7 @@ class Postponed(msgspec.Struct, frozen=True):
 
 
 class Gathering(msgspec.Struct, frozen=True):
-    """For ``delay_s`` nothing leaves: whatever comes after a mail about many goes into another one."""
+    """The queue pauses for ``delay_s`` after a batch."""
 
     delay_s: float
 
@@ -114,19 +114,19 @@ IDLE, SENDING, WAITING = State
 
 
 class MailQueueMachine:
-    """One queue to one mail server. While it is ``hurried``, it does not wait for more."""
+    """The queue for one mail server."""
 
     def __init__(self) -> None:
-        self.hurried = False
+        self.hurried = False  # set by the caller to skip the pause after a batch
         self.state = IDLE
         self.attempts = 0
         self.last_error = ""
-        self.refused = 0
-        # In their order, with those under way. A plain dict whose first keys were deleted passes them all to find its first one.
+        self.refused = 0  # mails dropped because the queue was full
+        # Includes the mails being sent. Not a plain dict, which would scan all its deleted entries to find the first key.
         self._waiting: OrderedDict[int, None] = OrderedDict()
         self._under_way: tuple[int, ...] = ()
-        self._alone = 0  # so many of the next ones leave by themselves, because they were refused together
-        self._wait_s = 0.0  # before the next try at the least: the server asks for it, or counts refused passwords
+        self._singles = 0  # how many of the next mails are sent one by one, because their batch was rejected
+        self._wait_s = 0.0  # ``Failed.wait_s`` of the last failure
         self._timers: Timers[Symbol] = Timers()
 
     def __len__(self) -> int:
@@ -167,38 +167,37 @@ class MailQueueMachine:
             self.state = IDLE
             return []
         self.state = SENDING
-        together = len(self._waiting) > MANY and not self._alone
-        self._under_way = tuple(islice(self._waiting, MOST_TOGETHER if together else 1))
+        as_batch = len(self._waiting) > MANY and not self._singles
+        self._under_way = tuple(islice(self._waiting, MOST_TOGETHER if as_batch else 1))
         return [Deliver(self._under_way)]
 
-    def _done(self, now: float, *, delivered: bool) -> list[Effect]:
+    def _finish(self, now: float, *, delivered: bool) -> list[Effect]:
         for number in self._under_way:
             del self._waiting[number]
-        self._alone = max(0, self._alone - len(self._under_way))
+        self._singles = max(0, self._singles - len(self._under_way))
         reason = "" if delivered else self.last_error
         self.attempts = 0
         forget = Forget(self._under_way, delivered, reason)
         if len(self._under_way) == 1 or self.hurried:
             return [forget, *self._send_next(now)]
-        # Where many things fail, more fail soon. They gather for one mail, which would leave with the first of them otherwise.
+        # After many failures more are likely. Without a pause, the first of them would go out in a mail of its own.
         self.state = WAITING
         self._timers.set(Symbol.RETRY, now + GATHER_S)
         return [forget, Gathering(GATHER_S)]
 
     def _delivered(self, now: float) -> list[Effect]:
         self.last_error = ""
-        return self._done(now, delivered=True)
+        return self._finish(now, delivered=True)
 
     def _drop(self, now: float) -> list[Effect]:
-        if (
-            len(self._under_way) > 1
-        ):  # the server may refuse one of them, or their length: nothing is dropped before it is tried alone
-            self._alone = len(self._under_way)
+        # A batch may be rejected for its size, or for one of its alerts: try each alone before dropping any.
+        if len(self._under_way) > 1:
+            self._singles = len(self._under_way)
             return self._send_next(now)
-        return self._done(now, delivered=False)
+        return self._finish(now, delivered=False)
 
-    def _wait(self, now: float) -> list[Effect]:
-        doubled = 2 ** min(self.attempts, 16)  # a server may be away for days, until the product would be no float any more
+    def _back_off(self, now: float) -> list[Effect]:
+        doubled = 2 ** min(self.attempts, 16)  # capped: after days of retries the product would overflow a float
         delay = max(self._wait_s, min(LONGEST_RETRY_S, FIRST_RETRY_S * doubled))
         self.attempts += 1
         self.state = WAITING
@@ -208,9 +207,9 @@ class MailQueueMachine:
     TRANSITIONS: ClassVar[Table[State, Symbol, Callable[[MailQueueMachine, float], list[Effect]]]] = {
         (IDLE, Symbol.QUEUED): Rule(_send_next, (SENDING,)),
         (SENDING, Symbol.SENT): Rule(_delivered, (SENDING, IDLE, WAITING)),
-        (SENDING, Symbol.FAILED): Rule(_wait, (WAITING,)),
+        (SENDING, Symbol.FAILED): Rule(_back_off, (WAITING,)),
         (SENDING, Symbol.REJECTED): Rule(_drop, (SENDING, IDLE)),
-        **ignored(SENDING, Symbol.QUEUED),  # it has lined up already
+        **ignored(SENDING, Symbol.QUEUED),  # ``receive`` has already appended it
         (WAITING, Symbol.RETRY): Rule(_send_next, (SENDING, IDLE)),
         **ignored(WAITING, Symbol.QUEUED),
     }

@@ -1,10 +1,9 @@
-"""Types of arguments: how an argument is read from a line, and how the reference page describes it.
+"""The common types of arguments. Each function returns an ``Argument``: a parser, with its description for the reference page.
 
-A row of a keyword has one::
+    Keyword("weight", integer(0, 65535, "a weight"), "the server's share of the connections")
 
-    Keyword("weight", integer(0, 65535, "a weight"), "…")
-
-What a single keyword takes stands beside that keyword, as an ``Argument`` with a reader of its own.
+``what`` describes the value in error messages, with its article. A type that only one keyword needs is defined beside that
+keyword.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ from relevo.model import Script
 T = TypeVar("T")
 
 MAX_INTERFACE_NAME: Final = 15
-"""Characters of an interface's name or an address's label: IFNAMSIZ less the zero."""
+"""Characters of an interface's name or an address's label: IFNAMSIZ without the terminating zero."""
 MAX_UINT: Final = 2**32 - 1
 """Largest value of most counts in keepalived."""
 FOREVER_S: Final = 4294.967295
@@ -33,7 +32,7 @@ FOREVER_S: Final = 4294.967295
 
 
 def as_written(value: object) -> str:
-    """Return a value as a file has it; empty for one that is no single word."""
+    """Format a value as it is written in a configuration; empty if it is not a single word."""
     if isinstance(value, bool):
         return "on" if value else "off"
     if isinstance(value, int | float):
@@ -42,25 +41,26 @@ def as_written(value: object) -> str:
 
 
 class Argument(msgspec.Struct, Generic[T], frozen=True):
-    """The argument of a keyword. ``read`` reads it from a cursor, or raises ``Rejected`` after a finding.
-
-    ``syntax`` describes it (empty: no argument), ``unit`` is that of a number, ``limits`` its range. ``block`` is the block of
-    keywords that follows, if there is one. ``written`` is the way back from a value to the file, for defaults on the reference
-    page. ``absent`` is what a switch means that is not there, if nothing else says so.
-    """
+    """The type of a keyword's argument."""
 
     read: Callable[[Cursor], T]
+    """The parser. On invalid input it records a finding and raises ``Rejected``."""
     syntax: str = ""
+    """As the reference page shows it, such as ``ADDRESS``; empty for a keyword without an argument."""
     unit: str = ""
     limits: str = ""
+    """The range of a number, or the allowed words."""
     takes_block: bool = False
-    block: Any = None  # a Block, which has arguments itself
+    block: Any = None
+    """The ``Block`` of keywords that follows, if any. It is untyped, because ``registry`` imports this module."""
     written: Callable[[Any], str] = as_written
+    """The inverse of ``read``, for showing the default."""
     absent: T | None = None
+    """The value of a switch that is not written, unless there is another default."""
 
 
 def text(what: str) -> Argument[str]:
-    """One word, not an empty one."""
+    """One word that is not empty."""
 
     def read(cursor: Cursor) -> str:
         word = cursor.word(what)
@@ -86,8 +86,9 @@ def interface() -> Argument[str]:
 def integer(
     low: int, high: int, what: str, unit: str = "", *, lenient: bool = True, least: int | None = None, most: int | None = None
 ) -> Argument[int]:
-    """A decimal integer in a range. A value below ``least`` or above ``most`` is replaced by it, with a warning."""
-    bottom, top = low if least is None else least, high if most is None else most
+    """A decimal integer from ``low`` to ``high``. Within that range it is clamped to ``least`` and ``most``, with a warning."""
+    bottom = low if least is None else least
+    top = high if most is None else most
 
     def read(cursor: Cursor) -> int:
         value = cursor.integer(low, high, what, lenient=lenient, words=True)
@@ -101,7 +102,7 @@ def integer(
 
 
 def whole_seconds(low: int, high: int, what: str, *, least: int | None = None) -> Argument[float]:
-    """A time in whole seconds: of a fraction keepalived uses the integer before the point, with a message."""
+    """A time in whole seconds. As in keepalived, a fraction is cut off with a warning."""
     numbers = integer(low, high, what, "s", least=least)
     return Argument(lambda cursor: float(numbers.read(cursor)), numbers.syntax, numbers.unit, numbers.limits)
 
@@ -112,7 +113,7 @@ def seconds(low: float, high: float, what: str) -> Argument[float]:
 
 
 def seconds_or(otherwise: float, low: float, high: float) -> Argument[float]:
-    """A time in seconds in a range; nothing means ``otherwise``."""
+    """An optional time in seconds; without it the value is ``otherwise``."""
 
     def read(cursor: Cursor) -> float:
         return cursor.seconds(low, high, "a time") if cursor.more() else otherwise
@@ -127,7 +128,7 @@ def choice(allowed: Iterable[str], what: str, *, any_case: bool = False) -> Argu
 
 
 def words_for(values: Mapping[str, T], what: str, syntax: str = "WORD") -> Argument[T]:
-    """One word of a closed list, each of which stands for a value; its case does not count."""
+    """One of the keys of ``values``, in any case; the result is its value."""
     words = {value: word for word, value in values.items()}
     return Argument(
         lambda cursor: values[cursor.choice(values, what, any_case=True)], syntax, "", " ".join(values), written=words.__getitem__
@@ -135,7 +136,7 @@ def words_for(values: Mapping[str, T], what: str, syntax: str = "WORD") -> Argum
 
 
 def boolean(*, value: bool = True) -> Argument[bool]:
-    """``on``, ``off`` and their synonyms; nothing means on. ``value`` is what on means to the model."""
+    """``on``, ``off`` or a synonym; no argument means on. ``value`` is the model's value for on."""
     return Argument(
         lambda cursor: cursor.boolean() is value,
         "[on|off]",
@@ -145,7 +146,7 @@ def boolean(*, value: bool = True) -> Argument[bool]:
 
 
 def flag(*, value: bool = True) -> Argument[bool]:
-    """The keyword alone means on: keepalived reads no argument, and ``off`` changes nothing. ``value`` is as in ``boolean``."""
+    """A switch without an argument. As in keepalived, even ``off`` after it turns it on. ``value`` is as in ``boolean``."""
 
     def read(cursor: Cursor) -> bool:
         if cursor.peek() in (*TRUE, *FALSE, "0", "1"):
@@ -171,7 +172,7 @@ def address_with_zone(what: str) -> Argument[str]:
 
 
 def host_name(what: str) -> Argument[str]:
-    """A name that is sent to a server as it is written; what looks like another thing is reported."""
+    """A host name that is sent to a server verbatim. One with unusual characters gets a warning, but is used."""
 
     def read(cursor: Cursor) -> str:
         word = text(what).read(cursor)
@@ -188,9 +189,8 @@ def multicast(version: int | None = None) -> Argument[str]:
     def read(cursor: Cursor) -> str:
         group = cursor.address("a multicast address")
         if not is_multicast(group) or (version is not None and (version == 6) is not (":" in group)):
-            raise cursor.reject(
-                f"'{group}' is not a multicast address", "such as 224.0.0.18" if version == 4 else "such as ff02::12"
-            )
+            hint = "such as 224.0.0.18" if version == 4 else "such as ff02::12"
+            raise cursor.reject(f"'{group}' is not a multicast address", hint)
         return group
 
     return Argument(read, "ADDRESS")
@@ -203,16 +203,18 @@ def script(*, identity: bool = True) -> Argument[Script]:
 
 
 def user() -> Argument[tuple[str, str]]:
-    """Who runs a command: a user and a group, which is empty for the user's own. keepalived takes ``:GROUP`` too."""
+    """The user and group of a command; an empty group means the user's own. keepalived also accepts ``USER :GROUP``."""
 
     def read(cursor: Cursor) -> tuple[str, str]:
-        return cursor.word("a user"), cursor.word().removeprefix(":") if cursor.more() else ""
+        name = cursor.word("a user")
+        group = cursor.word().removeprefix(":") if cursor.more() else ""
+        return name, group
 
     return Argument(read, "USER [GROUP]")
 
 
 def full_path(what: str) -> Argument[str]:
-    """The path of a file from the root on: the daemon has a folder of its own."""
+    """An absolute path: the daemon's working directory is not the administrator's."""
 
     def read(cursor: Cursor) -> str:
         path = cursor.word(what)
@@ -237,7 +239,7 @@ def secret_file(what: str) -> Argument[str]:
 
 
 def addresses(what: str) -> Argument[tuple[str, ...]]:
-    """One address after another."""
+    """One or more IP addresses."""
 
     def read(cursor: Cursor) -> tuple[str, ...]:
         listed = [cursor.as_address(cursor.word(what), what)]
@@ -249,7 +251,7 @@ def addresses(what: str) -> Argument[tuple[str, ...]]:
 
 
 def word_list(what: str) -> Argument[tuple[str, ...]]:
-    """Every word of the block behind the keyword."""
+    """All words in the block that follows the keyword."""
 
     def read(cursor: Cursor) -> tuple[str, ...]:
         listed: list[str] = []
@@ -261,7 +263,7 @@ def word_list(what: str) -> Argument[tuple[str, ...]]:
 
 
 def listing(read: Callable[[Cursor], T], syntax: str) -> Argument[T]:
-    """A block that ``read`` reads line by line, with ``entries``."""
+    """A block of free-form lines, which ``read`` parses with the help of ``entries``."""
     return Argument(read, syntax, takes_block=True)
 
 
@@ -278,17 +280,17 @@ def entries(cursor: Cursor) -> Iterator[Cursor]:
 
 
 class Located(msgspec.Struct, Generic[T], frozen=True):
-    """A value of a list, and its line."""
+    """A value from a list, with its statement for later findings."""
 
     value: T
     at: Statement
 
 
 class Entry(Statement):
-    """A line of a block as if its keyword were that of the block; its place is that of its first word."""
+    """A line of a list, presented as a statement with the list's keyword, so that all its words are arguments."""
 
     def place(self, word: int = 0) -> Place:
-        """Place of word ``word``, from 1."""
+        """Return the place of a word, from 1. The keyword is not on this line, so 0 means the first word too."""
         return super().place(max(1, word))
 
 

@@ -1,13 +1,15 @@
 """A cursor over the arguments of one statement: typed reads whose findings have a source position.
 
-A reader asks for what it needs and does not handle errors::
+The reader of a keyword asks for each argument by type, and handles no errors itself::
 
     address = cursor.address()                          # "10.0.0.300": an error at that word
     port = cursor.port() if cursor.more() else 0        # an optional argument
 
-A read that fails records a finding at the word that it read (file, line, column, and the chain of expansions that made it) and
-raises ``Rejected``; the evaluator catches it for every keyword and leaves the keyword out. ``instead`` names the value
-that then counts, so that the message can say it. (Model: Caddy's dispenser.)
+A read that fails records a finding at its word, with file, line and column, and raises ``Rejected``. The caller in ``reading``
+catches that and skips the keyword. The model is Caddy's dispenser.
+
+``what`` always describes the argument for messages, with its article: "a port number". A method such as ``address`` consumes the
+next word; its sibling ``as_address`` checks a text that the reader has already taken apart.
 """
 
 from __future__ import annotations
@@ -28,25 +30,26 @@ _INTEGER = re.compile(r"[+-]?[0-9]+")
 _OCTET = "(?:25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])"
 _IPV4 = re.compile(rf"{_OCTET}(?:\.{_OCTET}){{3}}")
 MAX_DIGITS: Final = 20
-"""Digits of a number that are read: more are out of every range, and ``int`` refuses 4300."""
+"""Digits of a number that are read: a longer one is out of every range, and ``int`` raises beyond 4300 digits."""
 
 _PORTS: Final[dict[str, int]] = {}
-"""Ports that were read, by their usual text: ten thousand servers have a few of them."""
+"""A cache of valid ports by their text: ten thousand servers use only a few."""
 
 TRUE = ("on", "true", "yes")
 FALSE = ("off", "false", "no")
 
 
 class Rejected(Exception):
-    """The statement cannot be used; a finding has the reason."""
+    """The statement is invalid. A finding with the reason has been recorded."""
 
 
 class Cursor(msgspec.Struct, eq=False, gc=False):
-    """Reads the arguments of ``statement`` from left to right; ``instead`` is the value of a refused argument."""
+    """Reads the arguments of ``statement`` from left to right."""
 
     statement: Statement
     findings: Findings
     instead: str = ""
+    """The value that applies if the statement is rejected, for the error message."""
     position: int = 0
 
     # -- findings ----------------------------------------------------------------------------------------------
@@ -87,12 +90,12 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
         return str(args[self.position - 1])
 
     def need(self, option: str, what: str) -> None:
-        """Reject the line unless the value of an option within it follows."""
+        """Reject the statement unless a value follows ``option``, which has just been read."""
         if not self.peek():
             raise self.reject(f"'{option}' needs {what}: left out", f"write {option} <{_bare(what)}>", word=self.position)
 
     def value_of(self, option: str, what: str) -> str:
-        """Return the value of an option within a line."""
+        """Return the value that follows ``option``, as ``eth0`` follows ``dev``."""
         self.need(option, what)
         return self.word(what)
 
@@ -105,10 +108,10 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
     # -- numbers -----------------------------------------------------------------------------------------------
 
     def integer(self, low: int, high: int, what: str = "a number", *, lenient: bool = True, words: bool = False) -> int:
-        """Return a decimal integer in ``low``..``high``.
+        """Return a decimal integer from ``low`` to ``high``.
 
-        Garbage after it causes a warning, as keepalived does for most keywords; without ``lenient`` an error. With ``words``, a
-        word without digits is 0, if 0 is in the range.
+        With ``lenient``, text after the digits is only a warning, as for most of keepalived's keywords. With ``words`` too, a
+        word without digits counts as 0 if that is in the range.
         """
         text = self.word(what)
         if _INTEGER.fullmatch(text):
@@ -139,7 +142,7 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
         """
         text = self.word(what)
         try:
-            value = float(text if "_" not in text else "")  # 1_000 is a number in Python alone
+            value = float(text if "_" not in text else "")  # Python would accept 1_000
         except ValueError:
             if low <= 0 and text[:1].isalpha():
                 self.report(Severity.ERROR, f"'{text}' is not a time: 0 is used, as in keepalived", "write decimal seconds")
@@ -171,10 +174,10 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
             return folded[text.casefold()]
         if text.casefold() in folded:
             raise self.reject(f"'{text}' is not {what}: case counts, in keepalived too", f"write {folded[text.casefold()]}")
-        from difflib import get_close_matches
+        from difflib import get_close_matches  # imported late, like ipaddress below: for a quick start
 
-        near = get_close_matches(text.casefold(), folded, n=1)
-        hint = f"did you mean '{folded[near[0]]}'?" if near else f"one of: {' '.join(listed)}"
+        similar = get_close_matches(text.casefold(), folded, n=1)
+        hint = f"did you mean '{folded[similar[0]]}'?" if similar else f"one of: {' '.join(listed)}"
         raise self.reject(f"'{text}' is not {what}", hint)
 
     # -- network -----------------------------------------------------------------------------------------------
@@ -190,9 +193,9 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
         return self.as_address(text, what)
 
     def as_address(self, text: str, what: str, *, shown: str = "", zone: bool = False) -> str:
-        """Check that ``text`` is an address literal; a finding quotes ``shown``, by default ``text``.
+        """Return the canonical form of the address in ``text``. An error message quotes ``shown``, by default ``text``.
 
-        With ``zone`` it may name its interface: ``fe80::1%eth0``. Sockets take that, packets and tables do not.
+        With ``zone``, an IPv6 address may name its interface: ``fe80::1%eth0``. Sockets accept that; packets and tables do not.
         """
         literal, percent, interface = text.partition("%")
         if zone and percent and ":" in literal:
@@ -200,27 +203,27 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
         try:
             return canonical_address(text)
         except ValueError:
-            why, hint = _no_address(text)
+            why, hint = _diagnose_address(text)
             raise self.reject(f"'{shown or text}' is not {what}{why}", hint) from None
 
     def as_network(self, text: str, what: str, *, ipv6: bool = False) -> str:
-        """Return a network as text with its length. ``default`` is one of IPv4, unless ``ipv6`` says otherwise."""
+        """Return the canonical form of a prefix, with its length. ``default`` means 0.0.0.0/0, or ::/0 with ``ipv6``."""
         if text in ("default", "all", "any"):
             return "::/0" if ipv6 else "0.0.0.0/0"
         literal, slash, length = text.partition("/")
         address = self.as_address(literal, what, shown=text)
-        most = 128 if ":" in address else 32
-        if slash and not is_decimal(length, most):
-            raise self.reject(f"'/{length}' is not a prefix length: left out", f"it lies in 0..{most}")
+        max_length = 128 if ":" in address else 32
+        if slash and not is_decimal(length, max_length):
+            raise self.reject(f"'/{length}' is not a prefix length: left out", f"it lies in 0..{max_length}")
         from ipaddress import ip_network
 
-        network = ip_network(f"{address}/{int(length) if length else most}", strict=False)
+        network = ip_network(f"{address}/{int(length) if length else max_length}", strict=False)
         if str(network.network_address) != address:
             self.warn(f"{text} has bits beyond its length: {network} is used", f"write {network}")
         return str(network)
 
     def address_with_zone(self, what: str) -> str:
-        """Return an address as ``address`` does, which may name its interface."""
+        """Like ``address``, but allow a zone: ``fe80::1%eth0``."""
         return self.as_address(self.word(what), what, zone=True) if "%" in self.peek() else self.address(what)
 
     def interface(self) -> str:
@@ -228,7 +231,7 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
         return self.as_interface(self.word("an interface"))
 
     def as_interface(self, text: str) -> str:
-        """Check that the kernel could have an interface of this name: it is a part of paths."""
+        """Check that ``text`` is a valid interface name. It becomes a part of paths below /proc and /sys."""
         if not text or text in (".", "..") or not text.isprintable() or set(text) & set("/ "):
             raise self.reject(f"'{text}' is no interface's name", "ip link lists them")
         return text
@@ -253,10 +256,10 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
     def script(self, *, identity: bool = True) -> Script:
         """Return a command with its arguments, and ``user [group]`` after it unless ``identity`` is false."""
         if not self.more():
-            self.word("a command")
+            self.word("a command")  # raises, with the usual message
         raw = self.rest()
         if raw[0].startswith("'") and not isinstance(raw[0], Quoted):
-            # Only scripts know single quotes: a line does not, and has taken the command apart.
+            # Single quotes group words only in scripts. The line was split without regard to them: join it, and split it again.
             command, *names = script_words(" ".join(raw))
         else:
             command, *names = raw
@@ -265,13 +268,13 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
             message = f"'{' '.join(names)}' after the command is ignored, as in keepalived"
             self.warn(message, "write the command with its arguments in quotes", word=2)
             names = []
-        named = [part for word in names for part in word.split(":") if part]
+        owner = [part for word in names for part in word.split(":") if part]  # USER GROUP, or USER:GROUP
         if not argv or not argv[0]:
             raise self.reject("empty command", "name a program with its full path", word=1)
         if not argv[0].startswith("/"):
             message = f"'{argv[0]}' is not a full path: it is looked for in PATH"
             self.report(Severity.NOTE, message, "write the full path of the program", word=1)
-        user, group = [*named, "", ""][:2]
+        user, group = [*owner, "", ""][:2]
         return Script(argv, user, group)
 
 
@@ -283,8 +286,8 @@ def _bare(what: str) -> str:
 _IN_BRACKETS_OR_WITH_PORT: Final = r"\[(.+)\](?::([0-9]+))?|([0-9.]+):([0-9]+)"
 
 
-def _no_address(text: str) -> tuple[str, str]:
-    """Return why a text is no address, where that can be told, and a hint."""
+def _diagnose_address(text: str) -> tuple[str, str]:
+    """Return the end of the error message for an invalid address, if the mistake is a known one, and a hint."""
     literal, percent, zone = text.partition("%")
     endpoint = re.fullmatch(_IN_BRACKETS_OR_WITH_PORT, text)
     if percent and _is_address(literal):
@@ -306,13 +309,13 @@ def _is_address(text: str) -> bool:
 
 
 def is_decimal(text: str, most: int) -> bool:
-    """Whether a text is a number up to ``most`` in digits of ASCII: Python reads those of other scripts too."""
+    """Whether a text is a number up to ``most`` in ASCII digits; ``int`` would accept the digits of other scripts too."""
     return text.isascii() and text.isdecimal() and len(text) <= MAX_DIGITS and int(text) <= most
 
 
 def canonical_address(text: str) -> str:
-    """Return the canonical text of an address literal; ``ValueError`` if it is none, or has a zone: no packet has one."""
-    if _IPV4.fullmatch(text):  # ten times the speed of ipaddress, which most files can do without
+    """Return the canonical form of an IP address; ``ValueError`` if it is invalid or has a zone."""
+    if _IPV4.fullmatch(text):  # ten times as fast as ipaddress, and most files then never import that
         return text
     from ipaddress import IPv4Address, IPv6Address
 

@@ -1,8 +1,11 @@
-"""``virtual_server`` blocks → services.
+"""Builds the virtual servers of the model from their blocks, which have one of three heads:
 
-A service has one key, its address and port or its firewall mark, or all those of a group. Two services cannot share a key: the
-data plane looks a packet's service up by it. What cannot serve anybody is left out with its finding, and the other services
-stand.
+    virtual_server 192.0.2.80 80 { … }     one address and port
+    virtual_server fwmark 7 { … }          one firewall mark
+    virtual_server group web { … }         all addresses and marks of a ``virtual_server_group``
+
+Each address or mark is a key by which the data plane finds the service of a packet, so two services cannot share one. An invalid
+service is left out with a finding, and the others are still used.
 """
 
 from __future__ import annotations
@@ -55,9 +58,9 @@ def services(
             message = f"virtual server {service.name} is declared twice: the second is left out"
             fields.report(Severity.ERROR, "", message, "put its servers into one block")
             continue
-        former = next((key for key in service.keys if key in taken), None)
-        if former is not None:
-            message = f"{former} belongs to virtual server {taken[former]} already: {service.name} is left out"
+        conflict = next((key for key in service.keys if key in taken), None)
+        if conflict is not None:
+            message = f"{conflict} belongs to virtual server {taken[conflict]} already: {service.name} is left out"
             fields.report(Severity.ERROR, "", message, "let every address and mark be in one virtual server")
             continue
         taken.update(dict.fromkeys(service.keys, service.name))
@@ -67,6 +70,7 @@ def services(
 
 
 def _record(fields: Fields, service: VirtualServer, places: Places) -> None:
+    """Record where the service's settings are written, for findings that later checks make."""
     if not places.wanted:
         return
     name = service.name
@@ -84,7 +88,7 @@ def _service(fields: Fields, groups: Mapping[str, Group], pools: Mapping[str, Gr
     if not members or protocol is None:
         return None
     endpoint = members[0].endpoint
-    asked = {member.endpoint.port for member in members if not member.mark}
+    client_ports = {member.endpoint.port for member in members if not member.mark}
     sources, sorry = fields.given(DISCOVER, ()), fields.given(SORRY_SERVER)
     if not fields.given(REAL_SERVERS) and sorry is None and not sources:
         message = f"virtual server {_named(fields, endpoint)} has no real server: left out"
@@ -92,8 +96,8 @@ def _service(fields: Fields, groups: Mapping[str, Group], pools: Mapping[str, Gr
         return None
     method = fields.effective(KIND)
     sorry_method = fields.given(SORRY_METHOD)
-    servers = real_servers(fields, endpoint, asked)
-    template = discovered(fields, endpoint, asked) if sources else None
+    servers = real_servers(fields, endpoint, client_ports)
+    template = discovered(fields, endpoint, client_ports) if sources else None
     sources = _with_ports(sources, None if "mark" in fields else protocol, template)
     quorum, hysteresis = _quorum(fields, () if sources else servers)
     return fields.into(
@@ -123,7 +127,7 @@ def _service(fields: Fields, groups: Mapping[str, Group], pools: Mapping[str, Gr
 
 
 def _with_ports(sources: tuple[Source, ...], protocol: Protocol | None, template: RealServer | None) -> tuple[Source, ...]:
-    """Return the sources; those that name ports of several protocols know which one is wanted."""
+    """Give the Kubernetes sources the service's protocol and port, by which they choose among an endpoint's ports."""
     port = template.endpoint.port if template is not None else 0
     return tuple(
         msgspec.structs.replace(source, protocol=protocol, port=port) if source.kind is SourceKind.KUBERNETES else source
@@ -132,7 +136,7 @@ def _with_ports(sources: tuple[Source, ...], protocol: Protocol | None, template
 
 
 def _without_effect(fields: Fields, protocol: Protocol) -> dict[str, bool]:
-    """Return the switches that are on and mean nothing for this service, by field, as off."""
+    """Report the switches that cannot apply to this service; return overrides that turn them off."""
     off = {}
     if HA_SUSPEND.key in fields and "mark" in fields:
         message = "ha_suspend has no effect for a firewall mark, which has no address: ignored, as in keepalived"
@@ -151,14 +155,14 @@ def _named(fields: Fields, endpoint: Endpoint) -> str:
 
 
 def _keys(members: Sequence[Member], protocol: Protocol) -> tuple[ServiceKey, ...]:
-    # A mark has no protocol. All keys of marks name the same one, so that two of them can be compared.
+    # A mark has no protocol. Its key always says TCP, so that the keys of equal marks compare equal.
     return tuple(ServiceKey(Protocol.TCP if member.mark else protocol, member.endpoint, member.mark) for member in members)
 
 
 def _members(fields: Fields, groups: Mapping[str, Group]) -> tuple[Member, ...]:
     """Return the keys of the service: one address or mark, or those of its group.
 
-    All are of one IP version, unless every server is reached by a tunnel: only that carries packets of one version in the other.
+    All are of one IP version, unless every server is reached by a tunnel: only a tunnel can carry one version in the other.
     """
     if "endpoint" in fields:
         return (Member(endpoint_of(fields)),)
@@ -184,10 +188,10 @@ def _members(fields: Fields, groups: Mapping[str, Group]) -> tuple[Member, ...]:
 
 def _only_tunnels(fields: Fields) -> bool:
     """Whether every server of a service, and its sorry server, is reached by a tunnel."""
-    usual = fields.effective(KIND)
-    methods = {server.given(METHOD, usual).forwarding for server in fields.given(REAL_SERVERS, [])}
+    default = fields.effective(KIND)
+    methods = {server.given(METHOD, default).forwarding for server in fields.given(REAL_SERVERS, [])}
     if fields.given(SORRY_SERVER) is not None:
-        methods.add(usual.forwarding)
+        methods.add(default.forwarding)
     return methods == {Forwarding.TUN}
 
 
@@ -221,24 +225,23 @@ def _protocol(fields: Fields) -> Protocol | None:
 
 
 def _quorum(fields: Fields, servers: tuple[RealServer, ...]) -> tuple[int, int]:
-    """Return quorum and hysteresis that the servers can reach; without servers whatever is declared.
+    """Return the quorum and the hysteresis, corrected as keepalived corrects them.
 
-    The service is up from ``quorum`` + ``hysteresis`` on, and down below ``quorum`` - ``hysteresis``. keepalived lowers a quorum
-    too that all servers together do not have. A sum that is out of reach stays, with a finding.
+    ``servers`` is empty if their total weight is not known, as with discovery; then only the hysteresis is checked.
     """
     total = sum(server.weight for server in servers)
+    reachable = max(total, 1)
     quorum = fields.effective(QUORUM)
-    if servers and quorum > max(total, 1):
-        message = f"quorum {quorum} is above the total weight {total}: {max(total, 1)} is used"
+    if servers and quorum > reachable:
+        message = f"quorum {quorum} is above the total weight {total}: {reachable} is used"
         fields.report(Severity.WARNING, QUORUM.key, message, "lower the quorum or raise the weights")
-        quorum = max(total, 1)
+        quorum = reachable
     hysteresis = fields.effective(HYSTERESIS)
     if hysteresis >= quorum:
         fields.report(Severity.WARNING, HYSTERESIS.key, f"hysteresis must be below the quorum: {quorum - 1} is used")
         hysteresis = quorum - 1
-    if servers and quorum + hysteresis > max(total, 1):
-        message = (
-            f"quorum {quorum} with hysteresis {hysteresis} is gained at weight {quorum + hysteresis}; all servers have {total}"
-        )
+    needed = quorum + hysteresis  # the weight at which the service comes up
+    if servers and needed > reachable:
+        message = f"quorum {quorum} with hysteresis {hysteresis} is gained at weight {needed}; all servers have {total}"
         fields.report(Severity.WARNING, HYSTERESIS.key, message, "lower one of the two: this quorum is never gained")
     return quorum, hysteresis

@@ -1,12 +1,12 @@
-"""Text → lines: includes are replaced by the included lines, unreadable lines are reported and left out.
+"""The first stage of the compiler: turns a file into lines of words, with includes and macros expanded, and odd text reported.
 
-Nearly every line of a large file is one that thousands of others are like, and is read as it is written. Only the rest is looked
-at one by one::
+Nearly every line of a large file is plain, and many are equal. Consecutive plain lines are passed on together as a ``Run``, and
+equal lines are split only once. Only the other lines take the slow path::
 
     virtual_server 192.0.2.80 80 {    ┐
-        protocol TCP                  │ a ``Run``: the words of equal lines are split once
+        protocol TCP                  │ a run
         real_server 10.0.0.1 80 {     ┘
-            include checks.conf         a closer look: the lines of another file come here
+            include checks.conf         the slow path: the lines of another file come here
         }                             ┐
     }                                 ┘ the next run
 
@@ -37,24 +37,22 @@ from relevo.config.text.source import (
 from relevo.octets import MARK, has_foreign
 
 MAX_INCLUDE_DEPTH: Final = 32
-"""Nesting of includes: deeper is a loop (keepalived has a similar limit)."""
+"""Deeper nesting of includes is taken for a loop. keepalived has a similar limit."""
 MAX_INCLUDED: Final = 10_000
-"""Included files in all: files that include others twice double at every level, without any loop."""
+"""Included files in all. Even without a loop, files that include the next one twice double at every level."""
 MAX_LINES: Final = 4_000_000
-"""Lines in all files, counted before any is looked at: enough for 400 000 real servers, in less than 2 GB of memory."""
+"""Lines in all files, counted before they are parsed: enough for 400 000 real servers, in less than 2 GB of memory."""
 
 INCLUDES: Final = {"include": "", "includer": "r", "includem": "rm", "includew": "rmw", "includeb": "rb", "includea": "rmwb"}
-"""Keyword → what must not fail: reading (r), a match for a name (m), for a wildcard (w), for every alternative in braces (b)."""
+"""The failures that are fatal for each keyword: an unreadable file (r), or no match for a name (m), for a wildcard (w), or for an
+alternative in braces (b). Other failures are warnings."""
 _WILDCARDS: Final = frozenset("*?[")
 TYPOGRAPHIC: Final = frozenset("\u201c\u201d\u201e\u2018\u2019\u201a")
-"""Quotation marks that text processors and web pages make of those that are typed."""
+"""The curly quotes that word processors and web pages substitute for straight ones."""
 
 
 class Included(msgspec.Struct, frozen=True):
-    """A file an ``include`` names: its ``text``, or ``error`` saying why it could not be read.
-
-    ``missing`` is a name, a wildcard or an alternative in braces for which there is no file.
-    """
+    """A file that an ``include`` names, with its ``text`` or an ``error``. ``missing``: nothing matches ``path``."""
 
     path: str
     text: str = ""
@@ -66,14 +64,11 @@ Reader = Callable[[str, str], list[Included]]
 """``reader(pattern, including_file)``: the files that match, relative to the folder of the including file."""
 
 Read = tuple[Line, Words]
-"""A line and its words; there is at least one."""
+"""A line with its words, of which there is at least one."""
 
 
 class Run(msgspec.Struct, frozen=True, eq=False, gc=False):
-    """Lines of a file, one after the other and read as they are written; the ``first`` is the number of the first.
-
-    Nearly every line of a large file is in one. A ``Line`` is made only of those that somebody asks for.
-    """
+    """Consecutive plain lines of a file, from line number ``first``. ``Line`` objects are made only on demand."""
 
     file: str
     first: int
@@ -93,7 +88,7 @@ class Run(msgspec.Struct, frozen=True, eq=False, gc=False):
 
 
 class Preprocessor:
-    """Reads a file and its includes; ``findings`` gets the lines of every file, and malformed lines are reported there."""
+    """Reads a file and its includes. It reports malformed lines to ``findings``, and leaves the texts there for excerpts."""
 
     def __init__(self, reader: Reader, findings: Findings, surroundings: Surroundings) -> None:
         self._reader = reader
@@ -102,7 +97,7 @@ class Preprocessor:
         self._expander = Expander(surroundings, findings)
         self._included = 0
         self._lines = 0
-        self._words: dict[str, Words | None] = {}  # lines such as "TCP_CHECK {" are there by the thousand
+        self._words: dict[str, Words | None] = {}  # a cache by the line's text; ``None``: it needs the slow path
 
     def read(self, text: str, file: str) -> Iterator[Read]:
         """Yield the lines of ``text`` and its includes that have words."""
@@ -113,39 +108,39 @@ class Preprocessor:
                 yield part
 
     def parts(self, text: str, file: str, chain: tuple[Step, ...] = (), outer: tuple[str, ...] = ()) -> Iterator[Run | Read]:
-        """Yield the same, plain lines together. ``outer`` are the files that include this one, the outermost first."""
+        """Like ``read``, but yield plain lines as runs. ``outer`` are the files that include this one, the outermost first."""
         self._lines += text.count("\n") + 1
         if self._lines > MAX_LINES:
-            self._stop(text, file, chain)
+            self._refuse_file(text, file, chain)
             return
         lines = text.split("\n")  # not ``splitlines``, which also splits at form feeds and at characters of Unicode
         self._findings.sources[file] = lines
         if MARK in text:
             lines = self._without_marks(lines, file, chain)
         self._expander.see(text)
-        self._learn(lines)
-        words: list[Any] = [*map(self._words.get, lines), None]  # the last one ends the last run
+        self._split_plain_lines(lines)
+        words: list[Any] = [*map(self._words.get, lines), None]  # the final ``None`` ends the last run
         start = 0
         while start < len(lines):
             end = words.index(None, start)
             if end > start:
                 yield Run(file, start + 1, lines[start:end], words[start:end], chain)
             start = end
-            # Plain lines too belong to a definition that has begun.
+            # The line that ended the run, and then all lines of a multi-line definition, even plain ones.
             while start < len(lines) and (start == end or self._expander.collecting):
-                yield from self._look_closer(Line(file, start + 1, lines[start], chain), outer)
+                yield from self._slow_path(Line(file, start + 1, lines[start], chain), outer)
                 start += 1
         self._expander.finish()
 
-    def _stop(self, text: str, file: str, chain: tuple[Step, ...]) -> None:
+    def _refuse_file(self, text: str, file: str, chain: tuple[Step, ...]) -> None:
         self._findings.sources[file] = [text.partition("\n")[0]]
         if not self._findings.too_large:
             self._findings.too_large = True
             message = f"more than {MAX_LINES} lines in all files: none of them is read"
             self._findings.add(Severity.FATAL, Place(file, 1, chain=chain), message, "is this a configuration?")
 
-    def _learn(self, lines: list[str]) -> None:
-        """Remember the words of each line that is read as it is written; ``None`` for one that needs a closer look."""
+    def _split_plain_lines(self, lines: list[str]) -> None:
+        """Add the new distinct lines to the cache."""
         for text in set(lines).difference(self._words):
             words = None
             if len(text) <= MAX_LINE_LENGTH:
@@ -154,22 +149,19 @@ class Preprocessor:
                 words = None
             self._words[text] = words
 
-    def _look_closer(self, line: Line, outer: tuple[str, ...]) -> Iterator[Run | Read]:
+    def _slow_path(self, line: Line, outer: tuple[str, ...]) -> Iterator[Run | Read]:
         if len(line.text) > MAX_LINE_LENGTH or "\0" in line.text:
-            self._refuse(line)
+            self._refuse_line(line)
         elif self._expander.collecting or SPECIAL.search(line.text):
-            line = self._look_at(line)
-            for expanded in self._expander.expand(line, self._folder_of(line.file, outer)):
+            line = self._check_characters(line)
+            folder = line.file.rpartition("/")[0] or self._folder
+            for expanded in self._expander.expand(line, folder):
                 yield from self._line(expanded, Words.of(expanded.text), outer)
         else:
             words = Words.of(line.text)
-            if words.all and (looked_at := self._look_at(line)) is not line:
-                line, words = looked_at, Words.of(looked_at.text)
+            if words.all and (cleaned := self._check_characters(line)) is not line:
+                line, words = cleaned, Words.of(cleaned.text)
             yield from self._line(line, words, outer)
-
-    def _folder_of(self, file: str, outer: tuple[str, ...]) -> str:
-        """Return the folder of a file: the given one of the outermost, else that of its name."""
-        return file.rpartition("/")[0] or self._folder if outer or "/" in file else self._folder
 
     def _line(self, line: Line, words: Words, outer: tuple[str, ...]) -> Iterator[Run | Read]:
         if words.all and words.all[0] in INCLUDES:
@@ -178,8 +170,8 @@ class Preprocessor:
             yield line, words
 
     def _without_marks(self, lines: list[str], file: str, chain: tuple[Step, ...]) -> list[str]:
-        """Return lines with a blank for a byte-order mark at their beginning: files that were joined have some inside."""
-        without = list(lines)  # the lines as written stay for excerpts
+        """Replace a byte-order mark at the start of any line: concatenated files have them in the middle."""
+        without = list(lines)  # a copy: excerpts show the lines as written
         for number, line in enumerate(lines, 1):
             if line.startswith(MARK):
                 without[number - 1] = f" {line[1:]}"  # a blank, so that columns stay
@@ -187,30 +179,30 @@ class Preprocessor:
                 self._findings.add(Severity.NOTE, Place(file, number, 1, 1, chain), message, "save it as UTF-8 without a mark")
         return without
 
-    def _look_at(self, line: Line) -> Line:
-        """Report odd blanks, bytes and control characters, and open quotes. Return the line without control characters.
+    def _check_characters(self, line: Line) -> Line:
+        """Report suspicious characters and unclosed quotes; return the line with its control characters replaced.
 
-        They could steer a terminal, or end a line of a protocol. A secret goes to neither, and keeps its own.
+        These could control a terminal, or end a line of a protocol. A line with a secret keeps them, as it is never shown.
         """
         if not line.text.isascii():
-            self._look_at_blanks(line)
-            self._look_at_bytes(line)
-            self._look_at_quotes(line)
-        spots = () if secret_start(line.text) < len(line.text) else control_characters(line.text)
-        if spots:
-            place = Place(line.file, line.number, spots[0], 1, line.chain)
-            message = f"control character \\x{ord(line.text[spots[0] - 1]):02x} in a word: \N{REPLACEMENT CHARACTER} is used"
+            self._check_blanks(line)
+            self._check_encoding(line)
+            self._check_typographic_quotes(line)
+        columns = () if secret_start(line.text) < len(line.text) else control_characters(line.text)
+        if columns:
+            place = Place(line.file, line.number, columns[0], 1, line.chain)
+            message = f"control character \\x{ord(line.text[columns[0] - 1]):02x} in a word: \N{REPLACEMENT CHARACTER} is used"
             self._findings.add(Severity.WARNING, place, message, "remove it")
             characters = list(line.text)
-            for spot in spots:
-                characters[spot - 1] = "\N{REPLACEMENT CHARACTER}"
+            for column in columns:
+                characters[column - 1] = "\N{REPLACEMENT CHARACTER}"
             line = Line(line.file, line.number, "".join(characters), line.chain)
         if '"' in line.text and (column := open_quote(line.text)):
             place = Place(line.file, line.number, column, 1, line.chain)
             self._findings.add(Severity.WARNING, place, "quote is never closed", 'add the closing "')
         return line
 
-    def _look_at_quotes(self, line: Line) -> None:
+    def _check_typographic_quotes(self, line: Line) -> None:
         for word, column, _ in located_words(line.text):
             if word[:1] in TYPOGRAPHIC:
                 place = Place(line.file, line.number, column, 1, line.chain)
@@ -218,15 +210,17 @@ class Preprocessor:
                 self._findings.add(Severity.NOTE, place, message, 'write "')
                 return
 
-    def _look_at_bytes(self, line: Line) -> None:
-        words = located_words(line.text) if has_foreign(line.text) else []
-        word = next((number for number, (word, _, _) in enumerate(words) if has_foreign(word)), None)
-        if word is not None:  # else they are in a comment
-            message = f"'{words[0][0]}' has a byte that is no UTF-8: it is used as it is written, as by keepalived"
+    def _check_encoding(self, line: Line) -> None:
+        if not has_foreign(line.text):
+            return
+        words = [word for word, _, _ in located_words(line.text)]
+        index = next((index for index, word in enumerate(words) if has_foreign(word)), None)
+        if index is not None:  # otherwise the bytes are in a comment
+            message = f"'{words[0]}' has a byte that is no UTF-8: it is used as it is written, as by keepalived"
             hint = "keep the files of all nodes in one encoding: in another one the same letter is another byte"
-            self._findings.add(Severity.NOTE, line.place(word), message, hint)
+            self._findings.add(Severity.NOTE, line.place(index), message, hint)
 
-    def _look_at_blanks(self, line: Line) -> None:
+    def _check_blanks(self, line: Line) -> None:
         odd = odd_blanks(line.text)
         if odd:
             import unicodedata
@@ -239,7 +233,7 @@ class Preprocessor:
 
     def _include(self, line: Line, words: list[str], outer: tuple[str, ...]) -> Iterator[Run | Read]:
         keyword = words[0]
-        if Brace in map(type, words):  # braces of a pattern are not blocks
+        if Brace in map(type, words):  # the braces belong to the pattern, and were split off by mistake
             words = [keyword, *line.text.split(maxsplit=2)[1:2]]
         if len(words) < 2:
             message, hint = f"'{keyword}' without a file name", "name the file or pattern to include"
@@ -267,15 +261,18 @@ class Preprocessor:
                 yield from self.parts(part.text, part.path, chain, (*outer, line.file))
 
     def _not_included(self, keyword: str, pattern: str, part: Included, place: Place) -> None:
-        """Report a file that is missing or cannot be read; only some of the keywords forbid it."""
-        kind = "r"
-        if part.missing:
-            kind = "b" if "{" in pattern else "w" if _WILDCARDS.intersection(part.path) else "m"
-        severity = Severity.FATAL if kind in INCLUDES[keyword] else Severity.WARNING
+        """Report a file that is missing or unreadable, with the severity that ``INCLUDES`` gives it."""
+        if not part.missing:
+            failure = "r"
+        elif "{" in pattern:
+            failure = "b"
+        else:
+            failure = "w" if _WILDCARDS.intersection(part.path) else "m"
+        severity = Severity.FATAL if failure in INCLUDES[keyword] else Severity.WARNING
         message = f"no file matches '{part.path}'" if part.missing else f"cannot include '{part.path}': {part.error}"
         self._findings.add(severity, place, message, "check the path" if part.missing else "", keyword)
 
-    def _refuse(self, line: Line) -> None:
+    def _refuse_line(self, line: Line) -> None:
         if "\0" in line.text:
             message, hint = "line contains a NUL character: ignored", "is this a text file?"
         else:
@@ -284,11 +281,11 @@ class Preprocessor:
 
 
 def _is_plain(text: str) -> bool:
-    """Whether a line is read as it is written, and nothing has to be said about it."""
+    """Whether a line needs neither expansion nor a finding."""
     printable = text.isascii() and text.strip(" \t\r").isprintable()
     return printable and not SPECIAL.search(text) and ('"' not in text or not open_quote(text))
 
 
 def flatten(text: str, file: str, reader: Reader, surroundings: Surroundings = NOWHERE) -> str:
-    """Return ``text`` as it is read: includes and definitions replaced, lines of other nodes left out."""
+    """Return ``text`` as the parser sees it: with includes and macros expanded, and without the lines of other nodes."""
     return "".join(f"{line.text}\n" for line, _ in Preprocessor(reader, Findings(), surroundings).read(text, file))

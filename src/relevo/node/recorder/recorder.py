@@ -1,10 +1,13 @@
-"""Stands between a worker and its node, and notes every call with its time.
+"""The flight recorder: it sits between a worker and its node, and writes every call to a ``Tape``, so that it can be replayed.
 
-A node is pure: the same calls have the same outcome. So a recording is how the node began, then the calls, the random numbers and
-the times that it asked for in them, and what it decided, by which a replay is judged.
+A node is pure: the same calls give the same results. So a recording needs only these notes::
 
-Adverts come by the thousand, and a late answer makes a second master. So a call costs little more than the note of its time and a
-number, and nothing is compressed or sent while the node has something to do.
+    Called    the time and the inputs of a call; the first call of a segment has a snapshot of the node as its input
+    Decided   the random numbers and clock readings that the call consumed, and its decisions, which a replay must match
+    Gap       calls are missing here, because they came too fast or could not be encoded
+
+This is on the path of every advert, where a delay can cause a second master. So a repeated input is written as a small number,
+and under a flood the recorder pauses, and notes only decisions.
 """
 
 from __future__ import annotations
@@ -23,15 +26,15 @@ from relevo.node.recorder.tape import MAX_STATE, Memory, Tape
 E = TypeVar("E")
 
 SHORT: Final = 0xFF
-"""Bytes of a note from which on it is compressed. The byte before a shorter one is its length."""
+"""A note of this many bytes or more is compressed, and has this byte before it. A shorter note is preceded by its length."""
 PAGE_S: Final = 0.25
-"""Seconds that a page lasts at least: it has room for a thousand adverts of known routers, or a hundred that nobody has seen."""
+"""A page that fills faster than this, in seconds, means a flood. It holds a thousand repeated adverts, or a hundred new ones."""
 PAUSE_S: Final = 3.0
-"""Seconds without notes after a page that did not last."""
+"""Seconds for which recording pauses in a flood."""
 LONG_PAUSE_S: Final = 3600.0
-"""Seconds without notes where the state has no room, or cannot be written: it takes a while to put one together."""
+"""Seconds for which it pauses if the snapshot is too large or cannot be encoded: building one is expensive."""
 CALM_PER_S: Final = 2000
-"""Inputs in a second with which notes go on: twenty routers with adverts every 10 ms."""
+"""Recording resumes at this rate of inputs or below: twenty routers with adverts every 10 ms."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _CALLED: Final = KINDS.index(Called)
@@ -39,48 +42,50 @@ _LENGTHS: Final = tuple(bytes((length,)) for length in range(SHORT))
 
 
 def packed(note: Note) -> bytes:
-    """Return a note as it stands in memory."""
+    """Encode a note for the tape."""
     return _framed(_encode((KINDS.index(type(note)), *msgspec.structs.astuple(note))))
 
 
 def _framed(data: bytes) -> bytes:
     if len(data) < SHORT:
         return _LENGTHS[len(data)] + data
-    # With its usual window the library takes a quarter of a megabyte, which stays with the process.
-    packer = zlib.compressobj(1, wbits=13, memLevel=5)
-    data = packer.compress(data) + packer.flush()
+    # A small window: with the default, zlib takes a quarter of a megabyte, which the process then keeps.
+    compressor = zlib.compressobj(1, wbits=13, memLevel=5)
+    data = compressor.compress(data) + compressor.flush()
     return bytes((SHORT,)) + len(data).to_bytes(4, "little") + data
 
 
 class Recorder:
-    """What both nodes have. ``utc`` returns the seconds since 1970, by which people find what has happened.
+    """The base of the director's and the balancer's recorder. ``utc`` returns Unix seconds, for the times that people read.
 
-    Nothing that goes wrong in here reaches the node: a master must not end because it is recorded.
+    No error in here may reach the node: a master must not crash because it is being recorded.
     """
 
     DECISIONS: ClassVar[frozenset[type]]
+    """The types of effects that are recorded."""
 
     def __init__(self, memory: Memory, utc: Callable[[], float]) -> None:
         self._tape = Tape(memory)
         self._utc = utc
         self._noter = Noter(self._write)
-        self._taken: list[float] = []
-        self._turned_at = -math.inf
+        self._consumed: list[float] = []  # the random numbers and clock readings of the current call
+        self._turned_at = -math.inf  # when the current page was started
         self._pause: _Pause | None = None
 
     def state(self, now: float) -> Any:
-        """Return what a fresh node needs to go on from here: the first input of each segment."""
+        """Return the snapshot from which a fresh node can continue: the first input of each segment."""
         raise NotImplementedError
 
     def noting(self, source: Callable[[], float]) -> Callable[[], float]:
-        """Return a function that notes what ``source`` returns.
+        """Wrap a source of random numbers or times, so that its values are recorded.
 
-        A rehearsal copies the node, and the copy asks too. That is between two calls, and forgotten with the next one.
+        ``relevo plan`` draws from it too, on a copy of the node. That happens between calls, and the next call discards the
+        values.
         """
 
         def take() -> float:
             value = source()
-            self._taken.append(value)
+            self._consumed.append(value)
             return value
 
         return take
@@ -88,27 +93,27 @@ class Recorder:
     # -- calls -------------------------------------------------------------------------------------------------
 
     def _note_call(self, inputs: Sequence[Any], now: float, *, configures: bool = False) -> None:
-        """Note a call that is about to be made. One that ``configures`` the node has a whole configuration as its input."""
-        self._taken.clear()
-        if (self._tape.turned or self._pause is not None) and not self._is_noted(len(inputs), now):
+        """Record a call before it is made. ``configures``: its input is a whole configuration, too large to keep."""
+        self._consumed.clear()
+        if (self._tape.turned or self._pause is not None) and not self._may_note(len(inputs), now):
             return
         try:
             number = self._noter.note if configures else self._noter.number
-            # Not by way of a ``Called``: this is done for every advert.
+            # The same bytes as ``packed(Called(…))``, without building the object: this runs for every advert.
             self._tape.write(_framed(_encode((_CALLED, now, [*map(number, inputs)]) if inputs else (_CALLED, now))))
-        except Exception as error:  # such as a name that is no text
-            self._leave_out(repr(error), now, LONG_PAUSE_S)
+        except Exception as error:  # such as a name that cannot be encoded
+            self._start_pause(repr(error), now, LONG_PAUSE_S)
         if configures:
             self._tape.settle()
 
     def _note_outcome(self, effects: list[E]) -> list[E]:
-        """Note what became of the call, and return it."""
+        """Record the decisions among a call's effects, and return the effects unchanged."""
         decisions = [effect for effect in effects if type(effect) in self.DECISIONS]
         if decisions:
             self._tape.mark()
-        if decisions or (self._taken and self._pause is None):
-            with suppress(Exception):  # who tells others of the decision has the same trouble, and says so
-                self._write(Decided(self._utc() if decisions else 0.0, decisions, self._taken))
+        if decisions or (self._consumed and self._pause is None):
+            with suppress(Exception):  # the worker fails to send such a decision too, and reports that
+                self._write(Decided(self._utc() if decisions else 0.0, decisions, self._consumed))
         return effects
 
     def _write(self, note: Note) -> None:
@@ -117,7 +122,7 @@ class Recorder:
     # -- segments ----------------------------------------------------------------------------------------------
 
     def begin(self, now: float) -> bool:
-        """Begin a segment with the present state; return whether that is possible."""
+        """Begin a segment with a snapshot of the node; return whether that succeeded."""
         notes: list[bytes] = []
         self._turned_at = now
         self._noter = Noter(lambda note: notes.append(packed(note)))
@@ -130,45 +135,46 @@ class Recorder:
         self._noter.write = self._write
         self._tape.begin(b"" if problem else b"".join(notes))
         if problem:
-            self._leave_out(problem, now, LONG_PAUSE_S)
+            self._start_pause(problem, now, LONG_PAUSE_S)
         return not problem
 
-    def _is_noted(self, count: int, now: float) -> bool:
-        """Look at how fast pages become full, and end a segment that is long; return whether the next inputs are noted."""
+    def _may_note(self, count: int, now: float) -> bool:
+        """On a new page or in a pause: detect a flood, and end a full segment. Return whether to record the inputs."""
         if self._pause is not None:
-            return self._resumes(self._pause, count, now)
+            return self._try_resume(self._pause, count, now)
         self._tape.turned = False
-        lasted_s, self._turned_at = now - self._turned_at, now
+        lasted_s = now - self._turned_at
+        self._turned_at = now
         if lasted_s < PAGE_S:
-            self._leave_out("they came too fast", now, PAUSE_S, count)
+            self._start_pause("they came too fast", now, PAUSE_S, count)
             return False
         return not self._tape.is_long or self.begin(now)
 
-    def _leave_out(self, reason: str, now: float, pause_s: float, count: int = 0) -> None:
+    def _start_pause(self, reason: str, now: float, pause_s: float, count: int = 0) -> None:
         self._write(Gap(reason, now))
         self._pause = _Pause(reason, now, now, now + pause_s, count, count)
 
-    def _resumes(self, pause: _Pause, count: int, now: float) -> bool:
-        """Count inputs that are left out, or note again what comes, if that is slow enough."""
-        if now >= pause.ends_at and pause.lately <= CALM_PER_S * (now - pause.looked_at):
-            self._write(Gap(pause.reason, pause.since, now, pause.inputs))
-            self._pause = None
-            return self.begin(now)  # nobody knows the way from the last note to here
+    def _try_resume(self, pause: _Pause, count: int, now: float) -> bool:
+        """End the pause if it is over and the inputs have slowed down; otherwise count them. Return whether recording resumes."""
         if now >= pause.ends_at:
-            pause.looked_at, pause.ends_at, pause.lately = now, now + PAUSE_S, 0
-        if self._tape.is_long:  # of decisions, which are noted all the same
+            if pause.recent_inputs <= CALM_PER_S * (now - pause.window_start):
+                self._write(Gap(pause.reason, pause.since, now, pause.inputs))
+                self._pause = None
+                return self.begin(now)  # a new snapshot, since the calls that led here are missing
+            pause.window_start, pause.ends_at, pause.recent_inputs = now, now + PAUSE_S, 0
+        if self._tape.is_long:  # decisions are recorded even in a pause, and have filled the segment
             self._tape.begin(packed(Gap(pause.reason, pause.since)))
         pause.inputs += count
-        pause.lately += count
+        pause.recent_inputs += count
         return False
 
 
 class _Pause(msgspec.Struct):
-    """A time without inputs in the notes. So many have come in it, and ``lately`` those since ``looked_at``."""
+    """A period in which inputs are only counted: ``inputs`` in all, and ``recent_inputs`` since ``window_start``."""
 
     reason: str
     since: float
-    looked_at: float
+    window_start: float
     ends_at: float
     inputs: int
-    lately: int
+    recent_inputs: int

@@ -1,7 +1,11 @@
-"""Makes the calls of a recording once more, and compares what a node decides with what was decided then.
+"""Replays a recording through a fresh node, and compares its decisions with the recorded ones (``relevo replay``).
 
-Where the node of a recording had run for a while, another one takes its place, and needs a moment to be where that was: a timer
-runs, a failure is about to be tried again. Until then the decisions are those of the recording, and nothing is compared.
+    outcome = replay(segments)
+    outcome.moments     # what happened, in the order of time
+    outcome.difference  # the first call that was decided differently, or None
+
+A segment may begin with the snapshot of a node that had been running for a while. The fresh node then needs a moment to catch up,
+for example until its timers run as the original's did. Until then the recorded decisions are shown, and nothing is compared.
 """
 
 from __future__ import annotations
@@ -24,7 +28,7 @@ _DECISIONS: Final = frozenset(get_args(Decision))
 
 
 class Ended(msgspec.Struct, frozen=True):
-    """The process ended in a call, by this error."""
+    """A call has raised this error, which would have ended the process."""
 
     error: str
 
@@ -33,7 +37,7 @@ What = Decision | Gap | Ended
 
 
 class Moment(msgspec.Struct, frozen=True):
-    """What happened in a process at ``clock`` (seconds since 1970): a decision, its end, or that calls are missing."""
+    """An event in a process at ``clock``, in Unix seconds: a decision, a crash, or a gap in the recording."""
 
     process: str
     clock: float
@@ -41,14 +45,14 @@ class Moment(msgspec.Struct, frozen=True):
 
 
 class Difference(msgspec.Struct, frozen=True):
-    """The first call of a process that had another outcome."""
+    """The first call whose decisions in the replay differ from the recorded ones."""
 
     recorded: list[Moment]
     replayed: list[Moment]
 
 
 class Outcome(msgspec.Struct):
-    """What happened, in the order of time. ``compared`` counts the decisions that were made again as they were recorded."""
+    """The result of a replay. ``compared`` counts the recorded decisions that it has reproduced."""
 
     moments: list[Moment] = []
     compared: int = 0
@@ -56,10 +60,10 @@ class Outcome(msgspec.Struct):
 
 
 def replay(segments: Iterable[Segment]) -> Outcome:
-    """Make the calls of a recording again, one process after the other."""
+    """Replay the segments of a recording, one process after the other."""
     outcome = Outcome()
     for process, of_process in groupby(segments, lambda segment: segment.process):
-        _replay(process, list(_connected(of_process)), outcome)
+        _replay(process, list(_joined_calls(of_process)), outcome)
     outcome.moments.sort(key=lambda moment: moment.clock)
     return outcome
 
@@ -68,72 +72,80 @@ def _replay(process: str, calls: Sequence[Call], outcome: Outcome) -> None:
     player = _Player()
     for call, following in zip_longest(calls, calls[1:]):
         clock, decisions = player.clock(call), player.make(call)
-        recorded = [Moment(process, clock, what) for what in filter(None, (call.gap, *call.decisions))]
-        if decisions is None:  # nobody was there who could have decided
+        recorded = [Moment(process, clock, event) for event in filter(None, (call.gap, *call.decisions))]
+        if decisions is None:  # no node, or it has not caught up
             outcome.moments += recorded
             continue
         replayed = [Moment(process, clock, decision) for decision in decisions]
         outcome.moments += replayed
-        # The process may be in its last call, or have ended in it: what became of that is not noted.
-        is_open = not recorded and (following is None or _start(following) is not None)
+        # The last call of a process may lack its decisions: it was still running, or the process died in it.
+        is_unfinished = not recorded and (following is None or _start(following) is not None)
         if replayed == recorded:
             outcome.compared += len(recorded)
-        elif outcome.difference is None and not is_open:
+        elif outcome.difference is None and not is_unfinished:
             outcome.difference = Difference(recorded, replayed)
 
 
-def _connected(segments: Iterable[Segment]) -> Iterator[Call]:
-    """Yield the calls of all segments. The state at the beginning of one is left out where the node comes from the one before."""
-    before: Segment | None = None
+def _joined_calls(segments: Iterable[Segment]) -> Iterator[Call]:
+    """Yield the calls of all segments. A snapshot is skipped where the previous segment leads up to it without a gap."""
+    previous: Segment | None = None
     for segment in segments:
         start = _start(segment.calls[0]) if segment.calls else None
-        is_next = before is not None and before.number + 1 == segment.number and before.calls[-1].gap is None
-        goes_on = is_next and start is not None and start.resumed
-        yield from segment.calls[1:] if goes_on else segment.calls
-        before = segment if segment.calls else None
+        is_adjacent = previous is not None and previous.number + 1 == segment.number and previous.calls[-1].gap is None
+        if is_adjacent and start is not None and start.resumed:
+            yield from segment.calls[1:]
+        else:
+            yield from segment.calls
+        previous = segment if segment.calls else None
 
 
 def _start(call: Call) -> DirectorStart | BalancerStart | None:
+    """Return the snapshot that a call has as its input, if it has one."""
     first = call.inputs[0] if call.inputs else None
     return first if isinstance(first, DirectorStart | BalancerStart) else None
 
 
 class _Player:
-    """Makes calls of a node, as soon as there is one."""
+    """Makes recorded calls on a node, which it creates at each snapshot and drops at each gap."""
 
     def __init__(self) -> None:
         self._node: ReplayedDirector | ReplayedBalancer | None = None
-        self._taken: deque[float] = deque()
+        self._consumed: deque[float] = deque()
         self._offset = 0.0
 
     def clock(self, call: Call) -> float:
-        """Return the time of a call for people. It is noted where something was decided."""
-        self._offset = call.clock - call.at if call.clock else self._offset
+        """Return the time of a call in Unix seconds. Only calls with a decision have it; the others use the last offset."""
+        if call.clock:
+            self._offset = call.clock - call.at
         return call.at + self._offset
 
     def make(self, call: Call) -> tuple[What, ...] | None:
-        """Make a call, and return what is decided; ``None`` if that cannot be compared."""
+        """Make a call and return its decisions; ``None`` if they cannot be compared."""
         start = _start(call)
         if call.gap is not None:
             self._node = None
         elif start is not None:
-            self._node = self._made(start)
+            self._node = self._new_node(start)
         if self._node is None:
             return None
-        self._taken = deque(call.taken)
+        self._consumed = deque(call.taken)
         try:
             effects = self._node.begin(call.at) if start is not None else self._node.call(call.inputs, call.at)
         except (MemoryError, TimeoutError):
-            raise  # the limits of the caller
-        except Exception as error:  # a fault of the node is what a recording may be for
+            raise  # the caller's limits on a replay
+        except Exception as error:  # reproducing a crash is one purpose of a recording
             self._node = None
             return (Ended(f"{type(error).__name__}: {error}"),)
         decisions: tuple[Any, ...] = tuple(effect for effect in effects if type(effect) in _DECISIONS)
         return decisions if call.at >= self._node.settled_at else None
 
-    def _made(self, start: DirectorStart | BalancerStart) -> ReplayedDirector | ReplayedBalancer:
-        return ReplayedDirector(start, self._take) if isinstance(start, DirectorStart) else ReplayedBalancer(start, self._take)
+    def _new_node(self, start: DirectorStart | BalancerStart) -> ReplayedDirector | ReplayedBalancer:
+        return (
+            ReplayedDirector(start, self._next_consumed)
+            if isinstance(start, DirectorStart)
+            else ReplayedBalancer(start, self._next_consumed)
+        )
 
-    def _take(self) -> float:
-        """Return the number or time that the recorded node was given here. A replay that has taken another way may lack one."""
-        return self._taken.popleft() if self._taken else 0.5
+    def _next_consumed(self) -> float:
+        """Return the next recorded random number or time. A replay that has diverged may ask for more than were recorded."""
+        return self._consumed.popleft() if self._consumed else 0.5

@@ -1,8 +1,10 @@
-"""Puts stand-ins in the place of secrets, so that a recording can be given away.
+"""Replaces the secrets in a recording by stand-ins, so that it can be attached to a bug report.
 
-A replay must accept the adverts that were accepted, and refuse those that were refused. So equal secrets have equal stand-ins, in
-the configuration as in packets. What a secret has signed is signed again with its stand-in, and a signature that was wrong stays
-wrong: from one of a short password and its advert, the password could be found by trying.
+    auth_pass hunter2   →   auth_pass 1-secret        in the configuration, and in every advert that carries it
+
+A replay must accept and refuse the same adverts as the original node did. So equal secrets get equal stand-ins, a valid signature
+is made again with the stand-in, and an invalid one stays invalid. No original signature may remain: with its advert, it would
+allow a short password to be found by brute force.
 """
 
 from __future__ import annotations
@@ -22,23 +24,23 @@ from relevo.wire.checksum import internet_checksum
 from relevo.wire.vrrp import AdvertRefusal, Envelope
 
 SHORT, LONG = wire.AUTH_LENGTH, 32
-"""Bytes of a password, and of a key for signatures."""
+"""Bytes of a VRRP password, and of a key of ``auth_hmac``."""
 _HEADER: Final = 8
 _SIGNATURE: Final = 16
 _CHECKSUM: Final = slice(6, 8)
-_BROKEN: Final = (AdvertRefusal.TRUNCATED, AdvertRefusal.VERSION, AdvertRefusal.TYPE, AdvertRefusal.LENGTH)
+_MALFORMED: Final = (AdvertRefusal.TRUNCATED, AdvertRefusal.VERSION, AdvertRefusal.TYPE, AdvertRefusal.LENGTH)
 
 
 class StandIns:
-    """Knows the secrets of a recording, and what stands for each."""
+    """The secrets of one recording, with their stand-ins."""
 
     def __init__(self) -> None:
         self._known: dict[bytes, bytes] = {}
-        self._passwords: dict[bytes, None] = {}  # those of the configurations so far; a dictionary keeps their order
+        self._passwords: dict[bytes, None] = {}  # of all configurations so far; an ordered set, like ``_keys``
         self._keys: dict[bytes, None] = {}
 
     def of(self, secret: bytes, length: int) -> bytes:
-        """Return what stands for a secret. Where there is none, nothing does."""
+        """Return the stand-in of a secret, with this length. An empty secret stays as it is."""
         if not secret.strip(b"\0"):
             return secret
         if secret not in self._known:
@@ -48,19 +50,19 @@ class StandIns:
     # -- configurations ----------------------------------------------------------------------------------------
 
     def learn(self, configuration: Configuration) -> None:
-        """Take the secrets with which the adverts from now on may be signed."""
+        """Add the secrets of a configuration, with which later adverts may be signed."""
         for instance in configuration.vrrp_instances:
             self._passwords[wire.secret_of(instance)] = None
             if instance.auth_hmac is not None:
                 self._keys.update(dict.fromkeys(key.secret for key in instance.auth_hmac.keys))
 
     def masked(self, value: Any) -> Any:
-        """Return plain values, such as those of a configuration, with stand-ins."""
-        if isinstance(value, dict):
-            return {
-                name: self._field(name, part) if name in SECRETS and part else self.masked(part) for name, part in value.items()
-            }
-        return [self.masked(part) for part in value] if isinstance(value, list | tuple) else value
+        """Return a tree of dicts and lists, such as a configuration, with stand-ins for the fields in ``SECRETS``."""
+        if isinstance(value, list | tuple):
+            return [self.masked(item) for item in value]
+        if not isinstance(value, dict):
+            return value
+        return {name: self._field(name, item) if name in SECRETS and item else self.masked(item) for name, item in value.items()}
 
     def _field(self, name: str, secret: Any) -> Any:
         match name, secret:
@@ -69,47 +71,49 @@ class StandIns:
             case "secret", bytes():
                 return self.of(secret, LONG)
             case _, str() | bytes():
-                return MASK  # nothing else depends on it
+                return MASK  # no decision depends on this secret
         return self.masked(secret)
 
     # -- adverts -----------------------------------------------------------------------------------------------
 
     def packet(self, packet: PacketReceived) -> PacketReceived:
-        """Return an advert with stand-ins. Of what is none, only its head and its length stay, which decide why it is refused."""
+        """Return a packet with stand-ins. A malformed one keeps only its header and length, which decide why it is refused."""
         payload, envelope = packet.payload, packet.envelope
         if envelope is None:
             return replace(packet, payload=payload[:_HEADER].ljust(len(payload), b"\0"))
-        former, trailer = wire.split(payload, envelope, auth_hmac.LENGTH)
-        if wire.decode(former, replace(envelope, ttl=None)) in _BROKEN:
+        original, trailer = wire.split(payload, envelope, auth_hmac.LENGTH)
+        if wire.decode(original, replace(envelope, ttl=None)) in _MALFORMED:
             advert, trailer = payload[:_HEADER].ljust(len(payload), b"\0"), b""
         else:
-            advert = former
-            if former[0] >> 4 == 2:
-                advert = former[:-SHORT] + self.of(former[-SHORT:], SHORT)
-            trailer = self._sign(former, advert, trailer, envelope.source)
+            advert = original
+            if original[0] >> 4 == 2:  # VRRP version 2 ends with the password
+                advert = original[:-SHORT] + self.of(original[-SHORT:], SHORT)
+            trailer = self._sign(original, advert, trailer, envelope.source)
             advert = _with_checksum(advert, trailer if ":" in envelope.source else b"", payload)
         return replace(packet, payload=advert + trailer, envelope=self._authenticate(payload, advert + trailer, envelope))
 
-    def _sign(self, former: bytes, advert: bytes, trailer: bytes, source: str) -> bytes:
-        """Return the trailer of ``auth_hmac`` for an advert that has taken the place of a ``former`` one."""
+    def _sign(self, original: bytes, advert: bytes, trailer: bytes, source: str) -> bytes:
+        """Return the ``auth_hmac`` trailer for ``advert``: signed if that of the ``original`` was genuine, else with zeros."""
         signature = auth_hmac.decode(trailer) if trailer else None
         if signature is not None:
             for key in self._keys:
-                if auth_hmac.is_genuine(signature, former, source, key):
+                if auth_hmac.is_genuine(signature, original, source, key):
                     return auth_hmac.sign(advert, source, signature.key, self.of(key, LONG), signature.sequence)
         return trailer[:-_SIGNATURE].ljust(len(trailer), b"\0")
 
-    def _authenticate(self, former: bytes, payload: bytes, envelope: Envelope) -> Envelope:
-        """Return the envelope with another digest in its authentication header, if it has one."""
+    def _authenticate(self, original: bytes, payload: bytes, envelope: Envelope) -> Envelope:
+        """Return the envelope with a new digest in its authentication header, which is valid only if the original was."""
         if not envelope.headers:
             return envelope
-        genuine = (password for password in self._passwords if isinstance(ah.verify(former, envelope, password), int))
-        return ah.signed_again(envelope, payload, self.of(next(genuine, b"that of nobody here"), SHORT))
+        genuine = (password for password in self._passwords if isinstance(ah.verify(original, envelope, password), int))
+        password = next(genuine, b"that of nobody here")
+        return ah.signed_again(envelope, payload, self.of(password, SHORT))
 
 
-def _with_checksum(advert: bytes, trailer: bytes, former: bytes) -> bytes:
-    """Return the advert with a checksum that is as right, or as wrong, as the ``former`` one (RFC 1624)."""
-    before, after = (packet[:6] + b"\0\0" + packet[8:] for packet in (former[: len(advert + trailer)], advert + trailer))
-    (checksum,) = struct.unpack("!H", former[_CHECKSUM])
+def _with_checksum(advert: bytes, trailer: bytes, original: bytes) -> bytes:
+    """Return the advert with its checksum updated incrementally (RFC 1624), so that it is valid only if the original was."""
+    packet = advert + trailer
+    before, after = (data[:6] + b"\0\0" + data[8:] for data in (original[: len(packet)], packet))  # with a checksum of zero
+    (checksum,) = struct.unpack("!H", original[_CHECKSUM])
     changed = struct.pack("!HHH", ~checksum & 0xFFFF, internet_checksum(before), ~internet_checksum(after) & 0xFFFF)
     return advert[:6] + internet_checksum(changed).to_bytes(2, "big") + advert[8:]

@@ -1,10 +1,11 @@
-"""Sync import: inserts entries received from other directors into the table.
+"""Inserts the connections that other directors have sent into the eBPF plane's connection table.
 
-An entry names a service and a server by address, a connection by their numbers here. So each entry is matched to this table
-first; those without a server are kept until it is added. A program then inserts them 32 at a time (``requests.py``).
+    sync entry ─▶ Target: its service and server in this table ─▶ struct connection ─▶ inserted, 32 at a time (``requests.py``)
+                  no such server ─▶ it waits until the server is added, or its timeout ends
 
-After a hand-over a million of them come at once, and whoever can forge messages sends as many as he likes. So what all entries of
-one kind have in common is worked out once: only clients differ.
+A sync entry names its service and server by address, while the table uses numbers. A hand-over brings a million entries at once,
+most of which differ only in their client. So the look-up and the rest of the struct are cached as a ``Target``. Entries may be
+forged, so both the cache and the waiting list have limits.
 """
 
 from __future__ import annotations
@@ -36,12 +37,13 @@ from relevo.wire import ipvs_sync
 from relevo.wire.ipvs_sync import Entry
 
 MAX_WAITING: Final = 65_536
-"""Entries kept whose server is not in the table: it may be down on this node only, or not configured yet."""
+"""The most entries that wait for their server, which may be down on this node only, or not configured yet."""
 MAX_TARGETS: Final = 65_536
-"""Looked-up targets cached. The limit bounds the memory that entries with ever new addresses can take."""
+"""The most cached targets. Entries with ever new addresses must not exhaust the memory."""
 TEMPLATE_S: Final = 180
-"""Time-out of a template that carries none, as in version 0; IPVS uses the same."""
+"""The timeout of a persistence template that carries none, as in version 0 of the protocol. IPVS uses the same."""
 
+# The reasons why an entry is not inserted, as counted in ``SyncImport.refused``.
 NO_SERVER: Final = "no_server"
 NO_ROOM: Final = "no_room"
 UNSUITABLE: Final = "unsuitable"
@@ -51,30 +53,31 @@ SUPERSEDED: Final = "superseded"
 
 
 class Target(msgspec.Struct):
-    """A server of the table, and what entries of one kind become there: all of ``Connection`` but the client."""
+    """A ``struct connection`` without its client, ready for all entries that have the same other fields."""
 
     server: Server
     generation: int
+    """The server's generation at the look-up. It changes when the server is removed."""
     virtual: bytes
     tail: bytes
-    """From the virtual port on."""
+    """The bytes of the struct from the virtual port on."""
 
     def connection(self, client: bytes, port: int) -> bytes:
-        """Return ``struct connection`` of a client."""
+        """Return the complete struct for a client."""
         return b"".join((client if len(client) == 16 else MAPPED + client, self.virtual, port.to_bytes(2, "big"), self.tail))
 
 
 class SyncImport(msgspec.Struct):
-    """Inserts received entries. Entries without a server wait for it. Entries not inserted at once are counted by reason."""
+    """Inserts received entries, and counts those that it cannot insert at once."""
 
     instance: Instance
     table: Table
     refused: Counter[str] = msgspec.field(default_factory=Counter)
     inserted: int = 0
     _targets: dict[tuple[object, ...], Target | None] = msgspec.field(default_factory=dict)
-    """By all fields of an entry but its client; ``None`` for a server that is not in the table."""
+    """Keyed by all fields of an entry but its client; ``None`` if the server is not in the table."""
     _waiting: dict[tuple[object, ...], tuple[Entry, float]] = msgspec.field(default_factory=dict)
-    """Entries whose server is not in the table, and when they came; the oldest first."""
+    """The entries without a server, with the times of their arrival; the oldest first."""
 
     def waiting(self, now: float) -> int:
         """Drop the waiting entries that have expired; return how many still wait for their server."""
@@ -96,7 +99,7 @@ class SyncImport(msgspec.Struct):
                 self._wait(entry, now)
                 continue
             if self._waiting:
-                self._waiting.pop(_connection_key(entry), None)  # an older entry of the same connection
+                self._waiting.pop(_connection_key(entry), None)  # this entry supersedes a waiting one of the same connection
             if target.server.entry.forwarding is Forwarding.FULLNAT:
                 self.refused[UNSUITABLE] += 1
             else:
@@ -112,17 +115,14 @@ class SyncImport(msgspec.Struct):
             else:
                 self.inserted += 1
 
-    def forget_targets(self) -> None:
-        """Look every target up again: services, servers or time-outs have changed."""
-        self._targets.clear()
-
     def table_changed(self, now: float) -> None:
         """Insert the waiting entries whose server has been added, with the rest of their time-out."""
         self.forget_targets()
         self.waiting(now)
-        # Thousands may wait for a server that nobody ever adds: only those are looked up whose server is somewhere in the table.
-        present = {packed(s.entry.endpoint.address) for service in self.table.services.values() for s in service.servers}
-        ready = [(key, *waiting) for key, waiting in self._waiting.items() if mapped(waiting[0].server) in present]
+        # Thousands may wait for a server that is never added: look up only the entries whose address is in some service.
+        servers = (server for service in self.table.services.values() for server in service.servers)
+        addresses = {packed(server.entry.endpoint.address) for server in servers}
+        ready = [(key, entry, since) for key, (entry, since) in self._waiting.items() if mapped(entry.server) in addresses]
         connections = []
         for key, entry, since in ready:
             target = self._target(msgspec.structs.replace(entry, seconds=_remaining_s(entry, since, now)))
@@ -132,9 +132,13 @@ class SyncImport(msgspec.Struct):
                     connections.append(target.connection(entry.client, entry.client_port))
         self._insert(connections)
 
+    def forget_targets(self) -> None:
+        """Clear the cache, because services, servers or timeouts have changed."""
+        self._targets.clear()
+
     def _wait(self, entry: Entry, now: float) -> None:
         key = _connection_key(entry)
-        self._waiting.pop(key, None)  # so that this one is the newest
+        self._waiting.pop(key, None)  # a dict keeps the order of first insertion, and this entry is the newest
         if entry.state in (TcpState.TIME_WAIT, TcpState.CLOSE) and entry.protocol == ipvs_sync.TCP:
             return  # the connection is closed
         if len(self._waiting) >= MAX_WAITING:
@@ -144,6 +148,7 @@ class SyncImport(msgspec.Struct):
     # -- look-up ----------------------------------------------------------------------------------------------
 
     def _target(self, entry: Entry) -> Target | None:
+        """Return the cached target of an entry, or look it up."""
         key = (
             entry.protocol,
             entry.virtual,
@@ -160,7 +165,7 @@ class SyncImport(msgspec.Struct):
             return target
         if target is None and key in self._targets:
             return None
-        # A new kind, or the server has just been removed: a thread may be changing the table.
+        # Not cached, or stale: another thread may just have removed the server.
         if len(self._targets) >= MAX_TARGETS:
             self._targets.clear()
         target = self._targets[key] = self._find(entry)
@@ -168,14 +173,14 @@ class SyncImport(msgspec.Struct):
 
     def _find(self, entry: Entry) -> Target | None:
         address = str(ip_address(entry.server))
-        for key in _keys(entry):
+        for key in _service_keys(entry):
             service = self.table.services.get(key)
             if service is None:
                 continue
             server = service.find(Endpoint(address, entry.server_port))
-            # Of FTP's data, and in services of every port, servers get the client's port: an entry has that one, or none.
+            # For FTP data, and in a service for all ports, the entry has the client's port or none: match the address alone.
             if server is None and (entry.server_port in (0, entry.virtual_port) or service.value.flags & ServiceFlag.ANY_PORT):
-                server = next((s for s in service.servers if s.entry.endpoint.address == address), None)
+                server = next((candidate for candidate in service.servers if candidate.entry.endpoint.address == address), None)
             if server is not None:
                 return self._describe(entry, service, server)
         return None
@@ -187,7 +192,7 @@ class SyncImport(msgspec.Struct):
             flags |= ConnectionFlag.TEMPLATE | (ConnectionFlag.ASSURED if entry.state else 0)
             state, seconds = 0, entry.seconds or TEMPLATE_S
         else:
-            if value.forwarding or value.is_local:  # not by NAT, or by this node itself: answers do not pass the programs
+            if value.forwarding or value.is_local:  # DR, TUN, or this node itself: the replies bypass the eBPF programs
                 flags |= ConnectionFlag.NO_OUTPUT
             if service.value.flags & ServiceFlag.ANY_PORT:
                 flags |= ConnectionFlag.KEEP_PORT
@@ -196,12 +201,14 @@ class SyncImport(msgspec.Struct):
             state = entry.state if entry.protocol == ipvs_sync.TCP else TcpState.UDP
             seconds = entry.seconds
         settings = self.instance.settings
-        # What others send cannot live longer than what is made here: a forged entry would stay for as long as it says.
-        longest = jiffies_of(service.entry.persistence_timeout_s or TEMPLATE_S, settings.hz)
-        longest = longest if entry.is_template else settings.timeout[state]
+        # Cap the timeout at that of a local connection, or a forged entry would stay for as long as it claims.
+        if entry.is_template:
+            longest = jiffies_of(service.entry.persistence_timeout_s or TEMPLATE_S, settings.hz)
+        else:
+            longest = settings.timeout[state]
         jiffies = min(jiffies_of(seconds, settings.hz) or longest, longest)
         virtual = entry.virtual
-        if entry.is_template and not entry.protocol:  # of a firewall mark, which has the place of the address
+        if entry.is_template and not entry.protocol:  # a firewall-mark template has the mark in place of the address
             virtual = entry.mark.to_bytes(4, "big")
         connection = Connection(
             virtual_port=port_to(entry.virtual_port),
@@ -211,7 +218,7 @@ class SyncImport(msgspec.Struct):
             server=server.number,
             generation=value.generation,
             expires=jiffies,
-            packets=settings.sync_threshold,  # as in IPVS; more of them say that a client has used it here
+            packets=settings.sync_threshold,  # as in IPVS; a higher count later shows that the client has used it here
         )
         return Target(server, value.generation, mapped(virtual), bytes(connection)[Connection.virtual_port.offset :])
 
@@ -225,7 +232,7 @@ def _connection_key(entry: Entry) -> tuple[object, ...]:
     return (entry.protocol, entry.client, entry.client_port, entry.virtual, entry.virtual_port)
 
 
-def _keys(entry: Entry) -> list[ServiceKey]:
+def _service_keys(entry: Entry) -> list[ServiceKey]:
     """Return the keys of services to try, in the order of IPVS: by mark, by address and port, by address alone."""
     keys = []
     if entry.mark:

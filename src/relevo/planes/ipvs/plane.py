@@ -1,7 +1,11 @@
-"""The kernel's IPVS behind the port: it forwards packets without this process, and other programs may use its table too.
+"""The data plane ``ipvs``: the kernel's IP Virtual Server, configured over netlink. Packets never pass this process.
 
-The kernel stores less than is declared, and may lack a scheduler. ``observe`` therefore returns what was declared where the
-kernel has what that came to: otherwise each reconciliation would find the same difference, and try to mend it.
+The table is shared with other programs, and outlives the daemon. Netlink blocks, so every call runs in a thread
+(``_with_kernel``).
+
+The kernel stores less than a configuration declares, and may lack a scheduler. If ``observe`` returned what the kernel has, every
+reconciliation would find the same difference and try to mend it. So this plane remembers the entries that it has applied, and
+reports them as long as the kernel's entries are their equivalents.
 """
 
 from __future__ import annotations
@@ -48,13 +52,13 @@ from relevo.wire.ipvs_proc import read_connections
 from relevo.wire.netlink import Malformed
 
 SCHEDULERS: Final = frozenset(["rr", "wrr", "lc", "wlc", "lblc", "lblcr", "dh", "sh", "mh", "sed", "nq", "fo", "ovf", "twos"])
-"""The kernel's schedulers; where a kernel lacks a scheduler's module, the service gets ``FALLBACK``."""
+"""The kernel's schedulers. If the module of one is missing, the service gets ``FALLBACK``."""
 FALLBACK: Final = "wlc"
 SYSCTLS: Final = Path("/proc/sys/net/ipv4/vs")
 TIME_WAIT_S: Final = 120.0
-"""How long a closed connection stays in the table, where its template still controls it (ip_vs_proto_tcp.c)."""
+"""How long a closed connection stays in the table, and keeps its persistence template alive (ip_vs_proto_tcp.c)."""
 TEMPLATE_AGAIN_S: Final = 60.0
-"""A template that expires while it controls connections is prolonged by this, whatever its time-out (ip_vs_conn_expire)."""
+"""The kernel extends a template by this if it expires while it still has connections (ip_vs_conn_expire)."""
 
 Result = TypeVar("Result")
 
@@ -84,24 +88,24 @@ class IpvsPlane(NoLists):
     def __init__(self, timeouts: PlaneTimeouts | None = None) -> None:
         self._timeouts = timeouts or PlaneTimeouts()
         self._kernel: Kernel | None = None
-        self._busy = asyncio.Lock()  # the socket has one conversation at a time
+        self._busy = asyncio.Lock()  # one request at a time on the socket
         self._events: list[PlaneEvent] = []
-        self._declared: dict[ServiceKey, ServiceEntry] = {}
-        self._servers: dict[ServiceKey, dict[Endpoint, ServerEntry]] = {}
+        self._declared: dict[ServiceKey, ServiceEntry] = {}  # the services as they were applied
+        self._servers: dict[ServiceKey, dict[Endpoint, ServerEntry]] = {}  # likewise their servers
         self._task: SyncTask | None = None
         self._sync_problem = ""
-        self._former_sysctls: dict[str, Sysctl] = {}
+        self._former_sysctls: dict[str, Sysctl] = {}  # the values from before we changed them
 
     def capabilities(self) -> Capabilities:
         return capabilities_of_ipvs()
 
     def prepare(self, owner: tuple[int, int]) -> None:
-        """Do nothing: the balancer keeps the right to change the table."""
+        """Do nothing: the balancer keeps CAP_NET_ADMIN, which is all that the table needs."""
 
     # -- the table ---------------------------------------------------------------------------------------------
 
     async def observe(self) -> list[ServiceState]:
-        """Return the kernel's services of the kinds that a configuration can declare, those of other programs included."""
+        """Return the kernel's services, including those of other programs, except for protocols that Relevo lacks."""
         return await self._with_kernel(self._observe)
 
     def _observe(self, kernel: Kernel) -> list[ServiceState]:
@@ -119,46 +123,52 @@ class IpvsPlane(NoLists):
                 entry = declared
             servers = tuple(
                 convert.server_state(destination, self._server_entry(key, destination))
-                for destination in reversed(kernel.destinations(service.identity))  # the kernel begins with the newest
+                for destination in reversed(kernel.destinations(service.identity))  # the kernel lists the newest first
             )
             states.append(convert.service_state(service, entry, servers))
         return states
 
     def _server_entry(self, key: ServiceKey, destination: Destination) -> ServerEntry:
-        """Return the declared entry if the kernel's server is what that came to, else what the kernel has."""
+        """Return the applied entry of a server if the kernel has its equivalent, else the kernel's entry."""
         entry = convert.server_of(destination)
         declared = self._servers.get(key, {}).get(entry.endpoint)
-        return declared if declared and convert.server_of(convert.destination_of(declared)) == entry else entry
+        if declared is not None and convert.server_of(convert.destination_of(declared)) == entry:
+            return declared
+        return entry
 
     async def apply(self, operations: Sequence[Operation]) -> list[Refused]:
         """Change the table, in batches of netlink messages."""
         return await self._with_kernel(lambda kernel: self._apply(kernel, operations))
 
     def _apply(self, kernel: Kernel, operations: Sequence[Operation]) -> list[Refused]:
-        refused = {number: reason for number, operation in enumerate(operations) if (reason := unfit(operation))}
-        sent = [number for number in range(len(operations)) if number not in refused]
-        errors = dict(zip(sent, kernel.change([command_of(operations[number]) for number in sent]), strict=True))
-        self._apply_fallback(kernel, operations, errors)
-        for number, error in errors.items():
-            if error:
-                refused[number] = refusal_of(operations[number], error)
+        refused = {}  # the index of an operation → why it failed
+        commands = {}
+        for index, operation in enumerate(operations):
+            if reason := unfit(operation):
+                refused[index] = reason
             else:
-                self._remember(operations[number])
-        return [Refused(operations[number], refused[number]) for number in sorted(refused)]
+                commands[index] = command_of(operation)
+        errors = dict(zip(commands, kernel.change(list(commands.values())), strict=True))  # index → errno, 0 for success
+        self._apply_fallback(kernel, operations, errors)
+        for index, error in errors.items():
+            if error:
+                refused[index] = refusal_of(operations[index], error)
+            else:
+                self._remember(operations[index])
+        return [Refused(operations[index], refused[index]) for index in sorted(refused)]
 
     def _apply_fallback(self, kernel: Kernel, operations: Sequence[Operation], errors: dict[int, int]) -> None:
-        """Give services whose scheduler the kernel lacks ``FALLBACK``, then add their servers again."""
-        served: set[ServiceKey] = set()
-        for number, error in errors.items():
-            operation = operations[number]
-            if error == errno.ENOENT and isinstance(operation, AddService | EditService):
-                entry = operation.service
-                (errors[number],) = kernel.change([command_of(type(operation)(_with_fallback(entry)))])
-                if errors[number]:
-                    continue  # it has not even that one
-                served.add(entry.key)
-            elif error == errno.ESRCH and isinstance(operation, AddServer) and operation.key in served:
-                (errors[number],) = kernel.change([command_of(operation)])  # the service was not there yet
+        """Retry with ``FALLBACK`` each service whose scheduler is missing, and then its servers. Update ``errors``."""
+        retried: set[ServiceKey] = set()
+        for index, error in errors.items():
+            operation = operations[index]
+            if error == errno.ENOENT and isinstance(operation, AddService | EditService):  # no such scheduler
+                retry = type(operation)(_with_fallback(operation.service))
+                (errors[index],) = kernel.change([command_of(retry)])
+                if not errors[index]:
+                    retried.add(operation.service.key)
+            elif error == errno.ESRCH and isinstance(operation, AddServer) and operation.key in retried:  # no such service
+                (errors[index],) = kernel.change([command_of(operation)])
 
     def _remember(self, operation: Operation) -> None:
         """Keep the declared entry of an operation that succeeded."""
@@ -182,15 +192,15 @@ class IpvsPlane(NoLists):
 
     async def connections(self) -> list[Connection]:
         """Return the connections and templates of ``/proc/net/ip_vs_conn``."""
-        return await self._with_kernel(lambda kernel: list(_listed()))
+        return await self._with_kernel(lambda kernel: list(_read_connections()))
 
     async def trace(self, flow: Flow) -> Trace:
-        """Work out what the kernel would do."""
+        """Work out from the table and the connections what the kernel would do with a packet."""
         return await self._with_kernel(lambda kernel: self._trace(kernel, flow))
 
     def _trace(self, kernel: Kernel, flow: Flow) -> Trace:
         keeps_quiesced = (SYSCTLS / "expire_quiescent_template").read_text(encoding="ascii").strip() == "0"
-        return trace(flow, self._observe(kernel), list(_listed()), keeps_quiesced=keeps_quiesced)
+        return trace(flow, self._observe(kernel), list(_read_connections()), keeps_quiesced=keeps_quiesced)
 
     async def drop(self, wanted: ConnectionFilter) -> int:
         """Raise ``PlaneError``: IPVS has no such command."""
@@ -202,17 +212,16 @@ class IpvsPlane(NoLists):
     # -- synchronisation ---------------------------------------------------------------------------------------
 
     async def synchronise(self, task: SyncTask | None, in_sync: Callable[[bool], None]) -> str:
-        """Run the kernel's sync daemons that the task wants, and no other. Before the first task they are left alone."""
+        """Run exactly the kernel's sync daemons of the task. Until there has been a task, running daemons are left alone."""
         if task is not None or self._task is not None:
             self._task = task
             self._sync_problem = await self._with_kernel(lambda kernel: sync.match_daemons(kernel, task))
         return self._sync_problem
 
     async def complete_sync(self) -> int:
-        """Send the kernel's connections to the peers in the kernel's protocol.
+        """Send all connections to the peers, before a hand-over; return their number.
 
-        The kernel's daemon alone would miss some: it buffers messages for two seconds, and sends a connection after its third
-        packet.
+        The kernel's daemon would miss some: it buffers for two seconds, and sends a connection only after its third packet.
         """
         task = self._task
         if task is None or SyncRole.MASTER not in task.roles:
@@ -223,7 +232,7 @@ class IpvsPlane(NoLists):
         """Return the state of the kernel's daemons, and how many connections came by synchronisation."""
         return await self._with_kernel(lambda kernel: sync.state(kernel, self._task, self._sync_problem, counted=counted))
 
-    # -- the rest ----------------------------------------------------------------------------------------------
+    # -- settings and shutdown ---------------------------------------------------------------------------------
 
     async def set_local(self, local: frozenset[str], floating: frozenset[str]) -> None:
         """Do nothing: the kernel serves the packets that reach this node."""
@@ -239,21 +248,21 @@ class IpvsPlane(NoLists):
         return ""
 
     async def set_sysctls(self, wanted: Sequence[Sysctl]) -> list[str]:
-        """Write those that differ to ``/proc/sys/net/ipv4/vs``; restore the former value of those no longer wanted."""
-        # The files are there once the module is loaded, which is done for the socket.
+        """Set these sysctls, and restore those that were set earlier but are not listed now; return the errors."""
+        # Through ``_with_kernel``, because the files exist only after opening the socket has loaded the module.
         return await self._with_kernel(lambda kernel: self._set_sysctls(wanted))
 
     def _set_sysctls(self, wanted: Sequence[Sysctl]) -> list[str]:
-        named = {sysctl.name for sysctl in wanted}
-        restored = [self._former_sysctls.pop(name) for name in list(self._former_sysctls) if name not in named]
-        refused = []
+        names = {sysctl.name for sysctl in wanted}
+        restored = [self._former_sysctls.pop(name) for name in list(self._former_sysctls) if name not in names]
+        errors = []
         for sysctl in (*restored, *wanted):
             former, reason = _set_sysctl(sysctl)
             if reason:
-                refused.append(reason)
-            elif former is not None and sysctl.name in named:
-                self._former_sysctls.setdefault(sysctl.name, former)  # a later one is ours already
-        return refused
+                errors.append(reason)
+            elif former is not None and sysctl.name in names:
+                self._former_sysctls.setdefault(sysctl.name, former)  # keep the first: a later value was set by us
+        return errors
 
     def events(self) -> list[PlaneEvent]:
         events, self._events = self._events, []
@@ -274,14 +283,14 @@ class IpvsPlane(NoLists):
             self._kernel = None
 
     async def remove(self, *, keep_connections: bool = False) -> None:
-        """Remove the services declared here. Those of other programs stay, and connections stay in the kernel's table."""
+        """Remove our services. Those of other programs stay, and so do the connections in the kernel's table."""
         declared = [DeleteService(key) for key in self._declared]
         if declared:
             await self.apply(declared)
         await self.close()
 
     async def _with_kernel(self, work: Callable[[Kernel], Result]) -> Result:
-        """Run ``work`` in a thread: ten thousand servers take 0.1 s. ``PlaneError`` with the kernel's reason."""
+        """Run ``work`` in a thread, as ten thousand servers take 0.1 s; turn its errors into ``PlaneError``."""
         async with self._busy:
             try:
                 if self._kernel is None:
@@ -291,13 +300,13 @@ class IpvsPlane(NoLists):
             except Malformed as error:
                 raise PlaneError(f"ipvs: the kernel's answer cannot be read: {error}") from error
             except OSError as error:
-                # The next call opens another socket: a module that was loaded anew has another number (genl_register_family).
+                # Start over with a new socket: a reloaded module has another netlink family id (genl_register_family).
                 await self.close()
                 raise PlaneError(f"ipvs: {error.strerror or error}") from error
 
 
 def _set_sysctl(sysctl: Sysctl) -> tuple[Sysctl | None, str]:
-    """Set one, if it differs; return its former value if it did, and why it could not be set or an empty string."""
+    """Set a sysctl; return its former value if that was different, and the error or an empty string."""
     path = SYSCTLS / sysctl.name
     try:
         former = Sysctl(sysctl.name, tuple(map(int, path.read_text().split())))
@@ -322,13 +331,14 @@ def _with_fallback(entry: ServiceEntry) -> ServiceEntry:
 
 
 def _matches(declared: ServiceEntry, present: ServiceEntry) -> bool:
-    """Whether the kernel's service is what the declared one came to, with its own scheduler or the fallback."""
-    return any(
-        convert.entry_of(convert.service_of(entry), entry.key) == present for entry in (declared, _with_fallback(declared))
-    )
+    """Whether the kernel's service is the equivalent of the applied one, with its own scheduler or the fallback."""
+    for entry in (declared, _with_fallback(declared)):
+        if convert.entry_of(convert.service_of(entry), entry.key) == present:
+            return True
+    return False
 
 
-def _listed() -> Iterable[Connection]:
+def _read_connections() -> Iterable[Connection]:
     with open(PROC / "ip_vs_conn", encoding="ascii", errors="replace") as file:
         for line in read_connections(file):
             connection = convert.connection_of(line)
