@@ -191,7 +191,7 @@ def _only_tunnels(fields: Fields) -> bool:
     default = fields.effective(KIND)
     methods = {server.given(METHOD, default).forwarding for server in fields.given(REAL_SERVERS, [])}
     if fields.given(SORRY_SERVER) is not None:
-        methods.add(default.forwarding)
+        methods.add(fields.given(SORRY_METHOD, default).forwarding)
     return methods == {Forwarding.TUN}
 
 

@@ -209,6 +209,18 @@ def test_one_server_without_a_tunnel_is_one_too_many_for_a_mixed_group() -> None
     assert any("mixes IP versions" in message for message in messages(compiled(nat)))
 
 
+def test_the_method_of_the_sorry_server_counts_for_a_mixed_group() -> None:
+    text = group("192.0.2.1 80\n2001:db8::1 80").replace(
+        "protocol TCP\n", "protocol TCP\nlb_kind TUN\nsorry_server 192.0.2.9 80\n"
+    )
+    nat = text.replace("192.0.2.9 80\n", "192.0.2.9 80\nsorry_server_lvs_method NAT\n")
+    assert any("mixes IP versions" in message for message in messages(compiled(nat)))
+
+    tunnels = nat.replace("lb_kind TUN", "lb_kind DR").replace("method NAT", "method TUN")
+    tunnels = tunnels.replace(SERVER, "real_server 10.0.0.1 80 {\nlvs_method TUN\n}\n")
+    assert len(only(tunnels).keys) == 2
+
+
 @pytest.mark.parametrize("kind", ["DR", "TUN"])
 def test_all_servers_of_a_group_are_reached_at_the_port_that_the_client_asked(kind: str) -> None:
     servers = "".join(f"real_server 10.0.0.{number} 80 {{\n}}\n" for number in (1, 2, 3))
