@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import time
 from collections.abc import Iterator
+from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
+from zoneinfo import ZoneInfo
 
 import pytest
 
@@ -185,6 +188,20 @@ def test_a_server_is_drained_by_who_has_the_token_and_says_yes(shown: Cluster) -
             press(opened, "Yes")
             wait_until(lambda state=state: f"{state} TCP" in text(opened), 10, f"the page shows {state}")  # type: ignore[misc]
         assert opened.current_url == HERE + SERVER
+
+
+def test_events_have_the_clock_of_the_reader_and_are_found_by_it(shown: Cluster) -> None:
+    director = shown.topology.directors[0]
+    started = datetime.fromtimestamp(shown.snapshot(director).director.instances[0].since_at, ZoneInfo("Asia/Kathmandu"))
+    with browser(shown, director) as opened:
+        opened.execute_cdp_cmd("Emulation.setTimezoneOverride", {"timezoneId": "Asia/Kathmandu"})
+        opened.get(HERE + "/events")
+        opened.find_element("name", "since").send_keys(f"{started - timedelta(minutes=1):%H:%M}")
+        opened.find_element("name", "until").send_keys(f"{started + timedelta(minutes=1):%H:%M}\n")
+        wait_until(lambda: "zone=345" in opened.current_url, 10, "the zone is sent")
+        # The event is noted a moment after the transition.
+        minutes = "|".join(f"{started + timedelta(seconds=later):%H:%M}" for later in (0, 5))
+        wait_until(lambda: bool(re.search(rf"({minutes}):\d\d\s+VI_1\s+MASTER", text(opened))), 10, "the time is the reader's")
 
 
 def test_without_scripts_everything_is_there_in_spanish_too(shown: Cluster) -> None:

@@ -106,8 +106,13 @@ def _around(snapshot: Snapshot, is_meant: Callable[..., bool]) -> Iterator[tuple
         if is_meant(session.name, session.neighbour):
             values = {"state": session.state, "time": span(now - session.since_at), "reason": session.reason}
             yield session.name, [Sentence("{state} for {time}: {reason}.", **values)]
+    silent = {director.address: director for director in snapshot.balancer.silent_directors}
+    for missed in silent.values():
+        if is_meant(*names_of_director(missed.name, missed.address)):
+            since = Sentence("{state} for {time}.", state="SILENT", time=span(now - missed.since_at))
+            yield f"director {missed.name or missed.address}", [since]
     for director in snapshot.balancer.directors:
-        if is_meant(*names_of_director(director.name, director.address)):
+        if director.address not in silent and is_meant(*names_of_director(director.name, director.address)):
             state = Reason(Why.OF, (director.level, director.why or director.worst)) if director.worst else director.level or "-"
             said = Sentence("It said {time} ago how it is: {state}.", time=span(now - director.heard_at), state=state)
             yield f"director {director.name}", [said]

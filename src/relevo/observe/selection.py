@@ -89,6 +89,7 @@ def _select_around(snapshot: Snapshot, is_meant: Callable[..., bool]) -> Snapsho
     heard = [peer for peer in balancer.directors if is_meant(*names_of_director(peer.name, peer.address))]
     return replace(
         nothing,
+        workers=tuple(worker for worker in snapshot.workers if worker.answered),  # or a director alone looks like an empty file
         director=replace(
             nothing.director,
             instances=tuple(router for router in director.instances if is_meant(*names_in_router(router))),

@@ -115,3 +115,14 @@ def test_what_is_held_goes_with_its_subject_and_a_subject_is_a_name() -> None:
 def test_that_nothing_has_a_name_is_not_known_while_a_worker_is_silent() -> None:
     silent = WorkerSnapshot(role="director", pid=2, restarts=0, since_at=NOW, answered=False)
     assert kinds(select(node(director=DirectorSnapshot(), workers=(silent,)), "VI_1")) == ["process_silent"]
+
+
+@pytest.mark.parametrize("subject", ["lb2", "192.0.2.2", "lb2 (192.0.2.2)", "director lb2"])
+def test_a_director_is_known_by_each_of_its_names_and_has_its_own_problem_alone(subject: str) -> None:
+    silent = SilentDirectorSnapshot(address="192.0.2.2", name="lb2", since_at=NOW - 60)
+    workers = (WorkerSnapshot(role="balancer", pid=2, restarts=0, since_at=NOW),)
+    shown = node(service(server(1)), balancer={"silent_directors": (silent,)}, workers=workers)
+    selected = select(shown, subject)
+    assert selected is not None
+    assert [problem.kind for problem in verdict(selected).problems] == ["director_silent"]
+    assert [(name, str(said)) for name, (said,) in explain(shown, subject)] == [("director lb2", "SILENT for 1 min 0 s.")]
