@@ -18,14 +18,13 @@ from relevo.model.access import AccessPart, Listings
 from relevo.model.checks import AskedCheck
 from relevo.model.table import SyncState
 from relevo.node.balancer.bgp import Drained, RouteChanged
-from relevo.node.balancer.cluster import Parting, Standing
+from relevo.node.balancer.cluster import HelloTaken, Parting, Standing
 from relevo.node.balancer.effects import ServerFound, ServiceFound
 from relevo.node.balancer.inputs import Input, Leave, Masters, Orders, UseConfiguration
 from relevo.node.balancer.shields import ShieldChanged
 from relevo.node.director.effects import DirectorChanged, LocalAddresses
 from relevo.node.director.observation import Observation, PlaneReady, Synced
 from relevo.observe.snapshot import BalancerSnapshot
-from relevo.wire.hello import Hello
 
 
 class Start(msgspec.Struct, frozen=True):
@@ -66,13 +65,6 @@ class ShutdownNotice(msgspec.Struct, frozen=True, tag=True):
     """The balancer is stopping; ``services`` are those with ``omega``, whose down-notifiers must run, with their live servers."""
 
     services: dict[str, tuple[str, ...]]
-
-
-class HelloTaken(msgspec.Struct, frozen=True, tag=True):
-    """The latest hello of the director at ``address``."""
-
-    address: str
-    hello: Hello
 
 
 class Report(Answer, frozen=True, tag=True):

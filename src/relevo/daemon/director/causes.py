@@ -21,13 +21,13 @@ from relevo.daemon.part import Daemon
 from relevo.host.network.neighbours import Neighbours
 from relevo.model import Configuration, VrrpInstance
 from relevo.model.reason import Reason, Why
+from relevo.node.balancer.cluster import HelloTaken
 from relevo.node.director.effects import DirectorChanged, InstanceChanged
 from relevo.observe.departures import Departures
 from relevo.observe.history import EXPLAINED, Event, EventKind
 from relevo.observe.snapshot import DirectorSnapshot, InstanceSnapshot
 from relevo.observe.takeovers import TAKEOVERS, Amended, Takeovers, cause_of, master_of
 from relevo.severity import Severity
-from relevo.wire.hello import Hello
 
 LOOK_S: Final = 0.25
 LOOKS: Final = 24
@@ -142,12 +142,12 @@ class Causes:
                     break
         self._asked.discard(master)
 
-    def hear(self, director: str, hello: Hello) -> None:
+    def hear(self, taken: HelloTaken) -> None:
         """Take the hello of another director."""
-        amended = self._takeovers.hear(director, hello, time.monotonic())
-        self._found.pop(director, None)
+        amended = self._takeovers.hear(taken.address, taken.hello, time.monotonic())
+        self._found.pop(taken.address, None)
         if amended:
-            self._found[director] = cause_of(amended[0].reason)
+            self._found[taken.address] = cause_of(amended[0].reason)
         self._amend(amended)
 
     def _amend(self, amended: list[Amended]) -> None:

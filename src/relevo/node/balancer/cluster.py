@@ -63,6 +63,13 @@ class Parting(msgspec.Struct, frozen=True, tag=True):
     """Why its daemon is stopping, if it is."""
 
 
+class HelloTaken(msgspec.Struct, frozen=True, tag=True):
+    """The latest hello of the director at ``address``."""
+
+    address: str
+    hello: Hello
+
+
 class SendHello(msgspec.Struct, frozen=True):
     """Send this hello to the other directors."""
 

@@ -5,6 +5,7 @@ import asyncio
 from relevo.daemon.director.causes import Causes
 from relevo.model import Configuration, SyncGroup, VrrpInstance
 from relevo.model.reason import Reason, Why, in_words
+from relevo.node.balancer.cluster import HelloTaken
 from relevo.node.director.effects import DirectorChanged, InstanceChanged
 from relevo.observe.explain import instance as explained
 from relevo.observe.history import Event, EventKind
@@ -60,10 +61,10 @@ def test_what_is_master_after_all_or_again_has_not_left(tmp_path):
 
 def test_a_late_word_goes_into_the_event_the_status_and_the_news_of_the_director(tmp_path):
     def story(causes, house):
-        causes.hear(PEER, Hello("lb2", 1.0, 1))
+        causes.hear(HelloTaken(PEER, Hello("lb2", 1.0, 1)))
         change = causes.of_instance(InstanceChanged("VI_1", "MASTER", 100, GAVE_UP))
         house.record.add(EventKind.INSTANCE, "VI_1", "MASTER", change.reason)
-        causes.hear(PEER, Hello("lb2", 2.0, 1, departures=(Departure(b"\1", Reason(Why.DAEMON_DIED), 9.0),)))
+        causes.hear(HelloTaken(PEER, Hello("lb2", 2.0, 1, departures=(Departure(b"\1", Reason(Why.DAEMON_DIED), 9.0),))))
         died = "its daemon was killed, or crashed"
         assert [(event.state, event.reason) for event in house.record.history.latest(9)] == [
             ("MASTER", f"master {PEER} gave it up: {died}"),
