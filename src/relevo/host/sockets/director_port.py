@@ -75,6 +75,9 @@ def _is_own(address: str) -> bool:
     """Whether packets to an address would have it as their source too. Binding says nothing: ``ip_nonlocal_bind`` allows all."""
     try:
         with socket.socket(_family(address), socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as probe:
+            if ":" not in address and not address.startswith("127."):
+                # The route to a secondary address has the primary one as its source. From one that is not ours IPv4 has no route.
+                probe.bind((address, 0))
             probe.connect((address, PORT))  # sends nothing: the kernel looks for a route, and takes its source address (udp(7))
             return bool(probe.getsockname()[0] == address)
     except OSError:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 
@@ -11,6 +12,7 @@ from relevo.host.files import keys
 from relevo.host.files.keys import Key
 from relevo.host.sockets.director_port import DirectorPort
 from relevo.wire.hello import Hello
+from tests.conftest import shell
 from tests.unit.host.sockets.conftest import MASTER, OURS, STRANGER, Cable, await_input
 
 pytestmark = pytest.mark.namespaces
@@ -48,3 +50,15 @@ def test_a_node_that_cannot_take_part_is_told_why(cable: Cable, monkeypatch: pyt
         ):
             with pytest.raises(HostError, match=said):
                 DirectorPort(directors, key_file)
+
+
+@pytest.mark.usefixtures("lone_host")
+@pytest.mark.parametrize(("network", "length"), [("10.3.0.", 24), ("fd03::", 64)])
+def test_a_second_address_in_a_network_is_its_own_and_one_that_it_may_only_bind_is_not(network: str, length: int) -> None:
+    first, second, other = (f"{network}{number}" for number in (1, 2, 3))
+    for address in (first, second):
+        shell(f"ip address add {address}/{length} dev eth0 nodad")
+    for family in ("ipv4", "ipv6"):
+        Path(f"/proc/sys/net/{family}/ip_nonlocal_bind").write_text("1")
+    with closing(DirectorPort([other, second], "")) as port:
+        assert port.others == [other]
