@@ -41,14 +41,15 @@ class Ran(NamedTuple):
     err: str
 
 
-def begin(words: Sequence[object], out: int, err: int) -> int:
-    """Begin ``relevo`` with these words and descriptors for its output; return its process."""
+def begin(words: Sequence[object], out: int, err: int, inside: int = 0) -> int:
+    """Begin ``relevo`` with these words and standard descriptors; return its process."""
 
     def program() -> None:
         libc.die_with_parent(signal.SIGTERM)
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
-        os.dup2(out, 1)
-        os.dup2(err, 2)
+        for standard, descriptor in enumerate((inside, out, err)):
+            os.dup2(descriptor, standard)
+        sys.stdin = os.fdopen(0)
         sys.argv = ["relevo", *map(str, words)]
         with open(1, "w", closefd=False) as sys.stdout, open(2, "w", buffering=1, closefd=False) as sys.stderr:
             try:
@@ -62,7 +63,7 @@ def begin(words: Sequence[object], out: int, err: int) -> int:
 
     if words and words[0] in COMMANDS:
         import_module(COMMANDS[str(words[0])][0])  # once, and not in each fork
-    return fork(program, "relevo", [out, err])
+    return fork(program, "relevo", [inside, out, err])
 
 
 def status_of(pid: int) -> int:
@@ -82,6 +83,18 @@ def relevo(*words: object) -> Ran:
         out.seek(0)
         err.seek(0)
         return Ran(status, out.read(), err.read())
+
+
+@contextlib.contextmanager
+def following(*words: object) -> Iterator[Callable[[], list[str]]]:
+    """Run a command that does not end by itself; yield a function that returns its lines so far."""
+    with tempfile.NamedTemporaryFile() as output:
+        pid = begin(words, output.fileno(), output.fileno())
+        try:
+            yield lambda: Path(output.name).read_text().splitlines()
+        finally:
+            os.kill(pid, signal.SIGTERM)
+            status_of(pid)
 
 
 def until(look: Callable[[], Result], what: str = "") -> Result:

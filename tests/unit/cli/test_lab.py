@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import errno
+import json
+import socket
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -10,6 +14,8 @@ from rich.console import Console
 
 from relevo.cli import lab
 from relevo.lab.drill import Outcome
+from tests.forked import errno_of
+from tests.unit.running import FIRST, following, relevo, service, until
 
 STEP = "[fd00:6::100]:443: it returns"
 
@@ -32,3 +38,42 @@ def test_a_step_for_a_service_of_ipv6_has_its_address(
     printed = capsys.readouterr()
     assert STEP in printed.err
     assert STEP in printed.out
+
+
+FILE = "@lb1 global_defs {\n@lb1 startup_script /bin/true\n@lb1 }\n" + service(8080, FIRST, check="")
+
+
+@pytest.mark.parametrize(("passed", "status"), [((True, True), 0), ((True, False), 1)])
+def test_a_drill_fails_with_any_of_its_steps(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, passed: tuple[bool, ...], status: int
+) -> None:
+    def run(drill: lab.Drill) -> Iterator[Outcome]:
+        drill.cluster.log_file(drill.cluster.topology.directors[1]).write_text("its log")
+        ids = [director.config_id for director in drill.cluster.topology.directors]
+        return (Outcome("step", well, f"{ids} at {drill.cluster.speed_up:g}", 0.1234, "a detail") for well in passed)
+
+    monkeypatch.setattr(lab.Drill, "run", run)
+    (file := tmp_path / "file").write_text(FILE)
+    words = ("lab", "drill", "--stage", "loopback", file, file)
+    programs = relevo(*words, "-j", "-i", "lb1", "--speed-up", 5, "--keep-logs", tmp_path / "logs")
+    step = {"step": "step", "measured": "['lb1', None] at 5", "seconds": 0.123, "detail": "a detail"}
+    assert (programs.status, json.loads(programs.out)) == (status, [{**step, "passed": well} for well in passed])
+    assert ("startup_script" in programs.err, (tmp_path / "logs/director-2.log").read_text()) == (True, "its log")
+    for options in ((), ("--details",)):
+        people = relevo(*words, *options)
+        assert (people.status, f"{sum(passed)} of 2 steps passed" in people.out) == (status, True)
+        assert ("a detail" in people.out, "startup_script" in people.err, "Sped up" in people.err) == (
+            bool(options),
+            False,
+            False,
+        )
+
+
+def test_a_lab_stands_until_a_signal_removes_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(lab.Cluster, "start_director", lambda cluster, director: cluster.run_dir(director).mkdir())
+    (file := tmp_path / "file").write_text(FILE)
+    with following("lab", file, "--stage", "loopback") as lines:
+        until(lambda: "Ctrl-C removes it." in lines())
+        run_dir = Path(next(line for line in lines() if line.startswith("relevo status")).split()[-1])
+        assert (run_dir.exists(), errno_of(lambda: socket.create_connection((FIRST, 8080)).close())) == (True, 0)
+    assert (run_dir.exists(), errno_of(socket.create_connection, (FIRST, 8080))) == (False, errno.ECONNREFUSED)

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
-import signal
 from pathlib import Path
 
 import pytest
@@ -12,7 +10,7 @@ import pytest
 from relevo.api import schema
 from relevo.cli import events, plan, reload, status
 from relevo.model.problems import Kind
-from tests.unit.running import FIRST, SECOND, Running, begin, service, status_of, until
+from tests.unit.running import FIRST, SECOND, Running, following, service, until
 
 __all__ = ["events", "plan", "reload", "status"]  # they run in forks
 
@@ -65,13 +63,8 @@ def test_events_are_chosen_by_kind_name_and_number_and_followed(running: Running
     )
     assert (kinds("--since", "1h"), kinds("--until", "1h")) == (kinds(), [])
     assert running.relevo("events", "--since", "soon").status == running.relevo("events", "-f", "--until", "1h").status == 2
-    with (output := running.folder / "followed").open("w") as file:
-        follower = begin(["events", "-f", "-n", 1, "--run-dir", running.run_dir], file.fileno(), file.fileno())
-    try:
-        until(output.read_text)
+    with following("events", "-f", "-n", 1, "--run-dir", running.run_dir) as lines:
+        until(lines)
         running.ask(schema.Reload())
-        until(lambda: output.read_text().count("request") == 2)
-    finally:
-        os.kill(follower, signal.SIGTERM)
-        status_of(follower)
-    assert [line.split()[2] for line in output.read_text().splitlines()] == ["request", "reload", "request"]
+        until(lambda: len(lines()) == 3)
+        assert [line.split()[2] for line in lines()] == ["request", "reload", "request"]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from typing import Any
 
 import pytest
 from click.testing import CliRunner
@@ -10,7 +11,18 @@ from click.testing import CliRunner
 from relevo.cli.quick import status
 from relevo.cli.status import status as command
 from relevo.model.table import ShieldState
-from tests.unit.observe.test_verdict import NOW, OFFENDER, node, server, service
+from relevo.observe.snapshot import (
+    BgpRouteSnapshot,
+    BgpSnapshot,
+    CheckSnapshot,
+    DirectorSnapshot,
+    MailSnapshot,
+    Snapshot,
+    SourceSnapshot,
+    TrackerSnapshot,
+    WorkerSnapshot,
+)
+from tests.unit.observe.test_verdict import NOW, OFFENDER, instance, node, server, service
 
 
 def test_who_drained_a_server_and_why_is_in_its_line(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -47,3 +59,76 @@ def test_the_verdict_does_not_leave_the_terminal(
     printed = capsys.readouterr().out
     assert printed.count("\n") < height  # the prompt has a line too
     assert (height >= 14) == ("10.0.0.1:80" in printed)  # all of it, where there is room
+
+
+def tracked(**changes: Any) -> dict[str, Any]:
+    return {"trackers": (TrackerSnapshot(**{"kind": "script", "name": "well", "weight": 0, **changes}),)}
+
+
+def with_instance(**changes: Any) -> Snapshot:
+    return node(director=DirectorSnapshot(instances=(instance(**changes),)))
+
+
+def with_route(**changes: Any) -> Snapshot:
+    route = BgpRouteSnapshot(prefix="192.0.2.80/32", since_at=NOW - 5, **changes)
+    return node(bgp=BgpSnapshot(daemon="bird", neighbours={"a": True, "b": False}, routes=(route,)))
+
+
+def with_plane(**changes: Any) -> Snapshot:
+    return node(service(server(1)), balancer=changes)
+
+
+@pytest.mark.parametrize(
+    ("snapshot", "text"),
+    [
+        (node(reload_error="line 3"), "last reload refused: line 3"),
+        (node(workers=(WorkerSnapshot(role="web", pid=7, restarts=2, since_at=NOW - 5),)), "restarted 2 times, last 5.0 s ago"),
+        (
+            node(workers=(WorkerSnapshot(role="web", pid=7, restarts=0, since_at=NOW, answered=False),)),
+            "web worker 7 does not answer",
+        ),
+        (node(mail=MailSnapshot(waiting=2)), "2 mails waiting"),
+        (node(webhook=MailSnapshot(last_error="refused")), "0 alerts waiting for the webhook: refused"),
+        (with_instance(state="BACKUP", master_address=""), "; no master known yet"),
+        (with_instance(state="BACKUP", master_address="192.0.2.2", master_priority=200), "; master is 192.0.2.2 (priority 200)"),
+        (with_instance(state="BACKUP", waiting="data_plane"), "does not take over yet: its data plane is not ready"),
+        (with_instance(refused={"ttl": 3}), "adverts dropped: 3 ttl"),
+        (
+            with_instance(priority=140, **tracked(weight=-10, value=0, contribution=-10)),
+            "140 = 150 -10 well\n  track_script well weight -10: down",
+        ),
+        (with_instance(**tracked(reverse=True, value=1, fault=True)), "track_script well reverse: up: FAULT"),
+        (with_instance(**tracked(kind="file", value=0)), "track_file well: number 0"),
+        (with_instance(**tracked()), "track_script well: unknown, not counted"),
+        (
+            with_route(announced=True, neighbours=("a",)),
+            "1 of 2 neighbours connected\n  192.0.2.80/32: ANNOUNCED for 5.0 s: to a",
+        ),
+        (with_route(announced=False, detail="no quorum"), "WITHHELD for 5.0 s: no quorum"),
+        (
+            node(sources=(SourceSnapshot(service="web", source="dns", servers=2, changed_at=NOW - 5, problem="slow"),)),
+            "from dns, for 5.0 s; slow",
+        ),
+        (with_plane(check_lateness_s=0.2), "checks begin late, up to 0.2 s"),
+        (with_plane(allowed=3), "access: 0 prefixes denied, 3 always allowed"),
+        (with_plane(packets={"pass_other": 9, "drop_new": 4}), ")\n  drop new 4\n\n"),
+        (node(service(server(1), group="web", persistence_timeout_s=50)), "[web] wrr persistent 50 s: UP"),
+        (node(service(server(1), up=False, uses_sorry_server=True)), "wrr: SORRY SERVER for"),
+        (node(service(server(1), waits=True)), "\n  takes no connections yet"),
+        (node(service(server(1), listening="in use")), "not listening: in use"),
+        (node(service(server(1, kept=True, grows=True))), "slow start; fails, but too many others do; none"),
+        (
+            node(service(server(1, checks=(CheckSnapshot(kind="TCP_CHECK", target="", up=True, state=""),)))),
+            "TCP_CHECK not run yet",
+        ),
+    ],
+    ids=lambda value: value if isinstance(value, str) else "",
+)
+def test_what_is_worth_knowing_is_shown_and_only_then(monkeypatch: pytest.MonkeyPatch, snapshot: Snapshot, text: str) -> None:
+    def shown(of: Snapshot) -> str:
+        monkeypatch.setattr(status, "ask_daemon", lambda *_: of)
+        return CliRunner().invoke(command, [], catch_exceptions=False).stdout
+
+    assert text in shown(snapshot)
+    usual = shown(with_plane(check_lateness_s=status.LATE_S))
+    assert (text in usual, len(usual.splitlines())) == (False, 13), usual

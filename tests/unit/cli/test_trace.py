@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 from click.testing import CliRunner
 
@@ -11,6 +13,7 @@ from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.reason import Reason, Why
 from relevo.model.table import Flow, ServerEntry, ServerState, ServiceEntry, ServiceState, Trace, Traced
 from tests.unit.observe.test_verdict import node, server, service
+from tests.unit.running import SECOND, VIRTUAL, Running, connection, following, real_server, until
 from tests.unit.web.asking import snapshot
 
 KEY = ServiceKey(Protocol.TCP, Endpoint("192.0.2.80", 80))
@@ -83,3 +86,23 @@ def test_the_sorry_server_the_servers_that_it_stands_in_for_and_the_firewall_are
     assert "10.0.0.2:80: the quorum is missing" in unused
     assert "the firewall of this host decides first, and has dropped 7 first packets" in but
     assert "firewall" not in "".join(lines(FLOW, report, node(virtual, balancer={"packets": {"pass_filters": 7}})))
+
+
+def test_a_trace_foretells_the_server_and_a_watch_sees_the_connection_come_and_go(
+    running: Running, served_port: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("relevo.cli.trace.EVERY_S", 0.01)
+    virtual = f"{VIRTUAL}:{served_port}"
+    foretold = json.loads(running.relevo("trace", "-j", "127.0.0.1", virtual).out)["trace"]["server"]["address"]
+    assert (
+        foretold in running.relevo("trace", "127.0.0.1", virtual).out,
+        running.relevo("trace", "--udp", "127.0.0.1", virtual).status,
+    ) == (True, 1)
+    with real_server(SECOND, served_port), connection(VIRTUAL, served_port) as (client, server):
+        assert server == foretold
+        with following("trace", "--watch", "127.0.0.1", virtual, "--run-dir", running.run_dir) as lines:
+            until(lines)
+            client.close()
+            with connection(VIRTUAL, served_port):
+                until(lambda: len(lines()) == 3)
+                assert [line.split()[1] for line in lines()] in (["open", "ended", "opened"], ["open", "opened", "ended"])

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import os
 import signal
+import time
 from pathlib import Path
 
 import pytest
 
 from tests.conftest import shell
-from tests.unit.running import Running, until
+from tests.unit.running import FIRST, Running, servers, service, until
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("lone_host")]
 
@@ -76,3 +77,18 @@ def test_of_two_on_a_cable_one_has_the_address_also_while_its_director_is_replac
             first.shows(lambda snapshot: snapshot.workers[0].restarts and snapshot.director.instances[0].state == "MASTER")
             until(lambda: holders() == ["eth0"], "the first has it")
         until(lambda: holders() == ["eth1"], "the second has it")
+
+
+def test_directors_that_know_each_other_compare_their_services(tmp_path: Path) -> None:
+    def text(name: str, directors: str, port: int) -> str:
+        """Each takes the first of the addresses that it has, and in one namespace both have both."""
+        return f"global_defs {{\nrouter_id {name}\ndirectors {directors}\n}}\n{service(port, FIRST, check='')}"
+
+    for number in (1, 2):
+        shell(f"ip addr add 10.4.0.{number}/24 dev eth0")
+    with Running(tmp_path / "1", text("lb1", "10.4.0.1 10.4.0.2", 8001)) as first:
+        first.shows(servers)
+        with Running(tmp_path / "2", text("lb2", "10.4.0.2 10.4.0.1", 8002)):
+            own, other = first.shows(lambda snapshot: snapshot.balancer.directors[1]).balancer.directors
+    assert [(director.name, director.address) for director in (own, other)] == [("lb1", ""), ("lb2", "10.4.0.2")]
+    assert (own.services != other.services, abs(other.heard_at - time.time()) < 30) == (True, True)

@@ -7,8 +7,15 @@ from relevo.model.table import ShieldState
 from relevo.observe.explain import explain, ordered
 from relevo.observe.explain import server as explain_server
 from relevo.observe.explain import service as explain_service
-from relevo.observe.snapshot import BalancerSnapshot, DroppedSnapshot
-from tests.unit.observe.test_verdict import NOW, OFFENDER, node, server, service
+from relevo.observe.snapshot import (
+    BalancerSnapshot,
+    BgpRouteSnapshot,
+    BgpSnapshot,
+    DirectorSnapshot,
+    DroppedSnapshot,
+    TrackerSnapshot,
+)
+from tests.unit.observe.test_verdict import NOW, OFFENDER, instance, node, server, service
 from tests.unit.web.asking import snapshot
 
 
@@ -82,3 +89,63 @@ def test_an_order_without_a_reason_or_a_person_is_told_as_far_as_it_is_known():
 def test_a_shield_is_explained(shield, said):
     ((_, sentences),) = explain(node(service(server(1), shield=shield)), "192.0.2.80:80")
     assert said in map(str, sentences)
+
+
+def of_instance(**changes):
+    return explain(node(director=DirectorSnapshot(instances=(instance(**changes),))), "VI_1")
+
+
+def of_backup(**changes):
+    return of_instance(state="BACKUP", master_address="192.0.2.2", **changes)
+
+
+def of_route(**changes):
+    route = BgpRouteSnapshot(prefix="198.51.100.0/24", since_at=NOW - 5, **changes)
+    return explain(node(bgp=BgpSnapshot(routes=(route,))), route.prefix)
+
+
+def of_service(balancer=None, **changes):
+    return explain(node(service(server(1), **changes), balancer=balancer), "192.0.2.80:80")
+
+
+def of_server(**changes):
+    return explain(node(service(server(1, **changes))), "10.0.0.1:80")
+
+
+def script(**changes):
+    return (TrackerSnapshot(kind="script", name="well", weight=0, **changes),)
+
+
+@pytest.mark.parametrize(
+    ("explained", "otherwise", "sentence"),
+    [
+        (of_backup(master_priority=149), of_backup(master_priority=150), "It takes over soon"),
+        (of_backup(master_priority=149), of_backup(master_priority=149, waiting="nopreempt"), "It takes over soon"),
+        (of_backup(master_priority=200), of_instance(), "The master is 192.0.2.2, with priority 200."),
+        (of_instance(state="BACKUP", master_address=""), of_backup(), "It has heard no master yet"),
+        (of_instance(state="FAULT", reason="no carrier"), of_backup(), "when this is over: no carrier."),
+        (of_instance(priority=140, trackers=script(value=0, contribution=-10)), of_instance(), "140 = 150 "),
+        (of_instance(trackers=script()), of_instance(trackers=script(value=1)), "well is unknown, and not counted"),
+        (
+            of_instance(trackers=script(value=0, fault=True)),
+            of_instance(trackers=script(value=0)),
+            "well is down, which is a fault",
+        ),
+        (of_route(announced=False, detail="no quorum"), of_route(announced=True), "WITHHELD for 5.0 s. It is announced when"),
+        (of_route(announced=True), of_route(announced=True, neighbours=("a",)), "No neighbour is told so far."),
+        (of_route(announced=True, neighbours=("a", "b")), of_route(announced=True), "a, b are told"),
+        (of_service(waits=True), of_service(), "it waits for the first results"),
+        (of_service(up=False), of_service(up=False, uses_sorry_server=True), "it has no sorry server"),
+        (of_service(listening="in use"), of_service(), "It does not listen: in use."),
+        (of_service({"plane_error": "gone"}), of_service(), "The data plane fails: gone."),
+        (of_service({"packets": {"drop_filtered": 3}}), of_service(), "has dropped 3 first packets"),
+        (of_server(source="dns"), of_server(), "comes from dns"),
+        (of_server(sorry=True), of_server(), "It is the sorry server"),
+        (of_server(kept=True), of_server(), "max_unavailable"),
+        (of_server(grows=True), of_server(), "slow_start"),
+    ],
+    ids=lambda value: value if isinstance(value, str) else "",
+)
+def test_a_sentence_is_said_where_it_is_true(explained, otherwise, sentence):
+    said = [" ".join(str(line) for _, lines in things for line in lines) for things in (explained, otherwise)]
+    assert [sentence in text for text in said] == [True, False], said

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from relevo.config import compile_text
-from tests.unit.config.test_check import INSTANCE, SERVICE, found, places
+from tests.unit.daemon.files.test_preflight import INSTANCE, SERVICE, found, places
 
 STRICT = "global_defs {\nvrrp_strict\n%s\n}\n"
 DEAF = "drops every packet for 192.0.2.1 of 'A': nobody reaches a service of the master there"

@@ -1,0 +1,42 @@
+"""``relevo top`` in a terminal: it draws what the daemon says, and a key gives an order. ``test_screen`` has what it shows."""
+
+from __future__ import annotations
+
+import os
+import select
+import termios
+
+import pytest
+
+from tests.unit.running import FIRST, SECOND, Running, begin, status_of, until
+
+
+def test_it_needs_a_terminal(running: Running) -> None:
+    assert running.relevo("top").status == 2
+
+
+def test_the_server_under_the_cursor_is_drained(running: Running, monkeypatch: pytest.MonkeyPatch) -> None:
+    keyboard, terminal = os.openpty()
+    termios.tcsetwinsize(terminal, (24, 120))
+    monkeypatch.setenv("TERM", "xterm")
+    shown = bytearray()
+
+    def shows(text: str) -> bool:
+        while select.select([keyboard], [], [], 0)[0]:
+            shown.extend(os.read(keyboard, 1 << 16))
+        return text.encode() in shown
+
+    pid = begin(["top", "--run-dir", running.run_dir], terminal, terminal, terminal)
+    try:
+        until(lambda: shows(FIRST) and shows(SECOND), "both servers")
+        os.write(keyboard, b"\x1bOBdy")  # down, drain, yes
+        snapshot = running.shows(
+            lambda snapshot: shows("") and any(server.order for server in snapshot.balancer.services[0].servers)
+        )
+        assert [server.order for server in snapshot.balancer.services[0].servers] == ["", "drain"]
+    finally:
+        os.write(keyboard, b"q")
+        status = status_of(pid)
+        os.close(keyboard)
+        os.close(terminal)
+    assert status == 0

@@ -1,0 +1,44 @@
+"""The part of a configuration that a command line asks for."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from relevo.config import compile_text
+from relevo.daemon.options import Options, Scope, part_of
+
+TEXT = """
+    net_namespace red
+    static_ipaddress {
+        10.0.0.1 dev eth0
+    }
+    vrrp_script well {
+        script /bin/true
+    }
+    vrrp_instance V {
+        interface eth0
+        virtual_router_id 1
+        track_script {
+            well
+        }
+    }
+    virtual_server 192.0.2.80 80 {
+        protocol TCP
+        real_server 10.0.0.2 80 {
+        }
+    }
+"""
+
+
+@pytest.mark.parametrize(("scope", "vrrp", "services"), [(Scope.ALL, 1, 1), (Scope.VRRP, 1, 0), (Scope.SERVICES, 0, 1)])
+@pytest.mark.parametrize(("option", "namespace"), [("", "red"), ("blue", "blue")])
+def test_trackers_and_static_addresses_go_with_vrrp_and_an_option_comes_before_the_file(
+    scope: Scope, vrrp: int, services: int, option: str, namespace: str
+) -> None:
+    part = part_of(compile_text(TEXT, "file").configuration, Options("file", Path(), Path(), scope=scope, net_namespace=option))
+    assert [*map(len, (part.vrrp_instances, part.trackers.scripts, part.static.addresses, part.virtual_servers))] == [
+        vrrp
+    ] * 3 + [services]
+    assert part.global_defs.processes.net_namespace == namespace

@@ -1,0 +1,44 @@
+"""How soon a configuration reacts, and the sums that say why."""
+
+from __future__ import annotations
+
+import pytest
+
+from relevo.config import compile_text
+from relevo.observe.timers import timers
+
+
+def reactions(text: str) -> list[tuple[float, str]]:
+    return [(timer.after_s, timer.sum) for part in timers(compile_text(text, "file").configuration) for timer in part.timers]
+
+
+def instance(*lines: str) -> str:
+    return "\n".join(("vrrp_instance V {", "interface eth0", "virtual_router_id 1", "priority 128", "advert_int 2", *lines, "}"))
+
+
+@pytest.mark.parametrize(("version", "skew_s", "unit"), [(2, 0.5, 1), (3, 1.0, 2)])
+def test_the_skew_time_of_version_2_does_not_grow_with_the_interval(version: int, skew_s: float, unit: int) -> None:
+    skew = f"skew time (256 - 128) * {unit} / 256"
+    assert reactions(instance(f"version {version}"))[:2] == [(6 + skew_s, f"3 * advert_int 2 + {skew}"), (skew_s, skew)]
+
+
+@pytest.mark.parametrize(
+    ("lines", "delays"),
+    [
+        (["preempt_delay 7"], [(7, "preempt_delay"), (5, "garp_master_delay")]),
+        (["preempt_delay 7", "nopreempt", "garp_master_delay 0"], []),
+    ],
+)
+def test_delays_count_only_where_something_follows_them(lines: list[str], delays: list[tuple[float, str]]) -> None:
+    assert reactions(instance(*lines))[2:] == delays
+
+
+def test_of_a_service_the_slowest_check_counts_for_each_reaction() -> None:
+    check = "real_server 10.0.0.%d 80 {\nTCP_CHECK {\nconnect_timeout %d\nretry %d\ndelay_before_retry 2\n}\n}\n"
+    service = "virtual_server 192.0.2.80 80 {\nprotocol TCP\ndelay_loop 10\n%s}\n"
+    assert reactions(service % (check % (1, 30, 0) + check % (2, 1, 3))) == [
+        (16, "delay_loop 10 + 3 * delay_before_retry 2"),
+        (40, "delay_loop 10 + connect_timeout 30"),
+        (10, "delay_loop 10"),
+    ]
+    assert timers(compile_text(service % "real_server 10.0.0.1 80 {\n}\n", "file").configuration) == []
