@@ -1,19 +1,20 @@
 """``make quick``: style and types of what has changed, and the nearest tests, for as long as a person likes to wait.
 
-Changed is what differs from the last commit, on a branch from where it left main. ``tests/unit`` mirrors the source: the nearest
-tests are those whose path has the names of a module's, among them those that import it themselves, then those that reach it
-through others. Names and imports only guess. So the changed statements tell when they run, and tests that run them get the time.
+Changed is what differs from the last commit, on a branch from where it left main. A test is near to it by its folder, as
+``tests/unit`` mirrors the source; by few imports between them; and by words that both use. All that only guesses. So the changed
+statements tell when they run, and the tests that run them get the time.
 """
 
 from __future__ import annotations
 
 import ast
+import math
 import mmap
 import re
 import subprocess
 import sys
 import time
-from collections import defaultdict, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Iterator, Sequence
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from pathlib import Path
@@ -30,7 +31,7 @@ TURN_S: Final = 0.25
 """Seconds that a file may spend in vain before the next nearest has its turn."""
 CASES_S: Final = 0.05
 """The same for the cases of one test, within its file."""
-USEFUL: Final = 0.25
+USEFUL: Final = 0.1
 """What a second counts in which the change runs: something, since a thousand cases of one test find less than ten tests."""
 HANGS_S: Final = 30
 """Seconds after which a test hangs: its place is printed, and the run ends."""
@@ -54,13 +55,18 @@ WHOLES: Final = {
 """Tests of a whole, and the packages of which they run much that no other test does. By imports they are far from all."""
 OWN_FILES: Final = 2
 """So many of the nearest files come before those."""
-FAR: Final = 99
-"""Imports between a test and what it does not import: it runs a program, or reads a file."""
+FAR: Final = 6
+"""Imports from which on more make no difference. So far is what a test does not import: it runs a program, or reads a file."""
+PER_NAME, PER_WORDS = 1.5, 4.0
+"""How many imports nearer a file is by each name that its path shares, and by having the test with the most words in common."""
 NOT_COVERED: Final = 5
 """The exit status when no test has run what has changed: pytest's for no tests."""
 
 Change = dict[str, set[int]]
 """The numbers of the new lines in each changed file."""
+Likeness = dict[str, dict[str, float]]
+"""By file and function, from 0 to 1: how much the words of a test are those of the change."""
+Function = ast.FunctionDef | ast.AsyncFunctionDef
 
 
 def git(*arguments: str) -> list[str]:
@@ -81,26 +87,63 @@ def find_change() -> Change:
     return change
 
 
-def nearest_tests(change: Change) -> list[str]:
+def files_with_tests() -> list[str]:
+    return [str(path) for folder in FOLDERS for path in Path("tests", folder).rglob("test_*.py")]
+
+
+def words_of(text: str) -> set[str]:
+    return {word.lower() for word in re.findall("[A-Z]?[a-z]{3,}|[A-Z]{3,}", text)}
+
+
+def likeness_of(change: Change) -> Likeness:
+    """Compare the words of each test with those of the changed lines and of the names around them. Rare words say more."""
+    changed: set[str] = set()
+    for file in modules_of(change):
+        text = Path(file).read_text()
+        named = (node for node in ast.walk(ast.parse(text)) if isinstance(node, Function | ast.ClassDef))
+        around = [node.name for node in named if any(node.lineno <= line <= (node.end_lineno or 0) for line in change[file])]
+        lines = [line for number, line in enumerate(text.splitlines(), 1) if number in change[file]]
+        changed |= words_of(" ".join([Path(file).stem, *around, *lines]))
+    shared = {
+        (file, name[1]): changed & words_of(block)
+        for file in files_with_tests()
+        for block in Path(file).read_text().split("\n\n\n")  # a function with its cases; parsing all would take seconds
+        if (name := re.search(r"^def (test_\w+)", block, re.MULTILINE))
+    }
+    users = Counter(word for words in shared.values() for word in words)
+    sums = {test: sum(users[word] ** -0.5 for word in words) for test, words in shared.items() if words}
+    best = max(sums.values(), default=1.0)
+    likeness: Likeness = defaultdict(dict)
+    for (file, function), value in sums.items():
+        likeness[file][function] = value / best
+    return likeness
+
+
+def modules_of(change: Change) -> list[str]:
+    return [file for file in change if file.startswith("src/") and file.endswith(".py")]
+
+
+def nearest_tests(change: Change, likeness: Likeness) -> list[str]:
     """Return the files with tests of what has changed, the nearest first."""
     graph = grimp.build_graph("relevo", "tests", exclude_type_checking_imports=True, cache_dir=None)
     modules = graph.modules
     for source in Path("src").rglob("*.py"):  # commands and parts are imported by their names, when they are needed
         for named in modules.intersection(re.findall(r'"(relevo\.[\w.]+)[:"]', source.read_text())):
             graph.add_import(importer=name_of(str(source)), imported=named)
-    tests = [str(path) for folder in FOLDERS for path in Path("tests", folder).rglob("test_*.py")]
-    distances = defaultdict(list)
+    tests = files_with_tests()
+    distances: dict[str, list[float]] = defaultdict(list)
     for file in change:
         module = name_of(file)
         users = graph.find_downstream_modules(module) if module in modules else set()
         for test in tests:
             common = common_names(test, file)
+            nearer = PER_NAME * common + PER_WORDS * max(likeness.get(test, {}).values(), default=0.0)
             if test == file:
-                distances[test].append((-FAR, 0))
+                distances[test].append(-math.inf)
             elif name_of(test) in users:
-                distances[test].append((-common, len(graph.find_shortest_chain(name_of(test), module) or ())))
+                distances[test].append(min(FAR, len(graph.find_shortest_chain(name_of(test), module) or ())) - nearer)
             elif common > 1 or any(file.startswith(folder) and test.startswith(readers) for folder, readers in READ_BY.items()):
-                distances[test].append((-common, FAR))
+                distances[test].append(FAR - nearer)
     nearest = sorted(distances, key=lambda test: (min(distances[test]), test))
     packages = {file.split("/")[2] for file in change if file.startswith("src/relevo/")}
     wholes = [test for test, of in WHOLES.items() if test in distances and packages.intersection(of)]
@@ -126,14 +169,14 @@ class Witness:
     """
 
     def __init__(self, change: Change) -> None:
-        self._files = [file for file in change if file.startswith("src/") and file.endswith(".py")]
+        self._files = modules_of(change)
         self._ran = mmap.mmap(-1, len(self._files) + 1)  # of no bytes there is none
         self._code: dict[str, CodeType] = {}
         self.unseen: set[str] = set()
         """The modules of which no changed statement has run."""
         for number, file in enumerate(self._files):
             tree = ast.parse(Path(file).read_text(), file)
-            functions = [node for node in ast.walk(tree) if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)]
+            functions = [node for node in ast.walk(tree) if isinstance(node, Function)]
             inner = [node for function in functions for node in ast.walk(function) if isinstance(node, ast.stmt)]
             changed = {innermost(inner, line) for line in change[file]}
             if None in changed:  # a constant or a field runs with the import, and may matter to every function
@@ -189,10 +232,20 @@ def mark(tree: ast.Module, marked: set[ast.stmt | None], text: str) -> None:
 class Turns:
     """Runs tests until ``ends_at``. Files take turns, the nearest first, and in a file its tests; who runs the change, longer."""
 
-    def __init__(self, witness: Witness, ends_at: float) -> None:
-        self._witness, self._ends_at = witness, ends_at
+    def __init__(self, witness: Witness, likeness: Likeness, ends_at: float) -> None:
+        self._witness, self._likeness, self._ends_at = witness, likeness, ends_at
         self._spent: dict[object, float] = defaultdict(float)  # by file, and by test
         self.left_out = 0
+
+    def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> None:
+        """Sort the tests of each file by their words. Afterwards pytest puts those first that failed last time."""
+        rank = {path: number for number, path in enumerate(dict.fromkeys(item.path for item in items))}
+
+        def place(item: pytest.Item) -> tuple[int, float]:
+            file, _, function = function_of(item).partition("::")
+            return rank[item.path], -self._likeness.get(file, {}).get(function, 0.0)
+
+        items.sort(key=place)
 
     def pytest_runtestloop(self, session: pytest.Session) -> bool | None:
         if session.testsfailed:
@@ -242,13 +295,14 @@ def main() -> int:
     begun, change = time.monotonic(), find_change()
     if not change:
         return say("nothing has changed", NOT_COVERED)
-    tests = nearest_tests(change)
+    likeness = likeness_of(change)
+    tests = nearest_tests(change, likeness)
     say(f"for {TESTS_S:g} s the nearest tests of {len(change)} changed files, then their style, and all types")
     tools = Path(sys.executable).parent
     types = subprocess.Popen([tools / "mypy", "--no-error-summary"], stdout=subprocess.PIPE, text=True)  # beside the tests
     witness = Witness(change)
     sys.meta_path.insert(0, witness)
-    turns = Turns(witness, begun + TESTS_S)
+    turns = Turns(witness, likeness, begun + TESTS_S)
     options = (
         "-q",
         "-x",

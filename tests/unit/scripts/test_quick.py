@@ -74,12 +74,19 @@ def test_what_it_says(project: Path, former: str, latter: str, status: int, said
 
 
 def test_the_tests_of_a_module_come_before_those_that_reach_it_through_others() -> None:
-    nearest = quick.nearest_tests({"src/relevo/wire/vrrp.py": {1}})
+    nearest = quick.nearest_tests({"src/relevo/wire/vrrp.py": {1}}, {})
     assert nearest[0] == "tests/unit/wire/test_vrrp.py"
 
 
 def test_a_module_that_is_imported_by_its_name_has_tests_too() -> None:
-    assert "tests/unit/daemon/test_running.py" in quick.nearest_tests({"src/relevo/cli/run.py": {1}})
+    assert "tests/unit/daemon/test_running.py" in quick.nearest_tests({"src/relevo/cli/run.py": {1}}, {})
+
+
+def test_a_test_that_speaks_of_what_has_changed_is_the_most_alike(project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(project)
+    Path("tests/unit/test_ports.py").write_text(f"{TEST}\n\ndef test_the_one_before() -> None:\n    assert former(81) == 80\n")
+    for line, test in ((2, "test_the_next_one"), (6, "test_the_one_before")):
+        assert quick.likeness_of({"src/relevo/wire/ports.py": {line}}) == {"tests/unit/test_ports.py": {test: 1.0}}
 
 
 MODULE = """\
@@ -129,7 +136,7 @@ def test_tests_that_run_the_change_get_the_time_that_a_nearer_file_would_spend_i
     witness: Any = SimpleNamespace(has_run=lambda: ran[-1:] == ["far"])
     session: Any = SimpleNamespace(items=items, testsfailed=0, shouldfail=False)
     monkeypatch.setattr(quick, "time", SimpleNamespace(monotonic=lambda: len(ran) / 10))
-    turns = quick.Turns(witness, ends_at=6.0)
+    turns = quick.Turns(witness, {}, ends_at=6.0)
     turns.pytest_runtestloop(session)
     assert (ran[0], len(ran), turns.left_out) == ("near", 60, 140)
     assert ran.count("far") > 2 * ran.count("near")
