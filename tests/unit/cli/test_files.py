@@ -9,7 +9,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from relevo.cli import fmt
-from relevo.cli.check import config
+from relevo.cli.check import check, config
 from relevo.cli.diff import diff
 from relevo.cli.pair import pair
 
@@ -34,19 +34,28 @@ UNTIDY = TIDY.replace("    ", "\t").replace("priority ", "priority   ").replace(
 @pytest.fixture(autouse=True)
 def files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    texts = {"tidy": TIDY, "untidy": UNTIDY, "other": TIDY.replace("51", "52"), "wrong": f"{TIDY}@lb1 nonsense\n"}
+    texts = {"empty": "", "tidy": TIDY, "untidy": UNTIDY, "other": TIDY.replace("51", "52"), "wrong": f"{TIDY}@lb1 nonsense\n"}
     for name, text in texts.items():
         Path(name).write_bytes(text.encode())
 
 
 def run(line: str) -> Result:
     name, *words = line.split()
-    return CliRunner().invoke({"fmt": fmt.fmt, "diff": diff, "config": config, "pair": pair}[name], words, catch_exceptions=False)
+    return CliRunner().invoke(
+        {"check": check, "fmt": fmt.fmt, "diff": diff, "config": config, "pair": pair}[name], words, catch_exceptions=False
+    )
 
 
 @pytest.mark.parametrize(
     ("line", "status", "out", "err"),
     [
+        ("check --offline tidy", 0, "1 VRRP instance", ""),
+        ("check --offline -i lb1 wrong", 5, "1 warning", "nonsense"),
+        ("check --offline -i lb1 -q wrong", 5, "", ""),
+        ("check --offline -q empty", 0, "", ""),
+        ("check --offline -q --strict empty", 5, "", ""),
+        ("check --offline -q --strict tidy", 0, "", ""),
+        ("check --offline --sarif tidy", 0, '"version":"2.1.0"', ""),
         ("fmt --check tidy", 0, "", ""),
         ("fmt --check untidy", 1, "", ""),
         ("fmt untidy", 0, TIDY, ""),

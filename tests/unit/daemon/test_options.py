@@ -7,7 +7,9 @@ from pathlib import Path
 import pytest
 
 from relevo.config import compile_text
-from relevo.daemon.options import Options, Scope, part_of
+from relevo.daemon.options import Options, Scope, part_of, with_own_folders
+from relevo.host.files.folders import private_directory, take
+from tests.forked import in_child
 
 TEXT = """
     net_namespace red
@@ -42,3 +44,19 @@ def test_trackers_and_static_addresses_go_with_vrrp_and_an_option_comes_before_t
         vrrp
     ] * 3 + [services]
     assert part.global_defs.processes.net_namespace == namespace
+
+
+@pytest.mark.parametrize(("apart", "runtime", "state"), [("", "run", "state"), ("two", "run-two", "state/two")])
+def test_only_a_daemon_with_a_name_evades_another_and_then_holds_its_own_folders(
+    tmp_path: Path, apart: str, runtime: str, state: str
+) -> None:
+    def second() -> tuple[list[Path], list[bool]]:
+        usual = [private_directory(tmp_path / name) for name in ("run", "state")]
+        assert [*map(take, usual)] == [True, True]
+        used = with_own_folders(Options("file", *usual, apart=apart))
+        return [used.runtime, used.state], [take(used.runtime), take(used.state)]
+
+    assert in_child(second) == (
+        [tmp_path / runtime, tmp_path / state],
+        [False, False],
+    )  # a folder is held to the end of the process

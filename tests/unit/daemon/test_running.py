@@ -9,10 +9,12 @@ import os
 import pwd
 import signal
 import socket
+import tempfile
 from contextlib import closing
 from pathlib import Path
 
 import pytest
+from aiosmtpd.controller import Controller
 
 from relevo.api import schema
 from relevo.errors import ControlError
@@ -20,6 +22,7 @@ from relevo.model import ServerMode
 from relevo.observe.snapshot import Snapshot
 from tests.conftest import free_ports
 from tests.forked import errno_of
+from tests.unit.alerts.smtp import Inbox
 from tests.unit.running import FIRST, SECOND, VIRTUAL, Running, connection, instance, real_server, relevo, servers, service, until
 
 
@@ -218,3 +221,33 @@ def test_a_daemon_that_does_not_start_says_why(
         (tmp_path / "file").write_text(text)
     ran = relevo("run", "-l", "-f", tmp_path / "file", "--run-dir", tmp_path / "run", "--state-dir", tmp_path / "state", *options)
     assert (ran.status, said in ran.err) == (status, True), ran.err
+
+
+def test_mails_are_sent_by_a_worker_of_their_own_and_the_last_one_before_the_end(tmp_path: Path, port: int) -> None:
+    (smtp,) = free_ports(1)
+    mailing = f"global_defs {{\nnotification_email {{\nroot@localhost\n}}\nsmtp_server 127.0.0.1 {smtp}\n}}\n"
+    server = Controller(inbox := Inbox(), hostname="127.0.0.1", port=smtp, server_hostname="test")
+    server.start()
+    try:
+        with Running(tmp_path, mailing + instance(port, "smtp_alert")) as daemon:
+            until(lambda: any("MASTER" in subject for subject in inbox.subjects))
+            daemon.shows(lambda snapshot: snapshot.mail.delivered == len(inbox.subjects))
+            assert daemon.relevo("alert", "test").status == 0
+    finally:
+        server.stop()
+    assert [subject.split()[-1] for subject in inbox.subjects[-2:]] == ["Test", "Stopping"]
+
+
+def test_servers_of_a_file_are_discovered_and_what_was_decided_is_replayed(tmp_path: Path, port: int) -> None:
+    with tempfile.NamedTemporaryFile("w", buffering=1) as listed:  # where the worker's user can read it
+        os.fchmod(listed.fileno(), 0o644)
+        listed.write(f"{SECOND}:{port}\n")
+        text = service(port, FIRST).replace("lb_algo rr", f"discover file {listed.name}")
+        with Running(tmp_path, instance(port) + text) as daemon:
+            daemon.becomes("MASTER")
+            snapshot = daemon.shows(lambda snapshot: SECOND in servers(snapshot) and snapshot.sources[0].servers == 1)
+            assert daemon.relevo("record", tmp_path / "recording").status == 0
+    assert [bool(server.source) for server in snapshot.balancer.services[0].servers] == [False, True]
+    replayed = relevo("replay", "-j", tmp_path / "recording")
+    events = {(event["state"], event.get("server", "")) for event in json.loads(replayed.out)["events"]}
+    assert (replayed.status, events >= {("MASTER", ""), ("add server", f"{SECOND}:{port}")}) == (0, True), replayed

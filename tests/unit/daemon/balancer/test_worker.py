@@ -213,7 +213,7 @@ def test_the_routes_know_what_the_program_that_speaks_bgp_has_of_them() -> None:
     async def work() -> frozenset[BgpRoute]:
         worker = BalancerWorker(Start(Configuration()), cast(Any, Speaking()), MemoryPlane(), bytearray(SIZE))
         await worker._listen()
-        return worker.balancer.routes._present
+        return worker.balancer.routes._in_speaker
 
     assert asyncio.run(work()) == {route}
 
