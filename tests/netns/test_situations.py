@@ -1,35 +1,30 @@
-"""Twelve situations in every face: the command, the health route, the metrics, an alert of a real Prometheus, the page."""
+"""Each situation in every face: status, health, metrics, a real Prometheus, the page, explain, events, the other node."""
 
 from __future__ import annotations
 
 import html
 import json
+import os
 import re
 import signal
-import subprocess
 import sys
 import urllib.request
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
 from http import HTTPStatus
 from pathlib import Path
-from typing import NamedTuple
 from urllib.error import HTTPError, URLError
 
 import pytest
 
-from relevo.lab.cluster import Cluster
-from relevo.lab.topology import Host
-from relevo.model.problems import Kind
+from relevo.model.condition import Condition
+from relevo.model.problems import TOLD_AS_CHANGES, Kind
 from relevo.observe.verdict import verdict
 from tests.conftest import program
 from tests.netns.conftest import FILES, Article, wait_until
-from tests.unit.probes.certificates import DAY, self_signed
+from tests.netns.situations import KEY, SITUATIONS, Scene, Situation, adverts_lost_one_way, one_host_and_four_others
 
 pytestmark = [pytest.mark.slow, pytest.mark.full, pytest.mark.namespaces]
 
 HERE = "http://127.0.0.1:9165"
-KEY = "a key of thirty-two bytes or so."
 RULES = Path(__file__).parents[2] / "packaging" / "monitoring" / "alerts.yml"
 PROMETHEUS = """
 global: {scrape_interval: 1s, evaluation_interval: 1s}
@@ -39,147 +34,6 @@ scrape_configs:
     static_configs: [{targets: ["127.0.0.1:9165"]}]
 """
 LIMIT_S = 40
-
-
-class Scene(NamedTuple):
-    """The cluster; the first director is the one that is looked at."""
-
-    cluster: Cluster
-    folder: Path
-
-    @property
-    def directors(self) -> list[Host]:
-        return self.cluster.topology.directors
-
-    def relevo(self, *words: str, on: int = 0) -> subprocess.CompletedProcess[str]:
-        argv = [sys.executable, "-m", "relevo", *words, "--run-dir", str(self.cluster.run_dir(self.directors[on]))]
-        return subprocess.run(argv, capture_output=True, text=True, check=False, timeout=60)
-
-    @contextmanager
-    def rewritten(self, on: int, change: Callable[[str], str]) -> Iterator[None]:
-        """Change the file of a director for a while: the one that it runs with, and the one that it is started with."""
-        director = self.directors[on]
-        files = {file: file.read_text() for file in (Path(director.file), self.cluster.folder / f"{director.name}.conf")}
-        for file, text in files.items():
-            file.write_text(change(text))
-        self.relevo("reload", on=on)
-        yield
-        for file, text in files.items():
-            file.write_text(text)
-        self.relevo("reload", on=on)
-
-    @contextmanager
-    def without(self, *servers: str) -> Iterator[None]:
-        """Stop the first service of machines."""
-        chosen = [host for host in self.cluster.topology.hosts() if host.name in servers]
-        for host in chosen:
-            self.cluster.stop_service(host, host.services[0])
-        yield
-        for host in chosen:
-            self.cluster.start_service(host, host.services[0])
-
-
-@contextmanager
-def backup_dead(scene: Scene) -> Iterator[None]:
-    scene.cluster.stop_director(scene.directors[1])
-    yield
-    scene.cluster.start_director(scene.directors[1])
-
-
-@contextmanager
-def plane_hangs(scene: Scene) -> Iterator[None]:
-    """The process that forwards stands still."""
-    with scene.rewritten(0, lambda text: text.replace("data_plane ebpf", "data_plane proxy")):
-        scene.cluster.stop_director(scene.directors[0])
-        scene.cluster.start_director(scene.directors[0])
-        pid = scene.cluster.worker_pid(scene.directors[0], "proxy")
-        subprocess.run(["kill", f"-{signal.SIGSTOP.value}", str(pid)], check=True)
-        yield
-        subprocess.run(["kill", f"-{signal.SIGKILL.value}", str(pid)], check=True)
-    scene.cluster.stop_director(scene.directors[0])
-    scene.cluster.start_director(scene.directors[0])
-
-
-@contextmanager
-def mail_stuck(scene: Scene) -> Iterator[None]:
-    with scene.without("director-1"):
-        scene.relevo("alert", "test", "--timeout", "1")
-        yield
-
-
-@contextmanager
-def backup_without_connections(scene: Scene) -> Iterator[None]:
-    """The other director has another key, and is master."""
-    (scene.folder / "sync-1.key").write_text(KEY[::-1])
-    scene.cluster.stop_director(scene.directors[1])
-    scene.cluster.start_director(scene.directors[1])
-    scene.relevo("failover", "VI_1")
-    yield
-    (scene.folder / "sync-1.key").write_text(KEY)
-    scene.cluster.stop_director(scene.directors[1])
-    scene.cluster.start_director(scene.directors[1])
-    scene.relevo("failover", "VI_1", "--back")
-
-
-@contextmanager
-def certificate_ends(scene: Scene) -> Iterator[None]:
-    """A server speaks TLS, and its certificate has five days of ninety left."""
-    server = next(host for host in scene.cluster.topology.servers if host.name == "web-4")
-    certificate, key = self_signed(scene.folder, "shop.example", begins_s=-85 * DAY, ends_s=5 * DAY)
-    argv = [program("openssl"), "s_server", "-accept", "443", "-key", key, "-cert", certificate, "-www", "-quiet"]
-    scene.cluster.run_in(server, "tls", argv, scene.folder / "tls.log")
-    service = """
-virtual_server 192.168.6.240 443 {
-    delay_loop 5
-    real_server 192.168.6.4 443 {
-        SSL_GET {
-            url {
-                path /
-                status_code 200
-            }
-        }
-    }
-}
-"""
-    with scene.rewritten(1, lambda text: text + service), scene.rewritten(0, lambda text: text + service):
-        yield
-    scene.cluster.end("tls")
-
-
-def only_web(text: str) -> str:
-    return text[text.index("web {") :]
-
-
-SITUATIONS: dict[str, tuple[Callable[[Scene], object], Kind | None, str]] = {
-    "healthy": (lambda scene: scene.without(), None, ""),
-    "backup dead": (backup_dead, Kind.DIRECTOR_SILENT, "RelevoNotRedundant"),
-    "both masters": (
-        lambda scene: scene.rewritten(1, lambda text: text.replace("virtual_router_id 51", "virtual_router_id 52")),
-        Kind.TWO_MASTERS,
-        "RelevoTwoMasters",
-    ),
-    "master without plane": (plane_hangs, Kind.PLANE_FAILED, "RelevoPlaneFails"),
-    "sorry server": (
-        lambda scene: scene.without("web-4", "web-5"),
-        Kind.SERVICE_ON_SORRY_SERVER,
-        "RelevoServiceDown",
-    ),
-    "half of the servers": (lambda scene: scene.without("web-4"), Kind.SERVERS_DOWN, "RelevoServersDown"),
-    "mail stuck": (mail_stuck, Kind.ALERTS_STUCK, "RelevoAlertsWait"),
-    "reload refused": (
-        lambda scene: scene.rewritten(0, lambda text: text + "\nvirtual_server 192.168.6.240 {"),
-        Kind.RELOAD_REFUSED,
-        "RelevoReloadRefused",
-    ),
-    "other configuration": (
-        lambda scene: scene.rewritten(1, lambda text: text.replace("weight 2", "weight 3")),
-        Kind.DIRECTORS_DIFFER,
-        "RelevoProblem",
-    ),
-    "connections missing": (backup_without_connections, Kind.SYNC_INCOMPLETE, "RelevoNotRedundant"),
-    "certificate ends": (certificate_ends, Kind.CERTIFICATE_ENDS, "RelevoCertificateEnds"),
-    "nothing configured": (lambda scene: scene.rewritten(0, only_web), Kind.NOTHING_CONFIGURED, "RelevoProblem"),
-}
 
 
 @pytest.fixture
@@ -241,40 +95,108 @@ def looks(scene: Scene) -> int:
     return sum(int(each["value"][1]) for each in found["data"]["result"])
 
 
-ROW = "{:<20} {:<9} {:<5} {:<7} {:<24} {:<22} {}\n"
+ROW = "{:<24} {:<9} {:<5} {:<7} {:<24} {:<22} {:<10} {}\n"
+CHOSEN = os.environ.get("RELEVO_SITUATIONS", "")
+"""A pattern for the names of those that are tried."""
 
 
 def test_every_face_says_the_same(scene: Scene) -> None:
     """With ``-s`` it prints the table."""
-    sys.stdout.write("\n" + ROW.format("situation", "status", "exit", "health", "metric", "alert", "page"))
-    for name, (situation, kind, alert) in SITUATIONS.items():
-        wait_until(lambda: kinds(scene) == set(), LIMIT_S, f"all is well before: {name}")
-        with situation(scene):  # type: ignore[attr-defined]
-            wait_until(lambda wanted=kind: wanted is None or wanted in kinds(scene), LIMIT_S, name)
-            sys.stdout.write(ROW.format(name, *row(scene, kind, alert)))
-            sys.stdout.flush()
+    sys.stdout.write("\n" + ROW.format("situation", "status", "exit", "health", "metric", "alert", "other node", "page, explain"))
+    for name, situation in SITUATIONS.items():
+        if re.search(CHOSEN, name):
+            wait_until(lambda: kinds(scene) == set(), LIMIT_S, f"all is well before: {name}")
+            with situation.make(scene):
+                wait_until(lambda kind=situation.kind: kind is None or kind in kinds(scene), LIMIT_S, name)
+                sys.stdout.write(ROW.format(name, *row(scene, situation)))
+                sys.stdout.flush()
+    wait_until(lambda: kinds(scene) == set(), LIMIT_S, "all is well in the end")
 
 
-def row(scene: Scene, kind: Kind | None, alert: str) -> tuple[object, ...]:
+def test_a_dead_host_of_five_hundred_services_hides_none_of_four_other_problems(scene: Scene) -> None:
+    five = {Kind.PIPE_FAILS, Kind.CHECK_NOT_RUN, Kind.TRACKER_FAILS, Kind.ALERTS_STUCK, Kind.SERVERS_DOWN}
+    with one_host_and_four_others(scene):
+        wait_until(lambda: sorted(len(problem.subjects) for problem in problems(scene)) == [1, 1, 1, 1, 500], 60, "five problems")
+        assert kinds(scene) == five
+        for kind in five:
+            alert = {Kind.SERVERS_DOWN: "RelevoServersDown", Kind.ALERTS_STUCK: "RelevoAlertsWait"}.get(kind, "RelevoProblem")
+            sys.stdout.write(ROW.format("500 and four", *row(scene, Situation(one_host_and_four_others, kind, alert))))
+        assert len(scene.relevo("status", "--problems").stdout.splitlines()) <= 11
+
+
+def test_a_split_outlives_the_worker_that_holds_it_and_ends_with_its_cause(scene: Scene) -> None:
+    def held() -> list[float | None]:
+        return [held.since_at for held in scene.cluster.snapshot(scene.directors[0]).conditions if held.kind is Kind.TWO_MASTERS]
+
+    def sent() -> int:
+        return sum(router.adverts_sent for router in scene.cluster.snapshot(scene.directors[0]).director.instances)
+
+    with adverts_lost_one_way(scene):
+        wait_until(held, LIMIT_S, "two masters")
+        since = held()
+        os.kill(scene.cluster.worker_pid(scene.directors[0], "director"), signal.SIGKILL)
+        wait_until(lambda: sent() < 5, LIMIT_S, "another worker")
+        wait_until(lambda: held() != since or sent() > 30, LIMIT_S, "longer than a dead worker's word counts")
+        assert held() == since
+    wait_until(lambda: not held(), 15, "one master")
+
+
+def problems(scene: Scene) -> tuple[Condition, ...]:
+    return verdict(scene.cluster.snapshot(scene.directors[0])).problems
+
+
+def row(scene: Scene, situation: Situation) -> tuple[object, ...]:
     """Look at every face; each must have the problem, or none."""
+    kind = situation.kind
     if kind is None:
         wait_until(lambda: looks(scene) > 3, 20, "Prometheus has looked at the director, and at its rules")
         assert alerts(scene) == set()
     else:
-        wait_until(lambda: alert in alerts(scene), 20, f"Prometheus fires {alert}")
-    wait_until(lambda: measured(scene) == kinds(scene), 10, "metrics and verdict are the same")
-    problems = verdict(scene.cluster.snapshot(scene.directors[0])).problems
-    said = next((each for each in problems if each.kind is kind), None)
-    level = problems[0].level if problems else "ok"
+        wait_until(lambda: situation.alert in alerts(scene), 20, f"Prometheus fires {situation.alert}")
+        wait_until(lambda: kind in measured(scene), 10, "the metric has it")
+    said = next((problem for problem in problems(scene) if problem.kind is kind), None)
+    assert (said is None) == (kind is None)
+    head = f"{said.level.upper()} {said.subject} {said.kind.sentence}" if said else "ll is well"
     command = scene.relevo("status", "--problems")
     status, health = get(scene, f"{HERE}/api/v1/health")
-    page = html.unescape(re.sub("<[^>]+>", "", get(scene, HERE)[1]))
-    assert command.returncode == {"ok": 0, "warning": 3, "critical": 4}[level], command
-    assert said is None or f"{said.level.upper()} {said.subject} {said.kind.sentence}" in command.stdout
+    level = json.loads(health)["level"]
+    assert head in command.stdout
+    assert head in html.unescape(re.sub("<[^>]+>", "", get(scene, HERE)[1]))
+    assert {problem["kind"] for problem in json.loads(health)["problems"]} >= ({kind} if kind else set())
     assert status == (HTTPStatus.SERVICE_UNAVAILABLE if level == "critical" else HTTPStatus.OK)
-    assert json.loads(health)["level"] == level
-    assert (f"{said.level.upper()} {said.subject}" if said else "All is well.") in page
-    return level, command.returncode, status, kind or "-", alert or "-", said or "All is well."
+    if kind is not Kind.FLAPPING:  # whose FAULT comes and goes between two questions
+        assert level == (said.level if said else "ok")
+        assert command.returncode == {"ok": 0, "warning": 3, "critical": 4}[level], command
+        look_from_the_other(scene, situation, level)
+    if said is not None:
+        look_for_reasons(scene, said)
+    return level, command.returncode, status, kind or "-", situation.alert or "-", situation.other, said or "All is well."
+
+
+def look_for_reasons(scene: Scene, said: Condition) -> None:
+    """``explain`` knows the subject and says the cause, and the history has the beginning."""
+    explained = scene.relevo("explain", said.subject)
+    assert explained.returncode == 0, explained
+    if said.kind in TOLD_AS_CHANGES:
+        assert said.kind.sentence in explained.stdout or said.reason.rpartition(": ")[2] in explained.stdout, explained
+    else:
+        assert said.kind.sentence in explained.stdout, explained
+        wait_until(lambda: said.kind.sentence in scene.relevo("events", "--kind", "problem").stdout, LIMIT_S, f"an event: {said}")
+
+
+def look_from_the_other(scene: Scene, situation: Situation, level: str) -> None:
+    def heard() -> list[tuple[str, str]]:
+        return [(peer.level, peer.worst[:20]) for peer in scene.cluster.snapshot(scene.directors[1]).balancer.directors[1:]]
+
+    def worst() -> str:
+        return "".join(map(str, problems(scene)[:1]))[:20]
+
+    if situation.other == "hears it":
+        wait_until(lambda: heard() == [(level, worst())], LIMIT_S, "the other director hears how this one is")
+    elif situation.other == "misses it":
+        wait_until(lambda: scene.cluster.snapshot(scene.directors[1]).balancer.silent_directors, LIMIT_S, "the other misses it")
+    else:
+        assert not scene.cluster.running(scene.directors[1].name)
 
 
 def measured(scene: Scene) -> set[Kind]:

@@ -36,6 +36,7 @@ class Report:
 
     rounds: int = 0
     faults: Counter[str] = field(default_factory=Counter)
+    conditions: Counter[str] = field(default_factory=Counter)
     violations: list[str] = field(default_factory=list)
     held: int = 0
     lost: int = 0
@@ -141,6 +142,9 @@ class Soak:
             found.append("a router changed its state, and back")
         if not now.moves:
             found += [f"though both directors live: {each}" for each in rig.told(begun)]
+        for event in rig.problems(begun):
+            self.report.conditions[invariants.kind_of(event)] += 1
+            found += [f"a false condition: {event.name} {event.reason}"] if invariants.is_false(event, now) else []
         logs = rig.logs()
         found += [f"{word} in the log" for word in ("Traceback", "exception was never retrieved") if word in logs]
         return found + self._measure(rig, now)
@@ -217,6 +221,7 @@ def print_report(seed: int, plane: str, report: Report) -> None:
         f"{report.longest_gap_s:.2f} s; as usual {report.settled_s:.1f} s after the last fault at the latest"
     )
     print("  " + ", ".join(f"{name} {count}" for name, count in sorted(report.faults.items())))
+    print("  conditions: " + (", ".join(f"{kind} {count}" for kind, count in sorted(report.conditions.items())) or "none"))
     for role, (first, largest) in report.memory.items():
         print(f"  {role}: {first} kB at first, {largest} kB at most")
     for violation in report.violations:

@@ -6,7 +6,9 @@ from collections.abc import Iterator
 from typing import Final
 
 from relevo.errors import ControlError
+from relevo.model.problems import Kind
 from relevo.model.table import SyncRole
+from relevo.observe.history import Event
 from relevo.observe.snapshot import Snapshot
 from relevo.observe.verdict import verdict
 from tests.soak.plan import Round
@@ -37,6 +39,31 @@ SETTLED: Final = 4
 """Rounds of a block after which processes are measured."""
 COMPARED: Final = 4
 """Rounds at both ends of what was measured."""
+_LINK: Final = {"unplug", "interface", "flush", "power"}
+_APART: Final = {"loss", "silence", "deaf", "stall", "stall-worker"}
+CAUSES: Final = {
+    Kind.TWO_MASTERS: {*_APART, "steal", "unplug"},
+    Kind.CANNOT_SEND: {*_LINK, "silence", "loss"},
+    Kind.KERNEL_REFUSES: _LINK,
+    Kind.PLANE_LIMITED: _LINK,
+    Kind.TRACKER_FAILS: {"gate"},
+    Kind.SYNC_INCOMPLETE: {*_APART, *_LINK},
+    Kind.PROCESS_SILENT: {"stall", "stall-worker"},
+}
+"""The faults that make a condition true. One that begins in a round without any of them is false, as is any other kind."""
+
+
+def kind_of(event: Event) -> Kind:
+    """Return the kind of the condition that an event is about."""
+    why = event.why
+    while why.kind not in set(Kind):
+        why = why.values[0]
+    return Kind(why.kind)
+
+
+def is_false(event: Event, now: Round) -> bool:
+    """Whether nothing in a round has caused the condition that an event tells of."""
+    return CAUSES.get(kind_of(event), set()).isdisjoint(fault.kind.name for fault in now.faults)
 
 
 def unusual(rig: Rig) -> list[str]:

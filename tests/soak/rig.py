@@ -22,7 +22,7 @@ from relevo.lab.cluster import Cluster
 from relevo.lab.namespaces import index_of, netlink
 from relevo.lab.topology import CLIENTS, Host, Topology, plan
 from relevo.model import Endpoint
-from relevo.observe.history import EventKind
+from relevo.observe.history import Event, EventKind
 from relevo.observe.snapshot import Snapshot
 from relevo.planes import catalogue
 from relevo.planes.ebpf.pins import remove_pins
@@ -129,6 +129,12 @@ class Rig:
                 f"director-{number + 1}: {e.name} {e.state}" for e in events if e.kind == EventKind.DIRECTOR and e.at > since
             ]
         return found
+
+    def problems(self, since: float) -> list[Event]:
+        """Return the conditions that have begun on either director since a time."""
+        histories = (ask(self.cluster.run_dir(director), schema.Events(), 5.0).events for director in self.directors)
+        events = (event for history in histories for event in history if event.kind == EventKind.PROBLEM and event.at > since)
+        return [event for event in events if event.state in ("WARNING", "CRITICAL")]
 
     def start(self) -> None:
         """Start every process, and wait for none but the daemons."""

@@ -48,7 +48,8 @@ def select(snapshot: Snapshot, subject: str, *, parts: bool = True) -> Snapshot 
     selected = replace(selected, workers=snapshot.workers)
     selected = replace(selected, conditions=_conditions(snapshot, selected, is_meant))
     # What a silent worker has is missing in the snapshot: that nothing has this name is not known then.
-    return selected if selected.conditions or not all(worker.answered for worker in snapshot.workers) else None
+    named = any(is_meant(seen.subject) or seen.kind is Kind.PROCESS_SILENT for seen in shown(selected))
+    return selected if selected.conditions or named else None
 
 
 def _conditions(whole: Snapshot, selected: Snapshot, is_meant: Callable[..., bool]) -> tuple[Condition, ...]:
