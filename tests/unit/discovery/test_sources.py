@@ -303,6 +303,26 @@ def test_a_watch_that_ends_at_once_does_not_list_without_a_pause(watched, pauses
     assert pauses == [streams.PAUSE_S]
 
 
+def test_an_endpoint_that_was_replaced_in_kubernetes_does_not_return_when_the_watch_breaks(watched, pauses, monkeypatch):
+    def slice_with(address):
+        return {"metadata": {"name": "web-1"}, "endpoints": [{"addresses": [address]}]}
+
+    async def listed(_source, _token):
+        return {"web-1": slice_with("10.0.0.1")}, "7"
+
+    async def changes(*_, **__):
+        yield {"type": "MODIFIED", "object": slice_with("10.0.0.2")}
+        raise OSError(errno.ECONNRESET, "it was cut")
+
+    monkeypatch.setattr(kubernetes, "_list", listed)
+    monkeypatch.setattr(kubernetes, "changes", changes)
+    heard = []
+    source = Source(kind=SourceKind.KUBERNETES, at="http://192.0.2.1", name="default/web")
+    watched(kubernetes, source, lambda answer: heard.append(answer) or len(heard) == 3)
+    assert heard[1] == (FoundServer("10.0.0.2"),)
+    assert heard[2].servers == heard[1]
+
+
 def test_a_port_of_kubernetes_is_no_part_of_the_service_s_name(monkeypatch):
     asked = answering(monkeypatch, kubernetes, (200, {}, [{"items": [], "metadata": {"resourceVersion": "7"}}]))
     asyncio.run(kubernetes._list(Source(kind=SourceKind.KUBERNETES, at="http://192.0.2.1", name="default/web:http"), str))
