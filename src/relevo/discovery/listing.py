@@ -1,4 +1,4 @@
-"""Lists of servers as programs and people write them: lines of text, JSON, and Prometheus's ``file_sd`` format.
+"""Parses a list of servers from a file, a command, a URL or etcd: as lines of text, JSON, or Prometheus's ``file_sd`` format.
 
     10.0.0.1:80 5                # a weight may follow
     [2001:db8::1]:80
@@ -7,7 +7,7 @@
 
     [{"targets": ["10.0.0.1:80", "web-2.example:80"], "labels": {"job": "web"}}]
 
-An entry that is no server costs that entry alone, and is named with its place.
+An invalid entry is skipped and reported with its position; the other entries are still used.
 """
 
 from __future__ import annotations
@@ -25,45 +25,23 @@ from relevo.model.endpoint import Endpoint
 
 MAX_WEIGHT: Final = 65_535
 MAX_NAMES: Final = 16_384
-"""Addresses of which it is remembered whether they are names."""
+"""The size of the cache of ``is_name``."""
 NAMED: Final = 3
-"""Odd entries that are named; of more there is their number."""
+"""Invalid entries that a message lists; further ones are only counted."""
 PORTS: Final = frozenset((21, 22, 25, 53, 80, 88, 110, 143, 389, 443, 465, 587, 636, 853, 993, 995))
-"""Numbers below 1024 that are rather a port than a weight."""
+"""Weights below 1024 that were probably meant as ports."""
 _NAME: Final = re.compile(r"(?!-)[a-z0-9_-]{1,63}(\.[a-z0-9_-]{1,63})*\.?", re.IGNORECASE)
-"""A host name (RFC 1123 §2.1), with the underscores that Docker's have."""
+"""A host name (RFC 1123 §2.1), also with underscores, which Docker's names have."""
 
 _BRACKETS: Final = re.compile(r"\[[0-9a-f.]*:[0-9a-f:.]*\]", re.IGNORECASE)
-"""Those of an IPv6 address, with which a list of lines may begin; JSON has no bare colon in them."""
+"""An IPv6 address in brackets. It tells a list of lines that begins with one from a JSON array."""
 _WITH_PORT: Final = re.compile(r"(^[^:]*|\]):\d+$")
 
 
-class Findings:
-    """Collects the servers of an answer whose entries are read one by one, and what is wrong with some."""
-
-    def __init__(self) -> None:
-        self.servers: list[FoundServer] = []
-        self.problems: list[str] = []
-
-    def note(self, place: str, problem: object) -> None:
-        """Note what is wrong with the entry at a place."""
-        self.problems.append(f"{place}: {problem}" if place else str(problem))
-
-    def answer(self) -> Answer:
-        """Return the servers with what was wrong; ``ValueError`` if nothing else is there."""
-        more = len(self.problems) - NAMED
-        problem = "; ".join((*self.problems[:NAMED], *([f"{more} more are odd"] if more > 0 else [])))
-        if problem and not self.servers:
-            raise ValueError(problem)
-        return partly(tuple(self.servers), problem)
-
-
 def read_listing(data: bytes) -> Answer:
-    """Return the servers of a list; ``ValueError`` if all entries are odd, or the text is empty: it may be half written.
+    """Parse a list in any of the formats; ``ValueError`` if all entries are invalid.
 
-    Lines have ``ADDRESS[:PORT] [WEIGHT]``, and ``#`` begins a comment. JSON is a list of such addresses, of objects with
-    ``address``, ``port`` and ``weight``, or of objects with ``targets``; it may be below ``servers``. A name may be in place of
-    an address.
+    An empty text is an error too, not an empty list: the file may be half written.
     """
     text = read_written(data).text.strip()
     if not text:
@@ -85,10 +63,11 @@ def _read_line(words: list[str], place: str, findings: Findings) -> None:
         findings.note(place, error)
         return
     findings.servers.append(server)
-    # `real_server` has the port behind a blank, so that people write it here too. It stays a weight: lists rely on that.
+    # People write "ADDRESS PORT" as in `real_server`. The number stays a weight, which existing lists rely on, but gets a
+    # warning.
     if _WITH_PORT.search(words[0]) is None and ((server.weight or 0) >= 1024 or server.weight in PORTS):
-        there = Endpoint(server.address, server.weight or 0)
-        findings.note(place, f"{server.weight} is taken as the weight of {words[0][:60]}; write {there} if it is a port")
+        endpoint = Endpoint(server.address, server.weight or 0)
+        findings.note(place, f"{server.weight} is taken as the weight of {words[0][:60]}; write {endpoint} if it is a port")
 
 
 def _read_json(text: str, findings: Findings) -> None:
@@ -100,18 +79,18 @@ def _read_json(text: str, findings: Findings) -> None:
         entries = entries.get("servers", [entries])
     if not isinstance(entries, list):
         raise ValueError("'servers' is no list")
-    for place, entry in _places(entries):
+    for place, entry in _numbered_entries(entries):
         try:
             findings.servers.append(_from_json(entry))
         except ValueError as error:
             findings.note(place, error)
 
 
-def _places(entries: Iterable[Any]) -> Iterator[tuple[str, Any]]:
-    """Yield the entries with their places; those of ``targets`` one by one."""
+def _numbered_entries(entries: Iterable[Any]) -> Iterator[tuple[str, Any]]:
+    """Yield each entry with its position for messages; the ``targets`` of an entry are yielded one by one."""
     for number, entry in enumerate(entries, 1):
         if isinstance(entry, dict) and isinstance(entry.get("targets"), list):
-            yield from ((f"entry {number}, target {which}", target) for which, target in enumerate(entry["targets"], 1))
+            yield from ((f"entry {number}, target {position}", target) for position, target in enumerate(entry["targets"], 1))
         else:
             yield f"entry {number}", entry
 
@@ -128,7 +107,7 @@ def _from_json(entry: Any) -> FoundServer:
 
 
 def server_at(text: str, weight: object = None) -> FoundServer:
-    """Return the server at ``ADDRESS[:PORT]``; an address of IPv6 is in brackets where a port follows. ``ValueError``."""
+    """Parse ``ADDRESS[:PORT]``, where the address may be a name, or IPv6 in brackets; ``ValueError`` if it is invalid."""
     address, port = text, "0"
     if text.startswith("["):
         address, _, rest = text[1:].partition("]")
@@ -136,16 +115,40 @@ def server_at(text: str, weight: object = None) -> FoundServer:
     elif text.count(":") == 1:
         address, _, port = text.partition(":")
     try:
-        port_number, share = int(port), None if weight is None else int(str(weight))
-        if not 0 <= port_number <= 65_535 or not 0 <= (share or 0) <= MAX_WEIGHT:
+        port_number = int(port)
+        weight_number = None if weight is None else int(str(weight))
+        if not 0 <= port_number <= 65_535 or not 0 <= (weight_number or 0) <= MAX_WEIGHT:
             raise ValueError
-        return FoundServer(address if is_name(address) else str(ip_address(address)), port_number, share)
+        return FoundServer(address if is_name(address) else str(ip_address(address)), port_number, weight_number)
     except ValueError:
-        raise ValueError(f"'{text[:60]}'{'' if weight is None else f' with weight {str(weight)[:20]}'} is no server") from None
+        with_weight = "" if weight is None else f" with weight {str(weight)[:20]}"
+        raise ValueError(f"'{text[:60]}'{with_weight} is no server") from None
 
 
-@lru_cache(MAX_NAMES)  # a busy source names the same ones several times a second
+@lru_cache(MAX_NAMES)  # a busy source lists the same names several times a second
 def is_name(text: str) -> bool:
-    """Whether a text may be the name of a host: its last part is no number, so that it cannot be meant as an address."""
+    """Whether a text is a valid host name. One that ends in a number is not: it is a mistyped address."""
     last = text.rstrip(".").rpartition(".")[2]
     return len(text) <= 253 and _NAME.fullmatch(text) is not None and not last.isdecimal()
+
+
+class Findings:
+    """Collects the valid servers of an answer, and the problems of its invalid entries."""
+
+    def __init__(self) -> None:
+        self.servers: list[FoundServer] = []
+        self.problems: list[str] = []
+
+    def note(self, place: str, problem: object) -> None:
+        """Record the problem of the entry at ``place``."""
+        self.problems.append(f"{place}: {problem}" if place else str(problem))
+
+    def answer(self) -> Answer:
+        """Return the servers with a summary of the problems; ``ValueError`` if there are only problems."""
+        problems = self.problems[:NAMED]
+        if len(self.problems) > NAMED:
+            problems.append(f"{len(self.problems) - NAMED} more are odd")
+        problem = "; ".join(problems)
+        if problem and not self.servers:
+            raise ValueError(problem)
+        return partly(tuple(self.servers), problem)

@@ -1,12 +1,13 @@
-"""Parsing the command line of ipvsadm 1.31 into a ``Request``, or ``Usage`` with its message and exit status.
+"""Parses a command line of ipvsadm 1.31 into a ``Request``, or raises ``Usage`` with the original's message and exit status.
 
     -a -t 192.0.2.10:80 -r 10.0.0.1 -m -w 3
 
-asks for command ``add-server``, with the ``identity`` of the service, and ``destination`` as the kernel takes it. Scripts look at
-messages and statuses, and only the first error is told. So errors are looked for in the original's order: each option as it
-comes, then which options go together (``check``), then what their values make together.
+becomes the command ``add-server``, with the service's ``identity`` and the ``destination`` in the form that the kernel takes.
 
-Host and service names are looked up by the functions given, so that parsing does no I/O.
+Scripts depend on the messages, and only the first error is reported. So the checks must stay in the original's order: each option
+by itself, then the combination of options (``check``), then the combination of their values.
+
+The caller supplies the look-ups of host and port names, so parsing does no I/O.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ from relevo.wire.ipvs_netlink import Daemon, DaemonState, Destination, Identity,
 
 DEFAULT_SCHEDULER: Final = "wlc"
 DEFAULT_PERSISTENCE_S: Final = 360
-"""The manual page says 300, the program uses this."""
+"""ipvsadm's manual page says 300, but the program uses 360."""
 MAX_TIMEOUT_S: Final = 31 * 24 * 3600
 
 
@@ -81,14 +82,14 @@ class _Parser:
     def __init__(self, words: Sequence[str], names: Names) -> None:
         self._names = names
         self._words = Words(words)
-        self._given: dict[str, str] = {}
+        self._given: dict[str, str] = {}  # the options so far, with their arguments
         self._family = wire.AF_INET
         self._identity: Identity | None = None
         self._scheduler = ""
         self._mask: int | None = None
         self._flags = ""
         self._method = Method.ROUTE
-        self._place: tuple[str, int | None] = ("", None)
+        self._real_server: tuple[str, int | None] = ("", None)
 
     def parse(self) -> Request:
         command = self._words.command()
@@ -96,7 +97,7 @@ class _Parser:
             return Request(command)
         daemon_state = self._daemon_role(command) if command in DAEMON_COMMANDS else 0
         while (option := self._words.option()) is not None:
-            self._take(*option)
+            self._add_option(*option)
         timeouts = self._timeouts() if command == "set" else None
         if self._words.others:
             raise Usage(f"unexpected argument {self._words.others[0]}")
@@ -119,20 +120,19 @@ class _Parser:
 
     # -- options -----------------------------------------------------------------------------------------------
 
-    def _take(self, option: str, value: str) -> None:
+    def _add_option(self, option: str, value: str) -> None:
         """Record an option; ``Usage`` for an error in this option alone."""
         if option == "sort":
             return
         if option == "ipv6":
             self._ipv6()
             return
-        name = "service-address" if option.endswith("-service") else option
-        name = "forwarding-method" if option in METHODS else name
+        name = _recorded_name(option)
         if name in self._given:
             raise Usage(f"multiple '{name}' options specified")
         self._given[name] = value
         if name == "service-address":
-            self._take_service(option, value)
+            self._set_service(option, value)
             return
         match option:
             case "scheduler":
@@ -142,26 +142,26 @@ class _Parser:
             case "netmask":
                 self._mask = self._netmask(value)
             case "real-server":
-                place = self._parse_endpoint(value, self._identity.protocol if self._identity else wire.TCP)
-                if place is None:
+                endpoint = self._parse_endpoint(value, self._identity.protocol if self._identity else wire.TCP)
+                if endpoint is None:
                     raise Usage("illegal real server address[:port] specified")
-                self._place = place
+                self._real_server = endpoint
             case "masquerading" | "ipip" | "gatewaying":
                 self._method = METHODS[option]
             case _:
-                self._limits(option, value)
+                self._check_value(option, value)
 
-    def _take_service(self, option: str, value: str) -> None:
+    def _set_service(self, option: str, value: str) -> None:
         if option == "fwmark-service":
             mark = _number(value, 1, 2**32 - 1)
             if mark is None:
                 raise Usage(f"invalid fwmark value `{value}' specified")
             self._identity = Identity(mark)
             return
-        place = self._parse_endpoint(value, PROTOCOLS[option])
-        if place is None:
+        endpoint = self._parse_endpoint(value, PROTOCOLS[option])
+        if endpoint is None:
             raise Usage("illegal virtual server address[:port] specified")
-        address, port = place
+        address, port = endpoint
         self._family = wire.AF_INET6 if ":" in address else wire.AF_INET
         self._identity = Identity(0, self._family, PROTOCOLS[option], address, port or 0)
 
@@ -171,8 +171,8 @@ class _Parser:
         self._family = wire.AF_INET6
         self._identity = Identity(self._identity.mark, wire.AF_INET6)
 
-    def _limits(self, option: str, value: str) -> None:
-        """Check options whose argument is a number, a type or a list."""
+    def _check_value(self, option: str, value: str) -> None:
+        """Validate an option whose argument is a number, a tunnel type or a multicast group; store the scheduler's flags."""
         if option in LIMITS:
             least, most, what = LIMITS[option]
             if _number(value, least, most) is None:
@@ -191,7 +191,7 @@ class _Parser:
         return seconds
 
     def _netmask(self, value: str) -> int:
-        """Return the mask: of IPv4 given as an address or a host's name, of IPv6 as a prefix length."""
+        """Parse a netmask: for IPv4 an address or a host's name, for IPv6 a prefix length."""
         if self._family == wire.AF_INET6:
             length = _number(value, 1, 128)
             if length is None:
@@ -205,17 +205,17 @@ class _Parser:
     # -- addresses ---------------------------------------------------------------------------------------------
 
     def _parse_endpoint(self, value: str, protocol: int) -> tuple[str, int | None] | None:
-        """Return address and port, with port ``None`` where none is given; ``None`` for what is no address."""
+        """Parse ``ADDRESS[:PORT]``; the port is ``None`` if there is none. Return ``None`` if the text is invalid."""
         if value.isdigit():
-            return None  # somebody forgot the address; inet_aton(3) would take 80 for 0.0.0.80
-        six = _ipv6(value)
-        if six is not None:
-            return six, None
+            return None  # a port without an address: inet_aton(3) would read 80 as 0.0.0.80
+        ipv6 = _ipv6(value)
+        if ipv6 is not None:
+            return ipv6, None
         if value.startswith("["):
             inside, bracket, port = value[1:].partition("]:")
-            six = _ipv6(inside)
+            ipv6 = _ipv6(inside)
             number = self._port(port, protocol)
-            return (six, number) if bracket and six is not None and number is not None else None
+            return (ipv6, number) if bracket and ipv6 is not None and number is not None else None
         host, colon, port = value.partition(":")
         address = self._names.host(host)
         if address is None:
@@ -228,7 +228,7 @@ class _Parser:
     def _port(self, text: str, protocol: int) -> int | None:
         number = _number(text, 0, 65_535)
         if number is not None or text.isdigit():
-            return number  # a number that is too high is no name either
+            return number  # a number out of range is not looked up as a name
         return self._names.port(text, "udp" if protocol == wire.UDP else "tcp")
 
     # -- rules -------------------------------------------------------------------------------------------------
@@ -257,13 +257,13 @@ class _Parser:
             if not identity.mark and identity.protocol != wire.UDP:
                 raise Usage("One-Packet Scheduling is only for UDP virtual services")
             flags |= wire.ONE_PACKET
-        whole = 128 if identity.family == wire.AF_INET6 else 0xFFFFFFFF
+        full_mask = 128 if identity.family == wire.AF_INET6 else 0xFFFFFFFF
         return Service(
             identity=identity,
             scheduler=scheduler[:15],  # IP_VS_SCHEDNAME_MAXLEN, with the zero byte at its end
             flags=flags,
             timeout_s=int(self._given.get("persistent") or DEFAULT_PERSISTENCE_S) if "persistent" in self._given else 0,
-            netmask=whole if self._mask is None else self._mask,
+            netmask=full_mask if self._mask is None else self._mask,
             engine=self._given.get("pe", "")[:16],
         )
 
@@ -272,23 +272,23 @@ class _Parser:
         for name in filter(None, self._flags.split(",")):
             if name not in SCHEDULER_FLAGS:
                 raise Usage(f"invalid scheduler flag `{name}'")
-            only, place = SCHEDULER_FLAGS[name]
-            if only and only != scheduler:
+            only_for, position = SCHEDULER_FLAGS[name]
+            if only_for and only_for != scheduler:
                 raise Usage(f"incompatible scheduler flag `{name}'")
-            flags |= wire.SCHEDULER_FLAGS[place]
+            flags |= wire.SCHEDULER_FLAGS[position]
         return flags
 
     def _destination(self, command: str) -> Destination:
         assert self._identity is not None
         identity, method = self._identity, self._method
-        address, port = self._place
-        changes = command != "delete-server"
-        tunnel = self._tunnel() if changes else (TunnelType.IPIP, 0, 0)
+        address, port = self._real_server
+        adds_or_edits = command != "delete-server"
+        tunnel_type, tunnel_port, tunnel_flags = self._tunnel() if adds_or_edits else (TunnelType.IPIP, 0, 0)
         mixed = (":" in address) != (identity.family == wire.AF_INET6)
-        if mixed and changes and method != Method.TUNNEL:
+        if mixed and adds_or_edits and method != Method.TUNNEL:
             raise Usage("Different address family is allowed only for tunneling servers")
-        if port is None or (changes and not identity.mark and method in (Method.ROUTE, Method.TUNNEL)):
-            port = identity.port  # these methods do not change ports, whatever was asked for
+        if port is None or (adds_or_edits and not identity.mark and method in (Method.ROUTE, Method.TUNNEL)):
+            port = identity.port  # DR and TUN cannot change the port, so a given one is ignored
         return Destination(
             address=address,
             port=port,
@@ -296,9 +296,9 @@ class _Parser:
             weight=self._value("weight", 1),
             upper_threshold=self._value("u-threshold", 0),
             lower_threshold=self._value("l-threshold", 0),
-            tunnel_type=tunnel[0],
-            tunnel_port=tunnel[1],
-            tunnel_flags=tunnel[2],
+            tunnel_type=tunnel_type,
+            tunnel_port=tunnel_port,
+            tunnel_flags=tunnel_flags,
         )
 
     def _tunnel(self) -> tuple[int, int, int]:
@@ -310,19 +310,20 @@ class _Parser:
             return TunnelType.IPIP, 0, 0
         kind = self._given.get("tun-type", "ipip")
         needs_port, checksums = TUNNEL_RULES[kind]
-        last = ""
-        for name in ("tun-port", "tun-nocsum", "tun-csum", "tun-remcsum"):
+        if needs_port and "tun-port" not in given:
+            raise Usage(f"You need to supply the 'tun-port' option for the '{kind}' tunnel type")
+        if not needs_port and "tun-port" in given:
+            raise Usage(f"Illegal 'tun-port' option with the '{kind}' tunnel type")
+        checksum = ""
+        for name in ("tun-nocsum", "tun-csum", "tun-remcsum"):
             if name not in given:
-                if name == "tun-port" and needs_port:
-                    raise Usage(f"You need to supply the '{name}' option for the '{kind}' tunnel type")
                 continue
-            if name not in checksums and not (name == "tun-port" and needs_port):
+            if name not in checksums:
                 raise Usage(f"Illegal '{name}' option with the '{kind}' tunnel type")
-            if name != "tun-port":
-                if last:
-                    raise Usage(f"The option '{name}' conflicts with the '{last}' option in the '{kind}' tunnel type")
-                last = name
-        flags = {"tun-csum": wire.TUNNEL_CHECKSUM, "tun-remcsum": wire.TUNNEL_REMOTE_CHECKSUM}.get(last, 0)
+            if checksum:
+                raise Usage(f"The option '{name}' conflicts with the '{checksum}' option in the '{kind}' tunnel type")
+            checksum = name
+        flags = {"tun-csum": wire.TUNNEL_CHECKSUM, "tun-remcsum": wire.TUNNEL_REMOTE_CHECKSUM}.get(checksum, 0)
         return TunnelType[kind.upper()], self._value("tun-port", 0), flags
 
     def _daemon(self, command: str, state: int) -> Daemon:
@@ -341,6 +342,13 @@ class _Parser:
         return int(self._given.get(name, default))
 
 
+def _recorded_name(option: str) -> str:
+    """Return the name under which an option is recorded. Options that exclude each other share one."""
+    if option.endswith("-service"):
+        return "service-address"
+    return "forwarding-method" if option in METHODS else option
+
+
 def _check_group(value: str) -> None:
     try:
         group = ip_address(value)
@@ -355,8 +363,8 @@ def _no_group(value: str, version: int) -> NoReturn:
 
 
 def _number(text: str, least: int, most: int) -> int | None:
-    """Return a number between two others; ``None`` for everything else."""
-    if not text.isascii() or not text.isdigit() or len(text) > 20:  # int() takes digits of any script, but not thousands
+    """Parse a decimal number from ``least`` to ``most``; ``None`` for anything else."""
+    if not text.isascii() or not text.isdigit() or len(text) > 20:  # int() accepts other scripts, and raises on 4300 digits
         return None
     return int(text) if least <= int(text) <= most else None
 

@@ -1,4 +1,4 @@
-"""How the daemon runs: its processes, scripts around them, pipes for events, and when the file is read again.
+"""The keywords for how the daemon runs: its processes, the scripts at its start and stop, notify FIFOs, and scheduled reloads.
 
 ::
 
@@ -12,7 +12,7 @@
         reload_time_file /etc/relevo/reload-at
     }
 
-keepalived's process for VRRP is the director here, and its checker the balancer.
+The keywords have keepalived's names: ``vrrp_`` configures the director worker, and ``checker_`` the balancer worker.
 """
 
 from __future__ import annotations
@@ -39,10 +39,13 @@ MARKER: Final = "/run/keepalived.reload"
 MAX_TITLE: Final = 15
 """Characters of a process's name (prctl(2), PR_SET_NAME)."""
 _PERMISSIONS: Final = {
-    f"I{what}{who}": bit << shift
-    for who, shift in (("USR", 6), ("GRP", 3), ("OTH", 0))
-    for what, bit in (("R", 4), ("W", 2), ("X", 1))
-} | {f"IRWX{who[0]}": 7 << shift for who, shift in (("USR", 6), ("GRP", 3), ("OTH", 0))}
+    "IRUSR": 0o400, "IWUSR": 0o200, "IXUSR": 0o100, "IRWXU": 0o700,
+    "IRGRP": 0o040, "IWGRP": 0o020, "IXGRP": 0o010, "IRWXG": 0o070,
+    "IROTH": 0o004, "IWOTH": 0o002, "IXOTH": 0o001, "IRWXO": 0o007,
+}  # fmt: skip
+"""The names that ``umask`` accepts: those of inode(7), without ``S_``."""
+
+# -- parsers of arguments --------------------------------------------------------------------------------------------
 
 
 def _cpus(cursor: Cursor) -> tuple[int, ...]:
@@ -53,9 +56,9 @@ def _cpus(cursor: Cursor) -> tuple[int, ...]:
 
 
 def _umask(cursor: Cursor) -> int:
-    """A number as in C (0 begins an octal one), or names such as ``IRGRP | IWOTH``."""
+    """Read a number as in C, where a leading 0 means octal, or names such as ``IRGRP | IWOTH``."""
     if not cursor.more():
-        cursor.word("a mask")
+        cursor.word("a mask")  # raises, with the usual message
     words = [word for word in re.split(r"[|\s]+", " ".join(map(str, cursor.rest()))) if word]
     mask = 0
     for word in words:
@@ -64,7 +67,8 @@ def _umask(cursor: Cursor) -> int:
             continue
         if not re.fullmatch(r"0[xX][0-9a-fA-F]{1,4}|0[0-7]{0,6}|[1-9][0-9]{0,4}", word):
             raise cursor.reject(f"'{word}' is no part of a mask", "write 022, or IWGRP | IWOTH")
-        mask |= int(word, 16) if word[:2].lower() == "0x" else int(word, 8) if word[0] == "0" else int(word)
+        is_octal = word.startswith("0") and word.isdecimal()
+        mask |= int(word, 8 if is_octal else 0)
     if mask > 0o777:
         raise cursor.reject(f"{mask:#o} is out of range", "a mask is at most 0777")
     return mask
@@ -103,8 +107,11 @@ def _fifo(cursor: Cursor) -> NotifyFifo:
     return NotifyFifo(path=path, user=user, group=cursor.word().removeprefix(":") if cursor.more() else "")
 
 
+# -- inside global_defs ----------------------------------------------------------------------------------------------
+
+
 def _worker_rows(prefix: str, what: str) -> tuple[Keyword[Any], ...]:
-    """Return the rows of one worker."""
+    """Return the keywords that both workers have, for the worker named ``what``."""
     return (
         Keyword(f"{prefix}_priority", integer(-20, 19, "a nice value"), f"nice value of the {what} worker"),
         Keyword(f"{prefix}_rlimit_rttime", integer(1, MAX_UINT, "a time", "µs"), f"CPU time of the {what} worker between two waits, with real-time priority"),
@@ -119,8 +126,8 @@ def _worker_rows(prefix: str, what: str) -> tuple[Keyword[Any], ...]:
 
 
 _REALTIME: Final = integer(-(2**31), 2**31 - 1, "a real-time priority", least=1, most=99)
-_ADDS: Final = "the director has real-time priority from its start (vrrp_rt_priority)"
-_NAMES: Final = "the processes have names of their own"
+_ALWAYS_REALTIME: Final = "the director has real-time priority from its start (vrrp_rt_priority)"
+_ALWAYS_NAMED: Final = "the processes have names of their own"
 
 PIPES: Final = {
     field: (
@@ -133,12 +140,12 @@ PIPES: Final = {
         ("services", "lvs_", "the same for virtual and real servers alone"),
     )
 }
-"""The rows of each pipe and of its reader, by the field of ``NotifyFifos``."""
+"""The keywords of each FIFO and of its reading script, by the field of ``NotifyFifos``."""
 
 KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
     Keyword("process_name", Argument(_title, "NAME"), "name of the supervisor in ps and top", target="name", default_text="relevo"),
     Keyword("vrrp_rt_priority", _REALTIME, "real-time priority of the director worker", default_text=f"{DEFAULT_REALTIME_PRIORITY} where the kernel allows it"),
-    unneeded("process_names", flag(), "give processes names", _NAMES),
+    unneeded("process_names", flag(), "give processes names", _ALWAYS_NAMED),
     *_worker_rows("vrrp", "director"),
     *_worker_rows("checker", "balancer"),
     Keyword("checker_rt_priority", _REALTIME, "real-time priority of the balancer worker"),
@@ -146,8 +153,8 @@ KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
         "lvs_process_name", Argument(_title, "NAME"), "old spelling of checker_process_name", alias_of="checker_process_name",
         note="'lvs_process_name' is the old spelling of 'checker_process_name'",
     ),
-    unneeded("max_auto_priority", Argument(_auto_priority, "[N]", "", "-1..99"), "real-time priority when timers are late", _ADDS),
-    unneeded("min_auto_priority_delay", integer(0, 10_000_000, "a delay", "µs"), "lateness that counts", _ADDS),
+    unneeded("max_auto_priority", Argument(_auto_priority, "[N]", "", "-1..99"), "real-time priority when timers are late", _ALWAYS_REALTIME),
+    unneeded("min_auto_priority_delay", integer(0, 10_000_000, "a delay", "µs"), "lateness that counts", _ALWAYS_REALTIME),
     Keyword("umask", Argument(_umask, "N | NAME …", "", "0..0777"), "permissions that new files lack", default_text="what the daemon is started with"),
     Keyword("startup_script", script(), "script run before everything else"),
     Keyword("startup_script_timeout", whole_seconds(1, LONGEST_SCRIPT_S, "a time limit"), "time limit of startup_script", target="startup_script_timeout_s"),
@@ -192,7 +199,7 @@ _WORKER: Final = {
     "no_swap": "no_swap",
     "cpu_affinity": "cpus",
 }
-"""What a worker's keywords end with, and its field of ``ProcessSettings``."""
+"""The field of ``ProcessSettings`` for each keyword of a worker, without its prefix."""
 
 
 def processes(root: Fields, defaults: Fields) -> Processes:
@@ -207,7 +214,7 @@ def _worker(defaults: Fields, prefix: str) -> ProcessSettings:
 
 
 def fifos(defaults: Fields) -> NotifyFifos:
-    """Return the pipes. Two of one path would be one pipe, with events that come twice."""
+    """Return the notify FIFOs. A path that is named twice is refused: its reader would get each event twice."""
     pipes: dict[str, NotifyFifo] = {}
     for field, (fifo, reader) in PIPES.items():
         pipe, script = defaults.given(fifo), defaults.given(reader)

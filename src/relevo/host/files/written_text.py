@@ -1,7 +1,10 @@
-"""Text as people and their editors save it: byte-order marks, UTF-16, line ends of other systems.
+"""Decodes text files as editors save them: with a byte-order mark, in UTF-16 or UTF-32, or with CR or CRLF line ends.
 
-Everything that people write is read here, so that all of it is read alike: ``plain_text`` for what has to be text, ``as_utf_8``
-for what may be any bytes, ``Written`` where the same bytes must come back.
+All files that people write are read through this module, so that they are treated alike:
+
+    plain_text(data)      a file that must be valid text
+    as_utf_8(data)        a file that may be text or binary, such as a key
+    read_written(data)    a file that is written back in the same encoding, as by ``relevo fmt``
 """
 
 from __future__ import annotations
@@ -16,7 +19,7 @@ from relevo.octets import MARK, bytes_of, has_foreign, text_of
 
 _MARKS: Final = (
     (codecs.BOM_UTF8, "utf-8"),
-    (codecs.BOM_UTF32_LE, "utf-32-le"),  # begins as UTF-16 does
+    (codecs.BOM_UTF32_LE, "utf-32-le"),  # before UTF-16, whose mark is a prefix of this one
     (codecs.BOM_UTF32_BE, "utf-32-be"),
     (codecs.BOM_UTF16_LE, "utf-16-le"),
     (codecs.BOM_UTF16_BE, "utf-16-be"),
@@ -27,20 +30,17 @@ _DECODERS: Final = {
     "utf-32-le": codecs.utf_32_le_decode,
     "utf-32-be": codecs.utf_32_be_decode,
 }
-"""By name, Python would look for a module of its library, which a confined process cannot open."""
+"""The decoders as functions: looking one up by name would import a module, which a confined process cannot do."""
 _LOOKED_AT: Final = 200
-"""Bytes from which UTF-16 without a mark is told: every second one is zero in text of the languages that use Latin letters."""
+"""Bytes examined to recognise UTF-16 without a mark: in Latin text every second byte is zero."""
 
 
 class NoText(ValueError):
-    """A file is no text; the message says where."""
+    """A file is not valid text; the message says where."""
 
 
 class Written(msgspec.Struct, frozen=True):
-    """The text of a file, its lines divided by line feeds, and how the file writes it.
-
-    ``marked`` says whether it begins with a byte-order mark, which is no part of ``text``.
-    """
+    """The text of a file, with line feeds and without a byte-order mark, and how the file was encoded."""
 
     text: str
     encoding: str = "utf-8"
@@ -48,13 +48,13 @@ class Written(msgspec.Struct, frozen=True):
     line_end: str = "\n"
 
     def to_bytes(self, text: str) -> bytes:
-        """Return ``text`` as this file is written. Its own text gives its own bytes."""
+        """Encode ``text`` as this file was encoded. For ``self.text`` the result is the original bytes."""
         whole = (MARK if self.marked else "") + (text if self.line_end == "\n" else text.replace("\n", self.line_end))
         return bytes_of(whole) if self.encoding == "utf-8" else whole.encode(self.encoding)
 
 
 def read_written(data: bytes) -> Written:
-    """Return the text of a file; ``NoText`` if it is UTF-16 or UTF-32 and damaged. Bytes that are no UTF-8 are kept."""
+    """Decode a file; ``NoText`` for damaged UTF-16 or UTF-32. Bytes that are invalid in UTF-8 are preserved (``octets``)."""
     encoding, marked = _encoding_of(data)
     if encoding == "utf-8":
         text = text_of(data)
@@ -70,12 +70,12 @@ def read_written(data: bytes) -> Written:
 
 
 def has_mark(data: bytes) -> bool:
-    """Whether a file that begins with ``data`` has a byte-order mark, for programs that cannot read one."""
+    """Whether ``data`` begins with a byte-order mark."""
     return data.startswith(tuple(mark for mark, _ in _MARKS))
 
 
 def plain_text(data: bytes) -> str:
-    """Return the text of a file in which every byte counts; ``NoText`` names the line of one that is no text."""
+    """Decode a file strictly; ``NoText`` names the first line that is not UTF-8."""
     text = read_written(data).text
     if has_foreign(text):
         number = next(number for number, line in enumerate(text.split("\n"), 1) if has_foreign(line))
@@ -84,8 +84,8 @@ def plain_text(data: bytes) -> str:
 
 
 def text_lines(stream: BinaryIO) -> Iterator[str]:
-    """Yield the lines of a stream as they come; one in UTF-16, or with other line ends, is read to its end first."""
-    first = stream.readline()  # in UTF-16 it ends in the middle of a character
+    """Yield the lines of a stream as they arrive. A stream in UTF-16, or with CR, is first read to its end."""
+    first = stream.readline()  # in UTF-16 this may end in the middle of a character
     if b"\0" in first or b"\r" in first or first[:2] in (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE):
         yield from read_written(first + stream.read()).text.split("\n")
     else:
@@ -94,9 +94,9 @@ def text_lines(stream: BinaryIO) -> Iterator[str]:
 
 
 def as_utf_8(data: bytes) -> bytes:
-    """Return what was saved as text in another way, such as a key or a certificate, as plain UTF-8.
+    """Convert a key or certificate that an editor has saved with a mark, or in UTF-16, to plain UTF-8.
 
-    Bytes that only look so are returned as they are: a key may be any bytes, and every node must read the same one.
+    Anything that does not decode to printable ASCII is returned unchanged: a binary key may begin like a mark by chance.
     """
     try:
         written = read_written(data)
@@ -104,11 +104,12 @@ def as_utf_8(data: bytes) -> bytes:
         return data
     if written.encoding == "utf-8" and not written.marked:
         return data
-    return written.text.encode() if written.text.isascii() and "".join(written.text.split()).isprintable() else data
+    is_printable_ascii = written.text.isascii() and "".join(written.text.split()).isprintable()
+    return written.text.encode() if is_printable_ascii else data
 
 
 def _encoding_of(data: bytes) -> tuple[str, bool]:
-    """Return the encoding of a file, and whether a mark says so."""
+    """Return the encoding of a file, and whether it has a byte-order mark."""
     for mark, encoding in _MARKS:
         if data.startswith(mark):
             return encoding, True
@@ -125,8 +126,8 @@ def _encoding_of(data: bytes) -> tuple[str, bool]:
 
 
 def _line_end_of(text: str) -> str:
-    """Return what ends every line, a line feed if that differs."""
-    ends, feeds = text.count("\r"), text.count("\n")
+    """Return the line end that all lines have; a line feed if they are mixed."""
+    returns, feeds = text.count("\r"), text.count("\n")
     if not feeds:
         return "\r"
-    return "\r\n" if ends == feeds == text.count("\r\n") else "\n"
+    return "\r\n" if returns == feeds == text.count("\r\n") else "\n"

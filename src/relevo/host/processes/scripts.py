@@ -1,4 +1,10 @@
-"""What command a declared script is: its program, its user, and why it cannot run or must not."""
+"""Turns a configured script into a command that can be run: finds its program and its user, and applies the security checks.
+
+    command = prepare(script, global_defs)  # HostError if it cannot or must not run
+    await run_command(command.argv, limit_s=…, identity=command.identity)
+
+With ``enable_script_security``, a script that would run as root is refused if any other user could change it.
+"""
 
 from __future__ import annotations
 
@@ -21,9 +27,9 @@ from relevo.octets import bytes_of, text_of
 DEFAULT_PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 """Where programs without a path are looked for if the environment has no PATH."""
 INTERPRETERS: Final = r"env|(ba|da|k|z)?sh|busybox|(python|perl|ruby|php|lua|node|tclsh)[0-9.]*"
-"""Programs whose first argument, if it is a file, is what runs."""
+"""The programs that run the file in their first argument, which the security check must therefore cover too."""
 TO_OPEN: Final = "<"
-"""First character of a script that is a file: it succeeds if the file can be opened (keepalived.conf(5), "script")."""
+"""A script that begins with this is a file name: it succeeds if the file can be opened (keepalived.conf(5), "script")."""
 
 
 class Identity(msgspec.Struct, frozen=True):
@@ -42,9 +48,9 @@ class Command(msgspec.Struct, frozen=True):
 
 
 def prepare(script: Script, defaults: GlobalDefs) -> Command:
-    """Find the program and the user of a script; ``HostError`` says why it cannot run, or must not.
+    """Find the program and the user of a script; ``HostError`` if it cannot or must not run.
 
-    A user of its own comes before ``script_user``, ``script_group`` belongs to ``script_user``.
+    A user on the script's own line overrides both ``script_user`` and its group.
     """
     user = script.user or defaults.script_user
     group = script.group or (defaults.script_group if not script.user else "")
@@ -56,7 +62,7 @@ def prepare(script: Script, defaults: GlobalDefs) -> Command:
     if program.startswith(TO_OPEN):
         return Command(script.argv, identity)
     if "/" not in program:
-        from shutil import which  # it brings three compression libraries with it
+        from shutil import which  # imported late: shutil loads three compression libraries
 
         path = which(program, path=os.environ.get("PATH", DEFAULT_PATH))
         if path is None:
@@ -70,7 +76,7 @@ def prepare(script: Script, defaults: GlobalDefs) -> Command:
 
 
 def problem_of(command: Command) -> str:
-    """Return why a prepared command could not be started now, empty if it could."""
+    """Return why a prepared command could not be started now; empty if it could."""
     program = command.argv[0]
     if program.startswith(TO_OPEN):
         return ""
@@ -81,7 +87,7 @@ def problem_of(command: Command) -> str:
     if not stat.S_ISREG(file.st_mode):
         return f"{program} is not a file"
     identity = command.identity or Identity(os.geteuid(), os.getegid(), tuple(os.getgroups()))
-    # As in the kernel, the first class that the user belongs to decides; root may execute what anybody may (path_resolution(7)).
+    # As in the kernel, the user's first matching class decides; for root any execute bit will do (path_resolution(7)).
     mask = stat.S_IXOTH
     if identity.uid == 0:
         mask = stat.S_IXUSR | stat.S_IXGRP | stat.S_IXOTH
@@ -93,10 +99,9 @@ def problem_of(command: Command) -> str:
 
 
 def find_identity(user: str, group: str = "", *, supplementary: bool = False) -> Identity | None:
-    """Look up the identity of a command: ``user`` with ``group`` or else with the user's own group.
+    """Look up ``user``, by default ``DEFAULT_USER``, with ``group`` or else the user's own; ``KeyError`` if one is unknown.
 
-    With ``supplementary`` it has the other groups of its user too. Without ``user`` it is DEFAULT_USER, where there is one.
-    ``None`` leaves the identity of this process, which only root can change. ``KeyError`` names a user or group that is missing.
+    ``None`` means keeping this process's identity: it is not root, or no user is named and the default one does not exist.
     """
     if os.geteuid() != 0:
         return None
@@ -112,9 +117,9 @@ def find_identity(user: str, group: str = "", *, supplementary: bool = False) ->
 
 
 def interpreted(argv: Sequence[str]) -> list[str]:
-    """Return the file that an interpreter at the beginning of a command line runs: who can write to it, can say what runs."""
+    """Return the script file that an interpreter at the start of a command line runs, if there is one."""
     words = list(argv)
-    while words and re.fullmatch(INTERPRETERS, os.path.basename(words[0])):  # one may run another: env PATH=/bin sh FILE
+    while words and re.fullmatch(INTERPRETERS, os.path.basename(words[0])):  # they may be chained: env PATH=/bin sh FILE
         words = list(itertools.dropwhile(lambda word: word.startswith("-") or "=" in word, words[1:]))
         if words and os.path.isfile(bytes_of(words[0])) and "/" in words[0]:
             return words[:1]
@@ -122,17 +127,17 @@ def interpreted(argv: Sequence[str]) -> list[str]:
 
 
 def insecure(path: str, identity: Identity | None) -> str:
-    """Return why others than root could change a command that runs as root; empty when they cannot, or it runs as another."""
+    """Return how a user other than root could change a program that runs as root; empty if none can, or it is not run as root."""
     if os.geteuid() != 0 or (identity is not None and identity.uid != 0):
         return ""
     part = os.path.realpath(bytes_of(path))
-    while True:  # the file, and then each folder above it: who can write to a folder can put another file in its place
+    while True:  # the file, then each folder above it: write access to a folder allows replacing its entries
         try:
             status = os.stat(part)
         except OSError as error:
             return f"{text_of(part)}: {error.strerror}"
         writable = status.st_mode & stat.S_IWOTH or (status.st_mode & stat.S_IWGRP and status.st_gid != 0)
-        # Below a sticky directory of root's, such as /tmp, others cannot replace a file of root's.
+        # In root's sticky folders, such as /tmp, other users cannot replace root's files.
         sticky = stat.S_ISDIR(status.st_mode) and status.st_mode & stat.S_ISVTX
         if status.st_uid != 0 or (writable and not sticky):
             return f"{text_of(part)} can be written by others than root"

@@ -1,11 +1,12 @@
-"""The effects of one step, in the order of their execution.
+"""Collects the effects of one step of the director, and sorts them into the order in which they must be executed.
 
-The parts of a director say what they want in any order; what must precede what is decided here alone. It is the order of RFC 9568
-§6.4, an advert before addresses, with what those need around it. Log lines and events come last, so that a notify script runs
-after the addresses of the new state are set. A new master is told of in a step of its own::
+The parts of a director add effects in any order; only ``_ORDER`` knows their dependencies. As in RFC 9568 §6.4, the advert comes
+before the addresses. Log lines and events come last, so that a notify script finds the addresses of the new state.
 
-    SendPacket, AddAddress, Log, Confirm ─▶ the driver executes them
-    Confirmed                            ◀─ and has answered for those that failed
+A change to MASTER is reported only when it has really worked, which takes a round trip to the worker::
+
+    SendPacket, AddAddress, Log, Confirm ─▶ the worker executes them
+    Confirmed                            ◀─ after it has reported any failures
     InstanceChanged(MASTER)              ─▶ if the router is still master
 """
 
@@ -41,15 +42,15 @@ from relevo.node.director.effects import (
 Change = InstanceChanged | GroupChanged
 
 _ORDER: Final[tuple[tuple[type[Effect], ...], ...]] = (
-    (Announce,),  # of addresses that an earlier step has set
-    (AddLink, RaiseLink),  # adverts leave by them
-    (),  # sockets and packets: everything that is not named here
-    (TryAddress,),  # a trial must see the addresses as they are
-    (RemoveRoute,),  # before its source address, with which the kernel would remove it without being asked
+    (Announce,),  # for addresses that an earlier step has set
+    (AddLink, RaiseLink),  # adverts leave by these links
+    (),  # sockets and packets: every effect that is not listed here
+    (TryAddress,),  # a trial must see the addresses before they change
+    (RemoveRoute,),  # before its source address, whose removal would take the route along
     (AddAddress, RemoveAddress),
     (AddRoute,),  # after its source address
     (LocalAddresses,),
-    (LowerLink, RemoveLink),  # their addresses are gone
+    (LowerLink, RemoveLink),  # after their addresses are gone
     (*get_args(Said), InstanceChanged, GroupChanged, InstanceNoticed, InstanceContested, SessionChanged, DirectorChanged),
 )
 _PACKETS: Final = _ORDER.index(())
@@ -57,42 +58,58 @@ _RANKS: Final = {kind: rank for rank, kinds in enumerate(_ORDER) for kind in kin
 
 
 class EffectBuffer:
-    """Collects effects, and holds back who is master until it is true: its first advert has left, and its addresses are set."""
+    """The effects of the current step, and the changes to MASTER that wait for their confirmation."""
 
     def __init__(self) -> None:
         self.confirmed = False
-        """Whether everything that was asked for has been done: ``Confirm`` had its answer."""
+        """Set by the director when ``Confirmed`` has arrived."""
         self._effects: list[Effect] = []
-        self._held: dict[tuple[type, str], Change] = {}  # masters that nobody has been told of yet
-        self._told: dict[tuple[type, str], str] = {}  # the last state that was told
+        # Both by the type of the change and the name of the instance or group:
+        self._held: dict[tuple[type, str], Change] = {}
+        self._reported: dict[tuple[type, str], str] = {}  # the last state reported
 
     def add(self, effects: Iterable[Effect]) -> None:
-        """Add what a part of the director wants done."""
+        """Add the effects of a part of the director."""
         self._effects += effects
 
     def flush(self, is_master: Callable[[Change], bool]) -> list[Effect]:
-        """Remove and return all effects in order. ``is_master`` says whether a master that was held back still is one."""
-        masters = self._confirm(is_master) if self.confirmed else []
+        """Remove and return all effects in order. ``is_master`` tells whether a held change to MASTER still stands."""
+        new_masters = self._release(is_master) if self.confirmed else []
         self.confirmed = False
-        asked, self._effects = self._effects, []
-        effects = [e for e in asked if not isinstance(e, Confirm) and (not isinstance(e, Change) or self._is_told(e))]
-        effects.sort(key=lambda effect: _RANKS.get(type(effect), _PACKETS))  # stable: within a kind, as the parts said it
-        confirms = any(isinstance(e, Confirm) or (isinstance(e, Change) and e.state == State.MASTER) for e in asked)
-        return [*effects, *masters, *([Confirm()] if confirms else [])]
+        added, self._effects = self._effects, []
+        effects: list[Effect] = []
+        needs_confirmation = False
+        for effect in added:
+            if isinstance(effect, Confirm):
+                needs_confirmation = True
+            elif not isinstance(effect, Change):
+                effects.append(effect)
+            elif effect.state == State.MASTER:
+                self._hold(effect)
+                needs_confirmation = True
+            elif self._is_new(effect):
+                effects.append(effect)
+        effects.sort(key=lambda effect: _RANKS.get(type(effect), _PACKETS))  # stable: equal ranks keep their order
+        effects += new_masters
+        if needs_confirmation:
+            effects.append(Confirm())
+        return effects
 
-    def _confirm(self, is_master: Callable[[Change], bool]) -> list[Change]:
-        """Return the changes to master that have become true."""
+    def _hold(self, change: Change) -> None:
+        key = (type(change), change.name)
+        self._held.pop(key, None)  # so that it moves to the end
+        self._held[key] = change
+
+    def _release(self, is_master: Callable[[Change], bool]) -> list[Change]:
+        """Return the held changes whose routers are still master, and drop the others."""
         masters = [change for change in self._held.values() if is_master(change)]
-        self._told.update({(type(change), change.name): change.state for change in masters})
+        self._reported.update({(type(change), change.name): change.state for change in masters})
         self._held.clear()
         return masters
 
-    def _is_told(self, change: Change) -> bool:
-        """Whether to tell of a change now. One that follows a mastery that never came true may be none."""
+    def _is_new(self, change: Change) -> bool:
+        """Whether a state differs from the last one reported. After a takeover that failed unreported, it may not."""
         key = (type(change), change.name)
         self._held.pop(key, None)
-        if change.state == State.MASTER:
-            self._held[key] = change
-            return False
-        known, self._told[key] = self._told.get(key), change.state
-        return known != change.state
+        previous, self._reported[key] = self._reported.get(key), change.state
+        return previous != change.state

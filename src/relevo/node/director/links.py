@@ -1,11 +1,11 @@
-"""The macvlans and ipvlans of instances: which of them exist, and which are up.
+"""Creates, raises, lowers and removes the macvlans and ipvlans of VRRP instances (``use_vmac``, ``use_ipvlan``).
 
-A link exists as long as its instance, and is up only while the instance has its addresses. Nothing then leaves a backup with the
-hardware address of the virtual router, which would make switches send it the master's packets: not even the membership reports
-that the kernel sends by itself, which keepalived keeps back by nftables.
+A link exists as long as its instance does, but is up only while the instance holds its addresses. So a backup never sends a frame
+with the virtual MAC address, which would make switches send it the master's packets. That includes the kernel's own multicast
+reports, which keepalived suppresses with nftables.
 
-Adverts come in by the interface itself, also those of another master, which have the hardware address of our own macvlan: in mode
-VEPA, as here, they do; a private macvlan, as keepalived's, gets them in place of its interface.
+Adverts are received on the base interface, even those of another master, whose source is the MAC address of our own macvlan. This
+needs the mode VEPA. A private macvlan, which keepalived uses, would divert them from its base.
 """
 
 from __future__ import annotations
@@ -28,36 +28,36 @@ _KINDS: Final = frozenset(LinkKind)
 
 
 class Links:
-    """``made`` are the names of the links that this node has made or taken over."""
+    """Reconciles the virtual links with the instances."""
 
     def __init__(self) -> None:
-        self.made: set[str] = set()
+        self.made: set[str] = set()  # the links that this node has created or adopted
         self.refused: Refusals[str] = Refusals()
-        self._not_raised: set[str] = set()  # those that the kernel refuses to set up
-        self._asked: set[str] = set()  # those with an order to the kernel whose outcome has not been seen yet
+        self._not_raised: set[str] = set()  # the links that the kernel has refused to set up
+        self._pending: set[str] = set()  # the links with an operation whose result has not been observed yet
 
     def observe(self) -> None:
-        """Take note that the network has changed: what was refused is tried again, and what was asked for may be there."""
-        self._asked.clear()
+        """The network has been read again: pending operations have their results, and refused ones may be retried."""
+        self._pending.clear()
         self.refused.retry()
 
     def refuse(self, refusal: LinkFailed, now: float) -> None:
         """Record that the kernel refused an operation, for a retry."""
-        self._asked.discard(refusal.name)
+        self._pending.discard(refusal.name)
         if refusal.raising:
             self._not_raised.add(refusal.name)
         self.refused.add(refusal.name, refusal.reason, now)
 
     def operations(self, world: World, wanted: Mapping[str, tuple[VirtualLink, bool]]) -> list[Operation]:
-        """Return the operations from the observed to the ``wanted`` links, by name, each with whether it is to be up."""
+        """Return the operations that lead to the ``wanted`` links: by name, each with whether it must be up."""
         operations: list[Operation] = []
         for name, (link, up) in wanted.items():
-            if name not in self._asked and name not in self.refused:
+            if name not in self._pending and name not in self.refused:
                 operations += self._match(link, world.links.get(name), world.links.get(link.base), up=up)
                 self.made.add(name)
         for name in sorted(self.made - wanted.keys()):
             present = world.links.get(name)
-            if present is not None and present.kind in _KINDS:  # else somebody has given its name to another interface
+            if present is not None and present.kind in _KINDS:  # otherwise a foreign interface has taken its name
                 operations.append(RemoveLink(name, present.index))
             self.made.discard(name)
             self._forget(name)
@@ -71,27 +71,32 @@ class Links:
     def _match(self, link: VirtualLink, present: Link | None, base: Link | None, *, up: bool) -> list[Operation]:
         """Return the operation that a link needs, if any."""
         name = link.name
+        operation: Operation
         if present is None:
-            operations: list[Operation] = [] if base is None else [AddLink(link, base.index)]
+            if base is None:
+                return []
+            operation = AddLink(link, base.index)
         elif present.kind not in _KINDS:
-            return []  # it is not ours: the instance has a fault
-        elif base is None or not is_same(link, present, base):  # its interface was renamed, or the file names another one
-            operations = [RemoveLink(name, present.index)]
-        elif present.raised or name not in self._not_raised:
-            self._forget(name)
-            return [] if present.raised is up else [(RaiseLink if up else LowerLink)(name, present.index)]
+            return []  # a foreign interface has this name: ``faults`` reports it
+        elif base is None or not is_same(link, present, base):  # its base was renamed, or the configuration has changed
+            operation = RemoveLink(name, present.index)
+        elif not present.raised and name in self._not_raised:
+            operation = RaiseLink(name, present.index)  # a trial: the instance must not become master only to fail again
         else:
-            operations = [RaiseLink(name, present.index)]  # try it now: the instance must not become master only to fail again
-        self._asked.update(name for _ in operations)
-        return operations
+            self._forget(name)
+            if present.raised is up:
+                return []
+            return [RaiseLink(name, present.index) if up else LowerLink(name, present.index)]
+        self._pending.add(name)
+        return [operation]
 
     def faults(self, instance: VrrpInstance, world: World) -> list[Fault]:
-        """Return why an instance cannot have its links. One that is being made is no fault yet."""
+        """Return the faults of an instance's links. A link that is still being created is no fault."""
         faults = []
         for link in instance.virtual_links:
             present, base = world.links.get(link.name), world.links.get(link.base)
             if base is None:
-                continue  # the missing interface is a fault itself
+                continue  # the missing base is reported as a fault of its own
             if link.name in self.refused.reasons:
                 faults.append(Fault(FaultKind.LINK, self.refused.reasons[link.name]))
             elif present is not None and not is_same(link, present, base) and present.kind not in _KINDS:
@@ -101,11 +106,12 @@ class Links:
 
 
 def is_same(link: VirtualLink, present: Link, base: Link) -> bool:
-    """Whether an interface is the link that an instance wants."""
+    """Whether an existing interface has the kind, base, mode and MAC address of a configured link."""
     address = bytes.fromhex(link.hardware_address.replace(":", ""))
     mode = rtnetlink.MACVLAN_VEPA if link.kind is LinkKind.MACVLAN else 0
-    standing = (link.kind, base.index, mode)
-    return (present.kind, present.base, present.mode) == standing and (not address or present.hardware_address == address)
+    if address and present.hardware_address != address:  # an ipvlan has none of its own
+        return False
+    return (present.kind, present.base, present.mode) == (link.kind, base.index, mode)
 
 
 def wanted_links(instances: Iterable[tuple[VrrpInstance, bool]]) -> dict[str, tuple[VirtualLink, bool]]:
@@ -114,7 +120,7 @@ def wanted_links(instances: Iterable[tuple[VrrpInstance, bool]]) -> dict[str, tu
 
 
 def expected_after(world: World, operation: Operation) -> World:
-    """Return the assumed state after an operation, until the next observation. A new link is unknown until it is seen."""
+    """Return the network as it will be if the operation succeeds. A new link is left out: its index is not known yet."""
     match operation:
         case RaiseLink(name=name) | LowerLink(name=name):
             raised, present = isinstance(operation, RaiseLink), world.links[name]

@@ -1,7 +1,8 @@
-"""Unicast peers that take no adverts. A master hears no backups, but the network says when nobody is there to take over.
+"""Notices unicast peers that receive no adverts, and so could not take over.
 
-A host without a program for VRRP answers adverts with an error (RFC 1122 §3.2.2.1, RFC 4443 §3.4), and one that is gone answers
-no ARP, whatever runs there otherwise. A firewall may drop such errors: their absence proves nothing.
+A backup sends nothing, so a master can learn of its absence only from the network. A host without a VRRP daemon answers adverts
+with an ICMP error (RFC 1122 §3.2.2.1, RFC 4443 §3.4), and a host that is gone does not answer ARP. A firewall may drop such
+errors, so their absence proves nothing.
 """
 
 from __future__ import annotations
@@ -18,27 +19,25 @@ from relevo.node.director.effects import DirectorChanged, ProbePeer
 from relevo.node.director.observation import PeersMissed
 
 PATIENCE_S: Final = 5.0
-"""Seconds that errors go on before a peer is told to be missing: a program that is started again takes less."""
+"""Seconds for which errors must continue before a peer is reported: a restart of its daemon takes less."""
 QUIET_S: Final = 10.0
-"""Seconds without an error after which a peer counts as present, if adverts are sent to it: errors of ARP come each 4 s."""
+"""Seconds of adverts without an error after which a peer counts as back. ARP failures come every 4 s."""
 PROBE_S: Final = 10.0
-"""Seconds between two looks at whether the hosts are there: by itself the kernel believes in one for 45."""
+"""Seconds between two probes of each peer: by itself the kernel trusts a neighbour entry for 45."""
 
 
 class Missing(msgspec.Struct):
-    """A peer that takes no adverts, and why."""
+    """A peer for which adverts cause errors, from ``since`` until ``last_at``."""
 
     reason: Reason
     since: float
     last_at: float
     told: bool = False
+    """Whether it has been reported as missing."""
 
 
 class Peers:
-    """The errors of unicast peers. Those that say hello (``directors``) are known better by that.
-
-    ``advertised_to`` returns who gets adverts at present, each with the index of his link.
-    """
+    """The errors of unicast peers. ``advertised_to`` returns the peers that get adverts now, with the index of their link."""
 
     INPUTS: ClassVar[tuple[type, ...]] = (PeersMissed,)
 
@@ -46,28 +45,28 @@ class Peers:
         self._advertised_to = advertised_to
         self._errors: dict[str, Missing] = {}
         self._quiet_s = QUIET_S
-        self._known: frozenset[str] = frozenset()
+        self._directors: frozenset[str] = frozenset()  # these send hellos, which tell more than errors do
         self._probe_at: float | None = None
 
     @property
     def missing(self) -> dict[str, Missing]:
-        """Those that have been missing for long enough."""
+        """The peers that have been reported as missing."""
         return {address: peer for address, peer in self._errors.items() if peer.told}
 
     def configure(self, configuration: Configuration, now: float) -> None:
         """Use this configuration."""
         unicast = any(instance.unicast_peers for instance in configuration.vrrp_instances)
         self._probe_at = (self._probe_at or now) if unicast else None
-        self._known = frozenset(configuration.directors.addresses)
+        self._directors = frozenset(configuration.directors.addresses)
         intervals = (instance.advert_interval_s for instance in configuration.vrrp_instances)
-        self._quiet_s = max(QUIET_S, 3 * max(intervals, default=0.0))  # without an advert there is no error either
+        self._quiet_s = max(QUIET_S, 3 * max(intervals, default=0.0))  # errors come no more often than adverts
 
     def receive(self, missed: PeersMissed, now: float) -> list[DirectorChanged | ProbePeer]:
-        """Take it that adverts did not reach these peers."""
+        """Record the errors of adverts; report each peer whose errors have lasted for ``PATIENCE_S``."""
         return [effect for address, reason in missed.reasons.items() for effect in self._fail(address, reason, now)]
 
     def _fail(self, address: str, reason: Reason, now: float) -> list[DirectorChanged | ProbePeer]:
-        if address in self._known:
+        if address in self._directors:
             return []
         peer = self._errors.setdefault(address, Missing(reason, now, now))
         peer.reason, peer.last_at = reason, now
@@ -81,9 +80,9 @@ class Peers:
         return earliest((self._probe_at, *(peer.last_at + self._quiet_s for peer in self._errors.values())))
 
     def expire(self, now: float) -> list[DirectorChanged | ProbePeer]:
-        """Look at who gets adverts at present, and forget errors that are over.
+        """Probe the peers, and forget errors that have ended.
 
-        Of those that get none nothing is known: they are not told to be back.
+        A peer is reported as back only if it still gets adverts: otherwise the lack of errors means nothing.
         """
         if (due := self.deadline()) is None or due > now:
             return []
@@ -92,8 +91,8 @@ class Peers:
         if self._probe_at is not None and self._probe_at <= now:
             self._probe_at = now + PROBE_S
             probes = [ProbePeer(address, link) for address, link in advertised_to.items() if address not in self._errors]
-        over = {address: peer for address, peer in self._errors.items() if peer.last_at + self._quiet_s <= now}
-        for address in over:
+        ended = {address: peer for address, peer in self._errors.items() if peer.last_at + self._quiet_s <= now}
+        for address in ended:
             del self._errors[address]
-        back = (address for address, peer in over.items() if peer.told and address in advertised_to)
-        return [*probes, *(DirectorChanged(address, "", heard=True) for address in back)]
+        returned = (address for address, peer in ended.items() if peer.told and address in advertised_to)
+        return [*probes, *(DirectorChanged(address, "", heard=True) for address in returned)]

@@ -1,10 +1,11 @@
-"""One virtual router of a node: its machine, and what can be in its way: interfaces, addresses, its socket, its packets.
+"""One virtual router of a node: its VRRP state machine, its socket, and the faults that keep it from being master.
 
-::
+``standing`` collects the faults: missing or dead interfaces, trackers, no source address, and three kinds of failed operations,
+each of which is retried::
 
-    PortFailed        ─▶ ``port``      a fault; another try after 1, 2, 4 … 60 s
-    SendFailed        ─▶ ``sending``   a fault after three adverts that reached nobody; the tries are adverts of priority 0
-    a refused address ─▶ ``placing``   a fault, unless no other node can have the address either
+    the socket cannot be opened      ``port``      a fault at once; retried after 1, 2, 4 … 60 s
+    adverts cannot be sent           ``sending``   a fault after three in a row; retried with an advert of priority 0
+    the kernel refuses an address    ``placing``   a fault, unless no other node can take the address either
 """
 
 from __future__ import annotations
@@ -32,13 +33,13 @@ from relevo.node.director.sources import Sources
 from relevo.wire.vrrp import AdvertRefusal
 
 MAX_FAILED_ADVERTS: Final = 3
-"""Adverts in a row that may fail to be sent: backups take over after three intervals."""
+"""Adverts in a row that may fail before sending counts as a fault: backups take over after three intervals."""
 RETRY_S: Final = (1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 60.0)
-"""Pauses in seconds before a failed socket or destination is retried, unless the network changes before."""
+"""The back-off of a failed socket or destination, in seconds. A change of the network cuts it short."""
 
 
 class Backoff:
-    """Retries of an operation that failed: the fault, and the time of the next try."""
+    """The state of a failing operation: its fault, and the time of the next attempt."""
 
     def __init__(self, kind: FaultKind) -> None:
         self.kind = kind
@@ -53,7 +54,7 @@ class Backoff:
         self.tries += 1
 
     def suspend(self) -> None:
-        """Clear the fault for a new try, and keep the number of failures."""
+        """Clear the fault, but keep the number of failures: the next failure continues the back-off."""
         self.fault, self.retry_at = None, None
 
     def end(self) -> None:
@@ -63,7 +64,7 @@ class Backoff:
 
 
 class Dropped(msgspec.Struct, frozen=True):
-    """The last advert that was not admitted."""
+    """The last advert that was refused, for the status."""
 
     source: str
     reason: str
@@ -71,36 +72,32 @@ class Dropped(msgspec.Struct, frozen=True):
 
 
 class Router:
-    """The declaration ``instance``, its machine, the retries of its socket, and those of sending.
-
-    ``awaited`` names the tracker for whose first value the start waits. ``utc`` returns the seconds since 1970.
-    """
+    """One ``vrrp_instance`` at run time. ``utc`` returns Unix seconds."""
 
     def __init__(self, instance: VrrpInstance, *, grouped: bool, utc: Callable[[], float]) -> None:
         self.instance = instance
         self.machine = VrrpMachine(instance, "", grouped=grouped)
-        self.spec: PortSpec | None = None
-        self.opened = False
-        self.awaited = ""
+        self.spec: PortSpec | None = None  # the socket that was requested
+        self.opened = False  # whether the worker has confirmed it
+        self.awaited = ""  # the tracker for whose first value the start waits
         self.port = Backoff(FaultKind.SOCKET)
         self.sending = Backoff(FaultKind.SENDING)
         self.adverts = Adverts(self.machine, utc)
         self._failed_adverts = 0
-        self.send_errors: dict[str, str] = {}
+        self.send_errors: dict[str, str] = {}  # of the last advert, by destination
         self.dropped: Dropped | None = None
         self.placing = Placing()
-        self.probes = False
-        """Whether an advert is on its way that shows whether sending works again."""
+        self.probes = False  # a trial advert is under way, to see whether sending works again
 
     @property
     def is_deaf(self) -> bool:
-        """Whether adverts of others change nothing: an owner may ignore them (keepalived.conf(5), "owner_ignore_adverts")."""
+        """Whether this address owner ignores the adverts of other routers (keepalived.conf(5), "owner_ignore_adverts")."""
         return self.instance.owner_ignore_adverts and self.instance.priority == PRIORITY_OWNER
 
     # -- faults and socket --------------------------------------------------------------------------------------
 
     def standing(self, world: World, virtual: frozenset[str], sources: Sources, links: Links) -> Standing:
-        """Return faults and effective priority. ``virtual`` are all virtual addresses: none is an interface's own."""
+        """Return the faults and the effective priority. ``virtual`` are the node's virtual addresses, which are no sources."""
         instance = self.instance
         tracked = evaluate(instance.priority, instance.tracked, sources.observed(world))
         faults = [*self._interface_faults(world), *links.faults(instance, world), *tracked.faults]
@@ -110,18 +107,20 @@ class Router:
             faults.append(Fault(FaultKind.NO_PEER))
         if instance.auth_hmac is not None and not instance.auth_hmac.secret(instance.auth_hmac.active_key):
             faults.append(Fault(FaultKind.NO_KEY, str(instance.auth_hmac.active_key)))
-        faults += [trouble.fault for trouble in (self.port, self.sending, self.placing) if trouble.fault is not None]
+        faults += [operation.fault for operation in (self.port, self.sending, self.placing) if operation.fault is not None]
         return Standing(tuple(dict.fromkeys(faults)), self.placing.priority(tracked.priority))
 
     def _interface_faults(self, world: World) -> list[Fault]:
         instance = self.instance
-        own = instance.interface
-        # A macvlan is down while its router is backup. What matters is the interface that it is on.
+        primary = instance.interface
+        # A macvlan is down while its router is backup, so its base interface is checked instead.
         bases = {link.name: link.base for link in instance.virtual_links}
-        required = [bases.get(a.device, a.device) or own for a in virtual_addresses(instance) if a.tracked]
+        required = [
+            bases.get(address.device, address.device) or primary for address in virtual_addresses(instance) if address.tracked
+        ]
         if not instance.transport.udp_port or instance.track_primary:
-            required.append(own)
-        tolerated = () if instance.track_primary else (own,)
+            required.append(primary)
+        tolerated = () if instance.track_primary else (primary,)
         faults: list[Fault] = []
         for name in dict.fromkeys(filter(None, required)):
             if name not in world.links:
@@ -146,14 +145,14 @@ class Router:
         link = world.links.get(instance.interface)
         if link is None:
             return ""
-        others = frozenset() if instance.priority == PRIORITY_OWNER else virtual  # an owner's address is virtual, and its own
-        on_link = [a for a in world.usable(link.index) if (":" in a) is instance.is_ipv6 and a not in others]
-        if instance.is_ipv6:
-            on_link = [*filter(self._reaches_peers, on_link), *filter(is_link_local, on_link)]
-        return next(iter(on_link), "")
+        excluded = frozenset() if instance.priority == PRIORITY_OWNER else virtual  # an owner's virtual address is its own
+        candidates = [ip for ip in world.usable(link.index) if (":" in ip) is instance.is_ipv6 and ip not in excluded]
+        if instance.is_ipv6:  # multicast adverts must have a link-local source (RFC 9568 §5.1.2.1)
+            candidates = [*filter(self._reaches_peers, candidates), *filter(is_link_local, candidates)]
+        return candidates[0] if candidates else ""
 
     def _reaches_peers(self, source: str) -> bool:
-        """Whether an IPv6 address is of the peers' kind. Multicast adverts have link-local sources (RFC 9568 §5.1.2.1)."""
+        """Whether an IPv6 source suits the unicast peers: link-local if all of them are, otherwise global."""
         peers = self.instance.unicast_peers
         return bool(peers) and is_link_local(source) is all(map(is_link_local, peers))
 
@@ -172,13 +171,13 @@ class Router:
             return PortSpec(source, link, ttl=instance.unicast_ttl, ah=instance.has_ah)
         sender = world.links.get(instance.advert_link) if instance.advert_link else link
         if sender is None:
-            return None  # it is being made
-        # The macvlan goes up with each takeover, which is no reason for another socket.
+            return None  # the macvlan is still being created
+        # The macvlan goes up and down with each takeover. Leave that out of the spec, or the socket would be reopened.
         sender = None if sender is link else replace(sender, up=True, raised=True)
         return PortSpec(source, link, instance.multicast_group, ah=instance.has_ah, sender=sender)
 
     def match_port(self, wanted: PortSpec | None) -> list[Effect]:
-        """Return the effects that close the present socket and open the ``wanted`` one, as far as they differ."""
+        """Return the effects that replace the present socket by the ``wanted`` one; none if they are the same."""
         if wanted == self.spec:
             return []
         name = self.instance.name
@@ -192,13 +191,13 @@ class Router:
         return effects
 
     def deadline(self) -> float | None:
-        """Return when the machine has a timer due, or a retry."""
+        """Return when the machine's next timer or the next retry is due."""
         return earliest((self.machine.deadline(), self.port.retry_at, self.sending.retry_at, self.placing.deadline()))
 
     def retry(self, now: float) -> bool:
-        """Retry a failed socket or destination when its pause is over; return whether there was one.
+        """Start the retries that are due; return whether the socket or the addresses must be tried again.
 
-        ``probes`` says that an advert must show whether sending works again: the fault stays until then.
+        For sending it only sets ``probes``: the fault stays until a trial advert has gone out.
         """
         retried = self.placing.expire(now)
         if self.port.retry_at is not None and self.port.retry_at <= now:
@@ -208,7 +207,7 @@ class Router:
         return retried
 
     def confirm(self) -> None:
-        """Take it that what was sent has left, unless it failed before."""
+        """Record that the trials have succeeded: the worker has executed them, and reported no failure."""
         self.placing.confirm()
         if self.probes:
             self.probes = False
@@ -228,7 +227,7 @@ class Router:
         """Return the packets of one advert, one for each destination."""
         if not self.opened:
             return []
-        if self.send_errors.keys() < set(self.adverts.destinations):  # the last advert has reached somebody
+        if self._reached_any():
             self._failed_adverts = 0
             if self.sending.fault is None:
                 self.sending.tries = 0
@@ -239,21 +238,27 @@ class Router:
         ]
 
     def failed(self, destination: str, reason: str, now: float) -> bool:
-        """Record a packet that could not be sent; return whether sending becomes a fault by it."""
+        """Record a packet that could not be sent; return whether that causes a fault."""
         if not self.instance.track_primary:  # dont_track_primary: failures on the interface do not count
             return False
         self.send_errors[destination] = reason
-        if self.send_errors.keys() < set(self.adverts.destinations):  # somebody may hear it, and stays backup
+        if self._reached_any():  # that peer stays backup, so this router must stay master
             return False
         if self.probes:
             self.probes = False
             self.sending.begin(reason, now)
             return True
         self._failed_adverts += 1
-        if self.sending.fault is not None or (not self.sending.tries and self._failed_adverts < MAX_FAILED_ADVERTS):
+        if self.sending.fault is not None:
+            return False
+        if not self.sending.tries and self._failed_adverts < MAX_FAILED_ADVERTS:  # after a recent fault, one failure is enough
             return False
         self.sending.begin(reason, now)
         return True
+
+    def _reached_any(self) -> bool:
+        """Whether the last advert has gone out to at least one destination."""
+        return self.send_errors.keys() < set(self.adverts.destinations)
 
     def refuse(self, refusal: AdvertRefusal, source: str, now: float) -> bool:
         """Count a refused packet; return whether it is the first with this reason."""
@@ -265,7 +270,7 @@ class Router:
 
 
 def identity_change(former: VrrpInstance, new: VrrpInstance) -> Reason | None:
-    """Return which change makes a declaration another virtual router, ``None`` if it stays the same one."""
+    """Return the change by which peers would see a different virtual router; ``None`` if there is none."""
     for name in ("virtual_router_id", "interface", "version", "transport"):
         if getattr(former, name) != getattr(new, name):
             return Reason(Why.RECONFIGURED, (name,))
@@ -280,7 +285,7 @@ def tracked_interfaces(instance: VrrpInstance) -> frozenset[str]:
 
 
 def interfaces_of_instance(instance: VrrpInstance) -> frozenset[str]:
-    """Return the names of the interfaces of an instance: its own, those of its addresses, and those that it tracks."""
+    """Return every interface that an instance uses or tracks."""
     names = set(tracked_interfaces(instance))
     names.update(address.device for address in virtual_addresses(instance))
     names.update(name for link in instance.virtual_links for name in (link.name, link.base))
@@ -301,9 +306,9 @@ def has_routes(configuration: Configuration) -> bool:
 
 
 def links_to_observe(configuration: Configuration, known: World) -> dict[str, bool]:
-    """Return the names of the interfaces that a driver must observe, each with whether it is a macvlan or ipvlan of ours.
+    """Return the interfaces that the worker must observe, each with whether it is one of our macvlans or ipvlans.
 
-    Of the ``known`` ones the latter count too: a reload removes those that its file no longer has.
+    Those that are ``known`` stay in the result, so that a reload can remove the ones that the configuration no longer has.
     """
     ours = virtual_links_of(configuration) | {name for name, link in known.links.items() if link.kind}
     instances = (static_network(configuration), *configuration.vrrp_instances)

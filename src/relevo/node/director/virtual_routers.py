@@ -1,9 +1,9 @@
-"""The virtual routers and sync groups of a node: which there are, what they are told, and what their machines want done.
+"""All virtual routers and sync groups of a node: gives inputs to their state machines, and turns the results into effects.
 
-A router never acts alone: its transition is reported to its sync group, whose orders may make other members change state within
-the same step. Whatever follows from one input is therefore done when ``feed`` returns::
+A router's transition is reported to its sync group, whose orders may change the state of other members in the same step. So
+everything that follows from one input has happened when ``feed`` returns::
 
-    feed(outside, an advert of a higher master)
+    feed(outside, an advert of a higher priority)
         outside: MASTER → BACKUP
         its group: MASTER → BACKUP, and orders the others to follow
             feed(inside, Order(BACKUP))
@@ -48,10 +48,9 @@ from relevo.wire.vrrp import PRIORITY_STOP
 
 
 class VirtualRouters:
-    """Feeds the machines, and carries their effects on.
+    """The part of the director that owns the VRRP machines.
 
-    ``resume`` names the instances that were master in a worker that died, ``handed_over`` those that must not take over by
-    priority.
+    After a crash of the worker, ``resume`` names the instances that were master, and ``handed_over`` those that must not preempt.
     """
 
     INPUTS: ClassVar[tuple[type, ...]] = (
@@ -77,26 +76,26 @@ class VirtualRouters:
     ) -> None:
         self.groups = Groups()
         self.by_number: dict[int, tuple[str, ...]] = {}
-        """The names of the routers of each VRID: an advert has the number alone."""
+        """The names of the routers for each virtual router id, by which an advert finds them."""
         self.hold_until = 0.0
-        """No router takes over before."""
+        """No router becomes master before this time."""
         self._situation = situation
         self._announcements = announcements
         self.resume = resume
-        """Those that were master in a worker that died, until they have started again."""
+        """The instances that were master before a crash, and have not started again yet."""
         self._handed_over = handed_over
         self._plane_ready = plane_ready
         self._synced = synced
         self._utc = utc
         self._schedule = Schedule()
-        self._trying: set[str] = set()  # those that try whether their fault is over
+        self._on_trial: set[str] = set()  # the routers that have retried a failed operation, and wait for ``confirm``
 
     def has_addresses(self, router: Router) -> bool:
-        """Whether the virtual addresses belong here now. A master that resumes keeps them while its socket is being opened."""
+        """Whether a router must hold its addresses now. A resuming master keeps them while its socket is being opened."""
         return router.machine.has_addresses or router.instance.name in self.resume
 
     def is_master(self, change: InstanceChanged | GroupChanged) -> bool:
-        """Whether the router or group that a change is about is master at present."""
+        """Whether the router or group of a change is master now."""
         if isinstance(change, GroupChanged):
             group = self.groups.machines.get(change.name)
             return group is not None and group.state is State.MASTER
@@ -104,50 +103,53 @@ class VirtualRouters:
         return router is not None and router.machine.state is State.MASTER
 
     def advertised_to(self) -> dict[str, int]:
-        """Return the unicast peers that get adverts of this node at present, each with the index of the link."""
-        masters = (router for router in self._situation.routers.values() if router.machine.state is State.MASTER)
-        links = ((master.instance.unicast_peers, master.spec.link) for master in masters if master.spec is not None)
-        return {address: link.index for peers, link in links if link is not None for address in peers}
+        """Return the unicast peers to which this node sends adverts now, each with the index of the link."""
+        peers: dict[str, int] = {}
+        for router in self._situation.routers.values():
+            if router.machine.state is State.MASTER and router.spec is not None and router.spec.link is not None:
+                peers |= dict.fromkeys(router.instance.unicast_peers, router.spec.link.index)
+        return peers
 
     # -- inputs ------------------------------------------------------------------------------------------------
 
     def receive(self, observed: observation.Input, now: float) -> list[Effect]:
-        """Process an answer of a socket, a request, or what a tracker, the plane or the synchronisation says."""
+        """Process the result of a socket operation, a hand-over, or news of a tracker, the plane or the synchronisation."""
         match observed:
             case observation.Observation():
                 self._situation.sources.take(observed)
                 return []
             case observation.PlaneReady(ready=ready):
                 self._plane_ready = ready
-                return self._tell_all(vrrp.SetPlaneReady(ready), now)
+                return self._feed_all(vrrp.SetPlaneReady(ready), now)
             case observation.Synced(synced=synced):
                 self._synced = synced
-                return self._tell_all(vrrp.SetSynced(synced), now)
+                return self._feed_all(vrrp.SetSynced(synced), now)
             case observation.HandOverRequested():
                 return self._hand_over(observed, now)
             case observation.PortOpened(router=name) | observation.PortFailed(router=name) | observation.SendFailed(router=name):
                 router = self._situation.routers.get(name)  # a reload may have removed it meanwhile
-                return [] if router is None else self._take_answer(router, observed, now)
+                return [] if router is None else self._socket_result(router, observed, now)
         raise AssertionError(observed)
 
-    def _tell_all(self, event: vrrp.Input, now: float) -> list[Effect]:
+    def _feed_all(self, event: vrrp.Input, now: float) -> list[Effect]:
         return [effect for router in self._situation.routers.values() for effect in self.feed(router, event, now)]
 
-    def _take_answer(
+    def _socket_result(
         self, router: Router, answer: observation.PortOpened | observation.PortFailed | observation.SendFailed, now: float
     ) -> list[Effect]:
         effects: list[Effect] = []
         match answer:
             case observation.PortOpened():
-                router.opened = router.spec is not None  # an answer to a socket that has been closed since changes nothing
+                router.opened = router.spec is not None  # the socket may have been closed again meanwhile
                 router.port.end()
             case observation.PortFailed(reason=reason, hint=hint):
                 router.spec, router.opened = None, False
                 router.port.begin(f"{reason} ({hint})" if hint else reason, now)
             case observation.SendFailed(destination=destination, reason=reason):
                 router.failed(destination, reason, now)
-                # One peer of several, or dont_track_primary, makes no FAULT: then nothing else says it.
-                why, lasts_s = f"cannot send adverts to {destination}: {reason}", 3 + 3 * router.instance.advert_interval_s
+                # Reported as a condition, because a failure to one of several peers, or with dont_track_primary, is no FAULT.
+                why = f"cannot send adverts to {destination}: {reason}"
+                lasts_s = 3 + 3 * router.instance.advert_interval_s
                 effects = self._situation.hold(Hold(Kind.CANNOT_SEND, router.instance.name, why, lasts_s=lasts_s), now)
         self.arm(router)
         return effects
@@ -161,22 +163,22 @@ class VirtualRouters:
         return [effect for router in routers for effect in self.feed(router, order, now)]
 
     def confirm(self) -> bool:
-        """Take it that what was tried has worked, unless an answer has said otherwise; return whether anything was tried."""
-        tried, self._trying = self._trying, set()
+        """Count the trials as successful, unless a failure was reported; return whether there were any."""
+        tried, self._on_trial = self._on_trial, set()
         for name in tried & self._situation.routers.keys():
             self._situation.routers[name].confirm()
         return bool(tried)
 
     def stop(self, now: float) -> list[Effect]:
         """Stop every router: the first time gracefully, the second time at once."""
-        self.resume = frozenset()  # their machines have not started: there is nothing to stop, and their addresses go
+        self.resume = frozenset()  # their machines have not started, so only their addresses have to go
         running = [router for router in self._situation.routers.values() if router.machine.state is not State.INIT]
         return [effect for router in running for effect in self.feed(router, vrrp.Stop(), now)]
 
     # -- time --------------------------------------------------------------------------------------------------
 
     def arm(self, router: Router) -> None:
-        """Note when a router has something to do next: a thousand of them are not asked one by one."""
+        """Put a router's next deadline into the schedule, which saves asking each of a thousand routers."""
         self._schedule.set(router.instance.name, router.deadline())
 
     def deadline(self) -> float | None:
@@ -184,41 +186,41 @@ class VirtualRouters:
         return self._schedule.earliest()
 
     def expire(self, now: float) -> list[Effect]:
-        """Let the routers act whose time has come, and try again what failed."""
+        """Run the timers and retries that are due."""
         effects: list[Effect] = []
         placed = self._situation.addresses.placed
         for router in [self._situation.routers[name] for name in self._schedule.due(now)]:
             self._situation.unsettled |= router.retry(now)
             if router.probes or router.placing.tries:
-                self._trying.add(router.instance.name)
+                self._on_trial.add(router.instance.name)
                 self._situation.unsettled = True
                 effects.append(Confirm())
             if router.probes:
-                effects += router.send(PRIORITY_STOP)  # whoever is master answers it, and stays
-            if router.placing.tries:  # an address that is there already is not tried: the trial would remove it
+                effects += router.send(PRIORITY_STOP)  # harmless as a trial: a master answers priority 0, and stays master
+            if router.placing.tries:  # a trial ends by removing the address, so skip those that are in place
                 effects += (TryAddress(address) for address in router.placing.refused if address.key not in placed)
             effects += self._execute(router, router.machine.expire(now), now)
         return effects
 
     # -- configuration -----------------------------------------------------------------------------------------
 
-    def configure(self, former: Configuration, configuration: Configuration, now: float) -> list[Effect]:
-        """Use a configuration. Unchanged instances are not touched; changed ones keep their state where possible."""
+    def configure(self, previous: Configuration, configuration: Configuration, now: float) -> list[Effect]:
+        """Apply a configuration. Unchanged instances are not touched; changed ones keep their state where possible."""
         routers = self._situation.routers
-        instances = changes(former.vrrp_instances, configuration.vrrp_instances)
+        instances = changes(previous.vrrp_instances, configuration.vrrp_instances)
         for instance in instances.added:
             router = routers[instance.name] = Router(instance, grouped=False, utc=self._utc)
             router.machine.hold_until = self.hold_until
-            router.machine.was_announced = self._has_left(instance)
+            router.machine.was_announced = self._has_leftover_address(instance)
             router.machine.preemption.suppressed = instance.name in self._handed_over
         effects: list[Effect] = []
         for stopped, orders in self.groups.configure(configuration.sync_groups, routers, now):
-            effects += self.carry_orders(stopped, orders, now)  # first: a group must not react to a former member
+            effects += self.carry_orders(stopped, orders, now)  # first, so that no group reacts to a member that is removed
         for instance in instances.removed:
             effects += self._delete(instance.name, now)
-        # Effects come in the order of the file, as keepalived's do: notify scripts and logs are read by people.
+        # Keep the order of the file, as keepalived does: logs and notify scripts then follow that order.
         self._situation.routers = {instance.name: routers[instance.name] for instance in configuration.vrrp_instances}
-        self._number(configuration)
+        self._index_by_router_id(configuration)
         for instance in configuration.vrrp_instances:
             router, grouped = routers[instance.name], instance.name in self.groups.of
             if router.instance != instance or router.machine.grouped is not grouped:
@@ -230,21 +232,20 @@ class VirtualRouters:
             effects += self.unite(group, now)
         return effects
 
-    def _has_left(self, instance: VrrpInstance) -> bool:
-        """Whether a daemon that was master here has left addresses behind. Real servers have them too, but on the loopback."""
+    def _has_leftover_address(self, instance: VrrpInstance) -> bool:
+        """Whether a previous daemon has left one of the virtual addresses on its configured interface."""
         world = self._situation.world
-        return any(
-            address.address == present.address
-            for address in virtual_addresses(instance)
-            if (link := world.links.get(address.device or instance.interface)) is not None
-            for present in world.on(link.index)
-        )
+        for address in virtual_addresses(instance):
+            link = world.links.get(address.device or instance.interface)
+            if link is not None and any(present.address == address.address for present in world.on(link.index)):
+                return True
+        return False
 
-    def _number(self, configuration: Configuration) -> None:
-        numbered = defaultdict(list)
+    def _index_by_router_id(self, configuration: Configuration) -> None:
+        names = defaultdict(list)
         for instance in configuration.vrrp_instances:
-            numbered[instance.virtual_router_id].append(instance.name)
-        self.by_number = {number: tuple(names) for number, names in numbered.items()}
+            names[instance.virtual_router_id].append(instance.name)
+        self.by_number = {router_id: tuple(sharing) for router_id, sharing in names.items()}
 
     def _delete(self, name: str, now: float) -> list[Effect]:
         """Stop a router that the new configuration does not have, and remove its addresses at once."""
@@ -271,19 +272,20 @@ class VirtualRouters:
         return [*effects, *self.feed(router, vrrp.Reconfigure(instance, grouped), now)]
 
     def unite(self, group: SyncGroupMachine, now: float) -> list[Effect]:
-        """Have a group agree with the states of its members."""
+        """Bring a group and its members into one state."""
         masters = [name for name in group.members if self._situation.routers[name].machine.state is State.MASTER]
         return self.carry_orders(group, group.unite(masters), now)
 
     # -- effects of machines -----------------------------------------------------------------------------------
 
     def feed(self, router: Router, event: vrrp.Input, now: float) -> list[Effect]:
-        """Give a machine an input; return everything that follows from it, in its group too."""
+        """Give a router's machine an input; return all effects, including those in its sync group."""
         return self._execute(router, router.machine.receive(event, now), now)
 
     def _execute(self, router: Router, machine_effects: Iterable[vrrp.Effect], now: float) -> list[Effect]:
-        """Carry the effects of a machine on; return what the driver must do."""
-        name, effects = router.instance.name, list[Effect]()
+        """Translate a machine's effects into the director's."""
+        name = router.instance.name
+        effects: list[Effect] = []
         self.arm(router)
         for effect in machine_effects:
             match effect:
@@ -307,7 +309,7 @@ class VirtualRouters:
         return effects
 
     def _report_transition(self, router: Router, transition: vrrp.Transition, now: float) -> list[Effect]:
-        """Tell of a change of state: the other processes, and the group, whose members then change theirs."""
+        """Report a change of state, and tell the sync group, whose other members then follow."""
         name, after = router.instance.name, transition.after
         group = self.groups.of.get(name)
         self._situation.unsettled = True
@@ -321,7 +323,7 @@ class VirtualRouters:
         return [change]
 
     def report(self, group: SyncGroupMachine | None, symbol: sync_group.Symbol, member: str, now: float) -> list[Effect]:
-        """Tell a group what happened to a member, and carry out what it orders."""
+        """Tell a group what has happened to a member, and carry out its orders."""
         if group is None:
             return []
         return self.carry_orders(group, group.receive(sync_group.Report(symbol, member), now), now)
@@ -341,7 +343,7 @@ class VirtualRouters:
 
 
 def _as_deletion(effect: Effect, name: str) -> Effect:
-    """Return the report of a router's stop as that of its deletion, for ``notify_deleted``."""
+    """Turn the report of a router's stop into that of its deletion, for ``notify_deleted``."""
     if isinstance(effect, InstanceChanged) and (effect.name, effect.state) == (name, "STOP"):
         return replace(effect, state="DELETED")
     return effect

@@ -1,7 +1,7 @@
-"""The recorder of a balancer, and the state from which a replay goes on.
+"""The flight recorder of the balancer, and the snapshot from which a replay continues.
 
-Of what a balancer hears only that is noted on which a decision can depend. Ten thousand servers that pass their checks every few
-seconds are silence here, and so is a data plane whose table is as ordered.
+It records only the inputs on which a decision can depend. Ten thousand servers that keep passing their checks write nothing, and
+neither does a data plane whose table is as desired.
 """
 
 from __future__ import annotations
@@ -35,14 +35,14 @@ Decision = ServerChanged | QuorumChanged | RouteChanged | DirectorChanged | Oper
 
 
 class TableRead(msgspec.Struct, frozen=True):
-    """The table of the data plane was compared with the desired one. ``deviation`` leads from that to what was there."""
+    """A reconciliation has read the plane's table. Applying ``deviation`` to the desired table gives the observed one."""
 
     deviation: tuple[Operation, ...]
     shared: bool
 
 
 class Checked(msgspec.Struct, frozen=True):
-    """A check, its state, after how many failures in a row, and its last result if there was one."""
+    """The state of a check in a snapshot. ``failures`` counts those in a row."""
 
     key: CheckKey
     state: check.State
@@ -51,10 +51,10 @@ class Checked(msgspec.Struct, frozen=True):
 
 
 class BalancerStart(msgspec.Struct, frozen=True, kw_only=True):
-    """What a balancer begins with: its name, the time of its start, and the services that a former one had.
+    """The snapshot at the beginning of a segment. For a balancer that has just started, only the first three fields count.
 
-    One that has run for a while (``resumed``) is described by what leads a fresh one to the same verdicts: the last word of
-    everybody who tells it something, the ``checks`` that are not simply up, and the services without a quorum.
+    For one that has been running (``resumed``), the other fields bring a fresh balancer to the same verdicts: the last input of
+    each kind, the ``checks`` that are not simply up, and the services without a quorum.
     """
 
     name: str
@@ -72,32 +72,32 @@ class BalancerStart(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class BalancerRecorder(Recorder):
-    """Passes calls on to its ``balancer``, and notes them."""
+    """Passes calls on to its ``balancer``, and records them."""
 
     DECISIONS = frozenset(get_args(Decision))
 
     def __init__(self, start: BalancerStart, memory: Memory, *, draw: Callable[[], float], utc: Callable[[], float]) -> None:
         super().__init__(memory, utc)
         self._start = start
-        self._runs = False  # whether it has heard anything
+        self._has_run = False
         self.balancer = Balancer(self.noting(draw), start.name, start.started_at)
         if start.removed is not None:
             self.balancer.table.recall(start.removed)
         self._now = 0.0
-        self._leaves = False  # whether routes are being withdrawn: traffic decides how long that takes
-        self._configuration: Configuration | None = None  # at the last look at the table that was noted
-        self._operations: list[Operation] = []
+        self._draining = False  # while BGP routes are drained, the traffic counters decide, and must be recorded
+        self._configuration: Configuration | None = None  # at the last recorded ``TableRead``
+        self._operations: list[Operation] = []  # likewise
 
     def receive(self, observed: Input, now: float) -> list[Effect]:
         """Process an input."""
         self._now = now
         if isinstance(observed, UseConfiguration):
             self._note_call((observed,), now, configures=True)
-        elif (noted := self._essence(observed)) is not None:
+        elif (noted := self._reduced(observed)) is not None:
             self._note_call((noted,), now)
         else:
             return self.balancer.receive(observed, now)
-        self._runs = True
+        self._has_run = True
         return self._note_outcome(self.balancer.receive(observed, now))
 
     def expire(self, now: float) -> list[Effect]:
@@ -107,10 +107,10 @@ class BalancerRecorder(Recorder):
         return self._note_outcome(self.balancer.expire(now))
 
     def operations(self, observed: Sequence[ServiceState], *, shared: bool) -> list[Operation]:
-        """Return the operations from the observed to the desired table, and note them if they are others than the last time."""
+        """Return the operations from the observed to the desired table; record them if they differ from the last ones."""
         table, configuration = self.balancer.table, self.balancer.configuration
         operations = table.operations(observed, shared=shared)
-        # After a reload also where there are none: from the first look on, its services count as ours.
+        # After a reload, record even an empty list: this call is what marks the new services as ours.
         if configuration is not self._configuration or operations != self._operations:
             self._configuration, self._operations = configuration, operations
             deviation = _deviation(table.desired(), operations, observed) if operations else ()
@@ -118,42 +118,42 @@ class BalancerRecorder(Recorder):
             self._note_outcome(operations)
         return operations
 
-    # -- what is noted -----------------------------------------------------------------------------------------
+    # -- filtering the inputs ----------------------------------------------------------------------------------
 
-    def _essence(self, observed: Input) -> Input | None:
-        """Return as much of an input as decisions depend on; ``None`` if it changes nothing."""
+    def _reduced(self, observed: Input) -> Input | None:
+        """Return the part of an input on which decisions depend; ``None`` if there is none."""
         match observed:
             case ProbeFinished():
-                return None if self._is_known(observed) else observed
+                return None if self._changes_nothing(observed) else observed
             case TableMatched():
-                return self._seen(observed)
-            case HelloHeard(said=msgspec.Struct() as hello):  # its number is another one each second
+                return self._reduced_match(observed)
+            case HelloHeard(said=msgspec.Struct() as hello):  # without its counters, it is the same every second
                 return replace(observed, said=replace(hello, number=0, connections=0, departures=()))
-            case Parting():  # it is passed on, and decides nothing
+            case Parting():  # it is only passed on to the other directors
                 return None
             case Leave(back=back):
-                self._leaves = not back
+                self._draining = not back
         return observed
 
-    def _is_known(self, finished: ProbeFinished) -> bool:
-        """Whether a result says the same as the last one, to every check that it is for."""
+    def _changes_nothing(self, finished: ProbeFinished) -> bool:
+        """Whether a probe's result repeats the last one, for its check and all followers."""
         runner = self.balancer.services.checks.runners.get(finished.key)
         if runner is None or not runner.running:
-            return True  # nobody waits for it
-        return all(_says(asking.machine, finished.result) for asking in (runner, *(runner.followers or ())))
+            return True  # the probe was cancelled
+        return all(_repeats(affected.machine, finished.result) for affected in (runner, *(runner.followers or ())))
 
-    def _seen(self, matched: TableMatched) -> TableMatched:
-        """Return a look at the table without the counters, and without the servers unless directors compare theirs."""
+    def _reduced_match(self, matched: TableMatched) -> TableMatched:
+        """Return a reconciliation without counters, and without the servers unless the directors compare their tables."""
         configuration = self.balancer.configuration
-        compares = configuration.bgp is not None and bool(configuration.directors.addresses)
+        compares_tables = configuration.bgp is not None and bool(configuration.directors.addresses)
         observed = []
         for state in matched.observed:
-            servers = state.servers if compares else state.servers[:1]  # one that cannot listen is known by having any
+            servers = state.servers if compares_tables else state.servers[:1]  # ``cannot_listen`` needs to see one
             observed.append(
                 ServiceState(
                     service=state.service,
                     servers=tuple(replace(server, active=0, inactive=0, persistent=0, traffic=Traffic()) for server in servers),
-                    traffic=state.traffic if self._leaves else Traffic(),
+                    traffic=state.traffic if self._draining else Traffic(),
                     listening=state.listening,
                 )
             )
@@ -162,12 +162,12 @@ class BalancerRecorder(Recorder):
     # -- the state ---------------------------------------------------------------------------------------------
 
     def state(self, now: float) -> BalancerStart:
-        """Return what the balancer began with, or what leads a fresh one to where it is."""
-        return succession(self.balancer, self._start) if self._runs else self._start
+        """Return the snapshot for a new segment."""
+        return succession(self.balancer, self._start) if self._has_run else self._start
 
 
-def _says(machine: CheckMachine, result: Result) -> bool:
-    """Whether a check knows a result already. While it tries again, each failure counts."""
+def _repeats(machine: CheckMachine, result: Result) -> bool:
+    """Whether a result tells a check nothing new. During retries every result counts."""
     last = machine.last
     if last is None or machine.state not in (check.State.UP, check.State.DOWN):
         return False
@@ -175,7 +175,7 @@ def _says(machine: CheckMachine, result: Result) -> bool:
 
 
 def _deviation(desired: Iterable[Desired], operations: Iterable[Operation], observed: Iterable[ServiceState]) -> list[Operation]:
-    """Return what leads from the desired table back to the observed one, of the services that ``operations`` concern."""
+    """Return the operations from the desired back to the observed table, for the services that ``operations`` touch."""
     services = (AddService, EditService)
     keys = {operation.service.key if isinstance(operation, services) else operation.key for operation in operations}
     states = (state for state in observed if state.service.key in keys)
@@ -184,7 +184,7 @@ def _deviation(desired: Iterable[Desired], operations: Iterable[Operation], obse
 
 
 def as_observed(desired: Iterable[Desired]) -> list[ServiceState]:
-    """Return a table as a data plane shows it that has done what it was ordered."""
+    """Return a desired table as a data plane would report it."""
     return [
         ServiceState(service=entry.service, servers=tuple(ServerState(server=server) for server in entry.servers))
         for entry in desired
@@ -192,7 +192,7 @@ def as_observed(desired: Iterable[Desired]) -> list[ServiceState]:
 
 
 def succession(balancer: Balancer, start: BalancerStart) -> BalancerStart:
-    """Return the start of a balancer that takes the place of this one."""
+    """Return the snapshot of a running balancer."""
     services = balancer.services
     return BalancerStart(
         name=start.name,
@@ -211,10 +211,11 @@ def succession(balancer: Balancer, start: BalancerStart) -> BalancerStart:
 
 
 def _is_simply_up(runner: CheckRunner) -> bool:
+    """Whether a fresh check would be in the same state: up without a weight, or following a tracker."""
+    if isinstance(runner.check, ObservedCheck):
+        return True
     last = runner.machine.last
-    return isinstance(runner.check, ObservedCheck) or (
-        runner.machine.state is check.State.UP and (last is None or last.weight is None)
-    )
+    return runner.machine.state is check.State.UP and (last is None or last.weight is None)
 
 
 def _checked(runner: CheckRunner) -> Checked:

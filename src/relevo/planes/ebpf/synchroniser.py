@@ -3,8 +3,9 @@
     programs → ring → ``Exporter`` → ``SyncPeers`` → socket      as master
     socket → ``SyncPeers`` → ``SyncImport`` → table              as backup
 
-It sends version 1 of IPVS's protocol and reads versions 0 and 1, so the other director may be a kernel. There are ``SyncPeers``
-with a key only: then directors number, acknowledge and authenticate messages, and those without the key are not heard.
+It sends version 1 of IPVS's sync protocol and reads versions 0 and 1, so the other director may use the kernel's IPVS.
+``SyncPeers`` takes part only with ``lvs_sync_key``. Messages are then numbered, acknowledged and authenticated, and all others
+are refused.
 """
 
 from __future__ import annotations
@@ -33,23 +34,23 @@ from relevo.wire import ipvs_sync, sync_messages
 from relevo.wire.sync_messages import Message
 
 RECEIVE_LIMIT: Final = 32
-"""Messages received at once."""
+"""Datagrams read in one turn of the event loop."""
 ACK_TIMEOUT_S: Final = 1.0
 """How long a hand-over waits for the other directors to acknowledge all entries."""
 ACK_POLL_S: Final = 0.005
 WINDOW_S: Final = 0.05
 WINDOW_MESSAGES: Final = 120
-"""Messages without a key that are read in this time: half as many again as a director sends that hands a million over. A
-message of thirty entries costs 0.3 ms."""
+"""Without a key, the most datagrams read in each ``WINDOW_S``: one and a half times the rate of a hand-over of a million
+connections. A datagram of thirty entries takes 0.3 ms."""
 
 
 def new_guard() -> FloodGuard:
-    """Return a guard that limits the number of forged messages alone: whoever has the key may send as much as there is."""
+    """Return a flood guard that limits only forged messages: a sender with the key may send at any rate."""
     return FloodGuard(sender_per_s=math.inf)
 
 
 class Synchroniser:
-    """Does one synchronisation task for one instance, from ``match`` to ``close``, on the running event loop.
+    """Runs the synchronisation of one eBPF instance, from ``match`` to ``close``, on the running event loop.
 
     ``in_sync`` is called with each change of ``SyncPeers.in_sync``.
     """
@@ -81,9 +82,9 @@ class Synchroniser:
         return self._open_problem or self._send_problem or self._sync_problem
 
     def match(self, task: SyncTask) -> str:
-        """Do ``task`` from now on; reopen sockets that no longer fit it. Return the current problem, empty for none.
+        """Open and close sockets to suit ``task``; return the current problem, or an empty string.
 
-        Called every few seconds, it also finds an interface that was made anew, whose sockets hear nothing any more.
+        It is called every few seconds, so it also notices an interface that was created anew, on which the old sockets are dead.
         """
         index = interface_index(task.interface)
         if self._open_problem or index != self._interface_index or _socket_settings(task) != _socket_settings(self.task):
@@ -94,7 +95,7 @@ class Synchroniser:
             self._match_peers()
             if self._guard.expire(time.monotonic()):
                 self._limit_senders()
-            # With a key, a master has to hear who asks for something, and a backup has to ask.
+            # With a key, both roles need both sockets: a backup sends hellos and requests, and a master receives them.
             self._match_sender(SyncRole.MASTER in task.roles or bool(task.key_file))
             self._match_receiver(SyncRole.BACKUP in task.roles or bool(task.key_file))
         except OSError as error:
@@ -105,16 +106,16 @@ class Synchroniser:
             self._match_roles()
         return self.problem
 
-    def _match_sender(self, wanted: bool) -> None:
-        if wanted and self._sender is None:
+    def _match_sender(self, needed: bool) -> None:
+        if needed and self._sender is None:
             task = self.task
             self._sender = SyncSender(task.interface, task.group, task.port, task.ttl, task.peers)
-        elif not wanted and self._sender is not None:
+        elif not needed and self._sender is not None:
             self._close_sender()
 
-    def _match_receiver(self, wanted: bool) -> None:
+    def _match_receiver(self, needed: bool) -> None:
         task = self.task
-        if not wanted:
+        if not needed:
             self._close_receivers()
         elif not self._receivers:  # a kernel may send by several ports (sync_ports)
             for port in range(task.port, min(task.port + task.ports, 65_536)):
@@ -129,7 +130,7 @@ class Synchroniser:
             self._perform(self._peers.receive(roles, time.monotonic()))
 
     def _close_sender(self) -> None:
-        if self._exporter.is_on:  # else there may be entries of a worker that crashed: they wait for the next sender
+        if self._exporter.is_on:  # otherwise the ring may hold a crashed worker's entries, which wait for the next sender
             self._exporter.switch(on=False)
         if self._sender is not None:
             self._sender.close()
@@ -150,7 +151,7 @@ class Synchroniser:
         """Send the entries left in the ring, and stop."""
         self._close_sockets()
         self._exporter.close()
-        self._leave_peers()
+        self._drop_peers()
 
     # -- sending -----------------------------------------------------------------------------------------------
 
@@ -162,11 +163,11 @@ class Synchroniser:
 
     def _send(self, message: bytes) -> None:
         if self._peers is None:
-            self._put(message)
+            self._send_datagram(message)
         else:
             self._perform(self._peers.receive(sync_states.SendEntries(message), time.monotonic()))
 
-    def _put(self, datagram: bytes) -> None:
+    def _send_datagram(self, datagram: bytes) -> None:
         if self._sender is None:
             return
         try:
@@ -178,8 +179,8 @@ class Synchroniser:
     async def complete(self) -> int:
         """Send every connection, half-open ones too, before a hand-over; return how many entries were sent.
 
-        Directors with a key acknowledge entries. When all of them have acknowledged everything, only the connections that they
-        lack are sent. This waits at most ``ACK_TIMEOUT_S`` for the acknowledgements of these.
+        With a key, peers that have acknowledged everything get only the connections that they lack. This then waits for their
+        acknowledgements, for ``ACK_TIMEOUT_S`` at most.
         """
         peers = self._peers
         if peers is None:
@@ -197,10 +198,11 @@ class Synchroniser:
 
     def _receive(self, receiver: SyncReceiver) -> None:
         entries: list[ipvs_sync.Entry] = []
-        with contextlib.suppress(OSError):  # the interface is gone: ``match`` reopens the socket on the next one
+        with contextlib.suppress(OSError):  # the interface is gone: the next ``match`` reopens the socket
             for datagram, source in receiver.receive(RECEIVE_LIMIT):
                 self._window_messages += 1
-                for message in [datagram] if self._peers is None else self._verified(self._peers, datagram, source):
+                messages = [datagram] if self._peers is None else self._verified(self._peers, datagram, source)
+                for message in messages:
                     received = ipvs_sync.decode(message, self.task.sync_id)
                     self._import.refused.update(reason.value for reason in received.refused)
                     entries += received.entries
@@ -212,7 +214,7 @@ class Synchroniser:
             self._pause_if_flooded(receiver)
 
     def _pause_if_flooded(self, receiver: SyncReceiver) -> None:
-        """Read no more of messages that anybody can forge than directors send; meanwhile the kernel keeps them, or drops them."""
+        """Rate-limit unauthenticated datagrams, which any host can forge. In the pause the kernel queues or drops them."""
         loop = asyncio.get_running_loop()
         now = loop.time()
         if now - self._window_at >= WINDOW_S:
@@ -237,13 +239,13 @@ class Synchroniser:
         return self._perform(peers.receive(sync_states.MessageReceived(message, source), time.monotonic()))
 
     def _limit_senders(self) -> None:
-        """Have the kernel drop what others send while somebody sends forged messages without end: each costs a digest."""
+        """Set or clear the socket filter that the flood guard asks for: each forged message would cost a digest."""
         for receiver in self._receivers:
             with contextlib.suppress(OSError):
                 receiver.limit(self._guard.limited_to, SAMPLE)
 
     def table_changed(self, *, added: bool) -> None:
-        """Import by the table, time-outs and sysctls as they are now; ``added``: also what waited for a service or server."""
+        """Follow a change of the table, timeouts or sysctls. ``added``: entries that waited for a server may now have it."""
         if added:
             self._import.table_changed(time.monotonic())
         else:
@@ -252,20 +254,20 @@ class Synchroniser:
     # -- directors that share a key ----------------------------------------------------------------------------
 
     def _match_peers(self) -> None:
-        key = key_of(self.task.key_file) if self.task.key_file else b""  # a reload may have brought another one
+        key = key_of(self.task.key_file) if self.task.key_file else b""  # a reload may have changed it
         if key == self._key and (self._peers is None or self._peers.sync_id == self.task.sync_id):
             return
-        self._leave_peers()
+        self._drop_peers()
         self._guard = new_guard()
         self._limit_senders()
         self._key = key
         if key:
             session = secrets.token_bytes(sync_messages.SESSION_BYTES)
             self._peers = SyncPeers(session, self.task.sync_id, time.monotonic())
-            self._wait_for_peers(self._peers)
+            self._schedule_peers(self._peers)
 
-    def _leave_peers(self) -> None:
-        """Forget all directors, and stop their sync."""
+    def _drop_peers(self) -> None:
+        """Forget all peers, and cancel the sync that is being sent to them."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -276,41 +278,41 @@ class Synchroniser:
             self._in_sync(False)
         self._peers = None
 
-    def _wait_for_peers(self, peers: SyncPeers) -> None:
+    def _schedule_peers(self, peers: SyncPeers) -> None:
         pause = peers.deadline() - time.monotonic()
         self._timer = asyncio.get_running_loop().call_later(pause, self._expire, peers)
 
     def _expire(self, peers: SyncPeers) -> None:
         self._perform(peers.expire(time.monotonic()))
-        self._wait_for_peers(peers)
+        self._schedule_peers(peers)
 
     def _perform(self, effects: Sequence[sync_states.Effect]) -> list[bytes]:
-        """Carry effects out; return the IPVS sync messages to import."""
+        """Execute the effects of ``SyncPeers``; return the IPVS sync messages to import."""
         messages = []
         for effect in effects:
             match effect:
                 case sync_states.Send(message=message):
-                    self._put(sync_messages.authenticate(message, self._key))
+                    self._send_datagram(sync_messages.authenticate(message, self._key))
                 case sync_states.Import(ipvs_message=ipvs_message):
                     messages.append(ipvs_message)
                 case sync_states.StartSync(full=full, half_open=half_open):
-                    which = SyncExport.HALF_OPEN * half_open | SyncExport.UNSYNCED * (not full)
-                    self._sync_task = asyncio.create_task(self._run_sync(SyncExport(which)), name="synchronisation: resync")
+                    selection = SyncExport.HALF_OPEN * half_open | SyncExport.UNSYNCED * (not full)
+                    self._sync_task = asyncio.create_task(self._run_sync(SyncExport(selection)), name="synchronisation: resync")
                 case sync_states.InSync(in_sync=in_sync):
                     self._in_sync(in_sync)
                 case sync_states.Refused(reason=reason):
                     self._import.refused[reason.value] += 1
         return messages
 
-    async def _run_sync(self, which: SyncExport) -> None:
+    async def _run_sync(self, selection: SyncExport) -> None:
         """Send the table and report ``SyncComplete``. A director that lacks messages afterwards requests a resync itself."""
         peers, done = self._peers, False
         try:
-            await self._exporter.send_table(which)
+            await self._exporter.send_table(selection)
             done, self._sync_problem = self._exporter.is_on, ""
         except OSError as error:
             self._sync_problem = f"cannot send all connections: {error.strerror or error}"
-        if peers is not None and peers is self._peers:  # else the key has changed meanwhile, and nobody waits for this
+        if peers is not None and peers is self._peers:  # otherwise the key has changed, and that machine is gone
             self._sync_task = None
             self._perform(peers.receive(sync_states.SyncComplete(done), time.monotonic()))
 

@@ -1,7 +1,6 @@
-"""The engine of the proxy plane: listeners, relays and datagram services, around the table they serve.
+"""The engine of the proxy plane: it owns the listeners and the connections, picks a server for each client, and times them out.
 
-It decides which server a client gets, counts, and resets. The event loop is in ``loop``, the bytes are moved by ``relay`` and
-``udp``. A client's connection runs through these methods::
+The event loop is in ``loop``; ``relay`` and ``udp`` move the bytes. A TCP connection passes through these methods::
 
     accepted ─▶ _connect ─▶ half_closed ─▶ forget
                   ▲   │
@@ -41,10 +40,10 @@ CONNECT_TIMEOUT_S: Final = 5.0
 MAX_TRIES: Final = 3
 """Servers tried for one connection before the client is reset."""
 AWAY_TCP_S: Final = 30.0
-"""Idle connections are reset after this long if the virtual address has gone to another node, which has reset whoever asked it
-meanwhile. The others go on if it comes back in time."""
+"""The idle timeout of connections whose virtual address has moved to another node. That node resets any that a client uses; the
+idle ones can continue if the address comes back in time."""
 SWEEP_S: Final = 5.0
-"""Interval at which idle connections and expired templates are looked for."""
+"""Seconds between two searches for idle connections and expired persistence templates."""
 SPARE_DESCRIPTORS: Final = 256
 """Descriptors kept free for the control socket, listeners and reconnects."""
 
@@ -55,7 +54,7 @@ def room() -> int:
 
 
 class Engine(Loop):
-    """The engine. Clients for whom there is no room wait in the accept queue. With ``library``, that moves the bytes."""
+    """The proxy's event loop. With ``library``, the compiled relay moves the bytes; otherwise Python does."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic, library: CDLL | None = None) -> None:
         super().__init__(clock)
@@ -64,15 +63,15 @@ class Engine(Loop):
         self.local: frozenset[str] | None = None
         self._elsewhere: frozenset[str] = frozenset()
         self.timeouts = IDLE
-        self._away: dict[str, float] = {}  # virtual addresses that have gone to another node, and when
+        self._away: dict[str, float] = {}  # when each virtual address has left this node
         self.max_connections = room()
         self._relays: set[Relay] = set()
-        # ``_poll`` of this class has the mover wait: Python's waits by that of ``Loop``.
+        # Our ``_poll`` delegates to the mover, so the Python mover gets the ``_poll`` of the base class.
         self.mover: Mover = (
             CompiledMover(self, library, self._epoll.fileno()) if library else PythonMover(self, self._relays, super()._poll)
         )
         self._listeners: dict[ServiceKey, TcpListener | UdpListener] = {}
-        self._connecting: deque[tuple[float, Relay]] = deque()  # by deadline: every attempt has the same time
+        self._connecting: deque[tuple[float, Relay]] = deque()  # sorted by deadline, since all attempts have the same timeout
         self._next_sweep = self.now + SWEEP_S
         self._next_bind: float | None = None
         self._paused: list[TcpListener] = []
@@ -88,16 +87,15 @@ class Engine(Loop):
     def set_local(self, addresses: frozenset[str], elsewhere: frozenset[str] = frozenset()) -> None:
         """Set the virtual addresses that are on this node, and those that VRRP has on another one.
 
-        Only loopback addresses depend on the latter: every node of a machine has them at once, so that two directors on one
-        machine would both listen.
+        ``elsewhere`` matters only for loopback addresses: two directors on one machine both have them, and only one may listen.
         """
-        left = dict.fromkeys((self.local or frozenset()) - addresses, self.clock())
-        self._away = left | {address: at for address, at in self._away.items() if address not in addresses}
+        departed = dict.fromkeys((self.local or frozenset()) - addresses, self.clock())
+        self._away = departed | {address: at for address, at in self._away.items() if address not in addresses}
         self.local, self._elsewhere = addresses, elsewhere
         self._match_listeners()
 
     def set_timeouts(self, timeouts: PlaneTimeouts) -> None:
-        """Set how long connections and sessions may be idle, present ones too."""
+        """Set the idle timeouts, also for the present connections and sessions."""
         self.timeouts = timeouts
         for listener in self._listeners.values():
             if isinstance(listener, UdpListener):
@@ -138,12 +136,15 @@ class Engine(Loop):
         return dropped + self.table.drop_templates(matches, self.clock())
 
     def _to_connection(self, relay: Relay) -> Connection:
+        state = "SYN_SENT"
+        if relay.connected:
+            state = "FIN_WAIT" if relay.assignment.inactive else "ESTABLISHED"
         return Connection(
             protocol=Protocol.TCP,
             client=Endpoint(*relay.client_address),
             virtual=relay.assignment.service.entry.key.endpoint,
             server=relay.assignment.server.entry.endpoint,
-            state=("FIN_WAIT" if relay.assignment.inactive else "ESTABLISHED") if relay.connected else "SYN_SENT",
+            state=state,
             expires_s=max(0.0, self._ends_at(relay) - self.now),
         )
 
@@ -165,15 +166,15 @@ class Engine(Loop):
         return wait if limit_s is None else min(wait, limit_s)
 
     def _timers(self) -> None:
-        self.mover.flush()  # begins the connections that this batch has asked for
+        self.mover.flush()  # starts the connections that this round of events has requested
         while self._connecting:
             due, relay = self._connecting[0]
-            # A relay that tries another server has another deadline; that of the former attempt is still in the queue.
-            awaited = due == relay.connect_by and not relay.connected and not relay.closed
-            if awaited and due > self.now:
+            # Entries are not removed early: skip those whose relay has connected, closed, or moved on to another server.
+            is_pending = due == relay.connect_by and not relay.connected and not relay.closed
+            if is_pending and due > self.now:
                 break
             self._connecting.popleft()
-            if awaited:
+            if is_pending:
                 self.connect_failed(relay)
         if self._next_bind is not None and self._next_bind <= self.now:
             self._match_listeners()
@@ -184,7 +185,7 @@ class Engine(Loop):
     def _sweep(self) -> None:
         self.mover.count()
         for relay in [relay for relay in self._relays if self._ends_at(relay) <= self.now]:
-            relay.abort()  # takes it out of the set
+            relay.abort()  # this removes it from ``_relays``, hence the copy
         for listener in self._listeners.values():
             if isinstance(listener, UdpListener):
                 listener.expire(self.now)
@@ -214,16 +215,14 @@ class Engine(Loop):
         return bool(service.servers)
 
     def pause(self, listener: TcpListener, pause_s: float) -> None:
-        """Stop watching a listener for a while: nothing can be accepted now, and its event would recur at once.
-
-        ``_match_listeners`` watches it again.
-        """
+        """Stop watching a listener that cannot accept now, whose event would recur at once. ``_match_listeners`` resumes it."""
         assert listener.socket is not None
         self.unwatch(listener.socket.fileno())
         self._paused.append(listener)
         self._next_bind = min(self._next_bind or math.inf, self.now + pause_s)
 
     def _match_listeners(self) -> None:
+        """Resume paused listeners, and give each service with servers a listener. A failed bind is retried after ``REBIND_S``."""
         self._next_bind = None
         for paused in self._paused:
             if paused.socket is not None:
@@ -233,7 +232,7 @@ class Engine(Loop):
             self._listeners.pop(key).close()
         for key, service in self.table.services.items():
             listener, wanted = self._listeners.get(key), self._wants_listener(service)
-            # A service that was deleted and added since the last call has the same key, and the listener of the former one.
+            # A service that was deleted and added again has the same key, but its listener belongs to the old object.
             if listener is not None and (listener.service is not service or not wanted):
                 self._listeners.pop(key).close()
                 listener = None
@@ -260,7 +259,7 @@ class Engine(Loop):
     # -- connections -------------------------------------------------------------------------------------------
 
     def room(self) -> int:
-        """Return how many further connections can be accepted now."""
+        """Return how many more connections can be accepted. Clients beyond that wait in the accept queue."""
         return self.max_connections - len(self._relays)
 
     def accepted(self, listener: TcpListener, relay: Relay) -> None:
@@ -290,11 +289,11 @@ class Engine(Loop):
         relay.disconnect()
         self.forget(relay)
         relay.tried = (*relay.tried, relay.assignment.server)
-        relay.connect_by = 0.0  # or the deadline of this attempt, if it passes in this batch, would fail the client again
+        relay.connect_by = 0.0  # invalidates its entry in ``_connecting``, which would fail the same attempt again
         self.later(lambda: self._retry(relay))
 
     def no_room(self, relay: Relay) -> None:
-        """Reset a client for whose server no descriptor is left."""
+        """Reset a client because no descriptor is left for the connection to its server."""
         self.forget(relay)
         self._turn_away(relay, PickRefusal.TOO_MANY)
 
@@ -319,20 +318,20 @@ class Engine(Loop):
         self.table.half_close(relay.assignment)
 
     def forget(self, relay: Relay) -> None:
-        """Count a relay out."""
+        """Remove a relay from the engine and from its server's counts."""
         relay.assignment.server.connections.discard(relay)
         self._relays.discard(relay)
         self.table.close(relay.assignment)
 
     def _reset_server(self, server: Server) -> None:
         """Reset every connection to a removed server."""
-        sessions = set()
+        udp_services = set()
         for connection in list(server.connections):
             if isinstance(connection, Session):
-                sessions.add(connection.assignment.service.entry.key)
+                udp_services.add(connection.assignment.service.entry.key)
             else:
                 connection.abort()  # type: ignore[attr-defined]
-        for key in sessions:  # one at the most: a server is one of one service
+        for key in udp_services:  # at most one, since a server belongs to one service
             listener = self._listeners.get(key)
             if isinstance(listener, UdpListener):
                 listener.reset(server)
