@@ -338,10 +338,9 @@ class Drill:
             with contextlib.suppress(StepFailed):  # the comparison says which are missing
                 self.context.wait("the mails have arrived", partial(self._arrived, director, count), 5.0)
             time.sleep(0.5)  # a surplus mail would arrive in this time
-            subjects = [_subject(record["text"]) for record in self.cluster.inbox(director)]
-            listed += [f"{director.name}: {subject}" for subject in subjects]
-            router_id = self.cluster.snapshot(director).router_id  # the host's name where the file has none
-            problem = _compare(expected, [subject.removeprefix(f"[{router_id}] ") for subject in subjects])
+            listed += [f"{director.name}: {_subject(record['text'])}" for record in self.cluster.inbox(director)]
+            subjects = self._transitions(director)
+            problem = _compare(expected, subjects)
             if problem:
                 raise StepFailed(f"{director.name}: {problem}")
             total += len(subjects)
@@ -350,7 +349,13 @@ class Drill:
         return f"{total} mails, each once and in order", "\n".join(listed)
 
     def _arrived(self, director: Host, count: int) -> bool:
-        return len(self.cluster.inbox(director)) >= count
+        return len(self._transitions(director)) >= count
+
+    def _transitions(self, director: Host) -> list[str]:
+        """Return the subjects of a director's mails, without those about problems: no file says which a machine will have."""
+        router_id = self.cluster.snapshot(director).router_id  # the host's name where the file has none
+        subjects = (_subject(record["text"]).removeprefix(f"[{router_id}] ") for record in self.cluster.inbox(director))
+        return [subject for subject in subjects if not subject.startswith("Problem ")]
 
     def logs(self) -> str:
         """Check that the directors logged the transitions in keepalived's words."""

@@ -48,15 +48,17 @@ FILE = """
         lb_algo wrr
         delay_loop 0.1
         connect_timeout 1
-        retry 0
+        retry 0  # an error here, which is mailed as a problem
         sorry_server 127.0.43.2 80
         real_server 127.0.43.4 80 {
             weight 2
             TCP_CHECK {
+                retry 0
             }
         }
         real_server 127.0.43.5 80 {
             TCP_CHECK {
+                retry 0
             }
         }
     }
@@ -106,7 +108,9 @@ def test_every_step_about_servers_passes_and_each_notices_what_it_is_for(tmp_pat
 
 
 def test_what_is_expected_follows_from_the_files(tmp_path: Path) -> None:
-    text = FILE.replace("retry 0", "retry 2\ndelay_before_retry 3\nquorum 2\nsmtp_alert\npersistence_timeout 9")
+    text = FILE.replace("retry 0", "retry 2\ndelay_before_retry 3").replace(
+        "wrr", "wrr\nquorum 2\nsmtp_alert\npersistence_timeout 9"
+    )
     with drilled(tmp_path, text % 100, text % 150) as steps:
         expects: Context = steps.context
         (service,) = expects.services()
