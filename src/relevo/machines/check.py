@@ -1,4 +1,4 @@
-"""One check of one real server: when to probe, and when the verdict changes.
+"""The state machine of one health check of one real server: when to probe, and when the server counts as up or down.
 
 ::
 
@@ -6,8 +6,8 @@
                  state       UP   RETRYING   DOWN   DOWN   UP
                  then waits  ①    ②          ①      ①      ①        ① delay_loop   ② delay_before_retry
 
-A check starts up, or down with ``alpha``, and its first result decides alone (as in keepalived: without ``alpha`` one failed
-first check removes the server). ``probes`` does the network part.
+A check starts as up, or as down with ``alpha``. As in keepalived, its first result counts at once, without retries. The probes
+themselves are in ``probes``.
 """
 
 from __future__ import annotations
@@ -25,12 +25,12 @@ from relevo.model.checks import CheckTiming
 from relevo.model.reason import Reason, Why
 
 LOCAL_PAUSE_S: Final = 1.0
-"""Seconds between two probes that do not leave this node. A router takes over again within a few seconds of its recovery, and its
-servers must be in service by then, whatever ``delay_loop`` is."""
+"""Seconds between probes that fail because this node has no address or route. When its network returns, it may be master within
+seconds, and its servers must be in service by then, whatever ``delay_loop`` is."""
 
 
 class State(enum.StrEnum):
-    """Verdict on the server; UNPROVEN before the first result."""
+    """The state of a check; UNPROVEN before its first result."""
 
     UNPROVEN_UP = "unproven-up"
     UNPROVEN_DOWN = "unproven-down"
@@ -70,34 +70,31 @@ class Failure(enum.StrEnum):
 
 
 class Weight(msgspec.Struct, frozen=True):
-    """What a check makes of the weight of its server: it is added, or with ``instead`` takes the place of the declared one.
-
-    With ``percent`` it is that share of the declared weight.
-    """
+    """The weight that a check reports: a change to the configured weight, a replacement (``instead``), or a ``percent`` of it."""
 
     value: int
     instead: bool = False
     percent: bool = False
 
     def change(self, declared: int) -> int:
-        """Return what is added to the declared weight."""
-        if self.percent:  # a server that is to have connections has a weight
-            return max(declared * self.value // 100, 1 if declared and self.value else 0) - declared
+        """Return the difference from the configured weight."""
+        if self.percent:
+            least = 1 if declared and self.value else 0  # rounding must not drain a server
+            return max(declared * self.value // 100, least) - declared
         return self.value - declared if self.instead else self.value
 
 
 class Result(msgspec.Struct, frozen=True):
-    """Result of a probe: ``failure`` is ``None`` if it passed; ``detail`` is free text in either case.
-
-    ``local``: this node could not even ask, because it has no address or route now. ``weight`` is ``None`` for that of the file.
-    ``certificate`` is the one that the server showed, if it speaks TLS; of several the one that ends first.
-    """
+    """The result of a probe."""
 
     failure: Failure | None = None
+    """``None`` if it has passed."""
     detail: str | Reason = ""
     local: bool = False
+    """Whether the probe could not leave this node, for lack of an address or route."""
     weight: Weight | None = None
     certificate: Certificate | None = None
+    """The server's TLS certificate; of several, the one that expires first."""
 
     @property
     def passed(self) -> bool:
@@ -125,7 +122,7 @@ class Verdict(msgspec.Struct, frozen=True):
 
 
 class FailureNoted(msgspec.Struct, frozen=True):
-    """A probe failed and the verdict stays: failure ``number`` in a row."""
+    """A probe has failed without changing the verdict. It is failure ``number`` in a row."""
 
     number: int
     reason: Reason | None
@@ -141,7 +138,7 @@ _IN_SERVICE: Final = (UP, RETRYING, UNPROVEN_UP)
 class CheckMachine:
     """Schedules probes by ``timing``. ``first_at`` is the time of the first one; the caller adds the random warm-up.
 
-    ``up`` is a known verdict. With ``None``, ``alpha`` decides the initial state, and the first result the verdict.
+    ``up`` is a verdict carried over from before a reload. Without one, the check starts as unproven.
     """
 
     def __init__(self, timing: CheckTiming, first_at: float, *, up: bool | None = None) -> None:
@@ -191,14 +188,14 @@ class CheckMachine:
 
     def _step(self, symbol: Symbol, now: float) -> list[Effect]:
         rule = find_rule(self.TRANSITIONS, self.state, symbol, "check")
-        before = self.up
+        was_up = self.up
         effects = rule.action(self, now)
         assert self.state in rule.targets
-        if self.up is not before:
+        if self.up is not was_up:
             self.since = now
         return effects
 
-    def _again(self, now: float, delay_s: float, state: State) -> None:
+    def _schedule(self, now: float, delay_s: float, state: State) -> None:
         self.state = state
         self._due = now + delay_s
 
@@ -210,7 +207,7 @@ class CheckMachine:
 
     def _stay_up(self, now: float) -> list[Effect]:
         self.failures = 0
-        self._again(now, self.timing.delay_loop_s, UP)
+        self._schedule(now, self.timing.delay_loop_s, UP)
         return []
 
     def _go_up(self, now: float) -> list[Effect]:
@@ -219,16 +216,16 @@ class CheckMachine:
 
     def _stay_down(self, now: float) -> list[Effect]:
         self.failures += 1
-        self._again(now, self._pause_s(), DOWN)
+        self._schedule(now, self._pause_s(), DOWN)
         return [FailureNoted(self.failures, self._reason())]
 
     def _go_down(self, now: float) -> list[Effect]:
         self.failures += 1
-        self._again(now, self._pause_s(), DOWN)
+        self._schedule(now, self._pause_s(), DOWN)
         return [Verdict(up=False, reason=self._reason())]
 
     def _pause_s(self) -> float:
-        """Return when a server that is down is asked again. If this node is cut off, it knows soon that it is not any more."""
+        """Return the delay before a failed server is probed again; shorter while this node itself is cut off."""
         local = self.last is not None and self.last.local
         return min(self.timing.delay_loop_s, LOCAL_PAUSE_S) if local else self.timing.delay_loop_s
 
@@ -236,17 +233,17 @@ class CheckMachine:
         if self.failures >= self.timing.retry:
             return self._go_down(now)
         self.failures += 1
-        self._again(now, self.timing.delay_before_retry_s, RETRYING)
+        self._schedule(now, self.timing.delay_before_retry_s, RETRYING)
         return [FailureNoted(self.failures, self._reason())]
 
     TRANSITIONS: ClassVar[Table[State, Symbol, Callable[[CheckMachine, float], list[Effect]]]] = {
-        # Before the first result nothing is known of the server, so that no failure is tried again.
+        # The first result is not retried.
         (UNPROVEN_UP, Symbol.DUE): Rule(_probe, (UNPROVEN_UP,)),
         (UNPROVEN_UP, Symbol.PASSED): Rule(_stay_up, (UP,)),
         (UNPROVEN_UP, Symbol.FAILED): Rule(_go_down, (DOWN,)),
         (UNPROVEN_DOWN, Symbol.DUE): Rule(_probe, (UNPROVEN_DOWN,)),
         (UNPROVEN_DOWN, Symbol.PASSED): Rule(_go_up, (UP,)),
-        (UNPROVEN_DOWN, Symbol.FAILED): Rule(_go_down, (DOWN,)),  # whoever gets alerts has not heard of it yet
+        (UNPROVEN_DOWN, Symbol.FAILED): Rule(_go_down, (DOWN,)),  # a verdict, although nothing changes: it causes the alert
         (UP, Symbol.DUE): Rule(_probe, (UP,)),
         (UP, Symbol.PASSED): Rule(_stay_up, (UP,)),
         (UP, Symbol.FAILED): Rule(_retry, (RETRYING, DOWN)),

@@ -95,10 +95,7 @@ class ServiceKey(msgspec.Struct, frozen=True, order=True, gc=False):
 
 
 class RealServer(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """One server of a pool. It is up when all of ``checks`` are up; without checks it is always up.
-
-    When it comes into service, its weight grows for ``slow_start_s``. ``source`` names who told of it, empty for the file.
-    """
+    """One server of a pool. It is up when all of its ``checks`` are up; without checks it is always up."""
 
     endpoint: Endpoint
     weight: int = 1
@@ -109,11 +106,14 @@ class RealServer(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     upper_threshold: int = 0
     lower_threshold: int = 0
     proxy_protocol: int = 0
+    """The version of the PROXY protocol that the server expects; 0 for none."""
     smtp_alert: bool = True
     notify_up: Script | None = None
     notify_down: Script | None = None
     slow_start_s: float = 0.0
+    """Seconds over which its weight grows when it enters service."""
     source: str = ""
+    """The discovery source that has listed it; empty for a server in the configuration."""
     checks: tuple[Check, ...] = ()
 
 
@@ -153,8 +153,10 @@ class ServerOrder(msgspec.Struct, frozen=True):
         return f"weight {self.weight}" if self.mode is ServerMode.WEIGHT else self.mode.value
 
     def told(self) -> str:
-        """Return what a log has of it: ``drain by anna: disk swap``."""
-        return f"{self}{f' by {self.by}' if self.by else ''}{f': {self.reason}' if self.reason else ''}"
+        """Return the order as the log shows it: ``drain by anna: disk swap``."""
+        author = f" by {self.by}" if self.by else ""
+        reason = f": {self.reason}" if self.reason else ""
+        return f"{self}{author}{reason}"
 
 
 class Shield(msgspec.Struct, frozen=True, kw_only=True, gc=False):
@@ -175,24 +177,16 @@ class Shield(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
 
 class VirtualServer(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """A virtual service and its pool of real servers.
-
-    With a ``mark`` other than 0, packets belong to the service by their firewall mark. A ``group`` has one pool for all the
-    keys of ``members``; ``endpoint`` is then that of the first member. FULLNAT replaces client addresses by
-    ``local_addresses``, or by the node's own address if there are none. ``persistence_timeout_s`` 0 means off;
-    ``persistence_granularity`` is a prefix length (32 or 128: one client). The sorry server is reached by ``sorry_forwarding``,
-    or as the others. With ``ha_suspend`` servers are checked only while the address is on this node.
-
-    At most ``max_unavailable`` percent of the servers, and one at least, are out of service because of their checks; 0 is no
-    limit. With ``wait_for_checks`` the plane is given the service when every check has had a result. ``discovery`` says where
-    more servers come from, and ``discovered`` how they are.
-    """
+    """A virtual service and its pool of real servers."""
 
     endpoint: Endpoint
+    """Address and port; for a ``group``, those of its first member."""
     protocol: Protocol
     mark: int = 0
+    """If not 0, packets belong to the service by this firewall mark."""
     group: str = ""
     members: tuple[ServiceKey, ...] = ()
+    """The addresses and marks of the ``group``, which all share this pool."""
     scheduler: str = "wlc"
     scheduler_flags: tuple[str, ...] = ()
     one_packet: bool = False
@@ -201,8 +195,11 @@ class VirtualServer(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     forwarding: Forwarding = DEFAULT_FORWARDING
     tunnel: Tunnel = Tunnel()
     local_addresses: tuple[str, ...] = ()
+    """The source addresses for FULLNAT; without any, the node's own address is used."""
     persistence_timeout_s: int = 0
+    """0 turns persistence off."""
     persistence_granularity: int = 32
+    """The prefix length of the clients that share a server; 32 or 128 for a single client."""
     delay_loop_s: float = 60.0
     alpha: bool = False
     """Whether servers are out of service until their checks succeed."""
@@ -218,12 +215,18 @@ class VirtualServer(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     sorry_server_inhibit: bool = False
     """Whether the sorry server has weight 0 while it is not needed, and is not removed."""
     sorry_forwarding: Forwarding | None = None
+    """``None``: the same as ``forwarding``."""
     sorry_tunnel: Tunnel = Tunnel()
     ha_suspend: bool = False
+    """Whether servers are checked only while the address is on this node."""
     max_unavailable: int = 0
+    """The percentage of servers that checks may take out of service, but at least one; 0 for no limit."""
     wait_for_checks: bool = False
+    """Whether the plane gets the service only when every check has had a result."""
     discovery: Discovery | None = None
+    """The sources of further servers."""
     discovered: RealServer | None = None
+    """The template for these servers."""
     smtp_alert: bool = False
     real_servers: tuple[RealServer, ...] = ()
 
@@ -236,7 +239,7 @@ class VirtualServer(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
     @property
     def possible_servers(self) -> tuple[RealServer, ...]:
-        """The servers, and what those are made of that may be discovered: for whoever must be ready before they are there."""
+        """The configured servers and the template for discovered ones: every kind of server that the plane may get."""
         return self.real_servers if self.discovered is None else (*self.real_servers, self.discovered)
 
     @property

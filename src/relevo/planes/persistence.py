@@ -1,7 +1,7 @@
-"""Persistence: a client's next connections go to the server that its first one got.
+"""Persistence for the planes in user space: a client's later connections go to the server that its first one got.
 
-A template remembers that, as in IPVS. With ``persistence_granularity 24`` the clients of a /24 share one, which is listed as a
-connection from their network and port 0::
+As in IPVS, a *template* remembers that server. With ``persistence_granularity 24`` all clients of a /24 share one template, which
+is listed as a connection from their network and port 0::
 
     198.51.100.0:0 -> 192.0.2.10:80 -> 10.0.0.1:8080
 """
@@ -18,24 +18,25 @@ from relevo.model.table import Connection, ServiceEntry
 from relevo.planes.servers import Server, address_number
 
 MAX_TEMPLATES: Final = 1_000_000
-"""Persistence templates of one service; beyond it clients are scheduled without one. So many take about 200 MB."""
+"""The most templates of one service, about 200 MB. Further clients are scheduled without persistence."""
 
 
 class Template(msgspec.Struct):
-    """The server of a network of clients. It outlives its time-out while it ``controlled`` open connections."""
+    """The server for one network of clients."""
 
     server: Server
     expires_at: float = 0.0
     controlled: int = 0
+    """Its open connections. While there are any, it does not expire."""
 
     def is_live(self, now: float) -> bool:
         """Whether it still decides where its clients go."""
-        # IPVS keeps such a template too, but a minute at a time from then on, whatever its own time-out (ip_vs_conn_expire).
+        # IPVS also keeps a template with connections, but extends it a minute at a time (ip_vs_conn_expire).
         return self.controlled > 0 or self.expires_at > now
 
 
 class Templates(dict[int, Template]):
-    """The templates of one service, by ``network_of`` their clients. Servers count theirs."""
+    """The templates of one service, by ``network_of``. Change it only by these methods, which update ``Server.templates``."""
 
     def live(self, network: int, now: float) -> Template | None:
         """Return the template of a network; one that has expired is removed."""
@@ -46,7 +47,7 @@ class Templates(dict[int, Template]):
         return template
 
     def add(self, network: int, server: Server) -> Template | None:
-        """Return a new template; ``None`` where there are too many."""
+        """Add a template and return it; ``None`` at the limit."""
         if len(self) >= MAX_TEMPLATES:
             return None
         template = self[network] = Template(server)
@@ -54,36 +55,37 @@ class Templates(dict[int, Template]):
         return template
 
     def remove(self, network: int) -> None:
-        """Remove the template of a network. Its open connections stay, and still count themselves out of it."""
+        """Remove the template of a network. Its open connections are not affected."""
         self.pop(network).server.templates -= 1
 
     def clear(self) -> None:
-        """Remove all."""
+        """Remove all templates."""
         for template in self.values():
             template.server.templates -= 1
         super().clear()
 
     def expire(self, now: float) -> None:
-        """Remove those that have expired."""
-        # ``is_live`` written out: among a million templates, its calls would hold up every connection for a tenth of a second.
-        for network in [each for each, template in self.items() if template.expires_at <= now and not template.controlled]:
+        """Remove the templates that have expired."""
+        # ``is_live`` is inlined: for a million templates, the calls would stall every connection for a tenth of a second.
+        expired = [network for network, template in self.items() if template.expires_at <= now and not template.controlled]
+        for network in expired:
             self.remove(network)
 
     def forget(self, server: Server) -> None:
-        """Remove those of a server."""
+        """Remove the templates of a server."""
         if server.templates:
-            for network in [each for each, template in self.items() if template.server is server]:
+            for network in [network for network, template in self.items() if template.server is server]:
                 self.remove(network)
 
 
 def network_of(client: str, service: ServiceEntry) -> int:
-    """Return what the addresses of clients have in common that share a template of the service."""
+    """Return the key of a client's template: the leading ``persistence_granularity`` bits of its address."""
     number, width = address_number(client)
     return number >> (width - service.persistence_granularity)
 
 
 def to_connection(service: ServiceEntry, network: int, template: Template, now: float) -> Connection:
-    """Return how a template is listed."""
+    """Return a template as it appears in the list of connections."""
     width = 128 if service.key.is_ipv6 else 32
     address = network << (width - service.persistence_granularity)
     return Connection(

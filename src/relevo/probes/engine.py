@@ -1,11 +1,11 @@
-"""Runs the probes of all checks on one loop: non-blocking sockets in one epoll set, read in batches.
+"""Runs the network probes of all health checks: non-blocking sockets in one epoll set, polled in batches on the asyncio loop.
 
-There is no task and no stream for a probe. Ten thousand checks every few seconds are thousands of short conversations in a
-second, of which most are a connection that is opened and closed.
+    engine = Engine(finished)  # finished([(key, result), …]) is called with each batch of results
+    engine.start(key, check)
 
-    start ─▶ waits for a place ─▶ runs ─▶ result ─▶ finished
-                                  │  ▲
-                                  └──┘  the next page, by a connection of its own
+A probe has no task and no stream of its own, which would double the processor time: ten thousand checks every few seconds are
+thousands of connections a second. Beyond ``MAX_PROBES`` at once, probes wait in a queue. A check with several URLs runs one
+``Conversation`` after the other, each on its own connection.
 """
 
 from __future__ import annotations
@@ -26,15 +26,15 @@ from relevo.probes.exchange import Exchange, begin
 from relevo.probes.tls import TlsContexts
 
 MAX_PROBES: Final = 512
-"""Probes that run at the same time; further ones wait. Each has a descriptor."""
+"""The most probes that run at once; each takes a descriptor."""
 TICK_S, LONG_TICK_S = 0.005, 0.02
-"""Seconds between two looks at the sockets, and when there is much to do."""
+"""Seconds between two polls while sockets keep becoming ready; the longer one after a poll with ``MANY`` events."""
 MANY: Final = 8
-"""Events in a look that are much to do: a thousand checks a second."""
+"""This many events in one poll mean about a thousand checks a second."""
 BATCH: Final = 256
-"""Events that are handled before other work of the loop has its turn."""
+"""The most events that are handled before the loop's other work has its turn."""
 STALLED_S: Final = 0.1
-"""A time limit that is noticed so much later: this process has not looked at the answers meanwhile."""
+"""A timeout that fires this late means that the process was stalled, and may have missed replies that came in time."""
 
 K = TypeVar("K", bound=Hashable)
 
@@ -47,13 +47,13 @@ class Engine(Generic[K]):
         self._finished = finished
         self._epoll = select.epoll()
         self._loop = asyncio.get_running_loop()
-        # The loop watches one descriptor, not thousands that come and go: an epoll set is readable when a socket in it is ready.
+        # asyncio watches only the epoll set, which is readable when any socket in it is ready.
         self._loop.add_reader(self._epoll.fileno(), self._begin_ticking)
         self._tick: asyncio.TimerHandle | None = None
         self._waiting: dict[K, NetworkCheck] = {}
         self._running: dict[K, Conversation[K]] = {}
         self._by_descriptor: dict[int, Conversation[K]] = {}
-        # One timer for all: conversations with the same limit expire in the order of their starts.
+        # One timer serves all: in the queue for each timeout, conversations expire in the order of their starts.
         self._by_limit: dict[float, deque[Conversation[K]]] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._results: dict[K, Result] = {}
@@ -67,7 +67,7 @@ class Engine(Generic[K]):
             self._waiting[key] = check
 
     def cancel(self, key: K) -> None:
-        """Forget a probe; it has no result."""
+        """Cancel a probe; no result is reported for it."""
         self._waiting.pop(key, None)
         self._results.pop(key, None)
         conversation = self._running.pop(key, None)
@@ -75,7 +75,7 @@ class Engine(Generic[K]):
             self._release(conversation)
 
     def close(self) -> None:
-        """Forget all probes."""
+        """Cancel all probes, and close the epoll set."""
         for key in list(self._running):
             self.cancel(key)
         self._waiting.clear()
@@ -88,7 +88,7 @@ class Engine(Generic[K]):
     # -- conversations -----------------------------------------------------------------------------------------
 
     def run(self, key: K, exchange: Exchange[Any], certificate: Certificate | None = None) -> None:
-        """Run an exchange now; ``certificate`` is the one that the server showed in one before."""
+        """Run an exchange now. ``certificate`` is carried over from the check's previous exchange."""
         limit_s = exchange.check.connect_timeout_s
         conversation = self._running[key] = Conversation(key, exchange, self._loop.time() + limit_s, self.tls, certificate)
         try:
@@ -105,21 +105,22 @@ class Engine(Generic[K]):
             self._set_timer(conversation.ends_at)
 
     def _begin_ticking(self) -> None:
-        """Read, and again every ``TICK_S`` as long as there is something: under load a wake-up costs more than an event."""
+        """Switch from waiting to polling, for as long as events keep coming: under load a wake-up costs more than an event."""
         self._loop.remove_reader(self._epoll.fileno())
         self._read()
 
     def _read(self) -> None:
         ready = self._epoll.poll(0, BATCH)
-        at_once = len(ready) == BATCH
+        more_ready = len(ready) == BATCH
         for descriptor, events in ready:
             conversation = self._by_descriptor[descriptor]
             self._step(conversation, events)
-            at_once |= conversation.has_more
+            more_ready |= conversation.has_more
         self._report()
-        if ready:
-            pause_s = 0.0 if at_once else LONG_TICK_S if len(ready) >= MANY else TICK_S
-            self._tick = self._loop.call_later(pause_s, self._read)
+        if more_ready:
+            self._tick = self._loop.call_later(0.0, self._read)
+        elif ready:
+            self._tick = self._loop.call_later(LONG_TICK_S if len(ready) >= MANY else TICK_S, self._read)
         else:
             self._tick = None
             self._loop.add_reader(self._epoll.fileno(), self._begin_ticking)
@@ -131,7 +132,7 @@ class Engine(Generic[K]):
             outcome = conversation.on(events)
         except OSError as error:
             outcome = failed(error)
-        except Exception as error:  # a fault in one checker: an exception would end the ticks, and with them all checks
+        except Exception as error:  # a bug in one checker must not stop the polling, and with it all checks
             outcome = Result(Failure.LOCAL, f"{type(error).__name__}: {error}")
         if isinstance(outcome, Result):
             self._end(conversation, outcome)
@@ -146,19 +147,19 @@ class Engine(Generic[K]):
         del self._running[conversation.key]
         certificate = conversation.certificate
         self._results[conversation.key] = result if certificate is None else replace(result, certificate=certificate)
-        if self._reporting is None:  # not at once: a probe that cannot even begin ends while its `start` still runs
+        if self._reporting is None:  # deferred: a probe that cannot open its socket ends inside the caller's `start`
             self._reporting = self._loop.call_soon(self._report)
 
     def _release(self, conversation: Conversation[K]) -> None:
         self._by_descriptor.pop(conversation.descriptor, None)
-        conversation.close()  # which takes it out of the epoll set too
-        # Those that end behind a slower one stay in the queue until that one ends: to search for them would take longer.
+        conversation.close()  # this also removes it from the epoll set
+        # Only the head of the queue is cleaned: ended entries behind a running one stay, as searching would cost more.
         queue = self._by_limit.get(conversation.exchange.check.connect_timeout_s)
         while queue and queue[0].ended:
             queue.popleft()
 
     def _report(self) -> None:
-        """Pass the results on, and start what waits for their places."""
+        """Start waiting probes in the free places, and pass the results on."""
         if self._reporting is not None:
             self._reporting.cancel()
             self._reporting = None
@@ -181,21 +182,21 @@ class Engine(Generic[K]):
         now, due = self._loop.time(), self._timer.when()
         self._timer = None
         if now - due >= STALLED_S:
-            self._allow_again(now)
+            self._extend_timeouts(now)
         for limit_s, queue in list(self._by_limit.items()):
             while queue and queue[0].ends_at <= now:
-                self._end(queue[0], queue[0].exchange.expired())  # which takes it out of the queue
+                self._end(queue[0], queue[0].exchange.expired())  # this removes it from the queue
             if not queue:
                 del self._by_limit[limit_s]
         if self._by_limit:
             self._set_timer(min(queue[0].ends_at for queue in self._by_limit.values()))
         self._report()
 
-    def _allow_again(self, now: float) -> None:
-        """Give what runs its whole time once more: servers are not to leave because this process was kept waiting."""
+    def _extend_timeouts(self, now: float) -> None:
+        """Restart the timeouts after a stall, so that no server is taken for dead because this process was delayed."""
         for limit_s, queue in self._by_limit.items():
             for conversation in queue:
-                if not conversation.allowed_again:  # once: a process that is always late must still notice a dead server
+                if not conversation.allowed_again:  # only once: a process that is always late must still notice a dead server
                     conversation.ends_at, conversation.allowed_again = now + limit_s, True
 
 

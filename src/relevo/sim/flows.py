@@ -1,14 +1,16 @@
-"""Connections through more directors than a lab has: which of them break when directors and servers come and go.
+"""Simulates millions of connections through many active directors, and counts those that break when directors or servers change.
 
-The tables, the fallback and the rule of synchronisation are those of production; the router is the part that is simulated. It
-spreads connections by ranges of a hash, as Linux does (net/ipv4/fib_semantics.c, "hash-threshold"), so that the loss of one way
-moves connections of others too::
+    events = [Event(0, "start", directors=(0, 1, 2, 3)), Event(60, "director 1 dies", directors=(0, 2, 3))]
+    run(Fabric(servers=100), events, flows=1_000_000, duration_s=30, seed=1).broken["director 1 dies"]
+
+The Maglev table and its fallback are those of production; the router is simulated. It divides the hash space into ranges, as
+Linux does (net/ipv4/fib_semantics.c, "hash-threshold"), so the loss of one director moves connections of the others too::
 
     four directors    |---0----|---1----|---2----|---3----|
     without 1         |-----0-----|-----2-----|-----3-----|
 
-A connection that comes to another director breaks if that one's table has another server for it, and nobody has told it of the
-connection.
+A moved connection breaks if the new director's table gives it another server, unless synchronisation has already brought it
+there.
 """
 
 from __future__ import annotations
@@ -23,13 +25,13 @@ import msgspec
 from relevo.schedulers import maglev
 
 CLIENTS: Final = 1 << 18
-"""Different clients: the hash of each is computed once."""
+"""The number of distinct clients. The hash of each is computed once."""
 SYNC_S: Final = 1.0
 """Seconds after which a connection is known to the other directors."""
 
 
 class Event(msgspec.Struct, frozen=True):
-    """Directors and servers that take part from ``at`` on, by their numbers; ``what`` describes the change."""
+    """From ``at`` on, these ``directors`` are active and these servers are ``down``. ``what`` names the event in the outcome."""
 
     at: float
     what: str
@@ -38,66 +40,70 @@ class Event(msgspec.Struct, frozen=True):
 
 
 class Outcome(msgspec.Struct):
-    """How many connections were open at the events, moved to another director, and broke though their server was well."""
+    """Counts of connections, by the name of the event. Connections whose own server fails are not counted."""
 
     flows: int = 0
     crossings: Counter[str] = msgspec.field(default_factory=Counter)
+    """Open at the event."""
     moved: Counter[str] = msgspec.field(default_factory=Counter)
+    """Moved to another director."""
     broken: Counter[str] = msgspec.field(default_factory=Counter)
+    """Sent to another server, without synchronisation."""
     broken_synced: Counter[str] = msgspec.field(default_factory=Counter)
+    """The same with synchronisation."""
 
 
 class Fabric:
     """A service with ``servers`` servers, whose table all directors have."""
 
     def __init__(self, servers: int, size: int = maglev.DEFAULT_SIZE) -> None:
-        places = [((10 << 24) + number + 1, 80) for number in range(servers)]  # 10.0.0.1:80 and so on
+        endpoints = [((10 << 24) + number + 1, 80) for number in range(servers)]  # 10.0.0.1:80 and so on
         self.size = size
-        self.table = maglev.fill(places, [1] * servers, size)
-        self._first = [maglev.hashed(maglev.KEY_1, client) % size for client in range(CLIENTS)]
+        self.table = maglev.fill(endpoints, [1] * servers, size)
+        self._first = [maglev.hashed(maglev.KEY_1, client) % size for client in range(CLIENTS)]  # each client's slot
 
     def server_of(self, client: int, down: frozenset[int]) -> int:
-        """Return the server that the table has for a client; that of one that is down tries other slots (``mh-fallback``)."""
+        """Return a client's server. If that is down, further slots are tried (``mh-fallback``)."""
         first = self._first[client]
         server = self.table[first]
         offset = 0
-        while server in down:  # as ip_vs_mh_get_fallback: a hash anew, so that the clients of one server spread over all others
+        while server in down:  # as ip_vs_mh_get_fallback: hash again, so that one server's clients spread over all others
             server = self.table[maglev.hashed(maglev.KEY_1, client + (offset + first) % self.size) % self.size]
             offset += 1
         return server
 
 
 def run(fabric: Fabric, events: Sequence[Event], flows: int, duration_s: float, seed: int) -> Outcome:
-    """Open ``flows`` connections over the time of the events, each for about ``duration_s``; return what became of them.
+    """Open ``flows`` connections at random times, with a mean length of ``duration_s``; return what became of them.
 
-    The same ``seed`` gives the same connections. The first event is the beginning: it says who is there.
+    The first event is the initial state. The same ``seed`` gives the same connections.
     """
-    chance, outcome = random.Random(seed), Outcome(flows=flows)  # noqa: S311 - a simulation that can be repeated
+    draw, outcome = random.Random(seed), Outcome(flows=flows)  # noqa: S311 - a simulation that can be repeated
     begin, end = events[0].at, events[-1].at + duration_s
     for _ in range(flows):
-        opened = chance.uniform(begin, end)
-        closed = opened + chance.expovariate(1 / duration_s)
-        hashed, client = chance.random(), chance.randrange(CLIENTS)  # the router's hash is not that of the table
+        opened = draw.uniform(begin, end)
+        closed = opened + draw.expovariate(1 / duration_s)
+        router_hash, client = draw.random(), draw.randrange(CLIENTS)  # the router's hash is not that of the table
         present = next(event for event in reversed(events) if event.at <= opened)
-        director = _director(present, hashed)
+        director = _director(present, router_hash)
         server = fabric.server_of(client, present.down)
         for event in events:
             if not opened < event.at < closed:
                 continue
             if server in event.down:
-                break  # no director can help
+                break  # its own server has failed
             outcome.crossings[event.what] += 1
-            former, director = director, _director(event, hashed)
-            if director == former:
-                continue  # it has the connection in its own table
+            previous, director = director, _director(event, router_hash)
+            if director == previous:
+                continue  # that director has it in its connection table
             outcome.moved[event.what] += 1
             if fabric.server_of(client, event.down) != server:
                 outcome.broken[event.what] += 1
-                outcome.broken_synced[event.what] += event.at - opened < SYNC_S  # too young to be known to the others
+                outcome.broken_synced[event.what] += event.at - opened < SYNC_S  # too young to have been synchronised
                 break
     return outcome
 
 
-def _director(event: Event, hashed: float) -> int:
-    """Return to whom the router sends a connection with a hash in [0, 1)."""
-    return event.directors[int(hashed * len(event.directors))]
+def _director(event: Event, router_hash: float) -> int:
+    """Return the director to which the router sends a connection with a hash in [0, 1)."""
+    return event.directors[int(router_hash * len(event.directors))]

@@ -1,4 +1,4 @@
-"""What the adverts of an instance say, and whom they reach.
+"""Validates the settings that make up an instance's adverts: addresses, version, interval, source and destinations.
 
 ::
 
@@ -15,8 +15,8 @@
         }
     }
 
-An advert is a packet of one IP version, and so are all addresses in it. The first address decides which. keepalived drops what
-does not fit one by one, and so does this page: a peer or an address too few does less harm than an instance too few.
+An advert is an IPv4 or an IPv6 packet, and can carry only addresses of that version; the first virtual address decides which. As
+in keepalived, an address or peer that does not fit is dropped by itself: that does less harm than dropping the instance.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ from relevo.model.vrrp import PeerLimits, is_link_local
 MAX_ADVERTISED: Final = 255
 """Addresses in an advert: the count is one byte (RFC 9568 §5.2.5)."""
 MAX_ADVERTISED_IPV6: Final = 89
-"""As many fit into a packet of 1500 bytes, as keepalived counts: peers compare the lists, so that all must end with the same."""
+"""As many as fit into 1500 bytes, by keepalived's count. Peers compare the lists, so all must cut them at the same place."""
 SHORTEST_S, LONGEST_S = 0.01, 40.95
 """Advert intervals of version 3: twelve bits of hundredths of a second (RFC 9568 §5.2.7)."""
 
@@ -53,26 +53,28 @@ Addresses = tuple[VirtualAddress, ...]
 
 
 def is_ipv6(address: str) -> bool:
-    """Whether an address is one of IPv6."""
+    """Whether an address is an IPv6 address."""
     return ":" in address
 
 
-# -- what they say -----------------------------------------------------------------------------------------------------
+# -- the contents of an advert -----------------------------------------------------------------------------------------
 
 
 def addresses(fields: Fields) -> tuple[Addresses, Addresses]:
-    """Return the advertised and the excluded addresses: the former of one IP version, and no address twice on a device."""
+    """Return the advertised addresses, which have one IP version, and the excluded ones; both without duplicates."""
     seen: set[tuple[str, str]] = set()
-    listed = _without_twins(fields, ADDRESSES, seen)
+    listed = _without_duplicates(fields, ADDRESSES, seen)
     advertised = tuple(address for address in listed if is_ipv6(address.address) == is_ipv6(listed[0].address))
     if len(advertised) < len(listed):
         message = f"{len(listed) - len(advertised)} addresses of the other IP version are left out"
         fields.report(Severity.ERROR, ADDRESSES.key, message, "put them in virtual_ipaddress_excluded")
-    return advertised, _without_twins(fields, EXCLUDED, seen)
+    return advertised, _without_duplicates(fields, EXCLUDED, seen)
 
 
-def _without_twins(fields: Fields, row: Keyword[tuple[Located[VirtualAddress], ...]], seen: set[tuple[str, str]]) -> Addresses:
-    once = []
+def _without_duplicates(
+    fields: Fields, row: Keyword[tuple[Located[VirtualAddress], ...]], seen: set[tuple[str, str]]
+) -> Addresses:
+    unique = []
     for address in fields.given(row, ()):
         key = (address.value.address, address.value.device or fields.given(INTERFACE, ""))
         if key in seen:
@@ -80,28 +82,28 @@ def _without_twins(fields: Fields, row: Keyword[tuple[Located[VirtualAddress], .
             fields.findings.add(Severity.WARNING, address.at.place(1), message, "remove one of the two", row.name)
             continue
         seen.add(key)
-        once.append(address.value)
-    return tuple(once)
+        unique.append(address.value)
+    return tuple(unique)
 
 
 def that_fit(fields: Fields, advertised: Addresses, excluded: Addresses, *, unicast: bool) -> tuple[Addresses, Addresses]:
-    """Return the addresses that an advert has room for, and all others."""
+    """Return the advertised and the excluded addresses, after moving those that do not fit into an advert to the excluded."""
     if not advertised and not excluded and not fields.effective(NO_ADDRESSES):
         message = "no virtual_ipaddress: the instance has no addresses"
         fields.report(Severity.ERROR, "name", message, "add a virtual_ipaddress block")
     ipv6 = bool(advertised) and is_ipv6(advertised[0].address)
-    most = MAX_ADVERTISED_IPV6 if ipv6 else MAX_ADVERTISED
-    if len(advertised) > most:
-        message = f"an advert holds {most} addresses: the rest is treated as excluded"
+    limit = MAX_ADVERTISED_IPV6 if ipv6 else MAX_ADVERTISED
+    if len(advertised) > limit:
+        message = f"an advert holds {limit} addresses: the rest is treated as excluded"
         fields.report(Severity.WARNING, ADDRESSES.key, message)
     if ipv6 and not unicast and not is_link_local(advertised[0].address):
         message = f"the first IPv6 address should be link-local, and {advertised[0].address} is not (RFC 9568 §5.2.9)"
         fields.report(Severity.NOTE, ADDRESSES.key, message, "begin the list with an address such as fe80::10")
-    return advertised[:most], (*advertised[most:], *excluded)
+    return advertised[:limit], (*advertised[limit:], *excluded)
 
 
 def family(fields: Fields, advertised: Addresses) -> bool:
-    """Return whether adverts are IPv6 packets: the first address decides; without any, what else is there."""
+    """Return whether the adverts are IPv6. The first address decides; without one, ``native_ipv6``, the source, a peer or the group."""
     if advertised:
         ipv6 = is_ipv6(advertised[0].address)
         if fields.effective(NATIVE_IPV6) and not ipv6:
@@ -119,56 +121,55 @@ def family(fields: Fields, advertised: Addresses) -> bool:
 
 
 def version(fields: Fields, *, ipv6: bool) -> int:
-    """Return the version of the protocol. IPv6 is in version 3 alone, and whoever wrote 2 must know that."""
+    """Return the VRRP version. IPv6 needs version 3, and an explicit ``version 2`` then gets a warning."""
     declared = fields.effective(VERSION)
     if not ipv6 or declared == 3:
         return declared
-    if VERSION.key in fields:  # else 2 comes from global_defs or is the default, and nobody meant it for IPv6
+    if VERSION.key in fields:  # an inherited 2 was not meant for IPv6
         message = "VRRPv2 is for IPv4 alone: version 3 is used, as in keepalived"
         fields.report(Severity.WARNING, VERSION.key, message, "write version 3")
     return 3
 
 
 def interval(fields: Fields, version: int) -> float:
-    """Return the advert interval as a version can carry it: whole seconds in 2, hundredths in 3."""
+    """Return the advert interval, rounded to what the version can encode: whole seconds in 2, hundredths in 3."""
     declared = fields.effective(ADVERT_INT)
-    # Halves go up. ``round`` goes to the even number, which is 2 for 2.5 and 4 for 3.5.
+    # Halves are rounded up. ``round`` would go to the even number: 2 for 2.5, but 4 for 3.5.
     if version == 2:
-        carried = float(max(1, math.floor(declared + 0.5)))
+        encodable = float(max(1, math.floor(declared + 0.5)))
         hint = "write whole seconds, or version 3 for shorter ones"
     else:
-        carried = min(LONGEST_S, max(SHORTEST_S, math.floor(declared * 100 + 0.5) / 100))
+        encodable = min(LONGEST_S, max(SHORTEST_S, math.floor(declared * 100 + 0.5) / 100))
         hint = f"VRRPv3 carries hundredths of a second up to {LONGEST_S}"
-    if not math.isclose(carried, declared):
-        fields.report(
-            Severity.WARNING, ADVERT_INT.key, f"VRRPv{version} cannot carry {declared:g} s: {carried:g} s is used", hint
-        )
-    return carried
+    if not math.isclose(encodable, declared):
+        message = f"VRRPv{version} cannot carry {declared:g} s: {encodable:g} s is used"
+        fields.report(Severity.WARNING, ADVERT_INT.key, message, hint)
+    return encodable
 
 
-# -- whom they reach ---------------------------------------------------------------------------------------------------
+# -- source and destinations -------------------------------------------------------------------------------------------
 
 
 def peers(fields: Fields, advertised: Addresses) -> tuple[str, ...]:
-    """Return the peers, all of the IP version of the addresses."""
-    reached: dict[str, None] = {}
+    """Return the unicast peers that have the IP version of the advertised addresses."""
+    peer_addresses: dict[str, None] = {}
     declared = fields.given(PEERS, ())
     for peer in declared:
         if advertised and is_ipv6(peer.value.address) != is_ipv6(advertised[0].address):
             message = f"peer {peer.value.address} is of another IP version than the addresses: left out"
             fields.findings.add(Severity.ERROR, peer.at.place(1), message, "name the peer's address of that version", PEERS.name)
         else:
-            reached[peer.value.address] = None
-    if declared and not reached:
+            peer_addresses[peer.value.address] = None
+    if declared and not peer_addresses:
         message = "no peer is left: adverts go to the multicast group"
         fields.report(Severity.WARNING, PEERS.key, message, "list the peers' addresses")
-    return tuple(reached)
+    return tuple(peer_addresses)
 
 
-def limits(fields: Fields, reached: tuple[str, ...]) -> tuple[PeerLimits, ...]:
-    """Return the limits of the peers that have any."""
+def limits(fields: Fields, peer_addresses: tuple[str, ...]) -> tuple[PeerLimits, ...]:
+    """Return the TTL limits of the peers that have ``min_ttl`` or ``max_ttl``."""
     declared = {peer.value.address: peer.value for peer in fields.given(PEERS, ())}
-    limited = tuple(declared[peer] for peer in reached if declared[peer] != PeerLimits(peer))
+    limited = tuple(declared[peer] for peer in peer_addresses if declared[peer] != PeerLimits(peer))
     if limited and fields.effective(TRANSPORT).udp_port:
         message = "min_ttl and max_ttl have no effect in UDP: adverts cross routers there, and their TTL is not read"
         fields.report(Severity.WARNING, PEERS.key, message, "remove them, or vrrp_transport")
@@ -176,10 +177,10 @@ def limits(fields: Fields, reached: tuple[str, ...]) -> tuple[PeerLimits, ...]:
     return limited
 
 
-def source(fields: Fields, advertised: Addresses, reached: tuple[str, ...]) -> str:
+def source(fields: Fields, advertised: Addresses, peer_addresses: tuple[str, ...]) -> str:
     """Return the source of adverts; empty for the interface's own address."""
     declared = fields.given(SOURCE, "")
-    other = next((address.address for address in advertised), next(iter(reached), ""))
+    other = advertised[0].address if advertised else next(iter(peer_addresses), "")
     if declared and other and is_ipv6(declared) != is_ipv6(other):
         message = f"source {declared} is of another IP version than {other}: ignored"
         fields.report(Severity.ERROR, SOURCE.key, message, "name this node's address of that version")
@@ -190,18 +191,18 @@ def source(fields: Fields, advertised: Addresses, reached: tuple[str, ...]) -> s
 def group(fields: Fields, defaults: Fields, *, ipv6: bool) -> str:
     """Return the multicast group: the instance's own if it is of the right IP version, else that of ``global_defs``.
 
-    Instances with peers have one too: it says which IP version their adverts are of.
+    A unicast instance has one too, because it records the IP version of the adverts.
     """
-    general = defaults.effective(GROUP6 if ipv6 else GROUP4)
-    own = fields.given(GROUP_ADDRESS, general)
+    default = defaults.effective(GROUP6 if ipv6 else GROUP4)
+    own = fields.given(GROUP_ADDRESS, default)
     if is_ipv6(own) is ipv6:
         return own
-    message = f"group {own} is of another IP version than the addresses: {general} is used"
+    message = f"group {own} is of another IP version than the addresses: {default} is used"
     fields.report(Severity.ERROR, GROUP_ADDRESS.key, message, "name a group of that version")
-    return general
+    return default
 
 
 def destinations(instance: VrrpInstance) -> list[tuple[str, int, str]]:
-    """Return where the adverts of an instance go, with its number there: two instances that share one would meet."""
-    reached = instance.unicast_peers or (f"group {instance.multicast_group}",)  # unicast and multicast have numbers of their own
-    return [(instance.interface, instance.virtual_router_id, destination) for destination in reached]
+    """Return (interface, router id, destination) for each destination of the adverts. Two instances must not share one."""
+    targets = instance.unicast_peers or (f"group {instance.multicast_group}",)  # a unicast and a multicast instance never collide
+    return [(instance.interface, instance.virtual_router_id, target) for target in targets]

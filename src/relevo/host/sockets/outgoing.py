@@ -1,4 +1,10 @@
-"""Connections to servers that administrators name: every address is tried in time, and certificates are judged as elsewhere."""
+"""Outgoing TCP connections to mail servers, webhooks and discovery sources: Happy Eyeballs (RFC 8305), and TLS settings.
+
+async with asyncio.timeout(10):
+    sock, address = await connect("mail.example.com", 25)
+...
+avoid(address)  # if it accepted the connection, but then did not answer
+"""
 
 from __future__ import annotations
 
@@ -13,79 +19,75 @@ from itertools import zip_longest
 from typing import Any, Final
 
 NEXT_ADDRESS_S: Final = 0.25
-"""Seconds before the next address of a name is tried beside the others (RFC 8305 §8, "Connection Attempt Delay")."""
-
-
-def trust(authority: str = "") -> ssl.SSLContext:
-    """Return the settings of a client that verifies certificates; ``authority`` is a file in place of the system's authorities.
-
-    From Python 3.13 on, ``ssl.create_default_context`` refuses authorities without key identifiers, which curl and clients in Go
-    take: those of EKS, of older clusters, and of many a company. ``ValueError`` for a file that has no certificate.
-    """
-    try:
-        context = ssl.create_default_context(cafile=authority or None)
-    except OSError as error:  # also of OpenSSL, for what is no certificate
-        raise ValueError(f"{authority or 'certificates'}: {error.strerror or error}") from error
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    return context
+"""Seconds before the next address of a name is tried in parallel (RFC 8305 §8, "Connection Attempt Delay")."""
 
 
 Address = tuple[Any, ...]
-"""An address of a socket: host and port, and of IPv6 more."""
+"""A socket address: host and port, and for IPv6 also flow label and scope."""
 
 _failed: dict[Address, float] = {}
-"""When an address that takes connections has last not answered. The system names the addresses of a name in the same order each
-time, so that a dead program behind a living address would keep everything back.
+"""When each address was last passed to ``avoid``. The resolver returns a name's addresses in the same order every time, so a hung
+server at the first one would otherwise block everything.
 """
 MOST_FAILED: Final = 1000
-"""Addresses that are remembered."""
+"""The size limit of ``_failed``."""
+
+
+async def connect(host: str, port: int) -> tuple[socket.socket, Address]:
+    """Return a socket connected to whichever address of ``host`` accepts first, and that address; ``OSError`` if none does.
+
+    There is no timeout here: the caller must set one.
+    """
+    entries = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    targets = _interleaved([(family, address) for family, _, _, _, address in entries])
+    untried = deque(sorted(targets, key=_failed_at))  # stable, so the addresses that have not failed stay interleaved
+    attempts: set[asyncio.Task[tuple[socket.socket, Address]]] = set()
+    errors: list[BaseException] = []
+    try:
+        while untried or attempts:
+            if untried:
+                attempts.add(asyncio.create_task(_connect(*untried.popleft())))
+            limit_s = NEXT_ADDRESS_S if untried else None
+            done, attempts = await asyncio.wait(attempts, timeout=limit_s, return_when=asyncio.FIRST_COMPLETED)
+            for attempt in done:
+                if (error := attempt.exception()) is not None:
+                    errors.append(error)
+                else:
+                    attempts |= done - {attempt}  # another attempt may have succeeded too: ``finally`` closes it
+                    return attempt.result()
+        raise _with_system_text(errors[0])
+    finally:
+        for attempt in attempts:
+            attempt.add_done_callback(_close)  # cancelling does not close a socket that is already connected
+            attempt.cancel()
 
 
 def avoid(address: Address) -> None:
-    """Note that an address took a connection and nobody answered there: the others of its name come first from now on."""
+    """Record that an address accepted a connection but did not answer: from now on the others of its name are tried first."""
     if len(_failed) >= MOST_FAILED:
         _failed.clear()
     _failed[address] = time.monotonic()
 
 
-async def connect(host: str, port: int) -> tuple[socket.socket, Address]:
-    """Return a connection to the address of a name that takes one first, and that address. ``OSError`` if none does.
-
-    Whoever calls sets a limit.
-
-    The next address is tried beside the others after a moment (RFC 8305 §5), the two IP versions in turn (§4).
-    """
-    entries = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
-    targets = _in_turn([(family, address) for family, _, _, _, address in entries])
-    waiting = deque(sorted(targets, key=_failed_at))  # stable: those that have not failed stay in turn
-    trying: set[asyncio.Task[tuple[socket.socket, Address]]] = set()
-    errors: list[BaseException] = []
+def trust(authority: str = "") -> ssl.SSLContext:
+    """Return a TLS context that verifies servers by the CA file ``authority``, or the system's; ``ValueError`` if it is bad."""
     try:
-        while waiting or trying:
-            if waiting:
-                trying.add(asyncio.create_task(_connect(*waiting.popleft())))
-            limit_s = NEXT_ADDRESS_S if waiting else None
-            done, trying = await asyncio.wait(trying, timeout=limit_s, return_when=asyncio.FIRST_COMPLETED)
-            for attempt in done:
-                if (error := attempt.exception()) is not None:
-                    errors.append(error)
-                else:
-                    trying |= done - {attempt}  # another one may have come at the same time: it is closed below
-                    return attempt.result()
-        raise _named(errors[0])
-    finally:
-        for attempt in trying:
-            attempt.add_done_callback(_close)  # cancelling changes nothing for one that has its connection
-            attempt.cancel()
+        context = ssl.create_default_context(cafile=authority or None)
+    except OSError as error:  # includes ``SSLError``, for a file without a certificate
+        raise ValueError(f"{authority or 'certificates'}: {error.strerror or error}") from error
+    # Since Python 3.13 the default refuses CAs without key identifiers, which curl and Go accept: those of EKS, of older
+    # clusters, and of many companies.
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    return context
 
 
-def _named(error: BaseException) -> BaseException:
-    """Return the error by the system's name: asyncio says only that a call failed."""
+def _with_system_text(error: BaseException) -> BaseException:
+    """Return the error with the text of strerror(3) in place of asyncio's "Connect call failed"."""
     return type(error)(error.errno, os.strerror(error.errno)) if isinstance(error, OSError) and error.errno else error
 
 
-def _in_turn(targets: list[tuple[int, Address]]) -> list[tuple[int, Address]]:
-    """Return families and addresses with the IP versions in turn, beginning with that of the first."""
+def _interleaved(targets: list[tuple[int, Address]]) -> list[tuple[int, Address]]:
+    """Order the addresses so that the IP versions alternate, beginning with that of the first (RFC 8305 §4)."""
     preferred = targets[0][0]
     first = [target for target in targets if target[0] == preferred]
     others = [target for target in targets if target[0] != preferred]

@@ -1,4 +1,4 @@
-"""Attaches the programs to interfaces, and reports which hooks each interface has and why not more.
+"""Attaches the eBPF programs to the network interfaces, keeps them attached, and reports each interface's hooks.
 
 The TC program handles everything and is attached to every Ethernet interface: as a TCX link where the kernel has it (6.6),
 else as a filter of a ``clsact`` qdisc. Other tools can delete such a filter, so an audit attaches it again. The XDP program is
@@ -27,24 +27,24 @@ from relevo.planes.port import PlaneEvent
 
 TCX_INGRESS: Final = 46
 FIRST: Final = 1 << 3
-"""BPF_F_BEFORE: ahead of the programs that are there, any of which may end the line."""
+"""BPF_F_BEFORE: ahead of all present programs, any of which could end the chain."""
 XDP: Final = 37
 XDP_FLAGS_DRV_MODE: Final = 4
-"""In the driver. The generic mode begins after the kernel has allocated the packet, as TC does."""
+"""Native XDP only. Generic XDP runs after the kernel has allocated the packet, and so is no faster than TC."""
 DEVICE_PEER: Final = 1
 DEVICE_ADDRESS: Final = 8
-"""The first bit of the address (``enum device_flag``)."""
+"""The bit position of the MAC address's last three bytes in a value of ``devices`` (``enum device_flag``)."""
 
 
 class Attachment(msgspec.Struct, frozen=True):
-    """The hooks attached to an interface; ``reason`` says why there are not more."""
+    """The hooks of one interface. ``reason`` says why it has no XDP, or no hook at all."""
 
     interface: str
     index: int
     hooks: tuple[str, ...]
     reason: str = ""
     ahead: str = ""
-    """What runs before the programs and may keep packets from them; usually nothing."""
+    """A warning about foreign programs that run before ours and may keep packets from it; usually empty."""
 
     def __str__(self) -> str:
         hooks = " and ".join(self.hooks) or "nothing attached"
@@ -52,7 +52,7 @@ class Attachment(msgspec.Struct, frozen=True):
         return f"{self.interface}: {hooks}" + (f" ({notes})" if notes else "")
 
 
-def _number(value: int) -> bytes:
+def _u32(value: int) -> bytes:
     return value.to_bytes(4, "little")
 
 
@@ -65,18 +65,15 @@ class Attacher:
     def __init__(self, instance: Instance, hooks: str = "auto") -> None:
         self._links = instance.path / LINKS
         self._programs = instance.programs
-        self._numbers = {name: syscall.program_number(program) for name, program in instance.programs.items()}
+        self._program_ids = {name: syscall.program_number(program) for name, program in instance.programs.items()}
         self._exits = instance.maps["exits"]
         self._devices = instance.maps["devices"]
-        self._described: dict[int, int] = {}  # what the programs know of an interface, by its index
+        self._device_flags: dict[int, int] = {}  # the values in the map ``devices``, by interface index
         self._hooks = hooks
         self.attachments: dict[int, Attachment] = {}
 
     def audit(self, *, behind_filters: bool = False) -> list[PlaneEvent]:
-        """Attach to new interfaces, forget removed ones; return what changed.
-
-        ``behind_filters``: the TC program must run after other tools' filters, which set firewall marks.
-        """
+        """Attach to new interfaces, repair lost attachments, and forget removed interfaces; return the changes."""
         self._links.mkdir(exist_ok=True)
         try:
             present = devices()
@@ -86,64 +83,64 @@ class Attacher:
             raise
         events = []
         for device in present:
-            former = self.attachments.get(device.index)
-            if former is not None and self._holds(former, device, behind_filters):
-                attachment = former
+            previous = self.attachments.get(device.index)
+            if previous is not None and self._is_intact(previous, device, behind_filters):
+                attachment = previous
             else:
                 attachment = self._attach(device, behind_filters)
-            if not behind_filters:  # else others are meant to be first
+            if not behind_filters:  # with ``behind_filters``, other tools' filters must run first, to set firewall marks
                 attachment = msgspec.structs.replace(attachment, ahead=self._ahead(device, attachment))
             self.attachments[device.index] = attachment
-            self._describe(device, "xdp" in attachment.hooks)
+            self._update_device(device, "xdp" in attachment.hooks)
             if attachment.ahead:
                 events.append(PlaneEvent(str(attachment), about=attachment.interface))
-            elif former is None or str(former) != str(attachment):
+            elif previous is None or str(previous) != str(attachment):
                 events.append(PlaneEvent(f"ebpf: {attachment}"))
         for index in self.attachments.keys() - {device.index for device in present}:
             events.append(PlaneEvent(f"ebpf: {self.attachments[index].interface} was removed"))
             self._forget(index)
         return events
 
-    def _holds(self, attachment: Attachment, device: Device, behind_filters: bool) -> bool:
-        """Whether an attachment is as it should be: filters can be deleted, and another interface may have the index now."""
+    def _is_intact(self, attachment: Attachment, device: Device, behind_filters: bool) -> bool:
+        """Whether an attachment still stands: its filter may have been deleted, or its index reused by another interface."""
         if attachment.interface != device.name or (behind_filters and "tcx" in attachment.hooks):
             return False
         has = {"tcx": self._has_tcx, "xdp": self._has_xdp, "tc": _has_filter}
         return bool(attachment.hooks) and all(has[hook](device) for hook in attachment.hooks)
 
     def _forget(self, index: int) -> None:
-        """Tidy up after an interface that has gone: the next one may get its index."""
+        """Clean up after a removed interface, whose index may be reused."""
         del self.attachments[index]
         for file in self._links.glob(f"*-{index}"):
             file.unlink(missing_ok=True)
-        self._exits.delete(_number(index))
-        self._devices.delete(_number(index))
-        self._described.pop(index, None)
+        self._exits.delete(_u32(index))
+        self._devices.delete(_u32(index))
+        self._device_flags.pop(index, None)
 
     def _has_tcx(self, device: Device) -> bool:
-        """Whether the program runs at an interface. A pinned link does not say so: it may be of another network namespace."""
+        """Ask the kernel whether our program is attached: a pinned link may belong to another network namespace."""
         try:
-            return self._number_of(device.program) in syscall.attached_programs(device.index, TCX_INGRESS)
+            return self._id_of(device.program) in syscall.attached_programs(device.index, TCX_INGRESS)
         except OSError:  # before Linux 6.6
             return False
 
     def _has_xdp(self, device: Device) -> bool:
-        return device.xdp_program == self._number_of("xdp")
+        return device.xdp_program == self._id_of("xdp")
 
-    def _number_of(self, program: str) -> int:
-        return self._numbers[f"relevo_{program}"]
+    def _id_of(self, program: str) -> int:
+        return self._program_ids[f"relevo_{program}"]
 
     def _ahead(self, device: Device, attachment: Attachment) -> str:
-        """Return what runs before the program of an interface: it can end the line, and packets then pass by the balancer."""
+        """Return a warning if a foreign program runs before ours: it can end the chain, and packets then bypass the balancer."""
         try:
             if "tcx" in attachment.hooks:
                 first, *_ = syscall.attached_programs(device.index, TCX_INGRESS)
-                if first == self._number_of(device.program):
+                if first == self._id_of(device.program):
                     return ""
                 return f"another program, number {first} in 'bpftool prog', is before it and may keep packets from it"
             if "tc" in attachment.hooks and any(priority < clsact.PRIORITY for priority in clsact.filters(device.index)):
                 return "other filters are before it and may keep packets from it: tc filter show"
-        except (OSError, ValueError):  # it has gone meanwhile
+        except (OSError, ValueError):  # the interface has just gone
             pass
         return ""
 
@@ -158,26 +155,26 @@ class Attacher:
             hooks.append("xdp")
         return Attachment(device.name, device.index, tuple(hooks), reason)
 
-    def _describe(self, device: Device, has_xdp: bool) -> None:
-        """Tell the programs what they have to know of an interface; of one with XDP also its address, which may change."""
+    def _update_device(self, device: Device, has_xdp: bool) -> None:
+        """Write an interface's flags to the map ``devices``; with XDP also its MAC address, which may change at any time."""
         value = DEVICE_PEER if device.peer else 0
-        if has_xdp:  # XDP also sees frames for others, which the kernel marks later only
+        if has_xdp:  # XDP also sees frames for other hosts, before the kernel has marked them as such
             value |= int.from_bytes(device.hardware_address[3:6], "little") << DEVICE_ADDRESS
-        if self._described.get(device.index) == value:
+        if self._device_flags.get(device.index) == value:
             return
-        self._described[device.index] = value
+        self._device_flags[device.index] = value
         if not value:
-            self._devices.delete(_number(device.index))
+            self._devices.delete(_u32(device.index))
             return
-        with contextlib.suppress(OSError):  # no room left: its frames take the ordinary way
-            self._devices.update(_number(device.index), _number(value))
+        with contextlib.suppress(OSError):  # the map is full: this interface's frames take the slower path
+            self._devices.update(_u32(device.index), _u32(value))
 
     def _attach_tc(self, device: Device, behind_filters: bool) -> str:
         file = self._links / f"{device.program}-{device.index}"
         program = self._programs[f"relevo_{device.program}"]
         if behind_filters:
             clsact.add_filter(device.index, program)
-            file.unlink(missing_ok=True)  # only after the filter is there: no packet passes without a program
+            file.unlink(missing_ok=True)  # only now that the filter is there, so that no packet passes without a program
             return "tc"
         if self._has_tcx(device):
             return "tcx"
@@ -186,7 +183,7 @@ class Attacher:
         except OSError as error:
             if error.errno not in (errno.EINVAL, errno.EOPNOTSUPP, errno.ENOTSUP):
                 raise
-            clsact.add_filter(device.index, program)  # the kernel knows no such link
+            clsact.add_filter(device.index, program)  # the kernel has no TCX
             return "tc"
         syscall.pin_in_place(link, str(file))
         return "tcx"
@@ -195,29 +192,31 @@ class Attacher:
         """Attach XDP; return an empty string, or why it is not attached."""
         file = self._links / f"xdp-{device.index}"
         if self._has_xdp(device):
-            self._note_exit(device)
+            self._allow_redirects(device)
             return ""
         if self._hooks == "tc":
             return "XDP is disabled by ebpf_hooks"
         reason = no_xdp(device)
-        if reason and (device.xdp_program or self._hooks != "xdp"):  # ebpf_hooks may force it, but not upon another program
+        if reason and (
+            device.xdp_program or self._hooks != "xdp"
+        ):  # "ebpf_hooks xdp" forces it, but never over a foreign program
             return reason
         try:
             link = syscall.link_create(self._programs["relevo_xdp"], device.index, XDP, XDP_FLAGS_DRV_MODE)
         except OSError as error:
             return f"no native XDP: {error.strerror or error}"
         syscall.pin_in_place(link, str(file))
-        self._note_exit(device)
+        self._allow_redirects(device)
         return ""
 
-    def _note_exit(self, device: Device) -> None:
-        """Have XDP redirect frames to an interface if it can send them; else TC has them."""
+    def _allow_redirects(self, device: Device) -> None:
+        """Let XDP redirect frames to this interface if its driver can send them; otherwise they go through TC."""
         if sends_redirected(device):
             with contextlib.suppress(OSError):  # no room left
-                self._exits.update(_number(device.index), _number(device.index))
+                self._exits.update(_u32(device.index), _u32(device.index))
 
     def detach(self) -> None:
-        """Detach the programs from every interface, but for network cards: some reset their link when they lose their program."""
+        """Detach the programs from every interface."""
         for attachment in self.attachments.values():
             if "tc" in attachment.hooks:
                 clsact.remove_filter(attachment.index)
@@ -228,7 +227,7 @@ class Attacher:
         self.attachments.clear()
 
     def _detach_xdp(self, attachment: Attachment) -> None:
-        """Detach XDP from a software interface; leave a network card a program that lets everything pass, for the next start."""
+        """Detach XDP. A network card gets a pass-through program instead: some cards reset their link when XDP is removed."""
         file = self._links / f"xdp-{attachment.index}"
         if not is_card(attachment.interface):
             file.unlink(missing_ok=True)

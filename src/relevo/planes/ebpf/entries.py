@@ -1,7 +1,7 @@
-"""Services and servers as the model has them and as the programs have them (``bpf/layout.h``), and the way from one to the other.
+"""Converts services and servers between the model and the structs of the eBPF programs (``bpf/layout.h``).
 
-A daemon that starts reads its table back from the programs' side. So whatever is written there has to come back as it was
-declared: with any difference, the service would be edited after each restart.
+A daemon that starts reads its table back from the maps, with ``service_entry`` and ``server_entry``. So every field must survive
+the round trip unchanged: otherwise the service would be edited after each restart.
 """
 
 from __future__ import annotations
@@ -57,9 +57,9 @@ class Server(msgspec.Struct, eq=False):
     number: int
     """Its slot in ``servers``."""
     value: ServerValue
-    """The slot itself: whatever is written here, the next packet meets."""
+    """The slot's memory in the map: a change to it takes effect with the next packet."""
     last_weight: int
-    """The last one other than 0, by which it keeps its part of a Maglev table while it is drained."""
+    """Its last weight above 0, by which it keeps its share of a Maglev table while it is drained."""
 
 
 class Service(msgspec.Struct, eq=False):
@@ -71,9 +71,9 @@ class Service(msgspec.Struct, eq=False):
     value: ServiceValue
     servers: list[Server] = msgspec.field(default_factory=list)
     written: list[int] = msgspec.field(default_factory=list)
-    """The slots of the servers that the programs know of."""
+    """The slots of the servers in the list that the programs read."""
     dirty: bool = False
-    """Whether they have yet to learn of a change."""
+    """Whether that list must be written again."""
 
     def find(self, endpoint: Endpoint) -> Server | None:
         """Return the server at ``endpoint``."""
@@ -81,11 +81,11 @@ class Service(msgspec.Struct, eq=False):
 
 
 class AddressFilter:
-    """One bit per hash value of an address. The programs read it first and skip packets whose addresses have no bit."""
+    """A Bloom filter with one hash function. The programs consult it first, and skip packets whose address has no bit."""
 
     def __init__(self, bits: Any) -> None:
         self._bits = bits
-        self._held: Counter[int] = Counter()  # of each bit the number of addresses, which may be many
+        self._held: Counter[int] = Counter()  # how many addresses share each bit
 
     def add(self, address: str) -> None:
         """Set the bit of an address."""
@@ -103,7 +103,7 @@ class AddressFilter:
 
 
 def counter_value(value: int) -> int:
-    """Return a counter of 32 bits, 0 if it is below 0: another CPU may count the end of a connection before its begin."""
+    """Read a 32-bit counter, clamped at 0: one CPU may count the end of a connection before another has counted its start."""
     return value if value < 1 << 31 else 0
 
 
@@ -116,7 +116,7 @@ def traffic_of(every_cpu: bytes) -> Traffic:
 
 
 def family_of(key: ServiceKey) -> int:
-    """Return the family in a service's key: only a firewall mark needs one, which says nothing of it itself."""
+    """Return the IP version for a service's key: 4 or 6 for a firewall mark, and 0 otherwise, as the address shows it."""
     return (6 if key.is_ipv6 else 4) if key.mark else 0
 
 
@@ -132,27 +132,27 @@ def key_bytes(key: ServiceKey) -> bytes:
 
 
 def mask_bytes(prefix: int, ipv6: bool) -> bytes:
-    """Return the mask of a prefix as 16 bytes: an IPv4 address is mapped, so that it is the last 32 of 128 bits."""
+    """Return a netmask of 16 bytes. An IPv4 address is mapped into IPv6, so its bits are the last 32."""
     bits = prefix if ipv6 else 96 + prefix
     return ((1 << 128) - (1 << (128 - bits))).to_bytes(16, "big")
 
 
 def is_ipv6(value: ServiceValue) -> bool:
-    """Whether a service is one of IPv6."""
+    """Whether a service is for IPv6."""
     return value.family == 6 if value.family else ":" in address_text(bytes(value.address.bytes))
 
 
 def service_entry(value: ServiceValue, hz: int, shield: Shield) -> ServiceEntry:
-    """Return a service as it was declared."""
+    """Read a service back from its slot."""
     address = address_text(bytes(value.address.bytes))
-    ones = bin(int.from_bytes(bytes(value.mask.bytes), "big")).count("1")
-    prefix = {SchedulerNumber.SH: "sh", SchedulerNumber.MH: "mh"}.get(value.scheduler, "")
-    flags = [
-        f"{prefix}-{name}"
-        for name, bit in (("fallback", ServiceFlag.FALLBACK), ("port", ServiceFlag.HASH_PORT))
-        if value.flags & bit
-    ]
-    if value.family:
+    prefix_length = int.from_bytes(bytes(value.mask.bytes), "big").bit_count()
+    scheduler = {SchedulerNumber.SH: "sh", SchedulerNumber.MH: "mh"}.get(value.scheduler, "")
+    flags = []
+    if value.flags & ServiceFlag.FALLBACK:
+        flags.append(f"{scheduler}-fallback")
+    if value.flags & ServiceFlag.HASH_PORT:
+        flags.append(f"{scheduler}-port")
+    if value.family:  # a firewall mark, stored in place of the address
         key = ServiceKey.of_mark(int(IPv4Address(address)), ipv6=value.family == 6)
     else:
         key = ServiceKey(PROTOCOL_OF[value.protocol], Endpoint(address, port_from(value.port)))
@@ -163,13 +163,13 @@ def service_entry(value: ServiceValue, hz: int, shield: Shield) -> ServiceEntry:
         one_packet=bool(value.flags & ServiceFlag.ONE_PACKET),
         refuses_by_reset=bool(value.flags & ServiceFlag.RESET),
         persistence_timeout_s=value.persistence // hz,
-        persistence_granularity=ones if key.is_ipv6 else ones - 96,
+        persistence_granularity=prefix_length if key.is_ipv6 else prefix_length - 96,
         shield=shield,
     )
 
 
 def server_entry(value: ServerValue, local_addresses: tuple[str, ...]) -> ServerEntry:
-    """Return a server as it was declared."""
+    """Read a server back from its slot."""
     return ServerEntry(
         endpoint=Endpoint(address_text(bytes(value.address.bytes)), port_from(value.port)),
         weight=value.weight,

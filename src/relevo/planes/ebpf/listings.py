@@ -1,9 +1,10 @@
-"""Who is let in and who is not: the map of prefixes that the programs look up for packets without connection.
+"""The deny and allow lists of the eBPF plane: one longest-prefix-match map, consulted for packets that have no connection yet.
 
-Prefixes come by command, and from files that are read again at each reload (``host.files.prefix_lists``).
+    relevo access deny 198.51.100.0/24     ``change``: the entry has the source ``COMMAND``, and no file overrides it
+    deny_file /etc/relevo/denied           ``read``, at every reload: the entries have the number of that reading as their source
 
-Each prefix has the number of its source. So a file is read over the former one: what has an older number afterwards was not in
-it, and goes. Nobody who stays denied is let in meanwhile.
+A file is loaded on top of its previous contents. Afterwards, the entries that still have an older number were not in it, and are
+deleted. So a prefix that stays denied is never let in meanwhile.
 """
 
 from __future__ import annotations
@@ -34,35 +35,36 @@ ACCESS_OF: Final = {number: access for access, number in NUMBERS.items()}
 VALUE: Final = struct.Struct("<IIQ")
 """``struct listing``: access, source, packets."""
 KEY: Final = struct.Struct("<I16s")
-"""``struct policy_key``: bits of the prefix, and the address. IPv4 addresses are mapped, so that their prefixes begin at 96."""
+"""``struct policy_key``: prefix length and address. An IPv4 address is mapped into IPv6, so its prefix length is 96 more."""
 COMMAND: Final = 0
-"""The source of what an administrator has listed; other numbers name the reading of a file."""
+"""The source of an entry of ``relevo access``. Any other number identifies one reading of a file."""
 BATCH: Final = 16_384
 """Prefixes in one system call."""
 EVERYBODY: Final = {"IPv4": (96, int.from_bytes(MAPPED + bytes(4))), "IPv6": (0, 0)}
-"""All addresses of each version: bits, and the first address."""
+"""The prefix that covers each IP version, as length and address."""
 PIECES_BITS: Final = 8
-"""Everybody is known to be denied if prefixes up to this length say so together, as 0.0.0.0/1 and 128.0.0.0/1 do."""
+"""``everybody_denied`` notices prefixes up to this length that together cover everything, as 0.0.0.0/1 and 128.0.0.0/1 do."""
 CLOSED: Final = (TcpState.TIME_WAIT, TcpState.CLOSE)
-"""States of entries whose end nobody notices."""
+"""The TCP states in which deleting a connection affects no client."""
 
 
 class Reading(msgspec.Struct):
-    """A file while it is being read: the number that its entries have, and what its lines were."""
+    """A file that is being read in parts: the source number of its entries, and the counts of its valid and invalid lines."""
 
     source: int
     tally: Tally = msgspec.field(default_factory=Tally)
 
 
 def key_of(prefix: bytes) -> bytes:
-    """Return the key of an address or network; ``ValueError`` or ``OSError`` if it is none."""
+    """Return the map's key for an address or prefix; ``ValueError`` or ``OSError`` if it is invalid."""
     return KEY.pack(*prefix_of(prefix))
 
 
 def _canonical(key: bytes) -> bytes:
-    """Return a key without the bits behind its prefix, which make no difference to the map."""
+    """Return a key with its host bits cleared; the map ignores them."""
     bits, data = KEY.unpack(key)
-    return KEY.pack(bits, (int.from_bytes(data, "big") >> 128 - bits << 128 - bits).to_bytes(16, "big"))
+    host_bits = 128 - bits
+    return KEY.pack(bits, (int.from_bytes(data, "big") >> host_bits << host_bits).to_bytes(16, "big"))
 
 
 def text_of(key: bytes) -> str:
@@ -71,7 +73,7 @@ def text_of(key: bytes) -> str:
 
 
 def text_of_prefix(bits: int, data: bytes) -> str:
-    """Return an address or network of ``bits`` of its 16 bytes."""
+    """Format a prefix of a 16-byte address; a single address has no length."""
     if data.startswith(MAPPED) and bits >= 96:
         network = ip_network((data[12:], bits - 96), strict=False)
     else:
@@ -80,61 +82,63 @@ def text_of_prefix(bits: int, data: bytes) -> str:
 
 
 class AccessLists:
-    """The map of an instance. Its functions take up to some seconds with a million prefixes: run them in a thread."""
+    """The map of one instance. With a million prefixes its methods take seconds: run them in a thread."""
 
     def __init__(self, instance: Instance) -> None:
         self._instance = instance
         self._map = instance.maps["listings"]
         self._busy = threading.Lock()
         self._readings: dict[Access, Reading] = {}
-        self._counts: Counter[int] | None = None  # by access; None: not counted yet
-        self._commanded: set[bytes] = set()  # keys that a file must not change, since when they were counted
-        self.everybody_denied: tuple[str, ...] = ()
+        self._counts: Counter[int] | None = None  # the entries by ``enum access``; ``None`` until they are first counted
+        self._commanded: set[bytes] = set()  # the canonical keys with the source ``COMMAND``; filled with ``_counts``
+        self.everybody_denied: tuple[str, ...] = ()  # the IP versions of which no client is let in
 
     def counts(self) -> tuple[int, int]:
-        """Return how many prefixes are denied, and how many allowed, as they were counted last."""
+        """Return how many prefixes were denied, and how many allowed, at the last count."""
         counted = self._counts or Counter()
         return counted[NUMBERS[Access.DENY]], counted[NUMBERS[Access.ALLOW]]
 
     def _counted(self) -> Counter[int]:
+        """Return ``_counts``. The first call scans the map, which a previous daemon may have filled."""
         if self._counts is None:
             self._counts = Counter()
             for key, access, source, _ in self._entries():
                 self._counts[access] += 1
                 if source == COMMAND:
                     self._commanded.add(_canonical(key))
-            self._tell_programs()
+            self._update_flags()
         return self._counts
 
     def _entries(self) -> Iterator[tuple[bytes, int, int, int]]:
-        """Yield key, access, source and packets of everything."""
+        """Yield the key, access, source and packet count of every entry."""
         for keys, values in self._map.batches(BATCH):
             for place, (access, source, packets) in enumerate(VALUE.iter_unpack(values)):
                 yield keys[place * KEY.size : (place + 1) * KEY.size], access, source, packets
 
-    def _tell_programs(self) -> None:
+    def _update_flags(self) -> None:
+        """Switch the programs' look-up off while the map is empty, and work out ``everybody_denied``."""
         self._instance.set_flag(SettingFlag.LISTINGS, on=bool(self._counts and self._counts.total()))
         versions = [version for version, everybody in EVERYBODY.items() if self._is_all_denied(*everybody, PIECES_BITS)]
-        if versions and self.counts()[1]:  # to deny all but those who are allowed is a policy, and no slip
+        if versions and self.counts()[1]:  # denying all but an allow list is a policy, not a mistake to warn of
             allowed = (key for key, access, _, _ in self._entries() if access == NUMBERS[Access.ALLOW])
             excepted = {"IPv6" if ":" in text_of(key) else "IPv4" for key in allowed}
             versions = [version for version in versions if version not in excepted]
         self.everybody_denied = tuple(versions)
 
     def _is_all_denied(self, bits: int, first: int, halvings: int) -> bool:
-        """Whether a network is denied as a whole, or each of its halves is."""
-        value = self._map.lookup(KEY.pack(bits, first.to_bytes(16)))  # the longest prefix that is no longer than this one
+        """Whether a prefix is denied as a whole, or both its halves are, down to ``halvings`` levels."""
+        value = self._map.lookup(KEY.pack(bits, first.to_bytes(16)))  # finds this prefix, or a shorter one that covers it
         if value is not None and VALUE.unpack(value)[0] == NUMBERS[Access.DENY]:
             return True
-        halves = (first, first | 1 << 127 - bits)
+        halves = (first, first | (1 << (127 - bits)))
         return bool(halvings) and all(self._is_all_denied(bits + 1, half, halvings - 1) for half in halves)
 
     # -- changes -----------------------------------------------------------------------------------------------
 
-    def change(self, wanted: AccessChange) -> None:
-        """List prefixes, or list them no longer; ``PlaneError`` if one is none, and then nothing changes."""
-        forgotten = _keys(wanted.forget)
-        listed = dict.fromkeys(_keys(wanted.deny), Access.DENY) | dict.fromkeys(_keys(wanted.allow), Access.ALLOW)
+    def change(self, request: AccessChange) -> None:
+        """Apply ``relevo access``. An invalid prefix raises ``PlaneError`` before anything is changed."""
+        forgotten = _keys(request.forget)
+        listed = dict.fromkeys(_keys(request.deny), Access.DENY) | dict.fromkeys(_keys(request.allow), Access.ALLOW)
         with self._busy:
             counts = self._counted()
             for key in (*forgotten, *listed):
@@ -144,10 +148,10 @@ class AccessLists:
             for key, access in listed.items():
                 self._store([key], VALUE.pack(NUMBERS[access], COMMAND, 0))
                 counts[NUMBERS[access]] += 1
-            self._tell_programs()
+            self._update_flags()
 
     def _forget(self, key: bytes, counts: Counter[int]) -> None:
-        value = self._map.lookup(key)  # that of a shorter prefix, if this one is not listed: then there is nothing to delete
+        value = self._map.lookup(key)  # this may find a shorter prefix; then ``delete`` finds nothing
         if value is not None and self._map.delete(key):
             counts[VALUE.unpack(value)[0]] -= 1
 
@@ -160,11 +164,11 @@ class AccessLists:
             raise PlaneError(f"no more than {self._map.max_entries:,} prefixes can be listed") from error
 
     def read(self, part: AccessPart) -> ListRead:
-        """List what a part of a file has. After its last one return what the file had."""
+        """Add the prefixes in one part of a file. After the last part, drop its stale entries and return a summary."""
         with self._busy:
             self._counted()
             if part.first:
-                # Another number than that of any reading before, also by a former daemon: the time, in microseconds.
+                # The time in microseconds differs from the number of any earlier reading, even by a previous daemon.
                 self._readings[part.access] = Reading(max(1, time.time_ns() // 1000 & 0xFFFFFFFF))
             reading = self._readings[part.access]
             value = VALUE.pack(NUMBERS[part.access], reading.source, 0)
@@ -182,33 +186,33 @@ class AccessLists:
             if not part.last:
                 return ListRead()
             del self._readings[part.access]
-            if reading.tally.is_no_list:
-                self._tell_programs()
+            if reading.tally.is_no_list:  # no line was valid: keep the previous contents
+                self._update_flags()
             else:
-                self._forget_former(part.access, reading.source)
-            return _told(part, reading.tally)
+                self._drop_stale(part.access, reading.source)
+            return _report(part, reading.tally)
 
-    def _forget_former(self, access: Access, source: int) -> None:
-        """Forget what only former readings had, and count what is left."""
+    def _drop_stale(self, access: Access, source: int) -> None:
+        """Delete the entries of earlier readings, and count the rest."""
         counts: Counter[int] = Counter()
-        former = []  # deleted later: the kernel lists on from the last key that it returned
+        stale = []  # deleted afterwards: the kernel continues a listing from the last key that it has returned
         for key, listed, origin, _ in self._entries():
             if listed == NUMBERS[access] and origin not in (COMMAND, source):
-                former.append(key)
+                stale.append(key)
             else:
                 counts[listed] += 1
-        for first in range(0, len(former), BATCH):
-            keys = former[first : first + BATCH]
+        for first in range(0, len(stale), BATCH):
+            keys = stale[first : first + BATCH]
             self._map.delete_many(b"".join(keys), len(keys))
         self._counts = counts
-        self._tell_programs()
+        self._update_flags()
 
-    # -- who it concerns ---------------------------------------------------------------------------------------
+    # -- queries and connections -------------------------------------------------------------------------------
 
     def listings(self, limit: int) -> Listings:
-        """Return what is listed; at most ``limit`` prefixes, those with the most packets."""
+        """Return the counts, and the ``limit`` prefixes that have matched the most packets."""
         with self._busy:
-            most = nlargest(limit, self._entries(), key=lambda entry: entry[3]) if limit else []
+            busiest = nlargest(limit, self._entries(), key=lambda entry: entry[3]) if limit else []
             counts = self._counted()
         return Listings(
             denied=counts[NUMBERS[Access.DENY]],
@@ -216,7 +220,7 @@ class AccessLists:
             everybody_denied=self.everybody_denied,
             first=tuple(
                 Listing(prefix=text_of(key), access=ACCESS_OF[access], packets=packets, from_file=source != COMMAND)
-                for key, access, source, packets in most
+                for key, access, source, packets in busiest
             ),
         )
 
@@ -226,7 +230,7 @@ class AccessLists:
         return value is not None and VALUE.unpack(value)[0] == NUMBERS[Access.DENY]
 
     def end_connections(self) -> Ended:
-        """Delete the connections of who is denied; return how many were open."""
+        """Delete the connections of denied clients; return how many were open."""
         denied: dict[bytes, bool] = {}  # most clients have many connections, and each look-up is a system call
         ended: Counter[bytes] = Counter()
         now = self._instance.jiffies()
@@ -243,7 +247,7 @@ class AccessLists:
 
 
 def widened(prefixes: Iterable[str]) -> dict[str, str]:
-    """Return the networks that those prefixes mean which have bits behind their length."""
+    """Return the prefixes that have host bits set, each with the network that it really covers."""
     keys = {prefix: key_of(prefix.encode()) for prefix in prefixes}
     return {prefix: text_of(key) for prefix, key in keys.items() if key != _canonical(key)}
 
@@ -258,9 +262,9 @@ def _keys(prefixes: Iterable[str]) -> list[bytes]:
     return keys
 
 
-def _told(part: AccessPart, tally: Tally) -> ListRead:
+def _report(part: AccessPart, tally: Tally) -> ListRead:
     if tally.is_no_list:
         return ListRead(mistakes=f"{tally.mistakes()}; as no line is right, what it had before counts")
-    what = "denied" if part.access is Access.DENY else "always allowed"
+    verb = "denied" if part.access is Access.DENY else "always allowed"
     mistakes = tally.mistakes() and f"{tally.mistakes()}; the other lines count"
-    return ListRead(f"{part.file}: {tally.prefixes} prefixes are {what}" if part.file else "", mistakes)
+    return ListRead(f"{part.file}: {tally.prefixes} prefixes are {verb}" if part.file else "", mistakes)

@@ -1,15 +1,15 @@
-"""The slots of servers in the array ``servers``, and the generations that tell the servers of one slot apart.
+"""Allocates the slots of the eBPF array ``servers``. A generation number tells apart the servers that have had one slot.
 
 A connection names its server by slot and generation. For each packet the programs compare that generation with the slot's; if
-they differ, the server was removed. So one number ends all connections of a server, however many there are:
+they differ, the server was removed. So changing one number ends all connections of a server, however many there are:
 
-    generation   who has the slot            connections that were made in generation 2
-    2            server A                    go on
-    3            nobody: A was removed       are orphans; what ends of them is still counted here
-    2            A, which has returned       go on
+    generation   owner of the slot           connections that were made in generation 2
+    2            server A                    continue
+    3            none: A was removed         are orphans; their ends are still counted in this slot
+    2            A, which has returned       continue
     4            B, if it came instead       are orphans for good
 
-A slot is given to another server as late as possible, so that a server whose check fails for a moment finds it free.
+A free slot is reused as late as possible, so that a server whose check fails for a moment gets its own slot back.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ from relevo.planes.ebpf.layout import BUCKET_SLOTS, NOWHERE, Bucket, ServerValue
 from relevo.planes.ebpf.slots import Slots
 
 FIRST: Final = 1
-"""To the programs, 0 in place of a slot means that there is no server."""
+"""Slot 0 means "no server" to the programs."""
 HELD: Final = ("active", "inactive", "templates")
-"""What a slot counts of its server's connections."""
+"""The counters of a slot, which a returning server gets back."""
 
 _ServerKey = tuple[ServiceKey, Endpoint]
-"""Names a server: one endpoint may be in many services."""
+"""The identity of a server: one endpoint may be in many services."""
 
 
 class ServerSlots:
@@ -41,8 +41,8 @@ class ServerSlots:
         self._maps = instance.maps
         self._values = Slots(instance.maps["servers"], ServerValue)
         self._free = Numbers(FIRST, self.capacity, ())
-        self._slot_of: dict[_ServerKey, int] = {}  # removed servers whose slot nobody has taken since
-        self._last_in: dict[int, _ServerKey] = {}  # the same by slot
+        self._slot_of: dict[_ServerKey, int] = {}  # the last slot of each removed server, until it is reused
+        self._last_in: dict[int, _ServerKey] = {}  # the inverse
 
     def __getitem__(self, number: int) -> ServerValue:
         return self._values[number]
@@ -58,24 +58,24 @@ class ServerSlots:
         return not self._free
 
     def adopt(self, used: set[int]) -> None:
-        """Take over the array that a previous daemon left; servers have the slots in ``used``."""
+        """Take over the array of a previous daemon, in which the slots in ``used`` are occupied."""
         self._free = Numbers(FIRST, self.capacity, used)
 
     def take(self, key: ServiceKey, entry: ServerEntry) -> tuple[int, ServerValue]:
-        """Return a slot for a server, and its value, which is empty but for the generation and what the slot holds."""
+        """Return a slot for a server, and the slot's memory, cleared except for its generation and counters."""
         number = self._slot_of.get((key, entry.endpoint), 0)
-        # With another forwarding method the flags of its connections would be wrong.
+        # A server gets its old slot only with the same forwarding method: its connections' flags depend on that.
         if number and self._values[number].forwarding == FORWARDINGS[entry.forwarding]:
             return number, self._take_again(number)
         return self._take_another()
 
     def _take_again(self, number: int) -> ServerValue:
-        """Give a server that returns its former slot: its connections go on, but for those whose packets came meanwhile."""
+        """Give a returning server its old slot and generation. Its connections continue, unless a packet came meanwhile."""
         self._free.take_again(number)
         del self._slot_of[self._last_in.pop(number)]
         value = self._values[number]
         held = [getattr(value, name) for name in HELD]
-        _empty(value, value.generation - 1)
+        _clear(value, value.generation - 1)
         for name, count in zip(HELD, held, strict=True):
             setattr(value, name, count)
         return value
@@ -83,13 +83,13 @@ class ServerSlots:
     def _take_another(self) -> tuple[int, ServerValue]:
         number = self._free.take()
         value = self._values[number]
-        former = self._last_in.pop(number, None)
-        if former is not None:
-            del self._slot_of[former]
+        previous_owner = self._last_in.pop(number, None)
+        if previous_owner is not None:
+            del self._slot_of[previous_owner]
         if value.forwarding == FORWARDINGS[Forwarding.FULLNAT]:
             self._release_ports(number, value)
-        # An even number in a free slot: nobody has had it yet, or the daemon was killed before it could count a removal.
-        _empty(value, value.generation + 1 if value.generation & 1 else value.generation + 2)
+        # A slot in use has an even generation. A free one is even too if it is new, or the daemon was killed during a removal.
+        _clear(value, value.generation + 1 if value.generation & 1 else value.generation + 2)
         return number, value
 
     def give_back(self, key: ServiceKey, server: Server) -> None:
@@ -98,18 +98,18 @@ class ServerSlots:
         server.value.weight = 0
         self._free.give(server.number)
         server_key = (key, server.entry.endpoint)
-        self._last_in.pop(self._slot_of.get(server_key, 0), None)  # it left another slot before, with another forwarding method
+        self._last_in.pop(self._slot_of.get(server_key, 0), None)  # an older slot, from another forwarding method
         self._slot_of[server_key] = server.number
         self._last_in[server.number] = server_key
 
     def _release_ports(self, number: int, value: ServerValue) -> None:
-        """Free the local ports that connections to a slot's former server have reserved.
+        """Free the FULLNAT ports that connections to the slot's previous server have reserved.
 
-        When such a connection ends, the programs look its port up by the address of the server that has the slot then.
+        The programs could not do it: they find a connection's port by the address in its slot, which is about to change.
         """
         translations, buckets = self._maps["translations"], self._maps["buckets"]
         remote = bytes(value.address.bytes)
-        for key in list(translations.keys()):  # a list: after a key that is gone, the kernel begins at the first one again
+        for key in list(translations.keys()):  # a copy: after a deleted key, the kernel's listing would start over
             place = int.from_bytes(translations.lookup(key) or NOWHERE.to_bytes(4, "little"), "little")
             if key[: len(remote)] != remote or place == NOWHERE:
                 continue
@@ -118,6 +118,6 @@ class ServerSlots:
                 translations.delete(key)
 
 
-def _empty(value: ServerValue, generation: int) -> None:
+def _clear(value: ServerValue, generation: int) -> None:
     ctypes.memset(ctypes.byref(value), 0, ctypes.sizeof(value))
     value.generation = generation
