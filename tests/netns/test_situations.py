@@ -84,9 +84,11 @@ def kinds(scene: Scene) -> set[Kind]:
     return {each.kind for each in verdict(scene.cluster.snapshot(scene.directors[0])).problems}
 
 
-def alerts(scene: Scene) -> set[str]:
+def alerts(scene: Scene, kind: Kind | None = None) -> set[str]:
+    """Return the alerts that fire, without those that say that they are of another kind."""
     found = json.loads(get(scene, "http://127.0.0.1:9090/api/v1/alerts")[1])["data"]["alerts"]
-    return {each["labels"]["alertname"] for each in found if each["state"] == "firing"}
+    firing = [alert["labels"] for alert in found if alert["state"] == "firing"]
+    return {labels["alertname"] for labels in firing if kind is None or labels.get("kind", kind) == kind}
 
 
 def looks(scene: Scene) -> int:
@@ -152,7 +154,7 @@ def row(scene: Scene, situation: Situation) -> tuple[object, ...]:
         wait_until(lambda: looks(scene) > 3, 20, "Prometheus has looked at the director, and at its rules")
         assert alerts(scene) == set()
     else:
-        wait_until(lambda: situation.alert in alerts(scene), 20, f"Prometheus fires {situation.alert}")
+        wait_until(lambda: situation.alert in alerts(scene, kind), 20, f"Prometheus fires {situation.alert}")
         wait_until(lambda: kind in measured(scene), 10, "the metric has it")
     said = next((problem for problem in problems(scene) if problem.kind is kind), None)
     assert (said is None) == (kind is None)

@@ -46,6 +46,7 @@ CAUSES: Final = {
     Kind.CANNOT_SEND: {*_LINK, "silence", "loss"},
     Kind.KERNEL_REFUSES: _LINK,
     Kind.PLANE_LIMITED: _LINK,
+    Kind.FLAPPING: {"worker"},
     Kind.TRACKER_FAILS: {"gate"},
     Kind.SYNC_INCOMPLETE: {*_APART, *_LINK},
     Kind.PROCESS_SILENT: {"stall", "stall-worker"},

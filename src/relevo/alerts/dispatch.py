@@ -6,7 +6,7 @@ that was mailed. A restarted worker that resumes its state changes nothing, and 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import singledispatchmethod
 from typing import Protocol
 
@@ -77,6 +77,13 @@ class Dispatcher:
         }
         self._outbox.configure(configuration.global_defs.mail, configuration.global_defs.router_id)
         self._notifier.configure(configuration.global_defs)
+        self._subjects: set[str] | None = None
+
+    def has_subject(self, subject: str) -> bool:
+        """Whether the present configuration has the subject of a script."""
+        if self._subjects is None:  # made when a script fails: there may be ten thousand
+            self._subjects = set(_subjects_of(self._configuration))
+        return subject in self._subjects
 
     def repeat_states(self) -> None:
         """Write the states of all instances and groups to the pipes again, where a reload shall do so."""
@@ -213,6 +220,15 @@ class Dispatcher:
         self._notifier.begin(subject)
         self._notifier.run(subject, notify.deleted if state == "DELETED" else scripts[state])
         self._notifier.run(subject, notify.any, kind, name, state, str(priority))
+
+
+def _subjects_of(configuration: Configuration) -> Iterator[str]:
+    yield from (instance.name for instance in configuration.vrrp_instances)
+    yield from (f"group {group.name}" for group in configuration.sync_groups)
+    yield from (announced.route.prefix for announced in (configuration.bgp.announcements if configuration.bgp else ()))
+    for service in configuration.virtual_servers:
+        yield spelled(service.name)
+        yield from (_server_subject(service.name, server.endpoint.formatted(service.protocol)) for server in service.real_servers)
 
 
 def _server_subject(service: str, server: str) -> str:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from typing import Final
 
 from msgspec.structs import replace
@@ -16,9 +16,9 @@ from msgspec.structs import replace
 from relevo.errors import HostError
 from relevo.host.processes.run_command import failure_of, not_started
 from relevo.host.processes.scripts import prepare
-from relevo.machines.said import Hold, Release, Say, Symptom
+from relevo.machines.said import Hold, Incident, Release, Say, Symptom
 from relevo.model import GlobalDefs, Script
-from relevo.model.problems import Kind
+from relevo.model.problems import Kind, Mishap
 
 MAX_WAITING: Final = 25_000
 """Scripts that may wait for slow ones, as many as mails: ten thousand servers may leave and return. Further ones are dropped,
@@ -31,9 +31,10 @@ MAX_RUNNING: Final = 100
 class Notifier:
     """Queues of scripts by subject. ``failed`` counts those that were dropped, could not start, or did not exit with status 0."""
 
-    def __init__(self, say: Say) -> None:
+    def __init__(self, say: Say, exists: Callable[[str], bool] = lambda subject: True) -> None:
         self.failed = 0
         self._say = say
+        self._exists = exists  # whether the configuration still has a subject
         self._globals = GlobalDefs()
         self._queues: dict[str, deque[tuple[Script | None, tuple[str, ...]]]] = {}  # ``None``: a new state begins
         self._failed: dict[str, Script] = {}  # by subject
@@ -51,9 +52,10 @@ class Notifier:
         return bool(self._failed)
 
     def keep_failures_of(self, scripts: Collection[Script]) -> None:
-        """Forget the failures of all other scripts: the file has them no more."""
-        for subject in [subject for subject, script in self._failed.items() if script not in scripts]:
-            self._forget_failure(subject)
+        """Forget the failures of all other scripts, and of subjects that are gone."""
+        for subject, script in list(self._failed.items()):
+            if script not in scripts or not self._exists(subject):
+                self._forget_failure(subject)
 
     def begin(self, subject: str) -> None:
         """Note that a subject has a new state: after the scripts of the former one, their failure is of no concern any more."""
@@ -112,7 +114,9 @@ class Notifier:
     def _fail(self, subject: str, script: Script, reason: str) -> None:
         self.failed += 1
         text = f"script {script.argv[0]}: {reason}"
-        if subject in self._failed:  # the first failure of a state stays its reason: the script for that very state runs first
+        if not self._exists(subject):  # no other state will come
+            self._say(Incident(text, kind=Mishap.GONE_ON))
+        elif subject in self._failed:  # the first failure of a state stays its reason: the script for that very state runs first
             self._say(Symptom(text, kind=Kind.NOTIFY_FAILED))
         else:
             self._failed[subject] = script

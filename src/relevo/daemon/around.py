@@ -80,7 +80,11 @@ class Scripts(Part):
     async def open(self) -> None:
         processes = self.daemon.configuration.global_defs.processes
         if failure := await self._run(processes.startup_script, processes.startup_script_timeout_s):
-            self.say(Hold(Kind.NOTIFY_FAILED, "startup_script", failure))  # until a restart: nothing else runs it again
+            self.say(Hold(Kind.NOT_IN_FORCE, "startup_script", f"{failure}; only a restart runs it again"))
+
+    def match(self, configuration: Configuration) -> None:
+        if configuration.global_defs.processes.startup_script is None:
+            self.say(Release(Kind.NOT_IN_FORCE))
 
     async def end(self) -> None:
         processes = self.daemon.configuration.global_defs.processes

@@ -27,7 +27,7 @@ from relevo.machines.machine import earliest
 from relevo.machines.said import Hold, Incident, Release, own_fault
 from relevo.model import SyncGroup, VirtualServer, VrrpInstance
 from relevo.model.condition import Condition
-from relevo.model.problems import MAILS, TOLD_AS_CHANGES, WEBHOOK_ALERTS, Kind, Mishap
+from relevo.model.problems import MAILS, TOLD_AS_CHANGES, WEBHOOK_ALERTS, Kind
 from relevo.model.reason import Reason, Why
 from relevo.node.balancer.cluster import Standing
 from relevo.node.director.effects import InstanceChanged
@@ -48,7 +48,7 @@ PASSING_S: Final = 8.0
 GATHER_S: Final = 0.2
 """Seconds in which conditions that begin are gathered: those of one cause make one event, and one alert."""
 MAX_TOLD: Final = 20
-"""Events or alerts of one gathering, and events of one kind of incident in a window. The log has all."""
+"""Events of one gathering; in a window, alerts of one kind and events of one kind of incident. The log has all."""
 WINDOW_S: Final = 10.0
 MAX_CHANGES: Final = 8
 """What changes its state so often within a window is flapping, whichever state it has when somebody asks."""
@@ -63,7 +63,7 @@ class ConditionsPart(Part):
         super().__init__(daemon)
         self._alarms = Alarms()
         self._first_seen: dict[Key, float] = {}  # of what the snapshot shows
-        self._counts: Counter[str | Mishap] = Counter()  # of the present window: changes by subject, incidents by kind
+        self._counts: Counter[str] = Counter()  # of the present window: changes by subject, the rest by kind
         self._window_ends = 0.0
         self._news = asyncio.Event()
         self._timer: asyncio.TimerHandle | None = None
@@ -113,7 +113,7 @@ class ConditionsPart(Part):
             why = Reason(Why.CHANGES_OFTEN, (str(MAX_CHANGES), f"{WINDOW_S:g} s"))
             self.say(Hold(Kind.FLAPPING, subject, why, ask=f"relevo events {subject}", lasts_s=1.5 * WINDOW_S))
 
-    def _count(self, what: str | Mishap) -> int:
+    def _count(self, what: str) -> int:
         """Count something that happens now; return how often it has in this window."""
         if (now := time.monotonic()) >= self._window_ends:
             self._window_ends = now + WINDOW_S
@@ -135,7 +135,7 @@ class ConditionsPart(Part):
             begun = time.monotonic()
             try:
                 self._look(await self.daemon.snapshot())
-            except Exception as error:  # whoever looks for what is wrong must not end in silence himself
+            except Exception as error:  # the task that looks for faults must not end in silence
                 self.say(own_fault("the state of the node was not judged", error))
             # Not longer than that: a worker that hangs makes a snapshot slow, and costs nothing.
             pause_s = min(max(SOON_S, (time.monotonic() - begun) / SHARE), RARELY_S)
@@ -143,9 +143,13 @@ class ConditionsPart(Part):
     def _look(self, snapshot: Snapshot) -> None:
         now = time.monotonic()
         present = {(seen.kind, seen.subject): seen for seen in shown(snapshot) if seen.kind not in TOLD_AS_CHANGES}
+        # The part of a silent worker is missing in the snapshot: what it showed is not known to be over.
+        complete = all(worker.answered for worker in snapshot.workers)
         for kind, subject in self._first_seen.keys() - present.keys():
-            self.daemon.say(Release(kind, subject), SHOWN)
-        self._first_seen = {key: self._first_seen.get(key, now) for key in present}
+            if complete or kind is Kind.PROCESS_SILENT:
+                del self._first_seen[kind, subject]
+                self.daemon.say(Release(kind, subject), SHOWN)
+        self._first_seen = dict.fromkeys(present, now) | self._first_seen
         for key, seen in present.items():
             if now - self._first_seen[key] >= PASSING_S:
                 self.daemon.say(Hold(seen.kind, seen.subject, seen.why or seen.reason, seen.level, seen.ask), SHOWN)
@@ -173,7 +177,8 @@ class ConditionsPart(Part):
                 EventKind.PROBLEM, condition.subject, condition.level.upper() if begun else "OVER", condition.predicate
             )
         for condition, begun in _briefly(self._alarms.follow(changes, now)):
-            self._alert(condition, begun=begun)
+            if self._count(condition.kind) <= MAX_TOLD:
+                self._alert(condition, begun=begun)
         self._pass_on_at(earliest((ledger.deadline(), self._alarms.deadline())))
 
     def _alert(self, condition: Condition, *, begun: bool) -> None:

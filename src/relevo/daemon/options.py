@@ -59,7 +59,7 @@ class Options(msgspec.Struct, frozen=True):
     """A name for folders of its own, which the daemon takes where another one has ``runtime`` or ``state``."""
     in_place_of_keepalived: bool = False
     notes: tuple[str, ...] = ()
-    """Lines for the log, which is not open yet when they are known."""
+    """Why nothing outlives this daemon in the state folder that it was given."""
 
 
 def with_own_folders(options: Options) -> Options:

@@ -14,6 +14,7 @@ import asyncio
 import os
 import socket
 import time
+from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, ClassVar, Final, Generic, TypeVar, get_args
 
@@ -28,6 +29,7 @@ from relevo.machines.events import Log
 from relevo.machines.said import Hold, Incident, Release, own_fault
 from relevo.model.problems import Kind, Level, Mishap
 from relevo.model.process import PlaneAtStop
+from relevo.model.reason import Reason, Why
 from relevo.observe.history import EventKind
 from relevo.observe.snapshot import WorkerSnapshot
 from relevo.severity import Severity
@@ -38,6 +40,8 @@ QUICK_DEATH_S: Final = 0.2
 MAX_QUICK_DEATHS: Final = 3
 SLOW_RESTART_S: Final = 5.0
 """After so many failed starts in a row, the next one waits for so many seconds."""
+OFTEN_S: Final = 20.0
+"""As many deaths within so many seconds are a condition, though each successor has started."""
 SNAPSHOT_S: Final = 4.0
 """Seconds that a snapshot of a worker may take: one for 10 000 servers on a busy machine. Less than a client's time limit."""
 LAST_MESSAGES_S: Final = 1.0
@@ -83,6 +87,7 @@ class WorkerPart(Part, Generic[To]):
         self._report: asyncio.Future[Any] | None = None
         self._depends_on: object = None
         self._restarts = self._quick_deaths = 0
+        self._deaths: deque[float] = deque(maxlen=MAX_QUICK_DEATHS)
         self._ready = False
         self._renewed = False  # whether it was told to end so that one with the present configuration takes its place
         self._given_up = False  # whether the next one starts later
@@ -221,8 +226,8 @@ class WorkerPart(Part, Generic[To]):
     def _dismiss(self) -> None:
         """Do without a worker from now on: what was wrong with it, or with its work, is of no concern any more."""
         self.process = None
-        self.say(Release(Kind.PROCESS_SILENT))
         for kind in Kind:
+            self.say(Release(kind))
             self.daemon.say(Release(kind), self.name)
 
     def _replace(self, process: Process, how: str) -> None:
@@ -239,6 +244,10 @@ class WorkerPart(Part, Generic[To]):
             self._give_up(f"{self.name} worker {how}, {self._quick_deaths} times in a row")
             return
         self.say(Incident(f"{self.name} worker {how}: restarting it", severity=Severity.ERROR, kind=Mishap.WORKER_DIED))
+        self._deaths.append(time.monotonic())
+        if len(self._deaths) == MAX_QUICK_DEATHS and self._deaths[-1] - self._deaths[0] < OFTEN_S:
+            why = Reason(Why.DIES_OFTEN, (str(MAX_QUICK_DEATHS), f"{OFTEN_S:g} s"))
+            self.say(Hold(Kind.FLAPPING, f"process {self.name}", why, ask="relevo events --kind problem", lasts_s=OFTEN_S))
         self._spawn()
         if not self._given_up:  # there may be no process for it
             self.daemon.record.add(EventKind.WORKER, self.name, "restarted")

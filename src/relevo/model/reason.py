@@ -151,6 +151,7 @@ class Why(enum.StrEnum):
     RIVAL_ADVERTS = "rival_adverts", "{} is master too: its adverts come, and it hears none of this node"
     USES_TOO = "uses_too", "{} uses {} too"
     CHANGES_OFTEN = "changes_often", "its state has changed {} times or more within {}"
+    DIES_OFTEN = "dies_often", "it has died {} times or more within {}"
     IN_ALL = "in_all", "{} ({} in all)"
     SHOWN_BY = "shown_by", "{}; shown by {}"
     # -- events

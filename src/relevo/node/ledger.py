@@ -21,6 +21,7 @@ from relevo.machines.machine import earliest
 from relevo.machines.said import Hold, Release
 from relevo.model.condition import Condition
 from relevo.model.problems import Kind, Level
+from relevo.model.reason import Reason
 from relevo.octets import in_one_line
 from relevo.severity import Severity
 
@@ -32,6 +33,8 @@ MAX_TEXT: Final = 400
 """Characters of somebody else's words: a script or a mail server may say anything."""
 SETTLE_S: Final = 10.0
 """A condition that comes back within so many seconds is unsteady. It is over only when it has stayed away for as long."""
+LONGEST_S: Final = 900.0
+"""Seconds that a condition lasts at most after its last sign: three adverts of the longest interval."""
 SUCCESSOR_S: Final = 10.0
 """Seconds in which a worker that replaces a dead one finds out again what that one held."""
 ALL_CLEAR_S: Final = 30.0
@@ -61,7 +64,8 @@ class Ledger:
         conditions: dict[Key, Condition] = {}
         for (holder, kind), entries in self._held.items():
             for subject, entry in entries.items() if holder != but else ():
-                conditions.setdefault((kind, subject), entry.condition)
+                if (kind, subject) not in conditions or entry.condition.level is Level.CRITICAL:
+                    conditions[kind, subject] = entry.condition
         return list(conditions.values())
 
     def changes(self) -> list[tuple[Condition, bool]]:
@@ -72,7 +76,7 @@ class Ledger:
     def receive(self, holder: str, said: Hold | Release, now: float) -> list[Log]:
         """Take what a holder says; return the lines for the log."""
         entries = self._held.setdefault((holder, said.kind), {})
-        said = replace(said, subject=in_one_line(said.subject))
+        said = replace(said, subject=_line(said.subject))
         if isinstance(said, Hold):
             return self._hold(entries, said, now)
         subjects = [said.subject] if said.subject else [subject for subject in entries if subject not in said.but]
@@ -101,18 +105,20 @@ class Ledger:
     def _hold(self, entries: dict[str, _Entry], said: Hold, now: float) -> list[Log]:
         if said.subject not in entries and len(entries) >= MAX_HELD:
             # Nobody releases this one, and what it stands for is not known to be over while the rest is there.
-            said = Hold(said.kind, OVERFLOW, said.why, said.level, lasts_s=max(said.lasts_s or 0.0, 60 * SETTLE_S))
+            said = Hold(said.kind, OVERFLOW, said.why, said.level, lasts_s=LONGEST_S)
         entry = entries.get(said.subject)
-        why = in_one_line(said.why)[:MAX_TEXT] if isinstance(said.why, str) else said.why
-        since_at = now if entry is None else entry.condition.since_at
-        condition = Condition.of(said.level, said.kind, said.subject, why, since_at=since_at, ask=said.ask)
-        ends = None if said.lasts_s is None else now + said.lasts_s
-        if entry is not None:
-            entry.condition, entry.said_at, entry.ends = condition, now, ends
-            return []
-        ended_at = self._ended_at.pop((said.kind, said.subject), None)
-        lines = self._change(condition, begun=True)
-        entries[said.subject] = _Entry(condition, now, ends, unsteady=ended_at is not None and now - ended_at < SETTLE_S)
+        condition = _condition(said, now if entry is None else entry.condition.since_at)
+        lines = []
+        if entry is None:
+            ended_at = self._ended_at.pop((said.kind, said.subject), None)
+            lines = self._change(condition, begun=True)
+            entry = entries[said.subject] = _Entry(condition, now, unsteady=ended_at is not None and now - ended_at < SETTLE_S)
+        elif entry.condition.level is Level.WARNING and condition.level is Level.CRITICAL:  # a certificate that has ended now
+            lines = self._tell(condition, begun=True)
+        entry.condition, entry.said_at, entry.ends = condition, now, None
+        if said.lasts_s is not None:
+            shortest_s = SETTLE_S if entry.unsteady else 0.0
+            entry.ends = now + min(LONGEST_S, max(shortest_s, said.lasts_s))  # in this order no NaN comes out
         return lines
 
     def _release(self, entries: dict[str, _Entry], subject: str, now: float) -> list[Log]:
@@ -132,10 +138,26 @@ class Ledger:
         """Note the beginning or the end of a condition, unless somebody else holds it."""
         if any(kind is condition.kind and condition.subject in entries for (_, kind), entries in self._held.items()):
             return []
+        return self._tell(condition, begun=begun)
+
+    def _tell(self, condition: Condition, *, begun: bool) -> list[Log]:
         self._changes.append((condition, begun))
         if begun:
             return [Log(str(condition), Severity.ERROR if condition.level is Level.CRITICAL else Severity.WARNING)]
         return [Log(f"no longer: {replace(condition, reason='')}", Severity.NOTICE)]
+
+
+def _condition(said: Hold, since_at: float | None) -> Condition:
+    """Return the condition of a ``Hold``. It may be of a worker that has been broken into: that makes nothing look well."""
+    level = Level.CRITICAL if said.level is Level.CRITICAL else Level.WARNING
+    words = str(said.why)
+    why = said.why if isinstance(said.why, Reason) and _line(words) == words else _line(words)
+    ask = _line(said.ask) if said.ask.startswith("relevo ") else ""
+    return Condition.of(level, said.kind, said.subject, why, since_at=since_at, ask=ask)
+
+
+def _line(text: str) -> str:
+    return in_one_line(text[:MAX_TEXT])[:MAX_TEXT]
 
 
 class Alarms:
@@ -154,7 +176,7 @@ class Alarms:
             key = condition.kind, condition.subject
             if not begun:
                 self._ended[key] = condition, now + ALL_CLEAR_S
-            elif self._ended.pop(key, None) is None:
+            elif (former := self._ended.pop(key, None)) is None or former[0].level is not condition.level:
                 alerts.append((condition, True))
         for key in [key for key, (_, due) in self._ended.items() if due <= now]:
             alerts.append((self._ended.pop(key)[0], False))

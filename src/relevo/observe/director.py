@@ -82,7 +82,7 @@ def _instance(router: Router, trackers: tuple[TrackerSnapshot, ...], offset: flo
         unanswered=counters.unanswered,
         latest_advert_s=counters.latest_advert_s,
         refused={str(k): v for k, v in counters.refused.items()},
-        dropped=None if dropped is None else DroppedSnapshot(dropped.source, dropped.reason, dropped.at + offset),
+        dropped=None if dropped is None else DroppedSnapshot(dropped.source, dropped.reason, dropped.at + offset, dropped.pace_s),
     )
 
 

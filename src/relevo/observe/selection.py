@@ -54,7 +54,15 @@ def select(snapshot: Snapshot, subject: str, *, parts: bool = True) -> Snapshot 
 
 def _conditions(whole: Snapshot, selected: Snapshot, is_meant: Callable[..., bool]) -> tuple[Condition, ...]:
     """Return the conditions of what is selected, or named itself, as far as the selected state does not show them."""
-    names = set(all_names(selected))
+    routers, services = selected.director.instances, selected.balancer.services
+    names = {
+        *all_names(selected),
+        *(f"vrrp_script {tracker.name}" for router in routers for tracker in router.trackers if tracker.kind == "script"),
+        *(f"address {address.partition('/')[0]}" for router in routers for address in router.addresses),
+        *(router.own_address for router in routers),
+    }
+    for check in (check for virtual in services for real in virtual.servers for check in real.checks):
+        names |= {check.kind, f"{check.kind} {check.target}"}
     evident = {(condition.kind, condition.subject) for condition in shown(selected)}
     # A service is judged by the servers that are selected; the rest may depend on what the selection has lost.
     hidden = [seen for seen in shown(whole) if seen.kind not in OF_SERVERS and (seen.kind, seen.subject) not in evident]

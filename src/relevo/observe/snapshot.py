@@ -53,6 +53,8 @@ class DroppedSnapshot(msgspec.Struct, frozen=True):
     """Why it was not admitted."""
     at: float
     """When it came."""
+    pace_s: float = 1.0
+    """Seconds since the one before it; 0 if there was none lately."""
 
 
 class InstanceSnapshot(msgspec.Struct, frozen=True, kw_only=True):

@@ -24,7 +24,7 @@ from relevo.model.reason import Reason, Why, in_words, several
 from relevo.model.table import SyncRole, SyncState
 from relevo.observe.alike import MANY, together
 from relevo.observe.certificates import unfit
-from relevo.observe.explain import MAX_NAMED, dropped_lately, title, worst_check
+from relevo.observe.explain import MAX_NAMED, title, worst_check
 from relevo.observe.snapshot import InstanceSnapshot, MailSnapshot, ServerSnapshot, ServiceSnapshot, Snapshot
 from relevo.wire.hello import MAX_NAME, shortened
 
@@ -78,7 +78,7 @@ def _node(snapshot: Snapshot) -> Iterator[Condition]:
         yield Condition.of(Level.WARNING, Kind.NOTHING_CONFIGURED, snapshot.file, ask=f"relevo check {snapshot.file}")
     for worker in snapshot.workers:
         if not worker.answered:
-            yield Condition.of(Level.CRITICAL, Kind.PROCESS_SILENT, f"process {worker.role}", since_at=worker.since_at)
+            yield Condition.of(Level.CRITICAL, Kind.PROCESS_SILENT, f"process {worker.role}")
     plane, error = snapshot.balancer.plane, snapshot.balancer.plane_error
     if error:
         yield Condition.of(Level.CRITICAL, Kind.PLANE_FAILED, f"data plane {plane}", error, ask="relevo doctor")
@@ -158,8 +158,9 @@ def _instances(snapshot: Snapshot) -> Iterator[Condition]:
 
 def _other_master(router: InstanceSnapshot, now: float) -> Reason | None:
     """Return who else sends adverts while this node is master, and why they are dropped; ``None`` if nobody does."""
-    last = dropped_lately(router, now)
-    if router.state != "MASTER" or last is None:
+    last = router.dropped
+    # A master sends at its own pace, which may be the very thing that differs. One stray packet counts for seconds.
+    if router.state != "MASTER" or last is None or now - last.at > max(HANDED_OVER_S, 3.5 * last.pace_s):
         return None
     return Reason(Why.OF, (Reason(Why.ADVERTS_DROPPED, (last.source,)), last.reason))
 
@@ -171,7 +172,7 @@ def _others_with(router: InstanceSnapshot, snapshot: Snapshot) -> list[str]:
 
 
 def _says_so_too(router: InstanceSnapshot, snapshot: Snapshot) -> Reason | None:
-    """Return who else says that he is master, though neither hears the other's adverts.
+    """Return the directors that say that they are master too, though neither hears the other's adverts.
 
     For a moment both may be right: who has taken over is heard before the former master has said that it is none.
     """

@@ -323,6 +323,7 @@ SPANISH: Final[dict[str, str]] = {
     ),
     "{} uses {} too": "{} también usa {}",
     "its state has changed {} times or more within {}": "su estado cambió {} veces o más en {}",
+    "it has died {} times or more within {}": "murió {} veces o más en {}",
     "{} ({} in all)": "{} ({} en total)",
     "a firewall refuses the adverts, and it may be master too": (
         "un cortafuegos rechaza los anuncios, y puede ser maestro también"

@@ -301,3 +301,16 @@ def test_a_failure_is_a_condition_until_the_next_state_or_until_the_file_has_the
         assert heard.held == []
 
     asyncio.run(work())
+
+
+def test_the_failure_for_a_subject_that_a_reload_has_removed_is_over_when_it_is_told() -> None:
+    heard = Heard()
+
+    async def work() -> None:
+        notifier = Notifier(heard, exists=lambda subject: False)
+        notifier.configure(GlobalDefs(**OWN))
+        notifier.run("VI_1", shell("exit 1"))
+        await notifier.flush(5.0)
+
+    asyncio.run(work())
+    assert (heard, heard.held) == (["script /bin/sh: exited with status 1"], [])

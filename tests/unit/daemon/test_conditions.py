@@ -127,3 +127,14 @@ def test_incidents_are_events_and_a_flood_of_one_kind_leaves_room_for_others(run
         assert len(daemon.lines) == 1001
 
     run(story)
+
+
+def test_what_a_worker_showed_is_not_over_while_it_does_not_answer(run):
+    async def story(daemon):
+        daemon.state = node(balancer={"plane_error": "gone"})
+        await until(daemon.events)
+        daemon.state = node(workers=(replace(daemon.state.workers[0], answered=False),))
+        await until(lambda: len(daemon.events()) == 2)
+        assert [(name, state) for name, state, _ in daemon.events()[1:]] == [("process director", "CRITICAL")]
+
+    run(story)

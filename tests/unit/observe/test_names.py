@@ -10,7 +10,7 @@ from relevo.model.problems import Kind, Level
 from relevo.observe.explain import explain
 from relevo.observe.names import is_part, is_same, similar
 from relevo.observe.selection import select
-from relevo.observe.snapshot import DirectorSnapshot, SilentDirectorSnapshot, WorkerSnapshot
+from relevo.observe.snapshot import CheckSnapshot, DirectorSnapshot, SilentDirectorSnapshot, TrackerSnapshot, WorkerSnapshot
 from relevo.observe.verdict import verdict
 from tests.unit.observe.test_verdict import ENDED, MISSING, NOW, STUCK, instance, node, server, service
 
@@ -110,6 +110,17 @@ def test_what_is_held_goes_with_its_subject_and_a_subject_is_a_name() -> None:
     assert kinds(select(shown, "/run/events")) == ["pipe_fails"]
     assert kinds(select(shown, "mails")) == ["alerts_stuck"]
     assert select(shown, "VI_2") is None
+
+
+def test_a_check_that_cannot_run_is_a_problem_of_what_it_guards() -> None:
+    held = tuple(Condition.of(Level.WARNING, Kind.CHECK_NOT_RUN, name, "gone") for name in ("vrrp_script chk", "MISC_CHECK /chk"))
+    tracker, check = (
+        TrackerSnapshot(kind="script", name="chk", weight=0),
+        CheckSnapshot(kind="MISC_CHECK", target="/chk", up=True, state="up"),
+    )
+    director = DirectorSnapshot(instances=(instance(trackers=(tracker,)),))
+    shown = node(service(server(1, checks=(check,)), server(2)), director=director, conditions=held)
+    assert [select(shown, name).conditions for name in ("VI_1", "10.0.0.1", "10.0.0.2")] == [held[:1], held[1:], ()]
 
 
 def test_that_nothing_has_a_name_is_not_known_while_a_worker_is_silent() -> None:

@@ -133,6 +133,7 @@ WELL = {
         **router(trackers=(TrackerSnapshot(kind="script", name="chk", weight=5, reverse=True, value=0),))
     ),
     "a mail is on its way": node(mail=MailSnapshot(waiting=1)),
+    "adverts that came each second have ceased": node(**router(dropped=DroppedSnapshot("192.0.2.2", "version", NOW - 6))),
     "an advert was dropped an hour ago": node(**router(dropped=DroppedSnapshot("192.0.2.2", "version", NOW - 3600))),
 }
 
@@ -163,6 +164,10 @@ PROBLEMS = {
     "two masters": (
         node(**router(dropped=DroppedSnapshot("192.0.2.2", "version", NOW - 1))),
         (Level.CRITICAL, Kind.TWO_MASTERS, "VI_1 may have two masters: adverts of 192.0.2.2 are dropped: version"),
+    ),
+    "two masters, of which the other sends rarely": (
+        node(**router(dropped=DroppedSnapshot("192.0.2.2", "interval", NOW - 29, pace_s=30.0))),
+        (Level.CRITICAL, Kind.TWO_MASTERS, "VI_1 may have two masters: adverts of 192.0.2.2 are dropped: interval"),
     ),
     "no server answers": (
         node(service(server(1, **DOWN))),

@@ -48,8 +48,11 @@ class MiscCommands:
             for name, check in check_names(server)
             if isinstance(check, MiscCheck)
         }
-        for script in self._unusable - {_name(check.script) for check in self._checks.values()}:
-            self._note(script, "")
+        scripts = {_name(check.script): check.script for check in self._checks.values()}
+        for name in self._unusable - scripts.keys():
+            self._note(name, "")
+        for script in scripts.values():  # now, and not at the first run, which may be a minute away
+            self._prepared(script)
 
     def handle(self, request: RunCheck | CancelCheck) -> None:
         """Run the command of a check once, or end one whose result nobody needs."""

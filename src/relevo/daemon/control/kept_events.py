@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from typing import Final
 
 import msgspec
 
@@ -11,7 +12,10 @@ from relevo.daemon.part import Daemon, Part
 from relevo.machines.said import Hold, Release
 from relevo.model.problems import Kind
 from relevo.model.reason import Reason
-from relevo.observe.history import Event, EventKind
+from relevo.observe.history import MAX_OTHER_EVENTS, Event, EventKind
+
+WRITE_AGAIN_S: Final = 5.0
+"""Seconds until events are written again that the disk has not taken."""
 
 
 class Recovered(msgspec.Struct, frozen=True):
@@ -59,7 +63,8 @@ class KeptEvents(Part):
         try:
             self._files.append(events)
         except OSError as error:
-            self._fails = True
+            self._fails, self._unwritten = True, events[-MAX_OTHER_EVENTS:]
+            asyncio.get_running_loop().call_later(WRITE_AGAIN_S, self._write)
             self.say(Hold(Kind.STATE_NOT_KEPT, "state folder", f"{self._files.folder}: {error.strerror}"))
         else:
             if self._fails:

@@ -35,7 +35,7 @@ from relevo.host.sockets.bfd_port import BfdPort
 from relevo.host.sockets.claims import PAUSE_S, ClaimListener
 from relevo.host.sockets.undelivered import UndeliveredListener
 from relevo.host.sockets.vrrp_port import NeighbourSender, RawPort, UdpPort, open_port
-from relevo.machines.said import Hold, Incident, Symptom, hold_these, limited
+from relevo.machines.said import Hold, Incident, Release, Symptom, hold_if, hold_these, limited
 from relevo.model import Configuration
 from relevo.model.auth_hmac import MAX_KEY, MIN_KEY, hmac_secret
 from relevo.model.problems import Kind, Mishap
@@ -337,6 +337,7 @@ class DirectorWorker:
             self.channel.send(Symptom(f"({effect.router}) the socket cannot be limited: {reason}", kind=Kind.ADVERTS_FLOOD))
 
     def _hear_claims(self, effect: do.HearClaims) -> None:
+        problem = ""
         for ipv6 in (False, True):
             wanted = [address for address in effect.addresses if (":" in address) is ipv6]
             try:
@@ -346,7 +347,8 @@ class DirectorWorker:
                 if ipv6 in self._claims:
                     self._claims[ipv6].listen_for(wanted)
             except HostError as error:
-                self.channel.send(Hold(Kind.PROCESS_LIMITED, "process director", str(error)))
+                problem = str(error)
+        self.channel.send(hold_if(Kind.PROCESS_LIMITED, "the watch for rivals", problem))
 
     def _hear_undelivered(self, *, ipv6: bool, with_ah: bool) -> None:
         """Hear from now on which unicast peers take no adverts."""
@@ -355,8 +357,9 @@ class DirectorWorker:
         try:
             listener = self._undelivered[ipv6, with_ah] = UndeliveredListener(ipv6=ipv6, with_ah=with_ah)
             self._epoll.register(listener.fileno(), _ONCE)
+            self.channel.send(Release(Kind.PROCESS_LIMITED, "the watch for peers"))
         except HostError as error:
-            self.channel.send(Hold(Kind.PROCESS_LIMITED, "process director", str(error)))
+            self.channel.send(Hold(Kind.PROCESS_LIMITED, "the watch for peers", str(error)))
 
     def _send(self, effect: do.SendPacket) -> observation.Input | None:
         port = self._by_router.get(effect.router)

@@ -28,9 +28,9 @@ class AlertsPart(Part):
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)
         self.mailbox = Mailbox(daemon.options.state / "mail", self.say)
-        self._notifier = Notifier(self.say)
+        self._notifier = Notifier(self.say, lambda subject: self.dispatcher.has_subject(subject))  # noqa: PLW0108 - made below
         self._fifos = Fifos(self.say)
-        self.dispatcher = Dispatcher(self.mailbox, self._notifier, self._fifos, daemon.record.add)
+        self.dispatcher: Dispatcher = Dispatcher(self.mailbox, self._notifier, self._fifos, daemon.record.add)
 
     def match(self, configuration: Configuration) -> None:
         self.dispatcher.configure(configuration)
@@ -39,6 +39,9 @@ class AlertsPart(Part):
             self.mailbox.recover()
         else:
             self.dispatcher.repeat_states()
+        self._forget_failures(configuration)
+
+    def _forget_failures(self, configuration: Configuration) -> None:
         if self._notifier.holds_failures:
             self._notifier.keep_failures_of({script for script, _, _ in named.scripts(configuration)})
 
@@ -46,6 +49,7 @@ class AlertsPart(Part):
         match news:
             case UseConfiguration(configuration=configuration):
                 self.dispatcher.configure(configuration)
+                self._forget_failures(configuration)
             case ShutdownNotice(services=services):
                 self.dispatcher.shutdown(services)
             case _:

@@ -75,8 +75,8 @@ class Director:
         self._standings = Standings(self.situation, self.virtual_routers)
         self._interfaces = Interfaces(self.situation, self.virtual_routers, self._announcements)
         self.sessions = Sessions(self.situation, draw)
-        self.hearing = Hearing(self.situation, self.virtual_routers)
         self.peers = Peers(self.virtual_routers.advertised_to)
+        self.hearing = Hearing(self.situation, self.virtual_routers, self.peers)
         # Announcements first: those that the others queue below must leave in a later step than the order to set their address.
         self._parts: tuple[Part[Effect], ...] = (
             self._announcements,

@@ -14,6 +14,7 @@ from relevo.node.director import observation
 from relevo.node.director.effects import Effect, HearClaims
 from relevo.node.director.floods import Floods
 from relevo.node.director.network import virtual_addresses
+from relevo.node.director.peers import Peers
 from relevo.node.director.rivals import Rivals
 from relevo.node.director.router import Router
 from relevo.node.director.situation import Situation
@@ -27,12 +28,13 @@ class Hearing:
 
     INPUTS: ClassVar[tuple[type, ...]] = (observation.PacketReceived, observation.AddressClaimed, observation.PortOpened)
 
-    def __init__(self, situation: Situation, virtual_routers: VirtualRouters) -> None:
+    def __init__(self, situation: Situation, virtual_routers: VirtualRouters, peers: Peers) -> None:
         self.unknown: Counter[str] = Counter()
         self.floods = Floods()
         self.rivals = Rivals(situation)
         self._situation = situation
         self._routers = virtual_routers
+        self._peers = peers
         self._heard: frozenset[str] = frozenset()  # the addresses whose other owners are heard
 
     def receive(self, heard: observation.Input, now: float) -> list[Effect]:
@@ -76,6 +78,7 @@ class Hearing:
                 return False, [Incident(text, kind=Mishap.LEFT_OUT)]
             return False, []
         effects = self._routers.feed(router, vrrp.AdvertReceived(advert, source), now)
+        effects += self._peers.hear(source)
         if advert.priority != wire.PRIORITY_STOP and router.machine.state is not State.MASTER:
             router.placing.heard(router.instance, now)
         elif advert.priority != wire.PRIORITY_STOP:

@@ -14,7 +14,7 @@ import msgspec
 
 from relevo.machines.machine import earliest
 from relevo.model import Configuration
-from relevo.model.reason import Reason
+from relevo.model.reason import Reason, Why
 from relevo.node.director.effects import DirectorChanged, ProbePeer
 from relevo.node.director.observation import PeersMissed
 
@@ -74,6 +74,14 @@ class Peers:
             return []
         peer.told = True
         return [DirectorChanged(address, "", heard=False, reason=reason)]
+
+    def hear(self, address: str) -> list[DirectorChanged]:
+        """Take it that a peer has sent an advert: it runs. That a firewall refuses those of this node stays true."""
+        peer = self._errors.get(address)
+        if peer is None or peer.reason.kind == Why.PROHIBITED:
+            return []
+        del self._errors[address]
+        return [DirectorChanged(address, "", heard=True)] if peer.told else []
 
     def deadline(self) -> float | None:
         """Return when ``expire`` must be called next."""

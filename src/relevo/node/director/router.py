@@ -32,6 +32,8 @@ from relevo.node.director.placing import Placing
 from relevo.node.director.sources import Sources
 from relevo.wire.vrrp import AdvertRefusal
 
+SLOWEST_PACE_S: Final = 60.0
+"""Refused adverts that are farther apart than so many seconds are strays, and not those of one master."""
 MAX_FAILED_ADVERTS: Final = 3
 """Adverts in a row that may fail before sending counts as a fault: backups take over after three intervals."""
 RETRY_S: Final = (1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 60.0)
@@ -69,6 +71,7 @@ class Dropped(msgspec.Struct, frozen=True):
     source: str
     reason: str
     at: float
+    pace_s: float
 
 
 class Router:
@@ -263,7 +266,8 @@ class Router:
     def refuse(self, refusal: AdvertRefusal, source: str, now: float) -> bool:
         """Count a refused packet; return whether it is the first with this reason."""
         if refusal is not AdvertRefusal.OWN:
-            self.dropped = Dropped(source, refusal.value.replace("_", " "), now)
+            pace_s = now - self.dropped.at if self.dropped is not None and now - self.dropped.at <= SLOWEST_PACE_S else 0.0
+            self.dropped = Dropped(source, refusal.value.replace("_", " "), now, pace_s)
         counted = self.machine.counters.refused
         counted[refusal] = counted.get(refusal, 0) + 1
         return counted[refusal] == 1

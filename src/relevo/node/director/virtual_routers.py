@@ -150,7 +150,8 @@ class VirtualRouters:
                 # Reported as a condition, because a failure to one of several peers, or with dont_track_primary, is no FAULT.
                 why = f"cannot send adverts to {destination}: {reason}"
                 lasts_s = 3 + 3 * router.instance.advert_interval_s
-                effects = self._situation.hold(Hold(Kind.CANNOT_SEND, router.instance.name, why, lasts_s=lasts_s), now)
+                if router.machine.state is State.MASTER:  # not for a backup's last word: its virtual link is down on purpose
+                    effects = self._situation.hold(Hold(Kind.CANNOT_SEND, router.instance.name, why, lasts_s=lasts_s), now)
         self.arm(router)
         return effects
 

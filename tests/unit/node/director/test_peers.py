@@ -53,3 +53,12 @@ def test_hosts_that_get_adverts_are_looked_at_until_one_is_missing() -> None:
     assert peers.expire(2.0) == []
     told(peers, range(3, 12))
     assert peers.expire(1.0 + PROBE_S) == []
+
+
+def test_an_advert_of_the_peer_ends_its_absence_at_once_and_not_the_refusal_of_its_firewall() -> None:
+    peers = Peers(dict)
+    told(peers, range(10))
+    assert (peers.hear(PEER), peers.missing) == ([DirectorChanged(PEER, "", heard=True)], {})
+    for second in (20.0, 30.0):
+        peers.receive(PeersMissed({PEER: Reason(Why.PROHIBITED)}), second)
+    assert (peers.hear(PEER), [*peers.missing]) == ([], [PEER])
