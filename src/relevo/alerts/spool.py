@@ -1,11 +1,11 @@
-"""A queue of alerts on disk, in files that are written atomically: one for each, or one for all that came together.
+"""The on-disk queue of alerts. Files are written atomically, so the queue survives a daemon that is killed at any moment.
 
-A rack that dies has ten thousand alerts within seconds, which are to outlive a daemon that is killed right after it.
+A dead rack causes ten thousand alerts within seconds, too many for a file each, so alerts that come together share one:
 
     000000000001.mail                 mail 1
-    000000000002-000000000900.mail    mails 2 to 900, a line each
-    000000000950-000000001700.mail    the same of 901 to 1700, of which those before 950 have been sent
-    000000001701.mail.part            a mail that was not written to its end: the next run removes it
+    000000000002-000000000900.mail    mails 2 to 900, one on each line
+    000000000950-000000001700.mail    a batch that began at 901: it is renamed, not rewritten, as its mails are sent
+    000000001701.mail.part            an unfinished write: the next run removes it
 """
 
 from __future__ import annotations
@@ -18,42 +18,30 @@ from pathlib import Path
 from typing import Final
 
 MAX_MAIL: Final = 1 << 20
-"""Longest mail in bytes that is read back; ours have about one thousand."""
+"""The longest mail in bytes that is read back; ours have about a thousand."""
 MAX_BATCH: Final = 16 << 20
-"""Longest file in bytes with mails that came together."""
+"""The longest batch file in bytes that is read back."""
 MOST_TOGETHER: Final = 1000
-"""Mails in a file at the most, each a line."""
-
-
-class _Batch:
-    """A file with the mails up to number ``last``, of which those before ``first`` have been removed."""
-
-    __slots__ = ("first", "last", "left", "path")
-
-    def __init__(self, path: str, first: int, last: int) -> None:
-        self.path = path
-        self.first = first
-        self.last = last
-        self.left = set(range(first, last + 1))
+"""The most mails in one batch file."""
 
 
 class Spool:
-    """Mails in ``folder``. If writing fails, a mail is kept in memory: it outlasts a broken mail server, not the daemon.
+    """The mails in ``folder``. One that cannot be written is kept in memory: it is still sent, but lost at a restart.
 
-    ``former`` is the suffix of files that a former release left, and what turns their content into that of the present ones.
+    ``former`` is for the files of an earlier release: their suffix, and a function that converts their content.
     """
 
     def __init__(self, folder: Path, suffix: str = ".mail", former: tuple[str, Callable[[bytes], bytes]] | None = None) -> None:
         self.folder = folder
         self._suffix = suffix
         self._former = former
-        self._former_files: dict[int, str] = {}  # by the numbers that their mails have here
+        self._former_files: dict[int, str] = {}  # by the numbers that ``recover`` has given them
         self._batch_name = re.compile(rf"(\d{{1,18}})-(\d{{1,18}}){re.escape(suffix)}")
         self.errors = 0
         self.last_error = ""
         self._in_memory: dict[int, bytes] = {}
-        self._batches: dict[int, _Batch] = {}  # by the numbers of their mails
-        self._lines: tuple[str, list[bytes]] = ("", [])  # of the file that was read last
+        self._batches: dict[int, _Batch] = {}  # the batch of each mail that is in one
+        self._lines: tuple[str, list[bytes]] = ("", [])  # a cache: the path and lines of the last batch read
         self._unsynced: list[str] = []
         self._next = 1
 
@@ -71,29 +59,29 @@ class Spool:
                 elif path.suffix == ".part":
                     self._unlink(str(path))
                 elif (name := self._batch_name.fullmatch(path.name)) and 0 <= int(name[2]) - int(name[1]) < MOST_TOGETHER:
-                    # Only so many: the name of a file that is not ours may promise any number of mails.
-                    numbers += self._keep(_Batch(str(path), int(name[1]), int(name[2])))
+                    # The size is checked because a foreign file's name could claim any number of mails.
+                    numbers += self._index(_Batch(str(path), int(name[1]), int(name[2])))
         except OSError as error:
-            self._note(error)
+            self._record_error(error)
         self._next = max(numbers, default=0) + 1
         for file in sorted(former_files):
             self._former_files[self._next] = file
             self._next += 1
         return [*self._former_files, *sorted(numbers)]
 
-    def _keep(self, batch: _Batch) -> set[int]:
+    def _index(self, batch: _Batch) -> set[int]:
         self._batches |= dict.fromkeys(batch.left, batch)
         return batch.left
 
     def add(self, mail: bytes) -> int:
-        """Store a mail; return its number. From now on it outlives this process, and after ``sync`` a loss of power."""
+        """Store a mail and return its number. It now survives a crash, and after ``sync`` a loss of power."""
         number, self._next = self._next, self._next + 1
         if not self._write(self._path(number), mail):
             self._in_memory[number] = mail
         return number
 
     def add_all(self, mails: Sequence[bytes]) -> list[int]:
-        """Store mails without line ends, a thousand in a file; return their numbers."""
+        """Store mails, which must contain no line feed, in batches; return their numbers."""
         if len(mails) == 1:
             return [self.add(mails[0])]
         numbers: list[int] = []
@@ -102,25 +90,25 @@ class Spool:
             first, self._next = self._next, self._next + len(batch)
             path = self._path(first, self._next - 1)
             if self._write(path, b"\n".join(batch)):
-                self._keep(_Batch(path, first, self._next - 1))
+                self._index(_Batch(path, first, self._next - 1))
             else:
                 self._in_memory |= dict(enumerate(batch, first))
             numbers += range(first, self._next)
         return numbers
 
     def _write(self, path: str, text: bytes) -> bool:
-        part = f"{path}.part"  # whoever is killed meanwhile leaves no half of a mail under its name
+        part = f"{path}.part"  # renamed when complete, so that a crash leaves no partial mail
         try:
             descriptor = os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW, 0o600)
             try:
                 view = memoryview(text)
-                while view:  # a disk that is nearly full takes a part, and only then refuses
+                while view:  # a nearly full disk accepts a part, and fails only at the next write
                     view = view[os.write(descriptor, view) :]
             finally:
                 os.close(descriptor)
             os.rename(part, path)
         except OSError as error:
-            self._note(OSError(error.errno, error.strerror))  # without the file: that of the next mail is the same, and said once
+            self._record_error(OSError(error.errno, error.strerror))  # without the path, so that repeats are logged only once
             with contextlib.suppress(OSError):
                 os.unlink(part)
             return False
@@ -128,9 +116,11 @@ class Spool:
         return True
 
     def sync(self) -> bool:
-        """Have the disk take what was added; return whether there was anything. It may last: another thread can do it."""
+        """Flush the new files to disk; return whether there were any. This is slow, and may run in another thread."""
         added, self._unsynced = self._unsynced, []
-        for path in (*added, *([str(self.folder)] if added else [])):  # the folder has their names (fsync(2))
+        if not added:
+            return False
+        for path in (*added, str(self.folder)):  # the folder too, for their names (fsync(2))
             try:
                 descriptor = os.open(path, os.O_RDONLY)
             except OSError:
@@ -138,10 +128,10 @@ class Spool:
             try:
                 os.fsync(descriptor)
             except OSError as error:
-                self._note(error)
+                self._record_error(error)
             finally:
                 os.close(descriptor)
-        return bool(added)
+        return True
 
     def read(self, number: int) -> bytes | None:
         """Return a mail; ``None`` if it does not exist or cannot be read."""
@@ -157,9 +147,9 @@ class Spool:
                 with open(batch.path, "rb") as file:
                     self._lines = (batch.path, file.read(MAX_BATCH).split(b"\n"))
         except OSError as error:
-            self._note(error)
+            self._record_error(error)
             return None
-        # Counted from the end: the first number in the name grows, and the file stays.
+        # Counted from the end, because the first number in the file's name grows while its lines stay.
         lines, from_end = self._lines[1], batch.last - number + 1
         return lines[-from_end] if from_end <= len(lines) else b""
 
@@ -169,7 +159,7 @@ class Spool:
         return number in self._in_memory or os.path.exists(self._file(number) if batch is None else batch.path)
 
     def remove(self, *numbers: int) -> None:
-        """Delete mails. Of those that came together it is noted which is the first that is left."""
+        """Delete mails. A batch file is renamed to its first remaining mail, and deleted when none remains."""
         touched: set[_Batch] = set()
         for number in numbers:
             batch = self._batches.pop(number, None)
@@ -189,7 +179,7 @@ class Spool:
         try:
             os.rename(batch.path, path)
         except OSError as error:
-            self._note(error)
+            self._record_error(error)
             return
         self._unsynced.append(path)
         batch.first, batch.path = first, path
@@ -200,14 +190,27 @@ class Spool:
         except FileNotFoundError:
             pass
         except OSError as error:
-            self._note(error)
+            self._record_error(error)
 
     def _file(self, number: int) -> str:
         return self._former_files.get(number) or self._path(number)
 
     def _path(self, first: int, last: int | None = None) -> str:
-        return f"{self.folder}/{first:012d}{'' if last is None else f'-{last:012d}'}{self._suffix}"
+        name = f"{first:012d}" if last is None else f"{first:012d}-{last:012d}"
+        return f"{self.folder}/{name}{self._suffix}"
 
-    def _note(self, error: OSError) -> None:
+    def _record_error(self, error: OSError) -> None:
         self.errors += 1
         self.last_error = f"{error.filename}: {error.strerror}" if error.filename else f"{error.strerror}"
+
+
+class _Batch:
+    """A batch file, named by ``first`` and ``last``. ``left`` are the numbers of its mails that have not been removed."""
+
+    __slots__ = ("first", "last", "left", "path")
+
+    def __init__(self, path: str, first: int, last: int) -> None:
+        self.path = path
+        self.first = first
+        self.last = last
+        self.left = set(range(first, last + 1))

@@ -3,7 +3,7 @@
     supervisor ── {"type": "TakeSnapshot", "number": 7} ──▶ worker
     supervisor ◀── {"type": "Report", "number": 7, "snapshot": …} ── worker
 
-The director has an end of its own, which never waits. All others use asyncio.
+The director has no event loop and must never block, so it uses ``DirectorChannel``. All other ends are an ``AsyncChannel``.
 """
 
 from __future__ import annotations
@@ -38,10 +38,9 @@ def pack(message: Any) -> bytes:
 
 
 class Unpacker(Generic[M]):
-    """Splits a stream into messages of a ``kind``, a type of msgspec's.
+    """Splits a stream into messages of the msgspec type ``kind``.
 
-    What is none raises ``Unreadable``. A worker passes ``refuse`` instead: it tells the supervisor of the fault, by the name of
-    the message, and lives on.
+    An invalid message raises ``Unreadable``. A worker passes ``refuse`` instead, by which it reports the fault and carries on.
     """
 
     def __init__(self, kind: Any, refuse: Callable[[Log], None] | None = None) -> None:
@@ -65,15 +64,15 @@ class Unpacker(Generic[M]):
 
 
 class AsyncChannel(Generic[M]):
-    """One end for asyncio, which understands messages of a ``kind``. See ``Unpacker`` for the end of a ``worker``."""
+    """An end for asyncio that receives messages of ``kind``. A ``worker`` reports invalid ones instead of raising."""
 
     def __init__(self, sock: socket.socket, kind: Any, *, worker: bool = False) -> None:
         self._socket = sock
         self._unpacker: Unpacker[M] = Unpacker(kind, self.send if worker else None)
         self._reader: asyncio.StreamReader | None = None
         self._writer: asyncio.StreamWriter | None = None
-        self._early = bytearray()
-        self._duplicate: socket.socket | None = None
+        self._early = bytearray()  # messages sent before ``open``
+        self._duplicate: socket.socket | None = None  # see ``messages``
 
     async def open(self) -> None:
         """Open the stream, and send messages that were queued before."""
@@ -102,8 +101,8 @@ class AsyncChannel(Generic[M]):
     async def messages(self) -> AsyncIterator[M]:
         """Yield received messages until the other side ends.
 
-        asyncio closes the socket when sending fails, because the other side has ended. What it had said before is read from a
-        duplicate: alerts that it was to keep, or that it has kept.
+        asyncio closes the socket when a write fails because the other side has ended. That side's last messages, such as alerts,
+        must not be lost, so they are then read from a duplicate of the socket.
         """
         assert self._reader is not None
         assert self._duplicate is not None
@@ -142,7 +141,7 @@ class DirectorChannel(Generic[M]):
 
     def send(self, message: Any) -> None:
         """Send a message, or buffer it for ``flush``."""
-        if len(self._unsent) < MAX_UNSENT:  # a message is sent whole or not at all: after a part of one no other can be read
+        if len(self._unsent) < MAX_UNSENT:  # whole or not at all: a partial frame would make the rest of the stream unreadable
             self._unsent += pack(message)
         self.flush()
 
@@ -179,14 +178,14 @@ class DirectorChannel(Generic[M]):
 
 
 class Questions(Generic[M]):
-    """Questions to the other side, by number, and those who wait for the answers."""
+    """Matches the other side's answers to our questions, by number."""
 
     def __init__(self) -> None:
         self._number = 0
         self._waiting: dict[int, asyncio.Future[M]] = {}
 
     def ask(self) -> tuple[int, asyncio.Future[M]]:
-        """Return the number of a new question, and its answer to be."""
+        """Return the number for a new question, and the future of its answer."""
         self._number += 1
         answer: asyncio.Future[M] = asyncio.get_running_loop().create_future()
         self._waiting[self._number] = answer
@@ -197,12 +196,12 @@ class Questions(Generic[M]):
         del self._waiting[number]
 
     def answer(self, number: int, answer: M) -> None:
-        """Pass an answer to whoever waits for it still."""
+        """Deliver an answer, unless its question was cancelled."""
         waiting = self._waiting.get(number)
         if waiting is not None and not waiting.done():
             waiting.set_result(answer)
 
     def answer_all(self, answer: M) -> None:
-        """Answer every question: the other side never will."""
+        """Give every open question this answer, because the other side has ended."""
         for number in list(self._waiting):
             self.answer(number, answer)

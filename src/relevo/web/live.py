@@ -1,10 +1,10 @@
-"""What has changed on a page since a browser asked last.
+"""Live updates of the dashboard: a browser polls with the state that it has, and gets the lines that have changed since.
 
     GET /changes?of=/&seen=                {"at": "1800000000-1", "parts": {"verdict": "<p …", "services": "<table>…"}, …}
     GET /changes?of=/&seen=1800000000-1    {"at": "1800000000-2", "edits": {"services": [[21, 1, ["<td>7</td>"]]]}, …}
 
-Browsers ask again and again. With a stream for each, a seventh tab would not load, because a browser opens six connections to a
-node, and a dead node would look alive until its stream ends. All who look at the same page share its parts, made once a second.
+Polling is used rather than a stream. A browser opens at most six connections to a host, so a seventh tab would not load; and a
+dead node would look alive until its stream timed out. A page is rendered at most once a second, however many browsers show it.
 """
 
 from __future__ import annotations
@@ -12,7 +12,6 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Mapping
-from itertools import groupby
 from typing import Final
 
 import msgspec
@@ -20,21 +19,22 @@ import msgspec
 from relevo.web.pages import View
 
 EVERY_S: Final = 1.0
-"""Age from which on the parts of a page are made again."""
+"""Seconds after which a page is rendered again."""
 KEPT: Final = 10
-"""Former states of a page: whoever has an older one gets it whole."""
+"""Recent states that are kept of each page. A browser with an older state gets the whole page."""
 MAX_VIEWS: Final = 64
-"""Different pages whose states are kept: those that somebody asked for last."""
+"""Pages whose states are kept; the least recently requested is dropped."""
 
 Edit = tuple[int, int, list[str]]
-"""The number of a line, how many lines from there on are replaced, and by which."""
+"""A splice: the index of the first line, the number of lines to remove, and the lines to insert."""
 Lines = Mapping[str, list[str]]
+"""One state of a page: the lines of each named part."""
 
 
 class Changes(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What makes a page the present one: whole ``parts``, and ``edits`` of others in order, the last lines first.
+    """The answer to a poll: whole ``parts``, and ``edits`` of the others, to be applied in order (the last lines come first).
 
-    ``at`` names its state. ``version`` is that of the pages: a browser that has another one loads the page again.
+    ``at`` names the new state. ``version`` is that of the templates: a browser that has another one reloads the page.
     """
 
     at: str
@@ -44,38 +44,39 @@ class Changes(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class _Watched(msgspec.Struct):
-    """A page that browsers look at: its last states by their names."""
+    """A page that browsers are showing, with its recent states by name, the newest last."""
 
     states: dict[str, Lines] = msgspec.field(default_factory=dict)
     made_at: float = -EVERY_S
-    making: asyncio.Lock = msgspec.field(default_factory=asyncio.Lock)
+    rendering: asyncio.Lock = msgspec.field(default_factory=asyncio.Lock)
 
 
 class Live:
-    """The pages that somebody looks at; ``render`` makes the parts of one, and pages are of a ``version``."""
+    """The pages that browsers are showing. ``render`` returns the HTML of a page's parts."""
 
     def __init__(self, render: Callable[[View], Awaitable[Mapping[str, str]]], version: str) -> None:
         self._render = render
         self._version = version
         self._watched: dict[View, _Watched] = {}
-        self._began = f"{time.time():.0f}"  # in the names of states: a worker that was started again counts from 1 too
+        self._started = f"{time.time():.0f}"  # part of each state's name, because a restarted worker counts from 1 again
         self._number = 0
 
     async def changes(self, view: View, seen: str) -> Changes:
-        """Return what has changed on a page since the state ``seen``. What ``render`` raises is raised here."""
-        watched = self._watched[view] = self._watched.pop(view, _Watched())  # those asked for last come last
+        """Return the changes of a page since the state ``seen``. Errors of ``render`` are passed on."""
+        watched = self._watched[view] = self._watched.pop(view, _Watched())  # moves it to the end
         if len(self._watched) > MAX_VIEWS:
             del self._watched[next(iter(self._watched))]
-        async with watched.making:
+        async with watched.rendering:
             if time.monotonic() - watched.made_at >= EVERY_S:
-                await self._look(view, watched)
+                await self._refresh(view, watched)
         at, present = next(reversed(watched.states.items()))
-        former = watched.states.get(seen, {})
-        parts = {name: "\n".join(lines) for name, lines in present.items() if name not in former}
-        edits = {name: changed for name, lines in former.items() if (changed := _edits(lines, present[name]))}
+        known = watched.states.get(seen, {})
+        parts = {name: "\n".join(lines) for name, lines in present.items() if name not in known}
+        edits = {name: changed for name, lines in known.items() if (changed := _edits(lines, present[name]))}
         return Changes(at, self._version, parts, edits)
 
-    async def _look(self, view: View, watched: _Watched) -> None:
+    async def _refresh(self, view: View, watched: _Watched) -> None:
+        """Render a page, and add a state if it has changed."""
         parts = await self._render(view)
         watched.made_at = time.monotonic()
         before: Lines = next(reversed(watched.states.values()), {})
@@ -83,13 +84,13 @@ class Live:
         if present == before:
             return
         self._number += 1
-        watched.states[f"{self._began}-{self._number}"] = present
+        watched.states[f"{self._started}-{self._number}"] = present
         if len(watched.states) > KEPT:
             del watched.states[next(iter(watched.states))]
 
 
 def _lines(text: str, before: list[str]) -> list[str]:
-    """Return the lines of a text. Those that stood there before stay the same objects: ten states cost little more than one."""
+    """Split a text into lines, reusing the strings of unchanged lines: ten states then take little more memory than one."""
     lines = text.split("\n")
     if len(lines) != len(before):
         return lines
@@ -97,13 +98,20 @@ def _lines(text: str, before: list[str]) -> list[str]:
 
 
 def _edits(before: list[str], after: list[str]) -> list[Edit]:
-    """Return what makes one text another: lines that were replaced one by one, or else all between the first and the last."""
+    """Return the edits that turn ``before`` into ``after``."""
     shorter = min(len(before), len(after))
-    differing = [number for number in range(shorter) if before[number] != after[number]]
-    if len(before) == len(after):
-        # Lines that follow each other are one edit: their numbers grow as fast as their places among ``differing``.
-        runs = [[number for _, number in run] for _, run in groupby(enumerate(differing), key=lambda pair: pair[1] - pair[0])]
+    differing = [index for index in range(shorter) if before[index] != after[index]]
+    if len(before) == len(after):  # the usual case, in which only values have changed: one edit for each run of lines
+        runs: list[list[int]] = []
+        for index in differing:
+            if runs and runs[-1][-1] == index - 1:
+                runs[-1].append(index)
+            else:
+                runs.append([index])
         return [(run[0], len(run), after[run[0] : run[-1] + 1]) for run in reversed(runs)]
-    first = differing[0] if differing else shorter
-    same = next((n for n in range(shorter - first) if before[-1 - n] != after[-1 - n]), shorter - first)
-    return [(first, len(before) - same - first, after[first : len(after) - same])]
+    # Lines were added or removed: replace everything between the common beginning and the common end.
+    head = differing[0] if differing else shorter
+    tail = 0
+    while head + tail < shorter and before[-1 - tail] == after[-1 - tail]:
+        tail += 1
+    return [(head, len(before) - head - tail, after[head : len(after) - tail])]

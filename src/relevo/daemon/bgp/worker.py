@@ -1,7 +1,8 @@
-"""The BGP worker: it keeps the program that speaks BGP at what the balancer wants announced, and looks what became of it.
+"""The BGP worker: it makes the routing daemon (the *speaker*: BIRD, FRR or ExaBGP) announce the routes that the balancer wants.
 
-That program is its administrator's: he may reload it, change our routes, or add neighbours at any time. So the worker does not
-believe that what it announced once is there, and asks again and again.
+The administrator may reload the speaker, change our routes or add neighbours at any time. So the worker never assumes that a
+route is still there. ``match`` compares the speaker's routes with the desired ones after every change and every two seconds,
+repairs the difference, and reports which neighbours get each route.
 """
 
 from __future__ import annotations
@@ -30,19 +31,20 @@ from relevo.model.problems import Kind, Mishap
 from relevo.speakers.port import Present, Speaker
 
 LOOK_S: Final = 2.0
-"""Seconds between two looks at what is really announced."""
+"""Seconds between two comparisons."""
 MAX_ODD: Final = 20
+"""The most unparsable lines that are logged: they may contain a time, and so all differ."""
 FIRST_PAUSE_S: Final = 2.0
 LONGEST_PAUSE_S: Final = 60.0
-"""Seconds until a speaker is told again what it did not take, at first and at the most: the reason may be one that stays."""
+"""The first and the longest back-off after the speaker has not taken our routes: the cause may be permanent."""
 TOLD_S: Final = 15.0
-"""Seconds after which a connected neighbour should have been told a route: FRR looks at a route-map again after 5."""
+"""Seconds after which a route that no neighbour gets is a problem. FRR applies a changed route-map only after 5."""
 _GROUPS: Final = {RoutingDaemon.BIRD: "bird", RoutingDaemon.FRR: "frrvty"}
-"""Groups that the packages of BIRD and FRR give their control sockets to."""
+"""The groups that own the control sockets in the packages of BIRD and FRR."""
 
 
 def speaker_of(declared: Bgp, interface: str) -> Speaker:
-    """Return the driver for the declared program; routes last as long as ``interface``, if there is one."""
+    """Return the driver for the configured routing daemon. The routes go through ``interface``, and vanish with it."""
     match declared.daemon:
         case RoutingDaemon.BIRD:
             from relevo.speakers.bird import Bird
@@ -59,7 +61,7 @@ def speaker_of(declared: Bgp, interface: str) -> Speaker:
 
 
 class _FailedAttempt(msgspec.Struct, frozen=True):
-    """After the ``desired`` routes were announced, the speaker had the ``actual`` ones. It hears nothing more ``until`` later."""
+    """Announcing the ``desired`` routes left the speaker with the ``actual`` ones. It is not repeated before ``until``."""
 
     desired: frozenset[BgpRoute]
     actual: frozenset[BgpRoute]
@@ -68,37 +70,37 @@ class _FailedAttempt(msgspec.Struct, frozen=True):
 
     @classmethod
     def after(
-        cls, former: _FailedAttempt | None, desired: frozenset[BgpRoute], actual: frozenset[BgpRoute], now: float
+        cls, previous: _FailedAttempt | None, desired: frozenset[BgpRoute], actual: frozenset[BgpRoute], now: float
     ) -> _FailedAttempt | None:
-        """Return what is to be remembered of an attempt, nothing if it had success."""
+        """Return the record of an attempt, with a doubled pause if it failed as the previous one did; ``None`` for a success."""
         if actual == desired:
             return None
-        if former is not None and (former.desired, former.actual) == (desired, actual):
-            pause_s = min(2 * former.pause_s, LONGEST_PAUSE_S)
+        if previous is not None and (previous.desired, previous.actual) == (desired, actual):
+            pause_s = min(2 * previous.pause_s, LONGEST_PAUSE_S)
         else:
             pause_s = FIRST_PAUSE_S
         return cls(desired, actual, now + pause_s, pause_s)
 
 
 class BgpWorker:
-    """Compares the routes that the speaker has with the ``desired`` ones, after each change and every ``LOOK_S``."""
+    """Reconciles the speaker's routes with the ``desired`` ones."""
 
     def __init__(self, speaker: Speaker, channel: AsyncChannel[ToWorker], desired: Iterable[BgpRoute] = ()) -> None:
         self.speaker = speaker
         self.channel = channel
         self.desired = frozenset(desired)
-        self._done: frozenset[BgpRoute] | None = None  # what was announced when all was well
-        self._cleared = False  # whether the routes of a former daemon have gone
+        self._confirmed: frozenset[BgpRoute] | None = None  # the desired routes, if the last comparison found exactly these
+        self._cleared = False  # whether a previous daemon's routes are gone
         self._odd: set[str] = set()
         self._failed: _FailedAttempt | None = None
         self._report = SpeakerReport()
-        self._untold: dict[str, float] = {}  # prefixes that no neighbour is told, and since when
+        self._unexported: dict[str, float] = {}  # the prefixes that no neighbour gets, and since when
         self._wake = asyncio.Event()
 
     async def run(self) -> None:
         """Run until ``Stop`` arrives or the supervisor ends; either withdraws all routes."""
         await self.channel.open()
-        tasks = [asyncio.create_task(self._keep(), name="routes"), asyncio.create_task(self._watch(), name="changes")]
+        tasks = [asyncio.create_task(self._match_forever(), name="routes"), asyncio.create_task(self._watch(), name="changes")]
         self.channel.send(Ready())
         async for message in self.channel.messages():
             match message:
@@ -112,13 +114,13 @@ class BgpWorker:
                     break
         for task in tasks:
             task.cancel()
-        # Withdrawing everything is one more comparison, with nothing.
+        # Withdraw everything, by one last comparison.
         self.desired = frozenset()
         await self.match()
         await self.speaker.close()
         await self.channel.drain()
 
-    async def _keep(self) -> None:
+    async def _match_forever(self) -> None:
         while True:
             self._wake.clear()
             await self.match()
@@ -129,106 +131,108 @@ class BgpWorker:
                 pass
 
     async def _watch(self) -> None:
-        """Look at once when the speaker says that somebody has changed something."""
+        """Compare at once when the speaker reports a change by another program."""
         while True:
             await self.speaker.changed()
             self._wake.set()
 
     async def match(self) -> None:
-        """Announce the desired routes, look which ones the speaker has, and set right what somebody else changed."""
+        """Compare the speaker's routes with the desired ones, repair any difference, and report the result."""
         desired, refusal = self.desired, ""
         try:
-            if desired != self._done and not self._waits(desired):
-                refusal = await self._announce(desired)  # without a question before it: what is wrong may be in the answer alone
+            # New routes are announced before reading: even if reading fails, a withdrawal must get through.
+            if desired != self._confirmed and not self._is_backing_off(desired):
+                refusal = await self._announce(desired)
             actual = await self.speaker.routes()
-            if actual != desired and not refusal and not self._waits(desired, actual):
-                if self._done == desired:
+            if actual != desired and not refusal and not self._is_backing_off(desired, actual):
+                if self._confirmed == desired:  # the routes were right before
                     difference = _difference(actual, desired)
                     text = f"{self.speaker.name} was changed by somebody else: {difference}; set right"
                     self.channel.send(Incident(text, kind=Mishap.SET_RIGHT))
                 refusal = await self._announce(desired)
                 actual = await self.speaker.routes()
                 self._failed = _FailedAttempt.after(self._failed, desired, actual, asyncio.get_running_loop().time())
-            self._done = desired if actual == desired and not refusal else None
+            self._confirmed = desired if actual == desired and not refusal else None
             if not self._cleared and actual <= desired:
                 self._cleared = True
                 self.channel.send(Cleared())
             present = Present(actual, *await self.speaker.told(actual))
         except SpeakerError as error:
-            self._tell(_text_of(error), Present())
-        except Exception as error:  # a fault in a driver must not end the others' routes
-            self._tell(f"{self.speaker.name}: {type(error).__name__}: {error}", Present())
+            self._publish(_text_of(error), Present())
+        except Exception as error:  # a bug in a driver must not end the worker, which would withdraw all routes
+            self._publish(f"{self.speaker.name}: {type(error).__name__}: {error}", Present())
         else:
-            self._name_odd_lines()
+            self._log_odd_lines()
             missing = f"{self.speaker.name} does not take our routes: {_difference(actual, desired)}"
-            self._tell(refusal or ("" if actual == desired else missing), present)
+            self._publish(refusal or ("" if actual == desired else missing), present)
 
     async def _announce(self, routes: frozenset[BgpRoute]) -> str:
-        """Have these announced; return what the speaker refuses."""
+        """Announce these routes; return the speaker's refusal, or an empty string."""
         try:
             await self.speaker.announce(routes)
         except SpeakerRefusal as error:
             return _text_of(error)
         return ""
 
-    def _waits(self, desired: frozenset[BgpRoute], actual: frozenset[BgpRoute] | None = None) -> bool:
-        """Whether to announce this was in vain a moment ago, and nothing has changed since."""
+    def _is_backing_off(self, desired: frozenset[BgpRoute], actual: frozenset[BgpRoute] | None = None) -> bool:
+        """Whether announcing these routes has failed a moment ago, and nothing has changed since."""
         failed = self._failed
         if failed is None or failed.desired != desired or actual not in (None, failed.actual):
             return False
         return asyncio.get_running_loop().time() < failed.until
 
-    def _name_odd_lines(self) -> None:
-        """Log the lines that are not understood, each once, and no more than ``MAX_ODD``: they may have a time in them."""
+    def _log_odd_lines(self) -> None:
+        """Log each line that the driver could not parse, once."""
         odd, self.speaker.odd = self.speaker.odd, set()
         for line in sorted(odd - self._odd)[: MAX_ODD - len(self._odd)]:
             self._odd.add(line)
             text = f"{self.speaker.name} says what is not understood, and left out: {line[:200]!r}"
             self.channel.send(Incident(text, kind=Mishap.LEFT_OUT))
 
-    def _tell(self, error: str, present: Present) -> None:
-        """Report what has changed, and log it."""
-        former, self._report = self._report, SpeakerReport(error, present)
-        if error != former.error:
-            self.channel.send(
-                Symptom(error, kind=Kind.ROUTES_FAIL) if error else Log(f"{self.speaker.name} takes our routes again")
-            )
-        if self._report != former:
+    def _publish(self, error: str, present: Present) -> None:
+        """Send the supervisor the state of the speaker if it has changed, and log a new or ended error."""
+        previous, self._report = self._report, SpeakerReport(error, present)
+        if error and error != previous.error:
+            self.channel.send(Symptom(error, kind=Kind.ROUTES_FAIL))
+        elif previous.error and not error:
+            self.channel.send(Log(f"{self.speaker.name} takes our routes again"))
+        if self._report != previous:
             self.channel.send(self._report)
         if not error:
-            self._look_at_neighbours(former.present, present)
+            self._check_neighbours(previous.present, present)
 
-    def _look_at_neighbours(self, former: Present, present: Present) -> None:
-        """Say who is told a route since now, and which route no neighbour is told."""
+    def _check_neighbours(self, previous: Present, present: Present) -> None:
+        """Log the neighbours that newly get a route, and report a route that none has got for ``TOLD_S``."""
         now = asyncio.get_running_loop().time()
-        untold = {}
+        unexported = {}
         for prefix in sorted(route.prefix for route in present.routes):
             names = present.told.get(prefix, ())
-            if names and set(names) - set(former.told.get(prefix, ())):
+            if names and set(names) - set(previous.told.get(prefix, ())):
                 self.channel.send(Log(f"{prefix} is announced to {' and '.join(names)}"))
             elif not names and present.neighbours:
-                untold[prefix] = self._untold.get(prefix, now)
-        self._untold = untold
+                unexported[prefix] = self._unexported.get(prefix, now)
+        self._unexported = unexported
         connected = any(present.neighbours.values())
         why = f"does {self.speaker.name}'s export filter let it?" if connected else "no neighbour is connected"
-        for prefix in (prefix for prefix, since in untold.items() if now - since >= TOLD_S):
-            self.channel.send(Hold(Kind.ROUTE_UNHEARD, prefix, why, ask=f"relevo explain {prefix}", lasts_s=2.5 * LOOK_S))
+        for prefix, since in unexported.items():
+            if now - since >= TOLD_S:
+                self.channel.send(Hold(Kind.ROUTE_UNHEARD, prefix, why, ask=f"relevo explain {prefix}", lasts_s=2.5 * LOOK_S))
 
 
 def _text_of(error: SpeakerError) -> str:
-    return f"{error}{f' ({error.hint})' if error.hint else ''}"
+    return f"{error} ({error.hint})" if error.hint else str(error)
 
 
 def _difference(actual: frozenset[BgpRoute], desired: frozenset[BgpRoute]) -> str:
-    """Return in words what is missing, what is surplus, and which routes have other attributes."""
+    """Describe which routes are missing, which are surplus, and which have other attributes."""
     before, after = {route.prefix: route for route in actual}, {route.prefix: route for route in desired}
-    other = {prefix for prefix, route in before.items() if prefix in after and route != after[prefix]}
-    parts = ((after.keys() - before, "missing"), (before.keys() - after, "surplus"), (other, "with other attributes"))
-    return ", ".join(f"{' '.join(sorted(prefixes))} {what}" for prefixes, what in parts if prefixes)
+    changed = {prefix for prefix, route in before.items() if prefix in after and route != after[prefix]}
+    parts = ((after.keys() - before, "missing"), (before.keys() - after, "surplus"), (changed, "with other attributes"))
+    return ", ".join(f"{' '.join(sorted(prefixes))} {label}" for prefixes, label in parts if prefixes)
 
 
 def serve(start: Start, sock: socket.socket) -> None:
-    """Run the worker. Its group is that of the control socket, which is how BIRD and FRR say who may use it."""
+    """Run the worker. It takes the group of the control socket, by which BIRD and FRR grant access."""
     channel: AsyncChannel[ToWorker] = AsyncChannel(sock, ToWorker, worker=True)
     declared = start.declared
     problems = []
@@ -238,10 +242,10 @@ def serve(start: Start, sock: socket.socket) -> None:
         folder.chmod(0o755)  # whatever the umask is: BIRD has a user of its own
         confinement.give(ROLE, folder)
     except FileExistsError:
-        pass  # whose it is, decides
+        pass  # the administrator's folder keeps its owner
     except OSError as error:
         problems.append(f"cannot make {folder}: {error.strerror}")
-    speaker = speaker_of(declared, start.interface)  # before it is confined: ExaBGP's makes a socket
+    speaker = speaker_of(declared, start.interface)  # before the confinement: the driver for ExaBGP creates a socket
     speaker.expect(declared.routes)
     files = [(folder, OWN)] if folder.exists() else []
     channel.send(limited("bgp", [*problems, *confinement.confine(ROLE, files, group=_group_of(declared))]))
@@ -249,11 +253,12 @@ def serve(start: Start, sock: socket.socket) -> None:
 
 
 def _group_of(declared: Bgp) -> int | None:
-    """Return the group of the control socket, or of the program's account where that does not run yet."""
+    """Return the group of the control socket; if the routing daemon does not run yet, the group that its package uses."""
     if declared.daemon is RoutingDaemon.EXABGP:
         return None
+    control = Path(declared.control) / "bgpd.vty" if declared.daemon is RoutingDaemon.FRR else declared.control
     try:
-        return os.stat(Path(declared.control) / "bgpd.vty" if declared.daemon is RoutingDaemon.FRR else declared.control).st_gid
+        return os.stat(control).st_gid
     except OSError:
         try:
             return grp.getgrnam(_GROUPS[declared.daemon]).gr_gid

@@ -1,9 +1,9 @@
-"""The supervisor's side of discovery: which servers there are, and commands that name some. Imported when it is wanted.
+"""The supervisor's side of discovery: it holds the discovered servers, stores them on disk, and runs ``discover command``.
 
-    worker ── SourceAnswer ──▶ DiscoveryPart ─▶ node.discovery: what is believed ─▶ UseConfiguration ──▶ balancer, alerts
-    command ─▶ its output ──────┘ └── Names ──▶ worker, if the output has names: it looks up their addresses
+    worker ── SourceAnswer ──▶ DiscoveryPart ─▶ node.discovery ─▶ UseConfiguration ──▶ balancer, alerts
+    command ─▶ its output ──────┘ └── Names ──▶ worker, if the output has host names: it resolves them
 
-The declared configuration plus the discovered servers is the one that the daemon works with.
+The daemon's working configuration is the declared one plus the discovered servers.
 """
 
 from __future__ import annotations
@@ -41,20 +41,21 @@ from relevo.node.discovery import Discovered
 from relevo.observe.snapshot import SourceSnapshot
 
 PAUSE_S: Final = 1.0
-"""Seconds between two changes of the servers: with ten thousand of them each takes a tenth of a second."""
+"""The least time between two updates of the configuration, in seconds: with ten thousand servers each takes a tenth of one."""
 COMMAND_LIMIT_S: Final = 30.0
 FIRST_S: Final = 5.0
-"""Seconds that a first start waits for servers: without them a service would refuse its first clients."""
+"""Seconds for which the start waits for a service's first servers, without which it would refuse its clients."""
 WRITE_AGAIN_S: Final = 5.0
-"""Seconds until servers are written again that the disk has not taken."""
+"""Seconds before a failed write of the servers is retried."""
 TOKENS_S: Final = 30.0
-"""Seconds between two looks at the files with tokens."""
+"""Seconds between two readings of the token files."""
 
 Known = dict[str, dict[str, tuple[FoundServer, ...]]]
+"""The content of ``discovered.json``: the servers by virtual server and source."""
 
 
 class DiscoveryPart(WorkerPart[ToWorker]):
-    """Holds the discovered servers, on disk too. The others hear of a change at most once in ``PAUSE_S``."""
+    """Passes the sources' answers to ``Discovered``, and its servers to the other parts, at most once in ``PAUSE_S``."""
 
     missed = Level.WARNING
     entry, says, hears = ENTRY, FromWorker, ToWorker
@@ -65,19 +66,19 @@ class DiscoveryPart(WorkerPart[ToWorker]):
         self._declared = Configuration()  # as the file has it, without discovered servers
         self._known = _read(self._file)
         self._written = self._known
-        self._lock = threading.Lock()  # of the file: a thread may be writing it when the daemon ends
+        self._lock = threading.Lock()  # for the file: a thread may be writing it when the daemon stops
         self._writing: asyncio.Task[None] | None = None
         self._discovered = Discovered(self._known)
-        self._running: dict[Source, asyncio.Task[None]] = {}
-        self._named: set[Source] = set()  # commands that have named servers by name
-        self._heard = asyncio.Event()
+        self._running: dict[Source, asyncio.Task[None]] = {}  # the loop of each command
+        self._named: set[Source] = set()  # the commands whose output has ever had a host name
+        self._heard = asyncio.Event()  # set at every answer
         self._tokens: dict[str, str] = {}  # by file
-        self._reading: asyncio.TimerHandle | None = None
-        self._waking: asyncio.TimerHandle | None = None
-        self._used_at = 0.0
+        self._reading: asyncio.TimerHandle | None = None  # of the token files
+        self._waking: asyncio.TimerHandle | None = None  # for ``_change``
+        self._used_at = 0.0  # of the last ``_change``
 
     def complete(self, configuration: Configuration, *, rehearsed: bool = False) -> Configuration:
-        """Return a configuration with the servers that its sources name."""
+        """Return a configuration with the discovered servers added; start and stop commands to match it."""
         if rehearsed:
             return self._discovered.rehearsed(configuration, time.monotonic())
         self._declared = configuration
@@ -91,18 +92,18 @@ class DiscoveryPart(WorkerPart[ToWorker]):
         return self._discovered.applied(configuration)
 
     def match(self, configuration: Configuration) -> None:
-        """Have the balancer wait, at the start of the daemon, if a service has no servers before its sources have answered."""
+        """At the start, hold the balancer back if a service has no servers until its sources answer."""
         if self.daemon.starting and self._discovered.lacks():
             balancer = self.daemon.find(BalancerPart)
             balancer.awaits_servers = True
             self.daemon.begin(self._await_first_answers(balancer), "first answers")
 
     def depends_on(self) -> object:
-        """Return whom the worker asks."""
+        """Return the worker's sources: it is replaced when a reload changes them."""
         return self._asked()
 
     async def _await_first_answers(self, balancer: BalancerPart) -> None:
-        """Wait for sources without which a service has no servers, for a while; then the balancer starts."""
+        """Wait up to ``FIRST_S`` for the missing answers, then start the balancer."""
         self.daemon.log("waiting for the first answers about real servers")
         try:
             async with asyncio.timeout(FIRST_S):
@@ -116,7 +117,7 @@ class DiscoveryPart(WorkerPart[ToWorker]):
         balancer.start()
 
     def take(self, message: SourceAnswer) -> None:
-        """Hear a source. The others hear of other servers a moment later, with what more may have changed by then."""
+        """Process a source's answer. The update of the configuration is deferred, so that several answers share one."""
         now, before = time.monotonic(), self._discovered.changes
         self._tell(self._discovered.take(message.source, message.answer, now))
         self._heard.set()
@@ -125,7 +126,7 @@ class DiscoveryPart(WorkerPart[ToWorker]):
         self._arm()
 
     async def end(self) -> None:
-        """Stop the worker, ask nobody any more, and have the servers on disk."""
+        """Stop the worker and the commands, and write the servers to disk."""
         try:
             await super().end()
         finally:
@@ -139,7 +140,7 @@ class DiscoveryPart(WorkerPart[ToWorker]):
         return partial(worker.serve, Start(tuple(self._asked()), self._tokens))
 
     async def snapshot(self) -> Mapping[str, Any]:
-        """Return every source with what it said last."""
+        """Return the state of every source."""
         sources = tuple(
             SourceSnapshot(
                 service=name,
@@ -153,7 +154,7 @@ class DiscoveryPart(WorkerPart[ToWorker]):
         return {"sources": sources, **await super().snapshot()}
 
     def _asked(self) -> set[Source]:
-        """Return the sources that the worker asks; commands run here."""
+        """Return the worker's sources: all but the commands, which run in the supervisor."""
         return {source for source in self._sources() if source.kind is not SourceKind.COMMAND}
 
     def _sources(self) -> set[Source]:
@@ -177,7 +178,7 @@ class DiscoveryPart(WorkerPart[ToWorker]):
         self._waking = asyncio.get_running_loop().call_later(after_s, self._change)
 
     def _change(self) -> None:
-        """Have the daemon use the present servers, and keep them for the next one."""
+        """Give the daemon a configuration with the present servers, and store them for the next start."""
         self._waking, self._used_at = None, time.monotonic()
         self._tell(self._discovered.expire(self._used_at))
         if (known := self._discovered.remembered()) != self._known:
@@ -189,7 +190,7 @@ class DiscoveryPart(WorkerPart[ToWorker]):
         self._arm()
 
     async def _save(self) -> None:
-        """Write the servers, while others go on: a disk may take seconds. Of what changes meanwhile the last is written."""
+        """Write the servers in a thread, as a disk may take seconds; repeat until the latest ones are written."""
         while self._known is not self._written:
             problem = await asyncio.to_thread(self._write)
             self.say(hold_if(Kind.STATE_NOT_KEPT, "state folder", problem))
@@ -197,7 +198,7 @@ class DiscoveryPart(WorkerPart[ToWorker]):
                 await asyncio.sleep(WRITE_AGAIN_S)
 
     def _write(self) -> str:
-        """Write the servers; return why that failed, or nothing."""
+        """Write the servers; return the error, or an empty string."""
         with self._lock:
             if (known := self._known) is not self._written:
                 try:
@@ -210,7 +211,7 @@ class DiscoveryPart(WorkerPart[ToWorker]):
     # -- tokens ------------------------------------------------------------------------------------------------
 
     def _read_tokens(self) -> None:
-        """Read the files with tokens, now and every ``TOKENS_S``; the worker is told of other ones."""
+        """Read the token files, now and every ``TOKENS_S``, and send the worker any change."""
         tokens: dict[str, str] = {}
         unreadable: dict[str, str] = {}
         for file in sorted({source.token_file for source in self._sources() if source.token_file}):
@@ -225,22 +226,24 @@ class DiscoveryPart(WorkerPart[ToWorker]):
             self.send(Tokens(tokens))
         if self._reading is not None:
             self._reading.cancel()
-        self._reading = asyncio.get_running_loop().call_later(TOKENS_S, self._read_tokens) if tokens or unreadable else None
+        self._reading = None
+        if tokens or unreadable:
+            self._reading = asyncio.get_running_loop().call_later(TOKENS_S, self._read_tokens)
 
     # -- commands ----------------------------------------------------------------------------------------------
 
     async def _ask(self, source: Source) -> None:
-        """Run a command again and again; its output is a list of servers."""
+        """Run a command at its interval, for ever; its output is a list of servers."""
         assert source.command is not None
         while True:
             try:
                 command = prepare(source.command, self._declared.global_defs)
                 output = await output_of(command, COMMAND_LIMIT_S)
                 answer, named = await asyncio.to_thread(_servers_in, output)
-            except Exception as error:  # whatever is wrong with one command must not end its questions
+            except Exception as error:  # no error may end the loop
                 answer, named = checked(str(error) or type(error).__name__), False
             if named or source in self._named:
-                self._named.add(source)  # for good: the worker would go on to look up the last names that it has heard
+                self._named.add(source)  # for good: otherwise the worker would keep resolving the last names that it got
                 self.send(Names(SourceAnswer.of(source, answer)))
             else:
                 self.take(SourceAnswer.of(source, answer))
@@ -248,16 +251,18 @@ class DiscoveryPart(WorkerPart[ToWorker]):
 
 
 def _servers_in(output: bytes) -> tuple[Answer, bool]:
-    """Return the servers of a command's output, and whether some are names; ``ValueError``. A long list takes a second."""
+    """Parse a command's output, which may take a second; return the answer, and whether it has host names. ``ValueError``."""
     answer = read_listing(output)
     usable = checked(answer)
     if isinstance(usable, str) or not names_in(answer):
         return usable, False
-    return (partly(answer.servers, readable(answer.problem)) if isinstance(answer, PartialAnswer) else answer), True
+    if isinstance(answer, PartialAnswer):  # not ``usable``, in which host names count as invalid
+        answer = partly(answer.servers, readable(answer.problem))
+    return answer, True
 
 
 def _read(file: Path) -> Known:
-    """Return what a former daemon knew; nothing if it cannot be read."""
+    """Return the servers that a previous daemon has stored; none if the file cannot be read."""
     try:
         return msgspec.json.decode(file.read_bytes(), type=Known)
     except (OSError, msgspec.MsgspecError):

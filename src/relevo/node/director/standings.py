@@ -1,7 +1,7 @@
-"""What every router is told after a change: the socket that it needs, its faults, its priority, and whether it may start.
+"""Re-evaluates every virtual router after a change: the socket that it needs, its faults and priority, and whether it may start.
 
-Nobody keeps a list of what depends on what. After a change everything is judged anew from the situation as it is, and a router
-that is as it was hears nothing. Groups come before their members: a fault of one is a fault of all.
+No dependencies are tracked. After any change everything is computed again from the present situation, and a machine gets an input
+only if its result differs. Sync groups are judged before their members, because a fault of one member is a fault of all.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from relevo.node.director.virtual_routers import VirtualRouters
 
 
 class Standings:
-    """Compares each router with its ``Standing`` now, and tells its machine what is different."""
+    """Brings each router's machine in line with its present ``Standing``."""
 
     def __init__(self, situation: Situation, virtual_routers: VirtualRouters) -> None:
         self._situation = situation
@@ -30,17 +30,19 @@ class Standings:
 
     def match_ports(self) -> list[Effect]:
         """Open and close sockets, so that each router has the one that it needs now."""
-        situation, effects = self._situation, list[Effect]()
+        situation = self._situation
         world, virtual = with_static_last(situation.world, situation.configuration.static), situation.virtual()
+        effects: list[Effect] = []
         for router in situation.routers.values():
-            waits = router.port.fault is not None and router.port.retry_at is not None
-            needless = situation.stopping and router.spec is None
-            effects += router.match_port(None if waits or needless else router.wanted_spec(world, virtual))
+            backing_off = router.port.fault is not None and router.port.retry_at is not None
+            too_late = situation.stopping and router.spec is None  # a stopping node opens no new socket
+            effects += router.match_port(None if backing_off or too_late else router.wanted_spec(world, virtual))
         return effects
 
     def judge(self, now: float) -> list[Effect]:
-        """Update the faults and priority of every router and the FAULT state of every group, and start who may start."""
-        situation, effects = self._situation, list[Effect]()
+        """Update the FAULT state of every group, and the faults and priority of every router; start those that are ready."""
+        situation = self._situation
+        effects: list[Effect] = []
         world, virtual = with_static_last(situation.world, situation.configuration.static), situation.virtual()
         standings = {
             name: router.standing(world, virtual, situation.sources, situation.links)
@@ -54,13 +56,17 @@ class Standings:
             if group.state is not before:
                 effects += self._routers.unite(group, now)  # members that joined meanwhile may be master
         for name, router in situation.routers.items():
-            faults = standings[name].faults + ((GROUP_FAULT,) if self._routers.groups.others_failed(name, failed) else ())
+            faults = standings[name].faults
+            if self._routers.groups.others_failed(name, failed):
+                faults += (GROUP_FAULT,)
             effects += self._match_machine(router, faults, standings[name].priority, now)
-        return [*effects, *(self._stop_groups(now) if situation.stopping else self._start(now))]
+        effects += self._stop_groups(now) if situation.stopping else self._start(now)
+        return effects
 
     def _match_machine(self, router: Router, faults: tuple[Fault, ...], priority: int, now: float) -> list[Effect]:
-        """Tell a machine its priority and faults, if they are others than before."""
-        machine, name, effects = router.machine, router.instance.name, list[Effect]()
+        """Give a machine its priority and faults if they have changed, and log the change."""
+        machine, name = router.machine, router.instance.name
+        effects: list[Effect] = []
         if machine.priority != priority:
             if machine.state is not State.INIT:
                 if router.instance.notify_priority_changes and machine.state in (State.MASTER, State.BACKUP):
@@ -80,7 +86,7 @@ class Standings:
         awaited = {
             name: self._situation.sources.awaited(router.instance)
             for name, router in starting.items()
-            if name not in self._routers.resume  # it is master already, and a backup would take over while it waits
+            if name not in self._routers.resume  # a resuming master must not wait: a backup would take over meanwhile
         }
         for name, router in starting.items():
             tracker = self._routers.groups.awaited(name, awaited)
@@ -94,11 +100,10 @@ class Standings:
         return effects
 
     def _stop_groups(self, now: float) -> list[Effect]:
-        """Report the groups as stopped of which no member runs."""
+        """Stop the groups whose members have all stopped."""
         routers = self._situation.routers
-        ended = [
-            group
-            for group in self._routers.groups.machines.values()
-            if all(routers[name].machine.state is State.INIT for name in group.members)
-        ]
-        return [effect for group in ended for effect in self._routers.report(group, sync_group.Symbol.STOP, "", now)]
+        effects: list[Effect] = []
+        for group in self._routers.groups.machines.values():
+            if all(routers[name].machine.state is State.INIT for name in group.members):
+                effects += self._routers.report(group, sync_group.Symbol.STOP, "", now)
+        return effects
