@@ -27,6 +27,8 @@ import pytest
 
 TESTS_S: Final = 7.5
 """Seconds from the start after which no further test begins."""
+LEAST_S: Final = 3.0
+"""Seconds that tests have in any case: a busy machine takes the others for loading them."""
 TURN_S: Final = 0.25
 """Seconds that a file may spend in vain before the next nearest has its turn."""
 CASES_S: Final = 0.05
@@ -56,7 +58,7 @@ WHOLES: Final = {
 OWN_FILES: Final = 2
 """So many of the nearest files come before those."""
 FAR: Final = 6
-"""Imports from which on more make no difference. So far is what a test does not import: it runs a program, or reads a file."""
+"""More imports than these make no difference. A test that runs a program or reads a file is as far."""
 PER_NAME, PER_WORDS = 1.5, 4.0
 """How many imports nearer a file is by each name that its path shares, and by having the test with the most words in common."""
 NOT_COVERED: Final = 5
@@ -100,7 +102,7 @@ def likeness_of(change: Change) -> Likeness:
     changed: set[str] = set()
     for file in modules_of(change):
         text = Path(file).read_text()
-        named = (node for node in ast.walk(ast.parse(text)) if isinstance(node, Function | ast.ClassDef))
+        named = (node for node in ast.walk(ast.parse(text, file)) if isinstance(node, Function | ast.ClassDef))
         around = [node.name for node in named if any(node.lineno <= line <= (node.end_lineno or 0) for line in change[file])]
         lines = [line for number, line in enumerate(text.splitlines(), 1) if number in change[file]]
         changed |= words_of(" ".join([Path(file).stem, *around, *lines]))
@@ -252,9 +254,9 @@ class Turns:
             return None  # a file cannot be loaded, which pytest says
         self.left_out = len(session.items)
         self._witness.has_run()  # with an import
-        items = self._in_turns(session.items)
+        items, ends_at = self._in_turns(session.items), max(self._ends_at, time.monotonic() + LEAST_S)
         item = next(items, None)
-        while item is not None and not session.shouldfail and (begun := time.monotonic()) < self._ends_at:
+        while item is not None and not session.shouldfail and (begun := time.monotonic()) < ends_at:
             following = next(items, None)  # pytest must know it beforehand, to keep the fixtures that it needs too
             item.config.hook.pytest_runtest_protocol(item=item, nextitem=following)
             seconds = (time.monotonic() - begun) * (USEFUL if self._witness.has_run() else 1)
@@ -295,7 +297,10 @@ def main() -> int:
     begun, change = time.monotonic(), find_change()
     if not change:
         return say("nothing has changed", NOT_COVERED)
-    likeness = likeness_of(change)
+    try:
+        likeness = likeness_of(change)
+    except SyntaxError as error:
+        return say(f"{error.filename}:{error.lineno}: {error.msg}", 1)
     tests = nearest_tests(change, likeness)
     say(f"for {TESTS_S:g} s the nearest tests of {len(change)} changed files, then their style, and all types")
     tools = Path(sys.executable).parent

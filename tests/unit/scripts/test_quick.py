@@ -62,6 +62,7 @@ def project(tmp_path: Path) -> Path:
         ("port + 1", "port + 2", 1, "test_ports.py::test_the_next_one"),
         ("port - 1", "port - 2", quick.NOT_COVERED, "no test has run what is changed in src/relevo/wire/ports.py"),
         ("port + 1", "1 + port", 0, "quick: well"),
+        ("port + 1", "port +", 1, "quick: src/relevo/wire/ports.py:2: "),
         ("", "", quick.NOT_COVERED, "quick: nothing has changed"),
     ],
 )
