@@ -45,7 +45,9 @@ def read() -> set[str]:
     return set().union(*(names_read(ast.parse(path.read_text())) for path in files))
 
 
-FIELDS = [(struct.__name__, name) for struct in structs() for name in struct.__struct_fields__]
+OF_CLIENTS = {("Listings", "widened")}
+"""Fields of answers that only clients of the API read: the command works this one out before it asks."""
+FIELDS = sorted({(struct.__name__, name) for struct in structs() for name in struct.__struct_fields__} - OF_CLIENTS)
 
 
 def test_the_model_has_structs():
