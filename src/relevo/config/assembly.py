@@ -12,7 +12,7 @@ from relevo.config.global_defs.keywords import GLOBAL_DEFS, GLOBALS
 from relevo.config.language.inheritance import Fields
 from relevo.config.language.reading import name_of
 from relevo.config.routes.assembly import RouteNames, static_network
-from relevo.config.services.assembly import services
+from relevo.config.services.assembly import is_empty, services
 from relevo.config.services.checkers.bfd import SESSIONS
 from relevo.config.services.checkers.file import FILE_WEIGHTS
 from relevo.config.services.checkers.http import AUTHORITY
@@ -92,7 +92,8 @@ def _web(root: Fields) -> Web | None:
 
 def _nothing_to_run(root: Fields) -> None:
     """Report a file without anything to run, at what was left out if there is something."""
-    refused = next((block for row in (INSTANCES, SERVICES) for block in root.given(row, [])), None)
+    pools = (block for block in root.given(SERVICES, []) if not is_empty(block))  # the last server of a pool may be deleted
+    refused: Fields | None = next(iter((*root.given(INSTANCES, []), *pools)), None)
     unread = root.cursor.statement.block or any(finding.severity is Severity.ERROR for finding in root.findings)
     if refused is None and unread and not root.origin:
         message, hint = "nothing to run: no vrrp_instance and no virtual_server", "is this the right file?"

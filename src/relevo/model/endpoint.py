@@ -12,6 +12,7 @@ class Protocol(enum.StrEnum):
 
     TCP = "TCP"
     UDP = "UDP"
+    SCTP = "SCTP"
 
 
 class Endpoint(msgspec.Struct, frozen=True, order=True, gc=False):

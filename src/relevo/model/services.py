@@ -148,6 +148,8 @@ class ServerOrder(msgspec.Struct, frozen=True):
     """When, in Unix seconds."""
     reason: str = ""
     """Why, if that was said."""
+    identity: str = ""
+    """That of a virtual server of a group or a mark, whose name may change with the file; empty if the name says it."""
 
     def __str__(self) -> str:
         return f"weight {self.weight}" if self.mode is ServerMode.WEIGHT else self.mode.value
@@ -187,6 +189,8 @@ class VirtualServer(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     group: str = ""
     members: tuple[ServiceKey, ...] = ()
     """The addresses and marks of the ``group``, which all share this pool."""
+    namesakes: int = 0
+    """How many services above it in the file have the same group or mark, with another protocol or IP version."""
     scheduler: str = "wlc"
     scheduler_flags: tuple[str, ...] = ()
     one_packet: bool = False
@@ -232,10 +236,23 @@ class VirtualServer(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
     @property
     def name(self) -> str:
-        """The service as keepalived formats it in logs and mails."""
+        """The service as keepalived formats it in logs and mails. No two services of a configuration have the same name."""
         if self.group:
-            return f"[{self.group}]:0"
-        return f"FWM {self.mark}" if self.mark else self.endpoint.formatted(self.protocol)
+            return f"[{self.group}]:{self.namesakes}"
+        if self.mark:
+            return f"FWM {self.mark} {self._ip_version}" if self.namesakes else f"FWM {self.mark}"
+        return self.endpoint.formatted(self.protocol)
+
+    @property
+    def identity(self) -> str:
+        """What makes it the same service in another file. Unlike the name, it does not depend on the services above it."""
+        if self.group:
+            return f"[{self.group}] {self.protocol} {self._ip_version}"
+        return f"FWM {self.mark} {self._ip_version}" if self.mark else self.name
+
+    @property
+    def _ip_version(self) -> str:
+        return "IPv6" if ":" in self.endpoint.address else "IPv4"
 
     @property
     def possible_servers(self) -> tuple[RealServer, ...]:

@@ -4,7 +4,7 @@
     [192.0.2.1]:tcp:80      TCP 192.0.2.1:80                   192.0.2.1:80, which means that of UDP too
     [2001:db8::1]:tcp:80    TCP [2001:db8::1]:80               [2001:DB8:0::1]:80
     FWM 5                   mark 5                             fwmark 5, FWM 5 IPv6
-    [shop]:0                shop                               [shop]
+    [shop]:0                shop                               [shop]; [shop]:1 is the second service of the group
     (VI_1), VRRP_Group(G)   VI_1, group G
     S of VS V               10.0.0.1:80 of TCP 192.0.2.1:80    S · V, as the dashboard has it
 
@@ -22,7 +22,7 @@ from typing import Final
 
 _IN_LOGS: Final = re.compile(r"\[(?P<address>[^]]+)\]:(?P<protocol>tcp|udp|sctp):(?P<port>\d+)")
 _SHORT: Final = re.compile(r"(?P<protocol>tcp|udp|sctp) +(?P<rest>.+)")
-_MARK: Final = re.compile(r"(?:fwm|fwmark|mark) +(\d+)(?: ipv6)?")
+_MARK: Final = re.compile(r"(?:fwm|fwmark|mark) +(\d+)(?: ipv(?P<version>[46]))?")
 _IN_BRACKETS: Final = re.compile(r"\[(?P<inside>[^]]+)\](?P<port>:\d+)?")
 _WITH_KIND: Final = re.compile(r"(?:vrrp_group)?\((?P<name>.+)\)|(?:vs|rs|group|bfd) +(?P<rest>.+)")
 _SERVER_OF: Final = re.compile(r"(?P<server>[\[\d]\S*[.:]\S+) +(?:of|·) +(?P<service>.+)")
@@ -51,7 +51,8 @@ def _unbracketed(name: str) -> str:
     if inside.count(":") > 1:
         with suppress(ValueError):
             return f"[{IPv6Address(inside)}]{port}" if port else str(IPv6Address(inside))
-    return inside if port in ("", ":0") else name
+    is_group = bool(inside.strip("0123456789."))  # whose services have a number in place of a port
+    return inside if port in ("", ":0") or is_group else name
 
 
 def server_and_service(subject: str) -> tuple[str, str]:
@@ -63,7 +64,8 @@ def server_and_service(subject: str) -> tuple[str, str]:
 def spelled(name: str, *, server: bool = False) -> str:
     """Return a name of the log as people read it everywhere else: ``TCP 192.0.2.1:80``, or of a real server without protocol."""
     if not _IN_LOGS.fullmatch(name):
-        return f"mark {mark[1]}" if (mark := _MARK.fullmatch(name.lower())) else name
+        mark = _MARK.fullmatch(name.lower())
+        return name if mark is None else f"mark {mark[1]}" + (f" IPv{mark['version']}" if mark["version"] else "")
     protocol, rest = plain(name)
     return rest if server else f"{protocol.upper()} {rest}"
 

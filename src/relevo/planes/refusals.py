@@ -34,6 +34,7 @@ class Kind(enum.StrEnum):
 
     NO_MARKS = "no_marks", "a firewall mark's service needs plane ipvs or ebpf"
     NO_ANY_PORT = "no_any_port", "a service of every port needs plane ipvs or ebpf"
+    NO_SCTP = "no_sctp", "an SCTP service needs plane ipvs"
     NOT_PERSISTENT = "not_persistent", "a service of every port needs persistence"
     NO_FORWARDING = "no_forwarding", "the kernel's IPVS cannot forward by {detail}"
     NO_TUNNEL = "no_tunnel", "no tunnels of type {detail} on the ebpf plane"

@@ -29,7 +29,8 @@ def shortcomings(configuration: Configuration, able: Capabilities) -> list[Short
 def _of_service(service: VirtualServer, able: Capabilities) -> Iterator[Shortcoming]:
     name, plane = service.name, f"data plane '{able.name}'"
     if service.protocol not in able.transports:
-        yield Shortcoming("protocol", f"{name}: {plane} does not carry {service.protocol.value}", "choose another data_plane")
+        message = f"{name}: {plane} does not carry {service.protocol.value}: the virtual server is left out"
+        yield Shortcoming("protocol", message, "write data_plane ipvs")
     if service.scheduler not in able.schedulers:
         message = f"{name}: {plane} has no scheduler '{service.scheduler}': wlc is used"
         yield Shortcoming("lb_algo", message, f"it has {' '.join(sorted(able.schedulers))}")

@@ -18,7 +18,7 @@ from copy import copy
 
 import msgspec
 
-from relevo.model import Endpoint, ServiceKey
+from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.table import (
     AddServer,
     AddService,
@@ -115,6 +115,8 @@ class ServiceTable:
     def _add_service(self, entry: ServiceEntry) -> Refusal | None:
         if entry.key in self.services:
             return Refusal(Kind.SERVICE_EXISTS)
+        if entry.key.protocol is Protocol.SCTP:
+            return Refusal(Kind.NO_SCTP)
         if entry.key.mark:
             return Refusal(Kind.NO_MARKS)
         if entry.key.endpoint.port == 0:

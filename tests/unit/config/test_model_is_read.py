@@ -47,7 +47,11 @@ def read() -> set[str]:
 
 OF_CLIENTS = {("Listings", "widened")}
 """Fields of answers that only clients of the API read: the command works this one out before it asks."""
-FIELDS = sorted({(struct.__name__, name) for struct in structs() for name in struct.__struct_fields__} - OF_CLIENTS)
+OF_PROPERTIES = {("VirtualServer", "namesakes")}
+"""Fields that others read through a property of the model: this one through ``name``."""
+FIELDS = sorted(
+    {(struct.__name__, name) for struct in structs() for name in struct.__struct_fields__} - OF_CLIENTS - OF_PROPERTIES
+)
 
 
 def test_the_model_has_structs():

@@ -90,7 +90,8 @@ def test_a_transport_that_a_plane_does_not_carry_is_named():
     )
     asked = configuration(protocol=Protocol.UDP, port=0, daemon=SyncDaemon(interface="eth0"))
     [found] = shortcomings(asked, able)
-    assert (found.keyword, found.message) == ("protocol", "[192.0.2.1]:udp:0: data plane 'tiny' does not carry UDP")
+    assert found.keyword == "protocol"
+    assert found.message == "[192.0.2.1]:udp:0: data plane 'tiny' does not carry UDP: the virtual server is left out"
 
 
 @pytest.mark.parametrize(

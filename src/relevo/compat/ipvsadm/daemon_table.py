@@ -57,6 +57,7 @@ _NUMBERS: Final[Mapping[str, int]] = {
     Kind.NO_DESTINATION: errno.ENOENT,
     Kind.UNDEFINED_SERVICE: errno.ESRCH,
     Kind.NO_SCHEDULER: errno.ENOENT,
+    Kind.NO_SCTP: errno.EPROTONOSUPPORT,
 }
 """The kernel's error numbers for what a plane refuses; EINVAL for every other kind."""
 
@@ -214,7 +215,7 @@ class DaemonTable:
     def _key(identity: Identity) -> ServiceKey:
         key = convert.key_of(identity)
         if key is None:
-            raise OSError(errno.EPROTONOSUPPORT, "no SCTP here")
+            raise OSError(errno.EPROTONOSUPPORT, "no such protocol here")
         return key
 
     def set_timeouts(self, timeouts: Timeouts) -> None:

@@ -4,12 +4,13 @@
     virtual_server fwmark 7 { … }          one firewall mark
     virtual_server group web { … }         all addresses and marks of a ``virtual_server_group``
 
-Each address or mark is a key by which the data plane finds the service of a packet, so two services cannot share one. An invalid
-service is left out with a finding, and the others are still used.
+Each address or mark is a key by which the data plane finds the service of a packet, so two services cannot share one. Blocks with
+the same keys are one service. An invalid service is left out with a finding, and the others are still used.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 
 import msgspec
@@ -46,27 +47,55 @@ def services(
     blocks: Sequence[Fields], defaults: Fields, groups: Mapping[str, Group], pools: Mapping[str, Group], places: Places
 ) -> tuple[VirtualServer, ...]:
     """Return the services that can be used. ``groups`` are address groups by name, ``pools`` the source addresses of FULLNAT."""
-    usable: dict[str, VirtualServer] = {}
+    usable: dict[frozenset[ServiceKey], VirtualServer] = {}  # by the keys that their blocks declare
     taken: dict[ServiceKey, str] = {}
+    heads: Counter[tuple[str, int]] = Counter()
     above = NO_BLOCKS.with_block(defaults)
     for fields in blocks:
         fields.above = above
         service = _service(fields, groups, pools)
         if service is None:
             continue
-        if service.name in usable:
-            message = f"virtual server {service.name} is declared twice: the second is left out"
-            fields.report(Severity.ERROR, "", message, "put its servers into one block")
-            continue
-        conflict = next((key for key in service.keys if key in taken), None)
-        if conflict is not None:
-            message = f"{conflict} belongs to virtual server {taken[conflict]} already: {service.name} is left out"
-            fields.report(Severity.ERROR, "", message, "let every address and mark be in one virtual server")
-            continue
-        taken.update(dict.fromkeys(service.keys, service.name))
-        usable[service.name] = service
+        keys, head = frozenset(service.keys), (service.group, service.mark)
+        if keys in usable:
+            service = _joined(usable[keys], service, fields)
+        else:
+            if heads[head] and (service.group or service.mark):
+                service = msgspec.structs.replace(service, namesakes=heads[head])
+            service = _without_taken(service, taken, fields)
+            if service is None:
+                continue
+            heads[head] += 1
+            taken.update(dict.fromkeys(service.keys, service.name))
+        usable[keys] = service
         _record(fields, service, places)
     return tuple(usable.values())
+
+
+def _joined(first: VirtualServer, second: VirtualServer, fields: Fields) -> VirtualServer:
+    """Return one service with the servers of two blocks. keepalived takes IPVS's "exists" for success, and so gets the same."""
+    message = f"virtual server {first.name} is declared above too: it gets the real servers of both blocks"
+    same = msgspec.structs.replace(second, real_servers=first.real_servers, namesakes=first.namesakes) == first
+    if same:
+        fields.report(Severity.NOTE, "", message)
+    else:
+        message += ", and scheduler, persistence, quorum, sorry server and sources of the first alone"
+        fields.report(Severity.WARNING, "", message, "put its servers into one block")
+    listed = {server.endpoint for server in first.real_servers}
+    added = (server for server in second.real_servers if server.endpoint not in listed)
+    return msgspec.structs.replace(first, real_servers=(*first.real_servers, *added))
+
+
+def _without_taken(service: VirtualServer, taken: Mapping[ServiceKey, str], fields: Fields) -> VirtualServer | None:
+    """Return a service without the addresses and marks that others have; ``None`` if it has no other."""
+    conflict = next((key for key in service.keys if key in taken), None)
+    if conflict is None:
+        return service
+    free = tuple(key for key in service.keys if key not in taken)
+    consequence = f"serves {len(free)} of its {len(service.keys)} members" if free else "is left out"
+    message = f"{conflict} belongs to virtual server {taken[conflict]} already: {service.name} {consequence}"
+    fields.report(Severity.ERROR, "", message, "let every address and mark be in one virtual server")
+    return msgspec.structs.replace(service, endpoint=free[0].endpoint, members=free) if free else None
 
 
 def _record(fields: Fields, service: VirtualServer, places: Places) -> None:
@@ -85,14 +114,14 @@ def _service(fields: Fields, groups: Mapping[str, Group], pools: Mapping[str, Gr
     """Make a virtual server of its block; ``None`` (with a finding) when it cannot be used."""
     members = _members(fields, groups)
     protocol = _protocol(fields)
-    if not members or protocol is None:
+    if not members:
         return None
     endpoint = members[0].endpoint
     client_ports = {member.endpoint.port for member in members if not member.mark}
     sources, sorry = fields.given(DISCOVER, ()), fields.given(SORRY_SERVER)
     if not fields.given(REAL_SERVERS) and sorry is None and not sources:
-        message = f"virtual server {_named(fields, endpoint)} has no real server: left out"
-        fields.report(Severity.ERROR, "", message, "add a real_server block")
+        message = f"virtual server {_named(fields, endpoint)} has no real server: left out, as in keepalived"
+        fields.report(Severity.WARNING if is_empty(fields) else Severity.ERROR, "", message, "add a real_server block")
         return None
     method = fields.effective(KIND)
     sorry_method = fields.given(SORRY_METHOD)
@@ -124,6 +153,12 @@ def _service(fields: Fields, groups: Mapping[str, Group], pools: Mapping[str, Gr
         discovered=template,
         **_without_effect(fields, protocol),
     )
+
+
+def is_empty(fields: Fields) -> bool:
+    """Whether a block names no server, not even in a line that was refused. Programs that write pools leave such blocks."""
+    keywords = (REAL_SERVERS.name, SORRY_SERVER.name, DISCOVER.name)
+    return not any(line.block is not None or line.keyword in keywords for line in fields.cursor.statement.block or ())
 
 
 def _with_ports(sources: tuple[Source, ...], protocol: Protocol | None, template: RealServer | None) -> tuple[Source, ...]:
@@ -206,7 +241,7 @@ def _local_addresses(fields: Fields, pools: Mapping[str, Group]) -> tuple[str, .
     return tuple(member.endpoint.address for member in pools[name].members)
 
 
-def _protocol(fields: Fields) -> Protocol | None:
+def _protocol(fields: Fields) -> Protocol:
     name = fields.given(PROTOCOL)
     if "mark" in fields:
         if name is not None:
@@ -217,10 +252,6 @@ def _protocol(fields: Fields) -> Protocol | None:
         name = fields.effective(PROTOCOL)
         message = f"'protocol' is not given: {name} is used, as keepalived does"
         fields.report(Severity.WARNING, "", message, "write protocol TCP or protocol UDP")
-    if name == "SCTP":
-        message = "SCTP is not supported by this version: the virtual server is left out"
-        fields.report(Severity.ERROR, PROTOCOL.key, message)
-        return None
     return Protocol(name)
 
 

@@ -189,7 +189,7 @@ def _quorum(cursor: Cursor) -> int:
 
 
 def _flag_name(cursor: Cursor) -> str:
-    return cursor.statement.keyword
+    return str(cursor.statement.keyword)
 
 
 def _scheduler_flag(name: str) -> Keyword[str]:
@@ -203,7 +203,10 @@ _SCHEDULER: Final = choice(SCHEDULERS, "a scheduler")
 SCHEDULER: Final = Keyword("lb_algo", _SCHEDULER, "which server gets the next connection", target="scheduler")
 KIND: Final = Keyword("lb_kind", METHOD_ARGUMENT, "how packets reach the servers; FULLNAT is Relevo's", default=Method())
 PROTOCOL: Final = Keyword(
-    "protocol", choice(("TCP", "UDP", "SCTP"), "a protocol", any_case=True), "protocol of the clients", default="UDP"
+    "protocol",
+    choice(("TCP", "UDP", "SCTP"), "a protocol", any_case=True),
+    "protocol of the clients; SCTP on the ipvs plane alone",
+    default="UDP",
 )
 ONE_PACKET: Final = Keyword("ops", flag(), "UDP: schedule every datagram by itself, without a connection", target="one_packet")
 IP_FAMILY: Final = Keyword(

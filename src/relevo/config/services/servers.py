@@ -62,6 +62,7 @@ def real_servers(fields: Fields, service: Endpoint, client_ports: Set[int]) -> t
         block.above = above
         server = _server(block, fields, service, defaults)
         block.above = NO_BLOCKS  # a cycle would keep the whole tree in memory
+        _look_at_agent(block, server)
         if (":" in server.endpoint.address) != ipv6 and server.forwarding is not Forwarding.TUN:
             message = f"{server.endpoint} and the virtual server are of different IP versions: left out"
             block.report(Severity.ERROR, "", message, "only lb_kind TUN may mix them")
@@ -82,6 +83,7 @@ def discovered(fields: Fields, service: Endpoint, client_ports: Set[int]) -> Rea
     template["endpoint"], template.above = ANY, fields.above.with_block(fields)  # checks go to the port of each server
     server = _server(template, fields, service, _Defaults.of(fields, service, client_ports))
     template.above = NO_BLOCKS
+    _look_at_agent(template, server)
     return msgspec.structs.replace(server, endpoint=declared)
 
 
@@ -168,6 +170,12 @@ def _slow_start(fields: Fields, defaults: _Defaults) -> float:
     message = "slow_start needs a weight above 1: this server comes with its full weight at once"
     fields.report(Severity.WARNING, SLOW_START.key, message, "write weight 100 in every server of the service")
     return 0.0
+
+
+def _look_at_agent(fields: Fields, server: RealServer) -> None:
+    if server.weight == 1 and AgentCheck in map(type, server.checks):
+        message = "percentages of an agent need a weight above 1: this server has its full share at all but 0%"
+        fields.report(Severity.NOTE, WEIGHT.key, message, "write weight 100 in every server of the service")
 
 
 def _with_proxy_header(server: RealServer, served: Endpoint, kinds: tuple[type[NetworkCheck], ...]) -> RealServer:

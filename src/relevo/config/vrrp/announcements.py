@@ -60,7 +60,9 @@ _ELSEWHERE: Final = Argument(_elsewhere, "[all] N", "s", "1..86400")
 
 # -- global_defs -----------------------------------------------------------------------------------------------------
 
-MIN_GARP: Final = Keyword("vrrp_min_garp", boolean(), "one message, and no second burst")
+MIN_GARP: Final = Keyword("vrrp_min_garp", boolean(), "one message and no second burst, where nothing else is set")
+_MINIMAL: Final = {"vrrp_garp_master_repeat": 1, "vrrp_garp_master_delay": 0.0}
+"""What ``vrrp_min_garp`` stands for in a ``global_defs`` that lacks these lines."""
 GLOBAL_ROWS: Final[tuple[Keyword[Any], ...]] = (
     Keyword("vrrp_garp_master_delay", _DELAY, "delay of the second gratuitous ARP burst; 0: there is none"),
     Keyword("vrrp_garp_master_repeat", _BURST, "messages in a burst"),
@@ -164,7 +166,8 @@ def pauses_by_interface(groups: Sequence[Fields]) -> dict[str, dict[str, float]]
 
 def garp_policy(fields: Fields, defaults: Fields, pauses: dict[str, float]) -> GarpPolicy:
     """Return how an instance announces its addresses; ``pauses`` are those of its interface's ``garp_group``."""
-    policy = fields.into(GarpPolicy, **defaults.values_for(GarpPolicy))
     if defaults.effective(MIN_GARP):
-        policy = msgspec.structs.replace(policy, delay_s=0.0, repeat=1, refresh_repeat=1)
+        for keyword, value in _MINIMAL.items():
+            defaults.setdefault(keyword, value)
+    policy = fields.into(GarpPolicy, **defaults.values_for(GarpPolicy))
     return msgspec.structs.replace(policy, **pauses)

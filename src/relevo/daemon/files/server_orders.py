@@ -106,7 +106,9 @@ class ServerOrders:
         given = [
             _after(
                 before.get((service.name, str(endpoint))),
-                ServerOrder(service.name, str(endpoint), request.mode, request.weight, request.keep, *by_whom),
+                ServerOrder(
+                    service.name, str(endpoint), request.mode, request.weight, request.keep, *by_whom, _identity(service)
+                ),
             )
             for service, endpoint in _servers_of(request, configuration)
         ]
@@ -171,7 +173,8 @@ def _servers_of(request: schema.Server, configuration: Configuration) -> list[tu
     """Return the servers that are meant, each with its service; ``UnknownName`` if one of the names is nobody's."""
     if not 0 <= request.weight <= MAX_WEIGHT:
         raise ControlError(f"a weight is 0 to {MAX_WEIGHT}")
-    services = [service for service in configuration.virtual_servers if _is_meant(service, request.service)]
+    services = [service for service in configuration.virtual_servers if service.name == request.service]
+    services = services or [service for service in configuration.virtual_servers if _is_meant(service, request.service)]
     if not services:
         known = " ".join(str(service.endpoint) for service in configuration.virtual_servers[:NAMED]) or "none"
         raise UnknownName(f"there is no virtual server {request.service}; there is {known}")
@@ -207,10 +210,20 @@ def _some(names: set[str]) -> str:
     return " ".join(name or "''" for name in sorted(names)[:NAMED])
 
 
+def _identity(service: VirtualServer) -> str:
+    return "" if service.identity == service.name else service.identity
+
+
 def _of(configuration: Configuration, orders: tuple[ServerOrder, ...]) -> tuple[ServerOrder, ...]:
-    """Return the orders for servers that the configuration has, or that may be discovered again."""
+    """Return the orders for servers that the configuration has, or that may be discovered again, with today's names."""
     if not orders:
         return ()
+    # An order without an identity goes by the name: that of an address, or one from the state of a release without identities.
+    services = {known: service for service in configuration.virtual_servers for known in (service.name, service.identity)}
     present = {(s.name, str(server.endpoint)) for s in configuration.virtual_servers for server in s.real_servers}
-    discovering = {service.name for service in configuration.virtual_servers if service.discovery is not None}
-    return tuple(order for order in orders if order.service in discovering or (order.service, order.server) in present)
+    return tuple(
+        replace(order, service=service.name, identity=_identity(service))
+        for order in orders
+        if (service := services.get(order.identity or order.service)) is not None
+        and (service.discovery is not None or (service.name, order.server) in present)
+    )

@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from ipaddress import IPv4Address
 
-from relevo.model import Endpoint, Forwarding, ServiceKey, TunnelChecksum
+from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, TunnelChecksum
 from relevo.model.table import (
     AddServer,
     AddService,
@@ -160,6 +160,8 @@ class Table:
     def _add_service(self, entry: ServiceEntry) -> Refusal | None:
         if entry.key in self.services:
             return Refusal(Kind.SERVICE_EXISTS)
+        if entry.key.protocol is Protocol.SCTP:
+            return Refusal(Kind.NO_SCTP)
         if not (entry.key.endpoint.port or entry.key.mark or entry.persistence_timeout_s):
             return Refusal(Kind.NOT_PERSISTENT)
         if not self._free_services:

@@ -13,6 +13,8 @@ from relevo.planes.ebpf.table import Table
 
 def trace(instance: Instance, table: Table, flow: Flow) -> Trace:
     """Run ``relevo_trace``, and name the service and the server that it finds by number."""
+    if flow.protocol not in PROTOCOLS:
+        return Trace(by=Traced.NO_SERVICE)
     request = requests.TraceRequest(
         protocol=PROTOCOLS[flow.protocol],
         family=6 if ":" in flow.virtual.address else 4,

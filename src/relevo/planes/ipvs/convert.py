@@ -15,7 +15,7 @@ from relevo.wire import ipvs_netlink as wire
 from relevo.wire.ipvs_netlink import Counters, Destination, Identity, Method, Service, TunnelType
 from relevo.wire.ipvs_proc import ConnectionLine
 
-PROTOCOLS: Final = {Protocol.TCP: wire.TCP, Protocol.UDP: wire.UDP}
+PROTOCOLS: Final = {Protocol.TCP: wire.TCP, Protocol.UDP: wire.UDP, Protocol.SCTP: wire.SCTP}
 FULLNAT: Final = 5
 """DPVS's number for it; the kernel has none. ``relevo-ipvsadm`` lists servers of other planes by these records too."""
 METHODS: Final = {Forwarding.NAT: Method.MASQUERADE, Forwarding.DR: Method.ROUTE, Forwarding.TUN: Method.TUNNEL}
@@ -90,7 +90,7 @@ def destination_of(entry: ServerEntry) -> Destination:
 
 
 def key_of(identity: Identity) -> ServiceKey | None:
-    """Return a service's key; ``None`` for one that no configuration can declare (SCTP)."""
+    """Return a service's key; ``None`` for one that no configuration can declare."""
     if identity.mark:
         return ServiceKey.of_mark(identity.mark, ipv6=identity.family == wire.AF_INET6)
     protocol = _PROTOCOL_OF.get(identity.protocol)

@@ -67,7 +67,7 @@ def capabilities_of_ipvs() -> Capabilities:
     """Return what the kernel's IPVS can do."""
     return Capabilities(
         name="ipvs",
-        transports=frozenset((Protocol.TCP, Protocol.UDP)),
+        transports=frozenset(Protocol),
         schedulers=SCHEDULERS,
         forwarding=frozenset((Forwarding.NAT, Forwarding.DR, Forwarding.TUN)),
         any_port=True,
@@ -113,7 +113,7 @@ class IpvsPlane(NoLists):
         for service in kernel.services():
             key = convert.key_of(service.identity)
             if key is None:
-                continue  # SCTP, of another program
+                continue
             entry = convert.entry_of(service, key)
             declared = self._declared.get(key)
             if declared is not None and _matches(declared, entry):

@@ -19,10 +19,11 @@ from relevo.wire import ipvs_sync
 from relevo.wire.ipvs_netlink import Daemon, DaemonState
 from relevo.wire.ipvs_proc import ConnectionLine, read_connections, read_origins
 
-_NUMBERS: Final = {"TCP": wire.TCP, "UDP": wire.UDP}
+_NUMBERS: Final = {"TCP": wire.TCP, "UDP": wire.UDP, "SCTP": wire.SCTP}
 _STATES: Final = {
     "TCP": {"ESTABLISHED": 1, "FIN_WAIT": 4, "TIME_WAIT": 5, "CLOSE": 6, "CLOSE_WAIT": 7},
     "UDP": {"UDP": 0},
+    "SCTP": {"ESTABLISHED": 8},
 }
 """The states that are synchronised, with their numbers in the protocol (IP_VS_TCP_S_ESTABLISHED and so on)."""
 _TEMPLATE_STATES: Final = {"NONE": 0, "ASSURED": 1}

@@ -182,13 +182,8 @@ SERVER = "real_server 10.0.0.1 80 {\n}"
             "error: virtual_server_group 'G' does not exist or lists nothing: the virtual server is left out",
         ),
         (
-            f"virtual_server 192.0.2.2 80 {{\nprotocol SCTP\n{SERVER}\n}}",
-            "error: SCTP is not supported by this version: the virtual server is left out",
-        ),
-        ("virtual_server 192.0.2.2 80 {\nprotocol TCP\n}", "error: virtual server 192.0.2.2:80 has no real server: left out"),
-        (
-            f"virtual_server 192.0.2.1 80 {{\nprotocol tcp\n{SERVER}\n}}",
-            "error: virtual server [192.0.2.1]:tcp:80 is declared twice: the second is left out",
+            "virtual_server 192.0.2.2 80 {\nprotocol TCP\n}",
+            "warning: virtual server 192.0.2.2:80 has no real server: left out, as in keepalived",
         ),
     ],
 )

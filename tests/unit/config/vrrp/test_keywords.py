@@ -884,3 +884,12 @@ def test_a_down_delay_ends_before_a_backup_takes_over():
     result = compiled(f"interface_up_down_delays {{\neth0 9 1\neth7 0.5\n}}\n{INSTANCE}")
     assert result.configuration.link_delays == (LinkDelay("eth0", 2.0, 1.0), LinkDelay("eth7", 0.5, 0.5))
     assert any("a down delay of 2 s is used" in message for message in messages(result))
+
+
+@pytest.mark.parametrize(
+    ("everywhere", "own", "bursts"),
+    [("", "", (1, 0, 1, 0)), ("vrrp_garp_master_repeat 3", "garp_master_delay 10", (3, 10, 3, 0))],
+)
+def test_min_garp_sets_only_what_nobody_has_set(everywhere: str, own: str, bursts: tuple[int, ...]) -> None:
+    garp = instance(own, f"global_defs {{\n{everywhere}\nvrrp_min_garp\n}}").garp
+    assert (garp.repeat, garp.delay_s, garp.lower_prio_repeat, garp.lower_prio_delay_s) == bursts

@@ -274,3 +274,33 @@ def test_if_one_of_several_servers_is_unknown_nothing_is_changed(tmp_path: Path,
         daemon.say(names, "drain")
     assert str(caught.value) == f"nothing is changed: all has no server {missing}; it has 10.0.0.1:80 10.0.0.2:80"
     assert daemon.orders.present == ()
+
+
+def of_group(*protocols: Protocol) -> Configuration:
+    (service,) = configuration(1).virtual_servers
+    return Configuration(
+        virtual_servers=tuple(
+            msgspec.structs.replace(service, group="DNS", protocol=protocol, namesakes=number)
+            for number, protocol in enumerate(protocols)
+        )
+    )
+
+
+@pytest.mark.parametrize(("name", "meant"), [("[DNS]:0", ["[DNS]:0"]), ("[DNS]:1", ["[DNS]:1"]), ("DNS", ["[DNS]:0", "[DNS]:1"])])
+def test_the_name_of_the_log_means_one_service_of_a_group_and_its_own_name_all(
+    tmp_path: Path, name: str, meant: list[str]
+) -> None:
+    request = schema.Server(name, "10.0.0.1", ServerMode.DRAIN)
+    given = Daemon(tmp_path).orders.give(request, of_group(Protocol.TCP, Protocol.UDP), "")
+    assert [order.service for order in given] == meant
+
+
+def test_an_order_stored_without_an_identity_is_for_the_first_service_and_follows_it_to_another_name(tmp_path: Path) -> None:
+    orders = Daemon(tmp_path).orders
+    (tmp_path / "orders.json").write_text('[{"service": "[DNS]:0", "server": "10.0.0.1:80", "mode": "drain", "keep": true}]')
+    orders.recover(of_group(Protocol.UDP, Protocol.TCP))
+    assert [order.service for order in orders.present] == ["[DNS]:0"]
+    orders.configure(of_group(Protocol.TCP, Protocol.UDP))
+    assert [order.service for order in orders.present] == ["[DNS]:1"]
+    orders.configure(of_group(Protocol.TCP))
+    assert orders.present == ()

@@ -135,6 +135,7 @@ def test_an_error_of_the_kernel_is_one_of_the_plane_and_the_next_call_tries_agai
 
 def test_connections_and_templates_are_those_of_the_kernels_list() -> None:
     listed = asyncio.run(IpvsPlane().connections())
+    assert listed.pop().protocol == "SCTP"
     assert [(connection.template, connection.mark) for connection in listed] == [(False, 0)] * 3 + [(True, 0)] * 2 + [(True, 7)]
     first = listed[0]
     assert (first.client, first.virtual, first.server) == (Endpoint("10.1.0.2", 52968), WEB.endpoint, FIRST.endpoint)
@@ -195,7 +196,7 @@ def test_before_a_hand_over_a_master_sends_what_a_peer_can_take_over() -> None:
         peer.settimeout(5)
         peer.bind(("127.0.0.1", 0))
         task = replace(MASTER, group="127.0.0.1", port=peer.getsockname()[1])
-        for roles, count in (({SyncRole.BACKUP}, 0), ({SyncRole.MASTER}, 4)):
+        for roles, count in (({SyncRole.BACKUP}, 0), ({SyncRole.MASTER}, 5)):
             asyncio.run(plane.synchronise(replace(task, roles=frozenset(roles)), print))
             assert asyncio.run(plane.complete_sync()) == count
         entries = ipvs_sync.decode(peer.recv(2000), 51).entries
@@ -205,4 +206,5 @@ def test_before_a_hand_over_a_master_sends_what_a_peer_can_take_over() -> None:
         (52969, 4, ipvs_sync.INACTIVE, 0, 0),
         (0, 1, template, 1, 0),
         (0, 0, template, 30, 7),
+        (52968, 8, 0, 0, 0),
     ]
