@@ -62,7 +62,7 @@ class Client:
                 return ""
 
     def hold(self, service: Endpoint, count: int) -> list[socket.socket]:
-        """Open connections and keep them; each has been answered once."""
+        """Open connections and return those that have been answered once; they stay open."""
         held = []
         for number in range(HOLDING, HOLDING + count):
             sock = self.open(number)
@@ -70,6 +70,8 @@ class Client:
                 sock.connect((service.address, service.port))
                 if greet(sock, service, close=False):
                     held.append(sock)
+            if sock not in held:
+                sock.close()
         return held
 
 

@@ -159,7 +159,7 @@ class FailoverSteps:
             trigger()
             self.context.wait("another director is master", lambda: self.context.master() not in (None, master), bound)
             time.sleep(0.7)  # the first answers of the successor end the gap
-        lost = sum(not still_alive(sock, service) for sock in held)
+        lost = HELD - sum(still_alive(sock, service) for sock in held)  # one that was never answered has not survived either
         for sock in held:
             sock.close()
         gap = probes.longest_gap_s()

@@ -1,5 +1,6 @@
 import pytest
 
+from relevo.config import compile_text
 from relevo.model import Endpoint, HttpCheck, TcpCheck, Url
 from relevo.model.checks import CheckTiming
 from relevo.model.tls import TlsClient
@@ -278,3 +279,10 @@ def test_a_certificate_of_ours_has_a_key_and_a_password_that_no_message_shows():
     alone = with_server("", outside="SSL {\npassword sesame\nkey /etc/me.key\n}")
     assert alone.configuration.tls == TlsClient()
     assert messages(alone) == ["warning: 'key' without a certificate: ignored"]
+
+
+@pytest.mark.parametrize("reply", ["00 XX 02", "00XX02", '"00 XX 02"', '"00 XX" 02'])
+def test_the_blanks_of_a_reply_are_no_digits_whether_in_quotes_or_not(reply):
+    text = f"virtual_server 10.0.0.9 53 {{\nreal_server 10.0.0.1 53 {{\nUDP_CHECK {{\nrequire_reply {reply}\n}}\n}}\n}}"
+    (check,) = compile_text(text, "f").configuration.virtual_servers[0].real_servers[0].checks
+    assert (check.reply, check.ignored) == (b"\0\0\2", b"\0\xff\0")

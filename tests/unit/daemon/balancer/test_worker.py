@@ -261,3 +261,18 @@ def test_of_two_equal_operations_the_second_alone_is_refused() -> None:
         return await worker._change_table(Table(operations=[*twice]))
 
     assert asyncio.run(work()).kinds == ["", Kind.SERVICE_EXISTS]
+
+
+@pytest.mark.parametrize("error", [PlaneError("it cannot be loaded"), OSError("it cannot be loaded")])
+def test_a_plane_that_cannot_be_opened_is_in_the_snapshot(monkeypatch: pytest.MonkeyPatch, error: Exception) -> None:
+    def fail() -> None:
+        raise error
+
+    async def asked() -> str:
+        worker = BalancerWorker(Start(Configuration()), cast(Any, Channel()), plane, bytearray(SIZE))
+        return (await worker.snapshot()).plane_error
+
+    plane = MemoryPlane()
+    monkeypatch.setattr(plane, "observe", fail)
+    monkeypatch.setattr(plane, "drop_counters", fail)
+    assert asyncio.run(asked()) == "it cannot be loaded"

@@ -25,8 +25,8 @@ MOST: Final = 65_507
 
 
 def _digits(cursor: Cursor) -> str:
-    cursor.peek() or cursor.word("bytes in hexadecimal")
-    digits = "".join(cursor.rest())
+    words = [cursor.word("bytes in hexadecimal"), *cursor.rest()]
+    digits = "".join("".join(words).split())  # a word in quotes has blanks of its own
     if len(digits) % 2 or len(digits) > 2 * MOST:
         raise cursor.reject(
             f"'{digits[:40]}' is not a sequence of bytes", "two hexadecimal digits for each, with or without blanks"
