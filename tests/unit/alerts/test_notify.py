@@ -121,7 +121,7 @@ def test_the_log_says_why_a_script_failed(tmp_path: Path) -> None:
     not_executable = script(tmp_path, "plain", "exit 0")
     Path(not_executable.argv[0]).chmod(0o644)
     no_program = script(tmp_path, "no-program", "")
-    Path(no_program.argv[0]).write_text("no interpreter line")
+    Path(no_program.argv[0]).write_bytes(b"no program\0")
     missing = Script((str(tmp_path / "missing"),))
     null = Script((str(tmp_path / "fail\0ing"),))
     good = script(tmp_path, "good", "exit 0")

@@ -271,7 +271,7 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
         owner = [part for word in names for part in word.split(":") if part]  # USER GROUP, or USER:GROUP
         if not argv or not argv[0]:
             raise self.reject("empty command", "name a program with its full path", word=1)
-        if not argv[0].startswith("/"):
+        if not argv[0].startswith(("/", "<", ">")):  # a redirection names no program
             message = f"'{argv[0]}' is not a full path: it is looked for in PATH"
             self.report(Severity.NOTE, message, "write the full path of the program", word=1)
         user, group = [*owner, "", ""][:2]

@@ -12,7 +12,6 @@ The compiler does no I/O, and so cannot say this. ``relevo check --offline`` lea
 from __future__ import annotations
 
 import grp
-import os
 import pwd
 from ipaddress import ip_address
 from typing import Final
@@ -22,17 +21,13 @@ from relevo.config.files.own_addresses import own_addresses
 from relevo.daemon.files import named
 from relevo.daemon.files.named_files import OFFLINE, look_at_files, out_of_reach
 from relevo.errors import HostError, PlaneError
-from relevo.host.files.watched_files import read_beginning
 from relevo.host.network.addresses import local_addresses, local_networks
 from relevo.host.network.interfaces import Interfaces
-from relevo.host.processes.scripts import Command, prepare, problem_of
+from relevo.host.processes.scripts import needs_shell, prepare, problem_of
 from relevo.model import Forwarding, HttpCheck, Script
-from relevo.octets import text_of
 
 LOOKUP_S: Final = 3.0
 """Seconds that looking up a name may take."""
-FIRST_LINE: Final = 256
-"""Bytes of a script in which the kernel looks for its interpreter (execve(2))."""
 
 
 class Preflight:
@@ -98,12 +93,17 @@ class Preflight:
             seen.add(script)
             missing = _missing_identity(script.user, script.group) if script.user else ""
             try:
-                problem = f"{missing} is not on this machine" if missing else _problem_of(prepare(script, defaults))
+                command = None if missing else prepare(script, defaults)
+                problem = f"{missing} is not on this machine" if command is None else problem_of(command)
             except HostError as error:
-                problem = str(error)
+                command, problem = None, str(error)
+            owner = path[0] if path[0] in ("global_defs", "bgp") else f"{path[0]} '{path[1]}'"
             if problem:
-                owner = path[0] if path[0] in ("global_defs", "bgp") else f"{path[0]} '{path[1]}'"
                 self._add_at(path, Severity.WARNING, f"{keyword} of {owner} cannot run: {problem}", OFFLINE, keyword)
+            elif command is not None and needs_shell(command.argv[0]):
+                # A keepalived without libmagic, such as Debian's, fails to start it, and counts that as a success.
+                message = f"{keyword} of {owner} does not begin with #!: sh runs it, which not every keepalived does"
+                self._add_at(path, Severity.NOTE, message, "try it with sh, and make #!/bin/sh its first line", keyword)
 
     # -- what checks need --------------------------------------------------------------------------------------
 
@@ -253,20 +253,6 @@ class Preflight:
                 if self.places.of(*block, keyword) != self.places.of(*block):  # else it is not in there, and the block answers
                     return (*block, keyword)
         return ("global_defs", "lvs_sync_daemon")
-
-
-def _problem_of(command: Command) -> str:
-    """Return why a command cannot be started: for what it is, or for what its first line names."""
-    if problem := problem_of(command):
-        return problem
-    program = command.argv[0]
-    line = (read_beginning(program, FIRST_LINE) or b"").partition(b"\n")[0]
-    if not line.startswith(b"#!"):
-        return ""
-    interpreter = line[2:].replace(b"\t", b" ").strip(b" ").partition(b" ")[0]
-    if interpreter.endswith(b"\r"):
-        return f"{program} has the line ends of Windows"
-    return f"its interpreter {text_of(interpreter)} does not exist" if interpreter and not os.path.exists(interpreter) else ""
 
 
 def _missing_identity(user: str, group: str) -> str:

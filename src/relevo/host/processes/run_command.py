@@ -1,4 +1,4 @@
-"""Runs one command: as a given user, in a session of its own, within a time limit, and never through a shell.
+"""Runs one command: as a given user, in a session of its own, within a time limit. No shell parses its words.
 
 ``scripts`` finds the program and the user. The callers decide which commands run, in which order, how many at once, and what a
 failure means to them.
@@ -11,7 +11,9 @@ import contextlib
 import enum
 import errno
 import os
+import re
 import signal
+import socket
 import sys
 from collections.abc import Sequence
 from typing import Any, Final
@@ -22,7 +24,7 @@ from relevo.errors import HostError
 from relevo.host import libc
 from relevo.host.processes import privileges
 from relevo.host.processes.last_words import LastWords
-from relevo.host.processes.scripts import TO_OPEN, Command, Identity
+from relevo.host.processes.scripts import TO_CONNECT, TO_OPEN, Command, Identity, needs_shell
 from relevo.octets import bytes_of
 
 KILL_AFTER_S: Final = 2.0
@@ -31,6 +33,7 @@ NOTICED_S: Final = 0.05
 """Seconds in which the event loop notices an end that was there before."""
 MAX_OUTPUT: Final = 4 << 20
 """Bytes that are read of a command's output."""
+SHELL: Final = "/bin/sh"
 
 
 class Outcome(enum.StrEnum):
@@ -68,11 +71,13 @@ async def run_command(
     Input and output are /dev/null. After ``limit_s`` seconds, or when the caller is cancelled, the session gets TERM and then
     KILL. Processes that the command leaves behind when it ends in time go on. ``starting`` limits how many start at once.
     """
+    if target := re.fullmatch(TO_CONNECT, argv[0]):
+        return await _connect_once(target[1], target[2], target[3], limit_s)
     if argv[0].startswith(TO_OPEN):
         return _open_once(argv[0].removeprefix(TO_OPEN).strip())
     try:
         async with starting or contextlib.nullcontext():
-            process = await _start(argv, identity, asyncio.subprocess.DEVNULL, stderr)
+            process = await start(argv, identity, stderr=stderr)
     except HostError as error:
         return not_started(str(error))
     return await _wait(process, limit_s)
@@ -94,7 +99,7 @@ async def failure_of(command: Command, limit_s: float) -> str:
 async def output_of(command: Command, limit_s: float) -> bytes:
     """Run a command and return what it writes to its standard output; ``HostError`` if it fails, or writes too much."""
     try:
-        process = await _start(command.argv, command.identity, asyncio.subprocess.PIPE)
+        process = await start(command.argv, command.identity, stdout=asyncio.subprocess.PIPE)
     except HostError as error:
         raise HostError(not_started(str(error)).reason) from error
     assert process.stdout is not None
@@ -116,8 +121,12 @@ async def output_of(command: Command, limit_s: float) -> bytes:
     return output
 
 
-async def _start(
-    argv: Sequence[str], identity: Identity | None, stdout: int, stderr: int = asyncio.subprocess.DEVNULL
+async def start(
+    argv: Sequence[str],
+    identity: Identity | None,
+    *,
+    stdout: int = asyncio.subprocess.DEVNULL,
+    stderr: int = asyncio.subprocess.DEVNULL,
 ) -> asyncio.subprocess.Process:
     """Start a command; ``HostError`` says why that is not possible."""
     try:
@@ -130,7 +139,11 @@ async def _start(
             **credentials(identity),
         )
     except (OSError, ValueError) as error:  # ValueError: an argument has a NUL byte
-        if identity is not None and getattr(error, "errno", 0) == errno.EPERM and not _may_change_groups():
+        number = getattr(error, "errno", 0)
+        # The kernel is asked first: it knows whether the user may execute the file, and may have an interpreter for it.
+        if number == errno.ENOEXEC and argv[0] != SHELL and needs_shell(argv[0]):
+            return await start((SHELL, "--", *argv), identity, stdout=stdout, stderr=stderr)
+        if identity is not None and number == errno.EPERM and not _may_change_groups():
             reason = f"the daemon lacks CAP_SETGID and CAP_SETUID, so it cannot become user {identity.uid}"
             raise HostError(reason) from error
         raise HostError(getattr(error, "strerror", None) or str(error)) from error
@@ -142,6 +155,34 @@ def _open_once(path: str) -> CommandResult:
     except (OSError, ValueError) as error:
         return CommandResult(Outcome.EXITED, 1, f"{path}: {getattr(error, 'strerror', None) or error}")
     return CommandResult(Outcome.EXITED)
+
+
+async def _connect_once(protocol: str, host: str, port: str, limit_s: float) -> CommandResult:
+    """Do what bash does for ``</dev/tcp/HOST/PORT``: try the addresses of the host in turn. The port may be a name."""
+    loop, reason = asyncio.get_running_loop(), ""
+    kind = socket.SOCK_STREAM if protocol == "tcp" else socket.SOCK_DGRAM
+    try:
+        async with asyncio.timeout(limit_s):
+            for family, *_, address in await _addresses(host, port, kind):
+                try:
+                    with socket.socket(family, kind) as sock:
+                        sock.setblocking(False)
+                        await loop.sock_connect(sock, address)
+                    return CommandResult(Outcome.EXITED)
+                except OSError as error:
+                    reason = os.strerror(error.errno or 0)
+    except TimeoutError:
+        return CommandResult(Outcome.TIMED_OUT, reason=f"{host} port {port}: no answer within {limit_s:g} s")
+    except (OSError, ValueError) as error:
+        reason = getattr(error, "strerror", None) or str(error)
+    return CommandResult(Outcome.EXITED, 1, f"{host} port {port}: {reason}")
+
+
+async def _addresses(host: str, port: str, kind: int) -> Sequence[tuple[Any, ...]]:
+    try:  # numbers need no thread, and do not wait behind names for which a name server is silent
+        return socket.getaddrinfo(bytes_of(host), port, type=kind, flags=socket.AI_NUMERICHOST)
+    except socket.gaierror:
+        return await asyncio.get_running_loop().getaddrinfo(bytes_of(host), port, type=kind)
 
 
 def wait_by_descriptors() -> None:

@@ -20,6 +20,7 @@ from typing import Final
 import msgspec
 
 from relevo.errors import HostError
+from relevo.host.files.watched_files import read_beginning
 from relevo.model import GlobalDefs, Script
 from relevo.model.script import DEFAULT_USER
 from relevo.octets import bytes_of, text_of
@@ -30,6 +31,10 @@ INTERPRETERS: Final = r"env|(ba|da|k|z)?sh|busybox|(python|perl|ruby|php|lua|nod
 """The programs that run the file in their first argument, which the security check must therefore cover too."""
 TO_OPEN: Final = "<"
 """A script that begins with this is a file name: it succeeds if the file can be opened (keepalived.conf(5), "script")."""
+TO_CONNECT: Final = r"[<>]\s*/dev/(tcp|udp)/([^/]+)/([^/]+)"
+"""A script that succeeds if a host and port can be connected to (bash(1), "REDIRECTION"), as in keepalived's samples."""
+FIRST_LINE: Final = 256
+"""Bytes of a script in which the kernel looks for its interpreter (execve(2))."""
 
 
 class Identity(msgspec.Struct, frozen=True):
@@ -59,8 +64,10 @@ def prepare(script: Script, defaults: GlobalDefs) -> Command:
     except KeyError as error:
         raise HostError(f"no such user or group: {error}") from None
     program = script.argv[0]
-    if program.startswith(TO_OPEN):
-        return Command(script.argv, identity)
+    if program in ("<", ">"):  # a blank may follow the sign
+        program = "".join(script.argv[:2])
+    if is_redirection(program):
+        return Command((program,), identity)
     if "/" not in program:
         from shutil import which  # imported late: shutil loads three compression libraries
 
@@ -75,10 +82,15 @@ def prepare(script: Script, defaults: GlobalDefs) -> Command:
     return Command((program, *script.argv[1:]), identity)
 
 
+def is_redirection(program: str) -> bool:
+    """Whether a script names no program, but something to open."""
+    return program.startswith(TO_OPEN) or re.fullmatch(TO_CONNECT, program) is not None
+
+
 def problem_of(command: Command) -> str:
     """Return why a prepared command could not be started now; empty if it could."""
     program = command.argv[0]
-    if program.startswith(TO_OPEN):
+    if is_redirection(program):
         return ""
     try:
         file = os.stat(bytes_of(program))
@@ -95,7 +107,31 @@ def problem_of(command: Command) -> str:
         mask = stat.S_IXUSR
     elif file.st_gid in (identity.gid, *identity.groups):
         mask = stat.S_IXGRP
-    return "" if file.st_mode & mask else f"{program} cannot be executed by the user of the script"
+    return _problem_of_first_line(program) if file.st_mode & mask else f"{program} cannot be executed by the user of the script"
+
+
+def _problem_of_first_line(program: str) -> str:
+    line = _first_line(program) or b""
+    interpreter = line[2:].replace(b"\t", b" ").strip(b" ").partition(b" ")[0] if line.startswith(b"#!") else b""
+    # The kernel takes the CR for a part of the interpreter's name, and the shell for a part of each line's last word.
+    if (interpreter or line).endswith(b"\r"):
+        return f"{program} has the line ends of Windows"
+    return f"its interpreter {text_of(interpreter)} does not exist" if interpreter and not os.path.exists(interpreter) else ""
+
+
+def needs_shell(program: str) -> bool:
+    """Whether a file is text that names no interpreter. keepalived has the shell run such a one, as execvp(3) does."""
+    line = _first_line(program)
+    return line is not None and not (line.startswith(b"#!") and line[2:].strip())
+
+
+def _first_line(program: str) -> bytes | None:
+    """Return the first line of a text; ``None`` for a binary file, and for one that cannot be read."""
+    beginning = read_beginning(os.fsdecode(bytes_of(program)), FIRST_LINE)
+    if beginning is None:
+        return None
+    line = beginning.partition(b"\n")[0]
+    return None if b"\0" in line else line
 
 
 def find_identity(user: str, group: str = "", *, supplementary: bool = False) -> Identity | None:

@@ -301,3 +301,10 @@ def test_an_address_to_listen_at_must_be_of_this_machine_or_virtual(tmp_path, ad
     foreign = [finding for finding in found(tmp_path, text) if finding["keyword"] == "listen"]
     message = f"listen {address} is not an address of this machine: dashboard, API and metrics answer nobody there"
     assert places(foreign, text) == [(address, message)] * count
+
+
+@pytest.mark.parametrize(("line", "count"), [(b"#!/bin/sh", 0), (b"#/bin/sh", 1)])
+def test_a_script_that_the_shell_has_to_run_is_named(tmp_path, line, count):
+    script = written(tmp_path / "script", line + b"\ntrue\n", 0o755)
+    findings = found(tmp_path, INSTANCE % ("A", "lo", 1, "10.0.0.1", f"notify {script}"))
+    assert sum("does not begin with #!" in finding["message"] for finding in findings) == count

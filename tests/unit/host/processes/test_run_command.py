@@ -6,6 +6,7 @@ import asyncio
 import os
 import pwd
 import signal
+import socket
 import threading
 import time
 from collections.abc import Callable
@@ -105,7 +106,7 @@ def test_a_signal_is_returned() -> None:
 
 def test_a_command_that_cannot_start_has_a_reason(tmp_path: Path) -> None:
     plain = tmp_path / "plain"
-    plain.write_text("no interpreter line")
+    plain.write_bytes(b"\x7fELF\0 of another machine")
     reasons = {str(tmp_path / "missing"): "No such file or directory", str(plain): "Permission denied"}
     for path, reason in reasons.items():
         assert run(path) == CommandResult(Outcome.NOT_STARTED, 0, f"not run: {reason}")
@@ -273,3 +274,36 @@ def test_no_more_commands_start_at_once_than_their_caller_allows(monkeypatch: py
 
     asyncio.run(many())
     assert most == 2
+
+
+@pytest.mark.parametrize("first", ["", "\n#!/bin/sh\n", "#/bin/bash\n", "!#/bin/bash\n", "\ufeff#!/bin/sh\n", "#!\n"])
+def test_the_shell_runs_a_text_that_names_no_interpreter(tmp_path: Path, first: str) -> None:
+    path = Path(script(tmp_path, "check", ""))
+    path.write_text(f'{first}test "$1" = "a; b" && exit 7\n')
+    assert problem_of(Command((str(path),), None)) == ""
+    assert run(str(path), "a; b").number == 7
+
+
+@pytest.mark.parametrize("first", ["#!/bin/sh", "\ufeff#!/bin/sh", "true"])
+def test_a_script_with_the_line_ends_of_windows_cannot_run(tmp_path: Path, first: str) -> None:
+    path = Path(script(tmp_path, "check", ""))
+    path.write_bytes(f"{first}\r\nexit 0\r\n".encode())
+    assert problem_of(Command((str(path),), None)).endswith("has the line ends of Windows")
+
+
+@pytest.mark.parametrize("written", ["</dev/tcp/127.0.0.1/{}", "< /dev/tcp/localhost/{}", ">/dev/tcp/127.0.0.1/{}"])
+def test_a_redirection_to_a_port_connects(written: str) -> None:
+    with socket.socket() as server:
+        server.bind(("127.0.0.1", 0))
+        port = server.getsockname()[1]
+        command = prepare(Script(tuple(written.format(port).split())), GlobalDefs())
+        assert problem_of(command) == ""
+        assert run(*command.argv).reason.endswith(f"port {port}: Connection refused")
+        server.listen()
+        assert run(*command.argv).succeeded
+
+
+def test_a_redirection_to_a_port_fails_in_time_and_for_a_port_that_is_none() -> None:
+    with socket.create_server(("127.0.0.1", 0), backlog=0) as server, socket.create_connection(server.getsockname()):
+        assert run(f"</dev/tcp/127.0.0.1/{server.getsockname()[1]}", limit_s=0.05).outcome is Outcome.TIMED_OUT
+    assert run("</dev/tcp/127.0.0.1/no-such-service").number == 1
