@@ -21,13 +21,17 @@ LONGEST_LINE: Final = 200
 """Characters of a subject or a reason. Teams takes 28 kB and Google Chat 32 000 bytes, also where each has four bytes."""
 _NO_MARKUP: Final = str.maketrans({"<": "\N{SINGLE LEFT-POINTING ANGLE QUOTATION MARK}", "`": "'"})
 """Google Chat has no escapes: ``<users/all>`` calls everybody, ``<URL|words>`` is a link, a backquote ends a block of text."""
+_ENTITIES: Final = str.maketrans({"&": "&amp;", "<": "&lt;", ">": "&gt;"})
+"""Slack's escapes, and all that it decodes: ``<!channel>`` calls everybody, ``<URL|words>`` is a link."""
 
 
 class Receiver(enum.Enum):
     """Who is behind a URL."""
 
     PROGRAM = enum.auto()
-    """Slack, Mattermost, and every program."""
+    """Mattermost, a workflow of Slack, and every program."""
+    SLACK = enum.auto()
+    """An incoming webhook of Slack."""
     WORKFLOW = enum.auto()
     """A workflow of Microsoft Teams, or another of Power Automate or Logic Apps: their URLs look the same."""
     CONNECTOR = enum.auto()
@@ -40,6 +44,8 @@ def receiver_of(url: str) -> Receiver:
     parts = urlsplit(url)
     if re.search(r"/v1/spaces/[^/]+/messages/?$", parts.path):
         return Receiver.GOOGLE_CHAT
+    if re.search(r"/services/T[A-Z0-9]*/B[A-Z0-9]*/[^/]+/?$", parts.path):  # the ids of a team and of a bot
+        return Receiver.SLACK
     if "/webhookb2/" in parts.path:
         return Receiver.CONNECTOR
     if "/workflows/" in parts.path and parts.hostname != "hooks.slack.com":  # Slack has workflows too
@@ -52,6 +58,9 @@ def request_body(receiver: Receiver, alerts: Sequence[StoredAlert], router_id: s
     match receiver:
         case Receiver.PROGRAM:
             fields = _for_programs(alerts, router_id)
+        case Receiver.SLACK:  # without ``mrkdwn``, the ``_`` of a name begins no italics
+            fields = _for_programs(alerts, router_id)
+            fields |= {"text": fields["text"].translate(_ENTITIES), "mrkdwn": False}
         case Receiver.WORKFLOW:  # Teams reads the card alone; a workflow of one's own may read the rest
             fields = _for_programs(alerts, router_id) | _for_teams(alerts, router_id)
         case Receiver.CONNECTOR:
@@ -62,7 +71,7 @@ def request_body(receiver: Receiver, alerts: Sequence[StoredAlert], router_id: s
 
 
 def _for_programs(alerts: Sequence[StoredAlert], router_id: str) -> dict[str, Any]:
-    """Return ``text``, which Slack and Mattermost show, and the alerts in their parts."""
+    """Return ``text``, which chats show, and the alerts in their parts."""
     text = "\n".join(f"[{router_id}] {alert.subject}" for alert in alerts)
     entries = [
         {"at": alert.when.isoformat(timespec="milliseconds"), "subject": alert.subject, "body": alert.body} for alert in alerts

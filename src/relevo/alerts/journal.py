@@ -43,9 +43,14 @@ class _Line(msgspec.Struct, frozen=True):
 
 
 class Journal:
-    """A log destination. ``console`` forces standard error; ``facility`` is syslog's: local0 to local7, user or daemon."""
+    """A log destination. ``console`` forces standard error; ``facility`` is syslog's: local0 to local7, user or daemon.
 
-    def __init__(self, *, console: bool, facility: str = "") -> None:
+    ``file`` gets every line besides; ``file_error`` says why it has not got the last one.
+    """
+
+    def __init__(self, *, console: bool, facility: str = "", file: str = "") -> None:
+        self.file_error = ""
+        self._file = file
         self._facility = _FACILITIES.get(facility, _FACILITY_DAEMON)
         self._socket: socket.socket | None = None
         self._in_journal = _stderr_is_journal()
@@ -57,8 +62,11 @@ class Journal:
     def write(self, text: str, severity: int = Severity.INFO, process: str = "") -> bool:
         """Write one line, or let it wait; return whether none waits. Nobody can forge lines: control characters are escaped."""
         clean = "".join(c if c.isprintable() else written_out(c) for c in text)
+        line = _Line(time.time(), severity, f"Relevo_{process}" if process else "Relevo", clean)
+        if self._file:
+            self.file_error = _append(self._file, _for_people(line))
         if len(self._waiting) < MAX_WAITING and not self._lost:  # one gap, at the place of the line that counts it
-            self._waiting.append(_Line(time.time(), severity, f"Relevo_{process}" if process else "Relevo", clean))
+            self._waiting.append(line)
         else:
             self._lost += 1
         return self.flush()
@@ -95,7 +103,8 @@ class Journal:
             if self._socket is None:
                 self._socket = _connected()
             try:
-                self._socket.send(data)
+                # On a stream a NUL ends the line, as with syslog(3). Linux takes so few bytes at once or not at all.
+                self._socket.send(data + b"\0" if self._socket.type == socket.SOCK_STREAM else data)
             except BlockingIOError:
                 return False
             except OSError:
@@ -106,12 +115,14 @@ class Journal:
         return False
 
 
-def _connected() -> socket.socket:
-    sock = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+def _connected(kind: int = socket.SOCK_DGRAM) -> socket.socket:
+    sock = socket.socket(socket.AF_UNIX, kind | socket.SOCK_NONBLOCK)
     try:
         sock.connect(_SOCKET)
-    except OSError:
+    except OSError as error:
         sock.close()
+        if error.errno == errno.EPROTOTYPE and kind == socket.SOCK_DGRAM:  # such as syslog-ng with unix-stream()
+            return _connected(socket.SOCK_STREAM)
         raise
     return sock
 
@@ -124,6 +135,21 @@ def _for_people(line: _Line) -> str:
     stamp = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(line.time)) + f".{int(line.time * 1000) % 1000:03d}"
     mark = "" if line.severity >= Severity.INFO else f"{Severity(line.severity).name.lower()}: "
     return f"{stamp} {line.tag}: {mark}{line.text}"
+
+
+def _append(path: str, line: str) -> str:
+    """Add a line to a file; return why that fails, or nothing. It is opened each time, so that rotation needs no signal."""
+    # Root writes into a folder that may be everybody's: what another user has put there could lead to any file.
+    flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
+    try:
+        with open(os.open(path, flags, 0o600), "ab") as file:
+            status = os.fstat(file.fileno())
+            if not stat.S_ISREG(status.st_mode) or status.st_uid != os.geteuid() or status.st_nlink > 1:
+                return "it is not a plain file of the daemon's user"
+            file.write(line.encode()[:MAX_LINE] + b"\n")
+    except OSError as error:
+        return "it is a symbolic link" if error.errno == errno.ELOOP else error.strerror or str(error)
+    return ""
 
 
 def _write_to_stderr(line: str) -> bool:

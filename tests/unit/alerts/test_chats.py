@@ -30,7 +30,7 @@ def card_of(body: bytes) -> Any:
 @pytest.mark.parametrize(
     ("url", "keys"),
     [
-        ("https://hooks.slack.com/services/T/B/x", FOR_PROGRAMS),
+        ("https://hooks.slack.com/services/T/B/x", {*FOR_PROGRAMS, "mrkdwn"}),
         ("https://hooks.slack.com/workflows/T/A/1/x", FOR_PROGRAMS),
         ("https://a.example/hooks/x?from=/workflows/", FOR_PROGRAMS),
         ("https://a.example/workflows/1f/triggers/manual/paths/invoke", {*FOR_PROGRAMS, "type", "attachments"}),
@@ -69,3 +69,11 @@ def test_a_thousand_long_alerts_fit_into_one_message(url: str, character: str) -
 
 def test_a_workflow_of_ones_own_gets_every_alert() -> None:
     assert len(json.loads(posted(WORKFLOW, count=1000))["alerts"]) == 1000
+
+
+def test_slack_gets_its_escapes_and_programs_get_the_words_as_they_are() -> None:
+    subject = "<!channel> & <https://a.example|here>"
+    slack = json.loads(posted("https://hooks.slack.com/services/T01/B02/x", subject=subject))
+    assert (slack["text"], slack["mrkdwn"]) == ("[lb1] &lt;!channel&gt; &amp; &lt;https://a.example|here&gt;", False)
+    assert slack["alerts"][0]["subject"] == subject
+    assert json.loads(posted("https://a.example/services/alerts/lb/in", subject=subject))["text"] == f"[lb1] {subject}"

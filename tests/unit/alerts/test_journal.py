@@ -6,7 +6,7 @@ import fcntl
 import os
 import re
 import socket
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -141,3 +141,34 @@ def test_no_text_forges_a_line(pipe: tuple[int, int]) -> None:
     line = os.read(pipe[0], 4096)
     assert line.count(b"\n") == 1
     assert rb"one\x0a2026-01-01 Relevo: forged\x1b[2J" in line
+
+
+def test_a_syslog_that_listens_for_streams_gets_lines_that_end_with_nul(syslog: Syslog, tmp_path: Path) -> None:
+    with socket.socket(socket.AF_UNIX) as listener:
+        listener.bind(str(tmp_path / "log"))
+        listener.listen()
+        listener.setblocking(False)
+        log = Journal(console=False)
+        assert all([log.write("one"), log.write("two")])
+        with listener.accept()[0] as stream:
+            assert re.fullmatch(rb"<30>[^\0]*: one\0<30>[^\0]*: two\0", stream.recv(1000))
+
+
+def test_a_file_gets_every_line_also_after_it_was_rotated(syslog: Syslog, tmp_path: Path) -> None:
+    file = tmp_path / "relevo.log"
+    log = Journal(console=False, file=str(file))
+    log.write("one")
+    former = file.rename(tmp_path / "relevo.log.1")
+    log.write("two")
+    assert [path.read_text().split()[-1] for path in (former, file)] == ["one", "two"]
+    assert not log.file_error
+
+
+@pytest.mark.parametrize("link", [os.symlink, os.link])
+def test_a_link_in_place_of_the_file_is_not_written_to(syslog: Syslog, tmp_path: Path, link: Callable[..., None]) -> None:
+    (tmp_path / "other").touch()
+    link(tmp_path / "other", tmp_path / "relevo.log")
+    log = Journal(console=False, file=str(tmp_path / "relevo.log"))
+    log.write("one")
+    assert log.file_error
+    assert (tmp_path / "other").read_text() == ""
