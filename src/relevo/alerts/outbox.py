@@ -86,7 +86,7 @@ class Outbox(ABC):
     def configure(self, mail: Mail, router_id: str) -> None:
         """Use these recipients and this server from now on, at once if others were to be tried later."""
         former, self.mail = self.mail, mail
-        self.router_id = router_id or socket.gethostname()
+        self.router_id = router_id
         if former != mail:
             self._try_now()
 

@@ -18,6 +18,12 @@ from relevo.model import Mail
 
 NEEDS_ACCOUNT: Final = 530
 """Answer of a server that wants a login or TLS first (RFC 4954 §6, RFC 3207 §4): the settings are wrong, not the mail."""
+TOO_LARGE: Final = 552
+NO_UTF8: Final = "the server takes only addresses in ASCII (it has no SMTPUTF8)"
+
+
+class _OnlyAscii(Exception):
+    """An address has other characters, and the server does not offer RFC 6531."""
 
 
 class Delivery(msgspec.Struct, frozen=True):
@@ -35,7 +41,7 @@ class Delivery(msgspec.Struct, frozen=True):
 async def deliver(
     text: bytes, number: int, mail: Mail, recipients: Sequence[str], sender: str, credentials: Credentials
 ) -> Delivery:
-    """Send one mail to bare addresses. A 5xx answer to the mail itself is permanent."""
+    """Send one mail to bare addresses. A 5xx answer to the recipients or to the text is permanent."""
     server, password = mail.server, ""
     assert server is not None
     try:
@@ -54,7 +60,12 @@ async def deliver(
     except aiosmtplib.SMTPRecipientsRefused as error:  # all of them: one who is taken makes the mail a success
         permanent = bool(error.recipients) and all(answer.code >= 500 for answer in error.recipients)
         return Delivery(Failed(number, "; ".join(f"{a.recipient}: {a.code} {a.message}" for a in error.recipients), permanent))
-    except (aiosmtplib.SMTPSenderRefused, aiosmtplib.SMTPDataError) as error:
+    except _OnlyAscii as error:
+        return Delivery(Failed(number, f"{error}: {NO_UTF8}", permanent=parseaddr(sender)[1].isascii()))
+    except aiosmtplib.SMTPSenderRefused as error:
+        # No fault of this mail, unless it is too large (RFC 1870 §6.1): it waits for another sender, or for the server's consent.
+        return Delivery(Failed(number, f"sender {error.sender}: {error.code} {error.message}", error.code == TOO_LARGE))
+    except aiosmtplib.SMTPDataError as error:
         return Delivery(Failed(number, f"{error.code} {error.message}", error.code >= 500 and error.code != NEEDS_ACCOUNT))
     except (aiosmtplib.SMTPException, OSError, TimeoutError, ConfigurationError, ValueError) as error:
         reason = getattr(error, "strerror", None) or str(error) or "no answer in time"
@@ -88,7 +99,12 @@ async def _send(
             raise
         if mail.user:
             await client.login(mail.user, password)
-        answers, _ = await client.sendmail(parseaddr(sender)[1], list(recipients), text)
+        sender = parseaddr(sender)[1]
+        international = ", ".join(address for address in (sender, *recipients) if not address.isascii())
+        try:
+            answers, _ = await client.sendmail(sender, list(recipients), text, mail_options=["SMTPUTF8"] if international else [])
+        except aiosmtplib.SMTPNotSupported:
+            raise _OnlyAscii(international) from None
         try:
             await client.quit()
         except (aiosmtplib.SMTPException, OSError):

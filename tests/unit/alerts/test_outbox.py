@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
+import pwd
 import socket
 from collections.abc import Coroutine, Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 from aiosmtpd.smtp import SMTP
@@ -235,16 +238,16 @@ def test_a_mail_that_the_server_will_never_take_is_dropped_alone(tmp_path: Path)
     run(test())
 
 
-@pytest.mark.parametrize("stage", ["at_mail", "at_rcpt"])
-def test_an_address_that_the_server_will_never_take_drops_the_mail(tmp_path: Path, stage: str) -> None:
+@pytest.mark.parametrize(("stage", "arrive"), [("at_mail", "ab"), ("at_rcpt", "b")])
+def test_a_refused_recipient_drops_the_mail_and_a_refused_sender_keeps_it(tmp_path: Path, stage: str, arrive: str) -> None:
     async def test() -> None:
         inbox = Inbox()
         setattr(inbox, stage, ["550 no such user"])
         async with mail_server(inbox) as server:
             box, log = outbox(tmp_path, server)
             send(box, "a", "b")
-            await until(lambda: box.delivered == 1, "the other mail")
-        assert inbox.subjects == labelled("b")
+            await until(lambda: box.delivered == len(arrive), "the other mail")
+        assert inbox.subjects == labelled(*arrive)
         assert "550 no such user" in log.text
 
     run(test())
@@ -610,7 +613,22 @@ def test_more_mails_than_the_queue_holds_are_refused_and_leave_the_disk(
     run(test())
 
 
-def test_the_sender_and_the_label_default_to_this_host(tmp_path: Path) -> None:
+@pytest.mark.parametrize(("known", "host"), [(True, "lb1.example.com"), (False, "lb1")])
+def test_sender_greeting_and_label_default_to_the_full_name_of_this_host(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, known: bool, host: str
+) -> None:
+    look_up = socket.getaddrinfo
+
+    def resolver(name: str, *more: Any, **named: Any) -> Any:
+        if name != "lb1":
+            return look_up(name, *more, **named)
+        if not known:
+            raise socket.gaierror
+        return [(socket.AF_INET, 0, 0, host if named["flags"] & socket.AI_CANONNAME else "", ("127.0.1.1", 0))]
+
+    monkeypatch.setattr(socket, "gethostname", lambda: "lb1")
+    monkeypatch.setattr(socket, "getaddrinfo", resolver)
+
     async def test() -> None:
         inbox = Inbox()
         async with mail_server(inbox) as server:
@@ -618,7 +636,8 @@ def test_the_sender_and_the_label_default_to_this_host(tmp_path: Path) -> None:
             box.configure(settings(server, sender=""), "")
             send(box, "a")
             await until(lambda: box.delivered == 1, "a mail")
-        assert inbox.subjects == [f"[{socket.gethostname()}] a"]
-        assert inbox.envelopes[0].mail_from == f"relevo@{socket.gethostname()}"
+        assert inbox.subjects == [f"[{host}] a"]
+        assert inbox.envelopes[0].mail_from == f"{pwd.getpwuid(os.getuid()).pw_name}@{host}"
+        assert inbox.sessions[0].host_name == host
 
     run(test())

@@ -235,3 +235,20 @@ def test_an_address_that_takes_connections_and_does_not_answer_is_left_for_anoth
         assert log.text.count("not sent") == 1
 
     run(test())
+
+
+@pytest.mark.parametrize("offered", [True, False])
+def test_an_address_that_is_not_ascii_needs_smtputf8_and_the_others_do_not(tmp_path: Path, offered: bool) -> None:
+    async def test() -> None:
+        inbox, other = Choosy(), "jörg@example.com"
+        async with mail_server(inbox, enable_SMTPUTF8=offered) as server:
+            box, log = outbox(tmp_path, server, recipients=(other, DAY))
+            send(box, "a")
+            await until(lambda: not box.waiting, "both queues")
+        assert (inbox.got(DAY), inbox.got(other)) == (["a"], ["a"] * offered)
+        assert [envelope.smtp_utf8 for envelope in inbox.envelopes] == [False, True][: 1 + offered]
+        assert f"To: {DAY}\r\n".encode() in inbox.raw[0]
+        assert (f"To: {other}, {DAY}".encode() in inbox.raw[-1]) == offered
+        assert (f"{other}: the server takes only addresses in ASCII" in log.text) != offered
+
+    run(test())

@@ -58,6 +58,9 @@ def _sender(cursor: Cursor) -> str:
 def _acceptable(cursor: Cursor, word: str, otherwise: str) -> bool:
     """Whether ``word`` can be a recipient. A name without a domain may be known to the mail server, and gets a note."""
     if looks_like_address(word):
+        if not word.rpartition("<")[2].isascii():
+            message = f"'{word}' is not ASCII: it needs a mail server with SMTPUTF8"
+            cursor.report(Severity.NOTE, message, "try it with relevo alert test")
         return True
     if looks_like_address(f"{word}@localhost"):
         message = f"'{word}' has no domain: the mail server has to know the name"
@@ -113,9 +116,9 @@ def _webhook(cursor: Cursor) -> str:
 
 MAIL_ROWS: Final[tuple[Keyword[Any], ...]] = (
     Keyword("notification_email", Argument(_recipients, "{ ADDRESS … }", takes_block=True), "recipients of alerts", target="recipients", again=Again.JOIN),
-    Keyword("notification_email_from", Argument(_sender, "ADDRESS"), "sender of alerts", target="sender", default_text="user@hostname"),
+    Keyword("notification_email_from", Argument(_sender, "ADDRESS"), "sender of alerts", target="sender", default_text="the daemon's user at the full name of the host"),
     Keyword("smtp_server", Argument(_server, "HOST [PORT]", "", "1..65535"), "mail server for alerts", target="server", default_text=f"port {SMTP_PORT}"),
-    Keyword("smtp_helo_name", text("a name"), "name given to the mail server", target="helo_name", default_text="the hostname"),
+    Keyword("smtp_helo_name", text("a name"), "name given to the mail server", target="helo_name", default_text="the full name of the host"),
     Keyword("smtp_connect_timeout", whole_seconds(0, 4294, "a time limit", least=1), "time limit of each step with the mail server", target="connect_timeout_s"),
     Keyword("smtp_security", choice(("none", "starttls", "tls"), "a kind of security", any_case=True), "encryption of the way to the mail server", target="security", since=OURS),
     Keyword("smtp_user", text("a user"), "user for AUTH at the mail server", target="user", since=OURS),

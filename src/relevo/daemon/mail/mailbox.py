@@ -51,6 +51,7 @@ class Mailbox:
         for kind in (FromWorker, ToWorker):
             decoder(kind)  # before the fork: it is in memory once
         self.router_id = ""
+        self._label = ""  # as the file has it: without one, mails have the full name of the machine
         self._folder = folder
         self._say = say
         self._mail = Mail()
@@ -70,9 +71,9 @@ class Mailbox:
         if former != mail:  # whoever is gone from the file misses no alert
             ways = {MAILS, *(mails_to(_bare(who)) for who in mail.recipients)} if mail.recipients and mail.server else set()
             self._say(Release(Kind.ALERTS_LOST, but=frozenset(ways | ({WEBHOOK_ALERTS} if mail.webhook else set()))))
-        self.router_id = router_id or socket.gethostname()
+        self._label, self.router_id = router_id, router_id or socket.gethostname()
         if self._process is not None:
-            self._process.channel.send(Settings(self._mail, self.router_id))
+            self._process.channel.send(Settings(self._mail, self._label))
 
     def recover(self) -> None:
         """Send the alerts that a former run left."""
@@ -134,7 +135,7 @@ class Mailbox:
         except OSError as error:
             self._start_later(f"cannot be started: {error.strerror}")
             return
-        process.channel.send(Settings(self._mail, self.router_id))
+        process.channel.send(Settings(self._mail, self._label))
         for post in self._unstored:  # also those that a former process had, and did not store
             process.channel.send(post)
         self._process = process

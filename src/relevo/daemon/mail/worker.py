@@ -27,6 +27,7 @@ from relevo.model.problems import Mishap
 from relevo.observe.snapshot import MailSnapshot
 
 if TYPE_CHECKING:  # the supervisor imports this module, and needs nothing of the queues
+    from relevo.alerts.mail import Origin
     from relevo.alerts.outbox import Outbox
 
 IDLE_S: Final = 5.0
@@ -37,6 +38,9 @@ CERTIFICATES: Final = ("SSL_CERT_FILE", "SSL_CERT_DIR")
 
 def serve(folder: Path, sock: socket.socket) -> None:
     """Run the process; ``folder`` is the queue's."""
+    from relevo.alerts.mail import Origin
+
+    origin = Origin()  # while this process has the daemon's user
     lacking = _enter(folder)
     certificates = ((Path(path), READ) for name in CERTIFICATES if (path := os.environ.get(name)))
     refused = confinement.confine(ROLE, ((folder, OWN), *certificates))
@@ -44,7 +48,7 @@ def serve(folder: Path, sock: socket.socket) -> None:
     channel.send(limited("mail", refused))
     for problem in lacking:
         channel.send(Incident(problem, kind=Mishap.NOT_WRITTEN))
-    asyncio.run(Mailer(channel).run())
+    asyncio.run(Mailer(channel, origin).run())
 
 
 def _enter(folder: Path) -> list[str]:
@@ -68,16 +72,15 @@ def _enter(folder: Path) -> list[str]:
 class Mailer:
     """Connects the channel and the queue."""
 
-    def __init__(self, channel: AsyncChannel[ToWorker]) -> None:
+    def __init__(self, channel: AsyncChannel[ToWorker], origin: Origin) -> None:
         from relevo.alerts import former
         from relevo.alerts.mail import MailOutbox
         from relevo.alerts.spool import Spool
         from relevo.alerts.webhook import WebhookOutbox
 
         self.channel = channel
-        self.mail = MailOutbox(
-            Spool(Path(), former=(former.SUFFIX, former.as_stored)), channel.send, partial(self._secret, "password"), self._report
-        )
+        spool = Spool(Path(), former=(former.SUFFIX, former.as_stored))
+        self.mail = MailOutbox(spool, channel.send, partial(self._secret, "password"), self._report, origin)
         self.webhook = WebhookOutbox(Spool(Path(), ".webhook"), channel.send, partial(self._secret, "webhook"), self._report)
         self._outboxes = (self.mail, self.webhook)
         self._secrets: dict[Secrets, asyncio.Queue[Secret]] = {"password": asyncio.Queue(), "webhook": asyncio.Queue()}
@@ -113,9 +116,10 @@ class Mailer:
             self._store()  # before other settings count: an alert goes where the file said when it came
             match message:
                 case Settings(mail=mail, router_id=router_id):
-                    for outbox in self._outboxes:
-                        outbox.configure(mail, router_id)
-                        if not recovered:
+                    self.mail.configure(mail, router_id)
+                    self.webhook.configure(mail, router_id or socket.gethostname())
+                    if not recovered:
+                        for outbox in self._outboxes:
                             outbox.recover()
                     recovered = True
                 case Secret(what=what):

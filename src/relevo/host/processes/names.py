@@ -1,7 +1,8 @@
-"""Host names: whether this machine finds one."""
+"""Host names: whether this machine finds one, and its own."""
 
 from __future__ import annotations
 
+import contextlib
 import socket
 import threading
 from ipaddress import ip_address
@@ -29,3 +30,17 @@ def _look_up(name: str, problem: list[str]) -> None:
         problem[0] = getattr(error, "strerror", None) or str(error)
     else:
         problem[0] = ""
+
+
+def canonical_name(limit_s: float) -> str:
+    """Return the full name of this machine, as ``hostname -f`` and keepalived find it; empty if the resolver has none in time."""
+    names: list[str] = []
+
+    def look_up() -> None:
+        with contextlib.suppress(OSError, UnicodeError):
+            names.append(socket.getaddrinfo(socket.gethostname(), None, flags=socket.AI_CANONNAME)[0][3])
+
+    thread = threading.Thread(target=look_up, daemon=True)
+    thread.start()
+    thread.join(limit_s)
+    return names[0] if names else ""

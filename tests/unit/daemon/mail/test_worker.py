@@ -12,6 +12,7 @@ from typing import Any, cast
 import msgspec
 import pytest
 
+from relevo.alerts.mail import Origin
 from relevo.alerts.message import StoredAlert
 from relevo.daemon.mail.messages import Count, Finish, Post, Settings, Stored
 from relevo.daemon.mail.worker import Mailer
@@ -60,7 +61,7 @@ def take(*messages: Any) -> Channel:
 
     async def run(server: Endpoint) -> Channel:
         channel = Channel(Settings(settings(server), "LVS_1"), *messages)
-        await Mailer(cast(Any, channel)).run()
+        await Mailer(cast(Any, channel), Origin()).run()
         return channel
 
     with socket.socket() as closed:
