@@ -9,6 +9,7 @@ from typing import Final
 from weakref import WeakValueDictionary
 
 from relevo.host.files.tls_files import TlsFiles
+from relevo.host.sockets.openssl import policy_of_checks
 from relevo.model.certificate import Certificate
 from relevo.probes.exchange import READ_SIZE
 from relevo.wire.certificate import decode
@@ -45,6 +46,7 @@ class TlsContexts:
     def _make(self, verify: bool, named: bool) -> ssl.SSLContext:
         # Not `create_default_context`: since Python 3.13 it refuses authorities without key identifiers, which curl takes.
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        policy_of_checks().apply(context)
         context.check_hostname = named  # before `verify_mode`: Python refuses to compare names that nothing verifies
         context.verify_mode = ssl.CERT_REQUIRED if verify else ssl.CERT_NONE
         if self._files.certificate:

@@ -18,6 +18,8 @@ from collections import deque
 from itertools import zip_longest
 from typing import Any, Final
 
+from relevo.host.sockets.openssl import policy_of_system
+
 NEXT_ADDRESS_S: Final = 0.25
 """Seconds before the next address of a name is tried in parallel (RFC 8305 §8, "Connection Attempt Delay")."""
 
@@ -78,6 +80,7 @@ def trust(authority: str = "") -> ssl.SSLContext:
     # Since Python 3.13 the default refuses CAs without key identifiers, which curl and Go accept: those of EKS, of older
     # clusters, and of many companies.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    policy_of_system().apply(context)
     return context
 
 

@@ -1,7 +1,10 @@
 """Certificates of servers that administrators name."""
 
 import asyncio
+import os
 import ssl
+import subprocess
+import sys
 from pathlib import Path
 
 import h11
@@ -9,6 +12,7 @@ import pytest
 
 from relevo.host.sockets.http_client import request
 from relevo.host.sockets.outgoing import trust
+from tests.conftest import program
 from tests.unit.probes.certificates import self_signed
 
 
@@ -54,3 +58,25 @@ def test_a_server_of_another_protocol_is_named_as_one(scheme):
     other = "no HTTP: is the URL one with https" if scheme == "http" else "no TLS: is the URL one with http:"
     with pytest.raises((ValueError, h11.RemoteProtocolError), match=other):
         asyncio.run(ask())
+
+
+OPENSSL_CNF = "openssl_conf = a\n[a]\nssl_conf = b\n[b]\nsystem_default = c\n[c]\n"
+OFFERED = """
+from relevo.host.sockets.outgoing import trust
+context = trust()
+print(":".join(suite["name"] for suite in context.get_ciphers()), context.security_level, context.minimum_version.name)
+"""
+
+
+@pytest.mark.parametrize(
+    ("suites", "level", "written", "oldest"), [("DEFAULT", 0, "TLSv1", "TLSv1"), ("ECDHE+AESGCM", 3, "TLSv1.3", "TLSv1_3")]
+)
+def test_suites_and_versions_are_those_of_the_system_s_openssl_cnf(tmp_path, suites, level, written, oldest):
+    """In a process of its own: OpenSSL reads the file once."""
+    (tmp_path / "cnf").write_text(f"{OPENSSL_CNF}CipherString = {suites}:@SECLEVEL={level}\nMinProtocol = {written}\n")
+
+    def words_of(*command):
+        environment = {**os.environ, "OPENSSL_CONF": str(tmp_path / "cnf")}
+        return subprocess.run(command, env=environment, check=True, capture_output=True, text=True, timeout=60).stdout.split()
+
+    assert words_of(sys.executable, "-Werror", "-c", OFFERED) == [*words_of(program("openssl"), "ciphers"), str(level), oldest]
