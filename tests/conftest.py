@@ -28,6 +28,8 @@ PATH = os.environ.get("PATH", "") + ":/usr/sbin:/sbin"
 def pytest_configure() -> None:
     """Choose fresh seeds, and give each of several test processes a network of its own: all use the same addresses and ports."""
     os.environ.setdefault("RELEVO_FRESH", str(random.SystemRandom().randrange(10**6, 10**9)))
+    for variable in ("http_proxy", "https_proxy", "HTTP_PROXY", "HTTPS_PROXY"):  # this machine's proxy knows no server of a test
+        os.environ.pop(variable, None)
     if "PYTEST_XDIST_WORKER" in os.environ:
         libc.unshare(libc.CLONE_NEWNET)
         with netlink() as net:

@@ -1,13 +1,18 @@
-"""Requests to HTTP servers that administrators name: webhooks, and sources of real servers. One request a connection."""
+"""Requests to HTTP servers that administrators name: webhooks, and sources of real servers. One request a connection.
+
+A proxy that the environment names gets a request for http:// with its whole URL, and carries one for https:// in a tunnel.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import socket
 import ssl
 from base64 import b64encode
 from collections.abc import AsyncIterator, Mapping
+from http import HTTPStatus
 from typing import Final
 from urllib.parse import SplitResult, unquote, urlsplit
 
@@ -16,6 +21,7 @@ import msgspec
 
 from relevo import __version__
 from relevo.host.sockets.outgoing import Address, avoid, connect, trust
+from relevo.host.sockets.web_proxy import WebProxy, proxy_for
 
 MAX_BODY: Final = 16 << 20
 """Longest answer that is read at once: ten thousand servers of a cluster's API."""
@@ -53,39 +59,89 @@ async def request(
     ``h11.ProtocolError`` if there is no answer.
     """
     parts = urlsplit(url)
-    reader, writer, address = await _open(parts, authority)
+    context = trust(authority) if parts.scheme == "https" else None
+    host, port = parts.hostname or "", parts.port or (443 if context else 80)
+    proxy = proxy_for(parts.scheme, host, port, os.environ)
+    forwarder = None if context else proxy  # of a tunnel the proxy sees nothing, and the server must not see its account
+    reader, writer, address = await (_open_proxy(proxy, host, port, tunnel=bool(context)) if proxy else _open(host, port))
     try:
         connection = h11.Connection(h11.CLIENT)
         try:
-            writer.write(_request_bytes(connection, parts, method, headers or {}, body))
+            if context:
+                await _start_tls(writer, context, host)
+            writer.write(_request_bytes(connection, parts, method, headers or {}, body, forwarder))
             await writer.drain()
             head = await _response_head(connection, reader)
         except BaseException:  # also the end of the time, which is a CancelledError here
             avoid(address)
             raise
+        if forwarder and head.status_code == HTTPStatus.PROXY_AUTHENTICATION_REQUIRED:
+            raise ValueError(f"{forwarder}: {_refusal(forwarder, head.status_code)}")
         fields = {name.decode().lower(): value.decode("latin-1") for name, value in head.headers}
         yield Response(head.status_code, fields, _body(connection, reader))
     finally:
         writer.close()
 
 
-async def _open(parts: SplitResult, authority: str) -> tuple[asyncio.StreamReader, asyncio.StreamWriter, Address]:
-    """Return a connection to the server of a URL, and its address."""
-    context = trust(authority) if parts.scheme == "https" else None
-    sock, address = await connect(parts.hostname or "", parts.port or (443 if context else 80))
+async def _open(host: str, port: int) -> tuple[asyncio.StreamReader, asyncio.StreamWriter, Address]:
+    """Return a connection to a server, and its address."""
+    sock, address = await connect(host, port)
     _notice_silence(sock)
+    return *await asyncio.open_connection(sock=sock), address
+
+
+async def _start_tls(writer: asyncio.StreamWriter, context: ssl.SSLContext, host: str) -> None:
     try:
-        streams = await asyncio.open_connection(sock=sock, ssl=context, server_hostname=parts.hostname if context else None)
-    except BaseException as error:
-        avoid(address)
-        if isinstance(error, ssl.SSLError) and error.reason in NO_TLS:
+        await writer.start_tls(context, server_hostname=host.rstrip("."))  # neither SNI nor a certificate has the last dot
+    except ssl.SSLError as error:
+        if error.reason in NO_TLS:
             raise ValueError("it speaks no TLS: is the URL one with http://?") from error
         raise
-    return *streams, address
 
 
-def _request_bytes(connection: h11.Connection, parts: SplitResult, method: str, headers: Mapping[str, str], body: bytes) -> bytes:
-    """Return the bytes of a request; ``h11.LocalProtocolError`` for what no header can have."""
+async def _open_proxy(
+    proxy: WebProxy, host: str, port: int, *, tunnel: bool
+) -> tuple[asyncio.StreamReader, asyncio.StreamWriter, Address]:
+    """Return a connection to a proxy, or through its ``tunnel`` to a server; ``ValueError`` that names the proxy if it fails."""
+    try:
+        reader, writer, address = await _open(proxy.host, proxy.port)
+        try:
+            if proxy.tls:
+                await _start_tls(writer, trust(), proxy.host)
+            if tunnel:
+                await _ask_for_tunnel(reader, writer, proxy, host, port)
+        except BaseException:
+            avoid(address)
+            writer.close()
+            raise
+    except (OSError, ValueError, h11.ProtocolError) as error:
+        raise ValueError(f"{proxy}: {getattr(error, 'strerror', None) or error}") from error
+    return reader, writer, address
+
+
+async def _ask_for_tunnel(
+    reader: asyncio.StreamReader, writer: asyncio.StreamWriter, proxy: WebProxy, host: str, port: int
+) -> None:
+    """Have a proxy connect to a server, whose name it looks up itself (RFC 9110 §9.3.6)."""
+    target, connection = f"[{host}]:{port}" if ":" in host else f"{host}:{port}", h11.Connection(h11.CLIENT)
+    head = h11.Request(method="CONNECT", target=target, headers=[("Host", target), *proxy.headers.items()])
+    writer.write(connection.send(head) + connection.send(h11.EndOfMessage()))
+    status = (await _response_head(connection, reader)).status_code
+    if not 200 <= status <= 299:
+        raise ValueError(_refusal(proxy, status))
+
+
+def _refusal(proxy: WebProxy, status: int) -> str:
+    """Return what a proxy's status means. Its own words are left out: they may repeat the account."""
+    if status == HTTPStatus.PROXY_AUTHENTICATION_REQUIRED:
+        return f"status {status}: it {'refuses the' if proxy.account else 'wants an'} account"
+    return f"status {status}: it does not connect to the server; no_proxy names those that need no proxy"
+
+
+def _request_bytes(
+    connection: h11.Connection, parts: SplitResult, method: str, headers: Mapping[str, str], body: bytes, proxy: WebProxy | None
+) -> bytes:
+    """Return the bytes of a request to a server, or to a ``proxy``; ``h11.LocalProtocolError`` for what no header can have."""
     own = {"Host": parts.netloc.rpartition("@")[2], "User-Agent": f"Relevo/{__version__}", "Connection": "close"}
     own["Accept-Encoding"] = "identity"  # without it a server may choose (RFC 9110 §12.5.3)
     if parts.username:
@@ -94,6 +150,9 @@ def _request_bytes(connection: h11.Connection, parts: SplitResult, method: str, 
     if body:
         own["Content-Length"] = str(len(body))
     target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
+    if proxy:
+        target = f"http://{own['Host']}{target}"  # RFC 9112 §3.2.2
+        own |= proxy.headers
     events = [h11.Request(method=method, target=target, headers=list({**own, **headers}.items())), h11.EndOfMessage()]
     if body:
         events.insert(1, h11.Data(data=body))
