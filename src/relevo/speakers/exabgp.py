@@ -46,6 +46,7 @@ class ExaBgp:
         # ExaBGP does not tell our routes from the administrator's, so we keep the prefixes that we have announced. The set starts
         # empty: ``relevo exabgp`` has withdrawn the routes of an earlier worker before it connects again.
         self._ours: set[str] = set()
+        self._accepted: set[str] = set()  # those of them whose announcement it has answered with "done"
         self._neighbours: Collection[str] = ()
         # Pairs of neighbour and route: announced while the neighbour was configured, and seen in its table since.
         self._offered: set[tuple[str, BgpRoute]] = set()
@@ -57,18 +58,38 @@ class ExaBgp:
 
     async def announce(self, routes: Collection[BgpRoute]) -> None:
         """Make ExaBGP announce exactly these routes. Withdrawals come first, because it may refuse an announcement."""
-        present = await self.routes()
-        surplus = {route.prefix for route in present} - {route.prefix for route in routes}
-        if surplus:
-            await self._ask(*map(exabgp.withdraw, sorted(surplus)))
-            self._ours -= surplus
+        # What we have announced, not what it shows: with ``adj-rib-out false`` it shows nothing, and obeys all the same.
+        surplus = self._ours - {route.prefix for route in routes}
+        refusals = [await self._withdraw(prefix) for prefix in sorted(surplus)]
 
-        missing = sorted(frozenset(routes) - present)
-        self._ours.update(route.prefix for route in missing)  # now: the command may take effect although it times out
+        missing = sorted(frozenset(routes) - await self.routes())
         offered = {(neighbour, route) for neighbour in self._neighbours for route in missing}
         self._offered = {(neighbour, route) for neighbour, route in self._offered if route in routes} | offered
         self._taken = {(neighbour, route) for neighbour, route in self._taken if route in routes} - offered
-        await self._ask(*map(exabgp.announce, missing))
+        refusals += [await self._offer(route) for route in missing]
+        if refusal := next(filter(None, refusals), None):  # only now: one route must not keep the others away
+            raise refusal
+
+    async def _withdraw(self, prefix: str) -> SpeakerRefusal | None:
+        try:
+            await self._ask(exabgp.withdraw(prefix))
+        except SpeakerRefusal as refusal:
+            return refusal
+        self._ours.discard(prefix)
+        self._accepted.discard(prefix)
+        return None
+
+    async def _offer(self, route: BgpRoute) -> SpeakerRefusal | None:
+        is_new = route.prefix not in self._ours
+        self._ours.add(route.prefix)  # now: the command may take effect although it times out
+        try:
+            await self._ask(exabgp.announce(route))
+        except SpeakerRefusal as refusal:
+            if is_new:
+                self._ours.discard(route.prefix)
+            return refusal
+        self._accepted.add(route.prefix)
+        return None
 
     async def routes(self) -> frozenset[BgpRoute]:
         """Return our routes that ExaBGP announces to every neighbour that can have them.
@@ -94,7 +115,11 @@ class ExaBgp:
         neighbours = exabgp.peers_of(peers)
         our_routes = frozenset(routes)
         exported: dict[str, tuple[str, ...]] = {}
-        for neighbour, route in exabgp.routes_of(table):
+        shown = list(exabgp.routes_of(table))
+        if self._accepted and self._accepted.isdisjoint(route.prefix for _, route in shown):
+            hint = "it shows none with 'adj-rib-out false', nor of an address family that no neighbour has"
+            raise SpeakerError("ExaBGP accepts our routes and shows none, so it is not known who gets them", hint=hint)
+        for neighbour, route in shown:
             if route in our_routes and neighbours.get(neighbour):
                 exported[route.prefix] = (*exported.get(route.prefix, ()), neighbour)
         return neighbours, exported

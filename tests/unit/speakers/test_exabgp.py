@@ -129,6 +129,41 @@ def test_a_neighbour_that_takes_no_such_routes_is_told_once(play):
     play(story)
 
 
+@pytest.mark.parametrize("showing", [{}, {"10.0.0.3": set()}], ids=["alone", "beside another"])
+def test_a_route_is_withdrawn_although_a_neighbour_does_not_show_it(play, showing):
+    async def story(speaker, fake):
+        await speaker.announce({ONE, OTHER})
+        await speaker.routes()
+        fake.neighbours = {"10.0.0.2": {ONE.prefix, OTHER.prefix}, **showing}
+        await speaker.announce({OTHER})
+        assert fake.routes.keys() == {ADMINISTRATORS, OTHER.prefix}
+
+    play(story)
+
+
+def test_who_gets_routes_that_are_not_shown_is_not_known(play):
+    async def story(speaker, fake):
+        await speaker.announce({ONE})
+        fake.neighbours["10.0.0.2"].add(ONE.prefix)  # adj-rib-out false
+        with pytest.raises(SpeakerError, match="not known who gets them"):
+            await speaker.told(())
+        await speaker.announce(())
+        assert await speaker.told(()) == ({"10.0.0.2": True}, {})
+
+    play(story)
+
+
+def test_a_route_that_was_refused_is_not_ours_to_withdraw(play):
+    async def story(speaker, fake):
+        fake.refuses = ADMINISTRATORS
+        with pytest.raises(SpeakerError, match="refuses"):
+            await speaker.announce({BgpRoute(ADMINISTRATORS)})
+        await speaker.announce(())
+        assert ADMINISTRATORS in fake.routes
+
+    play(story)
+
+
 def test_a_refused_route_keeps_neither_a_withdrawal_nor_another_route_away(play):
     async def story(speaker, fake):
         await speaker.announce({THIRD})

@@ -142,6 +142,7 @@ class BgpWorker:
         try:
             # New routes are announced before reading: even if reading fails, a withdrawal must get through.
             if desired != self._confirmed and not self._is_backing_off(desired):
+                self._confirmed = None  # whatever fails below, the speaker may no longer have the routes from before
                 refusal = await self._announce(desired)
             actual = await self.speaker.routes()
             if actual != desired and not refusal and not self._is_backing_off(desired, actual):
