@@ -127,6 +127,16 @@ NAMES: Final = tuple(
 )
 """Files by which a process finds others by name, and judges their certificates."""
 
+
+def names_elsewhere() -> list[tuple[Path, Access]]:
+    """Return what this host has beside ``NAMES``: the authorities that OpenSSL's variables name, and where resolv.conf leads."""
+    paths = [os.environ.get("SSL_CERT_FILE", ""), *os.environ.get("SSL_CERT_DIR", "").split(":")]
+    resolv_conf = Path(os.path.realpath("/etc/resolv.conf"))
+    # Its folder, because network managers replace the file; but not one as wide as /run.
+    paths.append(str(resolv_conf.parent if len(resolv_conf.parent.parts) > 2 else resolv_conf))
+    return [(Path(path), READ) for path in paths if path]
+
+
 _FILES: Final = frozenset(
     (privileges.CAP_CHOWN, privileges.CAP_DAC_OVERRIDE, privileges.CAP_DAC_READ_SEARCH, privileges.CAP_FOWNER)
 )

@@ -29,7 +29,7 @@ class Questions:
     """
 
     def __init__(self, make: Callable[[], dns.asyncresolver.Resolver]) -> None:
-        """``make`` returns a resolver for the name servers that the machine has now; ``DNSException`` if it has none."""
+        """``make`` returns a resolver for the name servers that the machine has now."""
         self._make = make
         self.with_ipv6: set[str] = set()
         """Names that have had an address of IPv6."""

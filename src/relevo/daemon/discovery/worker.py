@@ -111,7 +111,7 @@ def serve(start: Start, sock: socket.socket) -> None:
     files = [(folder, READ) for folder in {folder for path in (*lists, *authorities) for folder in _folders(path)}]
     if any(source.kind is SourceKind.DNS for source in sources):
         import_module("dns.rdata").load_all_types()  # the modules cannot be read later
-    channel.send(limited("discovery", confinement.confine(ROLE, files)))
+    channel.send(limited("discovery", confinement.confine(ROLE, (*files, *confinement.names_elsewhere()))))
     asyncio.run(DiscoveryWorker(watches, start.tokens, channel).run())
 
 

@@ -21,7 +21,7 @@ from relevo.daemon.channel import AsyncChannel
 from relevo.daemon.mail import ROLE
 from relevo.daemon.mail.messages import Count, Finish, Post, Secret, Secrets, Settings, Stored, ToWorker, WantSecret
 from relevo.errors import ConfigurationError
-from relevo.host.processes.landlock import OWN, READ
+from relevo.host.processes.landlock import OWN
 from relevo.machines.said import Incident, limited
 from relevo.model.problems import Mishap
 from relevo.observe.snapshot import MailSnapshot
@@ -32,8 +32,6 @@ if TYPE_CHECKING:  # the supervisor imports this module, and needs nothing of th
 
 IDLE_S: Final = 5.0
 """Seconds after which a process without a mail ends."""
-CERTIFICATES: Final = ("SSL_CERT_FILE", "SSL_CERT_DIR")
-"""Variables that name other certificates of authorities than the system's (OpenSSL)."""
 
 
 def serve(folder: Path, sock: socket.socket) -> None:
@@ -42,8 +40,7 @@ def serve(folder: Path, sock: socket.socket) -> None:
 
     origin = Origin()  # while this process has the daemon's user
     lacking = _enter(folder)
-    certificates = ((Path(path), READ) for name in CERTIFICATES if (path := os.environ.get(name)))
-    refused = confinement.confine(ROLE, ((folder, OWN), *certificates))
+    refused = confinement.confine(ROLE, ((folder, OWN), *confinement.names_elsewhere()))
     channel: AsyncChannel[ToWorker] = AsyncChannel(sock, ToWorker, worker=True)
     channel.send(limited("mail", refused))
     for problem in lacking:

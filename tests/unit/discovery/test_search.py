@@ -1,0 +1,106 @@
+"""Which full name a short one stands for: resolv.conf, and the answers for each name of the search list."""
+
+import asyncio
+import socket
+
+import dns.resolver
+import pytest
+
+from relevo.discovery import dns as names
+from relevo.discovery import resolv_conf
+from relevo.model import Endpoint
+from relevo.model.discovery import FoundServer, Source, SourceKind
+
+ONE, TWO = (FoundServer("10.0.0.1"),), (FoundServer("10.0.0.2"),)
+NO_RECORDS, FAILS = dns.resolver.NoAnswer(), dns.resolver.NoNameservers()
+SILENT = dns.resolver.LifetimeTimeout(timeout=10, errors=[])
+
+
+@pytest.fixture(autouse=True)
+def file(monkeypatch, tmp_path):
+    monkeypatch.setattr(resolv_conf, "FILE", tmp_path / "resolv.conf")
+    monkeypatch.setattr(socket, "gethostname", lambda: "lb1.site")
+    for variable in ("LOCALDOMAIN", "RES_OPTIONS"):
+        monkeypatch.delenv(variable, raising=False)
+    resolv_conf.FILE.write_text("search a b\n")
+    return resolv_conf.FILE
+
+
+@pytest.mark.parametrize(
+    ("text", "environment", "name", "order"),
+    [
+        ("search a b", {}, "web", "web.a. web.b. web."),
+        ("search a b", {}, "web.shop", "web.shop. web.shop.a. web.shop.b."),
+        ("search a b", {}, "web.", "web."),
+        ("search a\noptions ndots:5", {}, "web.shop", "web.shop.a. web.shop."),
+        ("search a\ndomain b", {}, "web", "web.b. web."),
+        ("search .", {}, "web", "web."),
+        ("", {}, "web", "web.site. web."),
+        ("search a", {"LOCALDOMAIN": "b c", "RES_OPTIONS": "ndots:2"}, "w.s", "w.s.b. w.s.c. w.s."),
+    ],
+)
+def test_the_order_of_full_names(file, monkeypatch, text, environment, name, order):
+    file.write_text(text)
+    for variable, value in environment.items():
+        monkeypatch.setenv(variable, value)
+    assert resolv_conf.full_names(name, resolv_conf.system_resolver()) == order.split()
+
+
+def test_a_line_that_is_odd_costs_itself_and_without_name_servers_this_host_is_one(file):
+    file.write_bytes(b"# Z\xfcrich\nnameserver ns1.example\nnameserver\nnameserver 192.0.2.53# ours\n")
+    assert resolv_conf.system_resolver().nameservers == ["192.0.2.53"]
+    file.unlink()
+    assert resolv_conf.system_resolver().nameservers == ["127.0.0.1"]
+
+
+@pytest.fixture
+def rounds(monkeypatch):
+    """Return a function that searches for "web" once in each zone; it returns the servers or the error, and the names asked."""
+
+    async def search(*zones, hosts=(), **source):
+        asked, results = [], []
+
+        async def resolve(_, name):
+            asked.append(name)
+            if isinstance(answer := zone.get(name, dns.resolver.NXDOMAIN()), Exception):
+                raise answer
+            return answer, 60.0
+
+        async def look_up(*_, **__):
+            if not hosts:
+                raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+            return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (server.address, 0)) for server in hosts]
+
+        monkeypatch.setattr(names, "resolve", resolve)
+        monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", look_up)
+        searching = names.Search(Source(kind=SourceKind.DNS, at="web", **source))
+        for zone in zones:  # noqa: B007 - ``resolve`` reads it
+            try:
+                results.append((await searching.servers())[0])
+            except dns.exception.DNSException as error:
+                results.append(error)
+        return results, asked
+
+    return lambda *zones, **named: asyncio.run(search(*zones, **named))
+
+
+@pytest.mark.parametrize("first", [dns.resolver.NXDOMAIN(), NO_RECORDS, FAILS])
+def test_the_first_name_with_servers_counts(rounds, first):
+    assert rounds({"web.a.": first, "web.b.": ONE, "web.": TWO})[0] == [ONE]
+
+
+def test_a_name_that_fails_is_not_replaced_by_a_later_one_but_one_that_is_gone_is(rounds):
+    assert rounds({"web.a.": ONE}, {"web.a.": FAILS, "web.b.": TWO}, {"web.b.": TWO})[0] == [ONE, FAILS, TWO]
+
+
+def test_after_silence_only_the_name_as_written_is_tried(rounds):
+    assert rounds({"web.a.": SILENT}) == ([SILENT], ["web.a.", "web."])
+
+
+def test_the_hosts_file_counts_where_dns_says_that_there_is_no_such_name(rounds):
+    assert rounds({}, {"web.b.": ONE}, {"web.b.": FAILS}, hosts=TWO)[0] == [TWO, ONE, FAILS]
+    assert rounds({"web.b.": NO_RECORDS})[0] == [NO_RECORDS]
+
+
+def test_a_name_server_of_the_file_is_asked_for_the_name_as_written(rounds):
+    assert rounds({"web": ONE}, server=Endpoint("192.0.2.53", 53)) == ([ONE], ["web"])
