@@ -19,19 +19,28 @@ from base64 import b64decode, b64encode
 from collections.abc import AsyncIterator
 from typing import Any, Final
 
-from relevo.discovery.listing import Findings, read_listing
+import msgspec
+
+from relevo.discovery.listing import NAMED, Findings, read_listing
 from relevo.discovery.port import FAILURES, LIMIT_S, Patience, Refused, Token, reason_of, refusal
 from relevo.discovery.streams import PAUSE_S, changes, gathered
 from relevo.host.sockets.http_client import request
-from relevo.model.discovery import Answer, PartialAnswer, Source, partly
+from relevo.model.discovery import Answer, PartialAnswer, Source, partly, remarked
 
 TOKEN_S: Final = 100.0
 """Seconds after which a watch starts over, which keeps its token alive: etcd drops one unused for 300 (``--auth-token-ttl``)."""
 HAS_LEADER: Final = {"Grpc-Metadata-hasleader": "true"}
 """Makes a member that has lost its leader fail instead of serving stale data (``WithRequireLeader`` of etcd's client)."""
 
-Values = dict[str, Answer | None]
-"""The parsed value of each key, by the key in Base64; ``None`` for a key that is to be ignored."""
+
+class Lock(msgspec.Struct, frozen=True):
+    """The key of somebody who holds a lock or waits for it: empty, and called NAME/LEASE (etcd's ``concurrency.Mutex``)."""
+
+    name: str
+
+
+Values = dict[str, Answer | Lock]
+"""The parsed value of each key, by the key in Base64."""
 
 
 async def watch(source: Source, token: Token) -> AsyncIterator[Answer]:
@@ -49,13 +58,13 @@ async def watch(source: Source, token: Token) -> AsyncIterator[Answer]:
             values = {entry["key"]: _parse_value(entry) for entry in entries}
             answer = _merge(values)
             # The last error stands until a watch runs again: the list may succeed every time while the watch keeps failing.
-            yield partly(answer, last_error) if isinstance(answer, tuple) else answer
+            yield remarked(partly(answer, last_error) if isinstance(answer, tuple) else answer, _locks(values))
 
             async for events in gathered(_events(source, account, revision + 1)):
                 last_error = ""
                 _apply(events, values)
                 answer = _merge(values)
-                yield answer
+                yield remarked(answer, _locks(values))
             await asyncio.sleep(PAUSE_S)
         except FAILURES as error:
             if isinstance(error, Refused) and account.drop_token():
@@ -79,11 +88,12 @@ def _apply(events: list[dict[str, Any]], values: Values) -> None:
             values[event["kv"]["key"]] = _parse_value(event["kv"])
 
 
-def _parse_value(entry: dict[str, Any]) -> Answer | None:
-    """Return the servers in the value of a key, or an error text; ``None`` for the key of a lock."""
+def _parse_value(entry: dict[str, Any]) -> Answer | Lock:
+    """Return the servers in the value of a key, an error text, or the lock that the key is."""
     value = b64decode(entry.get("value", ""))
-    if not value and entry.get("lease", "0") != "0":  # a lock is an empty key with a lease (etcd's ``concurrency.Mutex``)
-        return None
+    name, _, last_part = _text(entry["key"]).rpartition("/")
+    if not value and last_part == f"{int(entry.get('lease', 0)):x}" != "0":
+        return Lock(name)
     try:
         return read_listing(value)
     except ValueError as error:
@@ -94,7 +104,7 @@ def _merge(values: Values) -> Answer:
     """Return the servers of all keys as one answer. A bad value costs only its own key, which the answer names."""
     findings = Findings()
     for key, value in sorted(values.items()):
-        place = f"key {b64decode(key).decode('utf-8', 'replace')}"
+        place = f"key {_text(key)}"
         match value:
             case str():
                 findings.note(place, value)
@@ -107,6 +117,16 @@ def _merge(values: Values) -> Answer:
         return findings.answer()
     except ValueError as error:
         return str(error)
+
+
+def _locks(values: Values) -> str:
+    """Return a remark that names the locks among the keys; empty without any."""
+    names = sorted({value.name for value in values.values() if isinstance(value, Lock)})
+    return f"locks are no servers, and are passed over: {', '.join(names[:NAMED])}" if names else ""
+
+
+def _text(key: str) -> str:
+    return b64decode(key).decode("utf-8", "replace")
 
 
 # -- requests ----------------------------------------------------------------------------------------------------------

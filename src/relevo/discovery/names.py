@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Iterable
 from typing import Final
 
 from relevo.discovery.listing import is_name
-from relevo.model.discovery import Answer, FoundServer, PartialAnswer, partly
+from relevo.model.discovery import Answer, FoundServer, PartialAnswer, partly, remarked
 
 AGAIN_S: Final = 30.0
 """Seconds between two look-ups of the same names: the system does not say how long an address is good for."""
@@ -74,4 +74,5 @@ async def _resolved(answer: Answer, names: Iterable[str], known: Known) -> Answe
         named = isinstance(server.address, str) and server.address in asked  # in JSON an address may be anything
         addresses = known.get(server.address, ()) if named else (server.address,)
         resolved += [FoundServer(address, server.port, server.weight) for address in addresses]
-    return partly(tuple(resolved), "; ".join(filter(None, (problem, *problems))))
+    complete = partly(tuple(resolved), "; ".join(filter(None, (problem, *problems))))
+    return remarked(complete, answer.remark) if isinstance(answer, PartialAnswer) else complete

@@ -142,7 +142,9 @@ def checked(answer: Answer) -> Answer:
         return readable(answer)
     if isinstance(answer, PartialAnswer):
         servers = checked(answer.servers)
-        return PartialAnswer(servers, readable(answer.problem)) if isinstance(servers, tuple) else servers
+        return (
+            PartialAnswer(servers, readable(answer.problem), readable(answer.remark)) if isinstance(servers, tuple) else servers
+        )
     by_endpoint: dict[tuple[str, int], FoundServer] = {}
     for server in map(_checked, answer):
         by_endpoint[server.address, server.port] = server

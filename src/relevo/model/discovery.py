@@ -79,10 +79,14 @@ class FoundServer(msgspec.Struct, frozen=True, order=True):
 
 
 class PartialAnswer(msgspec.Struct, frozen=True):
-    """Servers that can be used, and what is wrong with the rest of an answer. Without servers it is one that may be right."""
+    """Servers that can be used, and what is wrong with the rest of an answer. Without servers it is one that may be right.
+
+    A ``remark`` names what is left out although nothing is wrong, such as a lock.
+    """
 
     servers: tuple[FoundServer, ...]
     problem: str
+    remark: str = ""
 
 
 Answer = tuple[FoundServer, ...] | PartialAnswer | str
@@ -94,3 +98,14 @@ def partly(servers: tuple[FoundServer, ...], problem: str) -> Answer:
     if not problem:
         return servers
     return PartialAnswer(servers, problem) if servers else problem
+
+
+def remarked(answer: Answer, remark: str) -> Answer:
+    """Return an answer with a remark, if there is one and the answer has servers to go with."""
+    if not remark or isinstance(answer, str):
+        return answer
+    return (
+        PartialAnswer(answer.servers, answer.problem, remark)
+        if isinstance(answer, PartialAnswer)
+        else PartialAnswer(answer, "", remark)
+    )

@@ -11,7 +11,7 @@ With the default ``max_leaving`` of 50 %:
     B C D E              B C D E       A is drained: it gets weight 0, and is removed a minute later.
     an error             B C D E       A source that fails removes no server.
     F                    B C D E F     The answer is held back: only its additions are used, and a warning is logged.
-    F, after a reload    F             A reload soon after the warning confirms the answer.
+    F, after a reload    F             A reload soon after the warning confirms the answer. For a registry, five minutes do.
 
 The guard errs on the side of keeping servers. Trusting a wrong answer takes a service down, while holding back a right answer
 only keeps dead servers, which their health checks remove anyway.
@@ -32,7 +32,7 @@ import msgspec
 from relevo.machines.events import Log
 from relevo.machines.said import Symptom
 from relevo.model import Configuration, VirtualServer
-from relevo.model.discovery import Answer, FoundServer, PartialAnswer, Source
+from relevo.model.discovery import Answer, FoundServer, PartialAnswer, Source, SourceKind
 from relevo.model.problems import Kind
 from relevo.node.found_servers import count_same, real_server, useful
 
@@ -42,9 +42,11 @@ PEAK_S: Final = 300.0
 """The time window of the guard, in seconds. It has three uses:
 
 - An answer is compared with the largest one in this window, so that a series of answers cannot halve a pool again and again.
-- An answer that replaces most servers by others is accepted when it has stood for this long.
+- An answer that replaces most servers by others, or a much shorter one of a registry, is accepted when it has stood this long.
 - A reload confirms a held-back answer only within this time after the warning.
 """
+REGISTRIES: Final = frozenset((SourceKind.KUBERNETES, SourceKind.CONSUL, SourceKind.ETCD))
+"""Sources that say when an answer is not whole. A file, a command or a name server may lose most servers and not know it."""
 MAX_FOUND: Final = 16_384
 """The most servers that a source may list; the eBPF plane has room for 4096 in a service."""
 MAX_WEIGHT: Final = 65_535
@@ -118,8 +120,17 @@ class Discovered:
         log: list[Log] = []
         for service in self._services.values():
             if source in service.sources:
-                log += self._consider(service, source, answer, now)
+                log += self._consider(service, source, answer, now) + self._remark(service, source, answer)
         return log
+
+    @staticmethod
+    def _remark(service: _Service, source: Source, answer: Answer) -> list[Log]:
+        """Log the remark of an answer, unless it is the one logged last: the same lock may be taken every second."""
+        state = service.sources[source]
+        if not isinstance(answer, PartialAnswer) or answer.remark in ("", state.remark):
+            return []
+        state.remark = answer.remark
+        return [Log(f"VS {service.declared.name}: {source}: {answer.remark}")]
 
     def _consider(self, service: _Service, source: Source, answer: Answer, now: float) -> list[Log]:
         """Reject an answer, accept it, or hold it back."""
@@ -132,7 +143,7 @@ class Discovered:
         if invalid is not None and not defect:
             defect = f"'{invalid.address[:60]}' is no server: left out"
 
-        accept_at, problem = self._judge(service, source, servers, now)
+        accept_at, problem = self._judge(service, source, servers, now, whole=not defect and source.kind in REGISTRIES)
         if accept_at is not None and accept_at <= now:
             return self._accept(service, source, servers, now, defect)
 
@@ -146,7 +157,7 @@ class Discovered:
         return self._warn(service, source, problem, now)
 
     @staticmethod
-    def _judge(service: _Service, source: Source, servers: Servers, now: float) -> tuple[float | None, str]:
+    def _judge(service: _Service, source: Source, servers: Servers, now: float, *, whole: bool) -> tuple[float | None, str]:
         """Return when an answer may be accepted (see ``SourceState.acceptable_at``), and the warning to give until then."""
         state, discovery = service.sources[source], service.declared.discovery
         assert discovery is not None
@@ -158,9 +169,13 @@ class Discovered:
         else:  # a new source must list enough servers to replace the former source's, but they may all be different
             in_use = useful(service.declared, service.former.values() if source in service.awaited else ())
             common = len(listed)
-        accept_at = state.acceptable_at(len(in_use), len(listed), common, (100 - discovery.max_leaving) / 100, now)
+        # Only Kubernetes may empty a pool: it gives the addresses of pods that are gone to others, which may pass the checks.
+        whole &= bool(listed) or source.kind is SourceKind.KUBERNETES
+        accept_at = state.acceptable_at(len(in_use), len(listed), common, (100 - discovery.max_leaving) / 100, now, whole=whole)
         if state.replaced_at is None:
             problem = f"it names {len(listed)} servers instead of {state.counts[0][1]}"
+            if state.shrunk_at is not None:
+                problem += f", which counts after {PEAK_S / 60:g} minutes"
         else:
             problem = f"it names others in place of {len(in_use) - common} of {len(in_use)} servers"
         remedy = f"within {PEAK_S / 60:g} minutes accepts that" if accept_at is None else "accepts that at once"
@@ -332,26 +347,36 @@ class SourceState(msgspec.Struct):
     problem: str = ""
     """Why the last answer is not used as it is; empty if it is."""
     warned_at: float = 0.0
+    remark: str = ""
     held_back: Servers | None = None
     """The last answer, if it would remove too many servers."""
     accept_at: float | None = None
     """When ``held_back`` is judged again; ``None`` if only a reload can confirm it."""
     replaced_at: float | None = None
     """Since when the source lists enough servers, but too few of those in use."""
+    shrunk_at: float | None = None
+    """Since when a registry's whole answers list too few servers."""
     provisional: set[Key] = msgspec.field(default_factory=set)
     """The ``servers`` that come from held-back answers. They do not count when the next answer is judged."""
     counts: deque[tuple[float, int]] = msgspec.field(default_factory=deque)
     """A sliding maximum over ``PEAK_S``: times and numbers of servers, in descending order of the numbers."""
 
-    def acceptable_at(self, in_use: int, listed: int, common: int, share: float, now: float) -> float | None:
+    def acceptable_at(self, in_use: int, listed: int, common: int, share: float, now: float, *, whole: bool) -> float | None:
         """Return when an answer may be accepted: ``now``, a later time, or ``None`` if it needs a reload.
 
         ``in_use`` servers are there now, the answer has ``listed`` ones, and ``common`` are in both. A ``share`` must remain.
+        ``whole``: the source vouches for the answer, so it only has to stand for a while.
         """
         peak_at, peak = self._peak(in_use, now)
-        if listed < in_use * share or (in_use and not listed):  # even ``max_leaving 100`` does not empty a pool
+        if listed < in_use * share or (in_use and not listed):  # also with ``max_leaving 100``
             self.replaced_at = None
-            return None
+            if not whole:
+                self.shrunk_at = None
+                return None
+            if self.shrunk_at is None:
+                self.shrunk_at = now
+            return self.shrunk_at + PEAK_S
+        self.shrunk_at = None
         accept_at = peak_at + PEAK_S if in_use and listed < peak * share else now
         if common >= in_use * share:
             self.replaced_at = None
@@ -371,7 +396,7 @@ class SourceState(msgspec.Struct):
 
     def drop_held_back(self) -> None:
         """Forget the held-back answer, because a newer one has come."""
-        self.held_back = self.accept_at = self.replaced_at = None
+        self.held_back = self.accept_at = self.replaced_at = self.shrunk_at = None
 
 
 def _by_text(sources: Iterable[tuple[Source, SourceState]]) -> dict[str, tuple[FoundServer, ...]]:

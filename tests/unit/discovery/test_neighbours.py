@@ -169,10 +169,24 @@ ETCD = {"kind": SourceKind.ETCD, "name": "/web/"}
 
 
 def test_a_key_of_etcd_that_is_no_server_is_named_and_a_lock_is_none(monkeypatch, heard):
-    lock = key("/web/lock/694d77aa9e38260f", lease="7587848390310569487")
+    lock = key("/web/lock/694d77aa9e38260f", lease=str(0x694D77AA9E38260F))
     server = Server(monkeypatch, listed(key("/web/1", "10.0.0.1:80"), key("/web/note", "10.0.0.300"), lock))
-    assert heard(etcd, 1, "abc.9", **ETCD) == [PartialAnswer((ONE,), "key /web/note: line 1: '10.0.0.300' is no server")]
+    problem, remark = "key /web/note: line 1: '10.0.0.300' is no server", "locks are no servers, and are passed over: /web/lock"
+    assert heard(etcd, 1, "abc.9", **ETCD) == [PartialAnswer((ONE,), problem, remark)]
     assert server.asked[0][1] == {"Grpc-Metadata-hasleader": "true", "Authorization": "abc.9"}
+
+
+def test_a_lock_is_no_problem_and_another_empty_key_with_a_lease_is_one(monkeypatch, heard):
+    def put(name):
+        return {"result": {"events": [{"kv": key(name, lease="255")}]}}
+
+    for name, problem, remarks in (
+        ("/web/deploy/ff", "", True),
+        ("/web/10.0.0.2:80", "key /web/10.0.0.2:80: it is empty", False),
+    ):
+        Server(monkeypatch, listed(key("/web/1", "10.0.0.1:80")), (200, {}, put(name)))
+        answer = heard(etcd, 2, **ETCD)[-1]
+        assert (answer.servers, answer.problem, bool(answer.remark)) == ((ONE,), problem, remarks)
 
 
 def test_an_account_of_etcd_gets_another_token_when_one_has_expired(monkeypatch, heard):

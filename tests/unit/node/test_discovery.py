@@ -425,3 +425,64 @@ def test_a_server_of_a_group_has_the_port_of_each_member():
     story.reload("real_server 10.0.0.9 80 {\n    }", "")
     story.say(found(1))
     assert list(story.servers()) == ["10.0.0.1:0"]
+
+
+KUBERNETES, CONSUL, ETCD = "kubernetes http://10.96.0.1 shop/web", "consul http://10.0.1.1 web", "etcd http://10.0.1.1 /web/"
+
+
+def with_ten_of(source, limit="max_leaving 50%"):
+    """Return a story in which this is the only source, and has named ten servers."""
+    story = Story()
+    story.reload(f"discover {DNS}\n    discover {FILE}\n    max_leaving 50%", f"discover {source}\n    {limit}")
+    story.say(found(*range(11, 21)), source)
+    return story
+
+
+def discovered_in_service(story):
+    return sum(weight == 7 for weight in story.weights().values())
+
+
+def test_pods_that_kubernetes_has_removed_get_nothing_more_at_once():
+    story = with_ten_of(KUBERNETES, limit="")
+    assert story.say(found(11, 12, 13), KUBERNETES) == [f"VS {NAME}: {KUBERNETES} names 3 servers, 0 of them new"]
+    assert discovered_in_service(story) == 3
+
+
+@pytest.mark.parametrize(
+    ("source", "answer", "left"),
+    [
+        (KUBERNETES, found(11, 12, 13), 3),
+        (CONSUL, found(11, 12, 13), 3),
+        (ETCD, found(11, 12, 13), 3),
+        (KUBERNETES, (), 0),
+        (CONSUL, (), 10),
+        (KUBERNETES, PartialAnswer((), "there are no EndpointSlices"), 10),
+        (ETCD, PartialAnswer(found(11, 12, 13), "7 more are odd"), 10),
+        (DNS, found(11, 12, 13), 10),
+    ],
+)
+def test_a_much_shorter_list_counts_after_five_minutes_if_a_registry_vouches_for_it(source, answer, left):
+    story = with_ten_of(source)
+    (warning,) = story.say(answer, source)
+    assert ("counts after 5 minutes" in warning) == (left != 10)
+    story.now = PEAK_S - 1
+    story.say(answer, source)
+    assert discovered_in_service(story) == 10
+    story.expire(PEAK_S)
+    assert discovered_in_service(story) == left
+
+
+@pytest.mark.parametrize("between", ["no answer", found(*range(11, 21))])
+def test_the_five_minutes_begin_anew_after_another_answer(between):
+    story = with_ten_of(CONSUL)
+    for story.now, answer in ((0.0, found(11)), (100.0, between), (200.0, found(11))):
+        story.say(answer, CONSUL)
+    assert story.discovered.deadline() == 200.0 + PEAK_S
+
+
+def test_a_remark_is_logged_once_and_is_no_problem():
+    story = with_ten_of(ETCD)
+    ten = found(*range(11, 21))
+    lines = [story.say(answer, ETCD) for answer in (PartialAnswer(ten, "", "a lock"), ten, PartialAnswer(ten, "", "a lock"))]
+    assert lines == [[f"VS {NAME}: {ETCD}: a lock"], [], []]
+    assert [state.problem for *_, state in story.discovered.sources()] == [""]

@@ -25,6 +25,7 @@ from relevo.config.services.keywords import (
     IP_FAMILY,
     KIND,
     LOCAL_GROUP,
+    MAX_LEAVING,
     METHOD,
     ONE_PACKET,
     PROTOCOL,
@@ -149,7 +150,7 @@ def _service(fields: Fields, groups: Mapping[str, Group], pools: Mapping[str, Gr
         sorry_forwarding=None if sorry_method is None else sorry_method.forwarding,
         sorry_tunnel=Tunnel() if sorry_method is None else sorry_method.tunnel,
         real_servers=servers,
-        discovery=fields.into(Discovery, sources=sources) if sources else None,
+        discovery=_discovery(fields, sources) if sources else None,
         discovered=template,
         **_without_effect(fields, protocol),
     )
@@ -159,6 +160,13 @@ def is_empty(fields: Fields) -> bool:
     """Whether a block names no server, not even in a line that was refused. Programs that write pools leave such blocks."""
     keywords = (REAL_SERVERS.name, SORRY_SERVER.name, DISCOVER.name)
     return not any(line.block is not None or line.keyword in keywords for line in fields.cursor.statement.block or ())
+
+
+def _discovery(fields: Fields, sources: tuple[Source, ...]) -> Discovery:
+    """Return the sources with their guard. Kubernetes needs none unless asked: a pod that it does not list is gone."""
+    if MAX_LEAVING.key not in fields and all(source.kind is SourceKind.KUBERNETES for source in sources):
+        return Discovery(sources=sources, max_leaving=100)
+    return fields.into(Discovery, sources=sources)
 
 
 def _with_ports(sources: tuple[Source, ...], protocol: Protocol | None, template: RealServer | None) -> tuple[Source, ...]:

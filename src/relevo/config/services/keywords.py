@@ -242,6 +242,7 @@ MAX_LEAVING: Final = Keyword(
     "max_leaving",
     PERCENT,
     "a source that at once leaves out more than this share of the known servers is not believed for five minutes",
+    default_text="{}; 100% if all sources are `kubernetes`",
     since=OURS,
 )
 REAL_SERVERS: Final[Keyword[Any]] = Keyword(

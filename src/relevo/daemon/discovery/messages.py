@@ -23,6 +23,7 @@ class SourceAnswer(msgspec.Struct, frozen=True, tag=True):
     servers: tuple[FoundServer, ...]
     problem: str = ""
     partly: bool = False
+    remark: str = ""
 
     @classmethod
     def of(cls, source: Source, answer: Answer) -> SourceAnswer:
@@ -30,15 +31,15 @@ class SourceAnswer(msgspec.Struct, frozen=True, tag=True):
         match answer:
             case str():
                 return cls(source, (), answer)
-            case PartialAnswer(servers=servers, problem=problem):
-                return cls(source, servers, problem, partly=True)
+            case PartialAnswer(servers=servers, problem=problem, remark=remark):
+                return cls(source, servers, problem, partly=True, remark=remark)
             case _:
                 return cls(source, answer)
 
     @property
     def answer(self) -> Answer:
         """The answer in the message."""
-        return PartialAnswer(self.servers, self.problem) if self.partly else self.problem or self.servers
+        return PartialAnswer(self.servers, self.problem, self.remark) if self.partly else self.problem or self.servers
 
 
 class Tokens(msgspec.Struct, frozen=True, tag=True):
