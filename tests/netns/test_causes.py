@@ -88,7 +88,7 @@ WAYS = [
     pytest.param(handed_over, True, "gave it up: handed over by anna"),
     pytest.param(crashed, False, "s: its host does not answer either", marks=FULL),
     pytest.param(all_killed, False, "s: its host answers: its daemon died", marks=FULL),
-    pytest.param(stopped, False, "gave it up: it was handed over, was stopped, or has a fault", marks=FULL),
+    pytest.param(stopped, False, "gave it up: it was handed over or is in FAULT, or its daemon has stopped or died", marks=FULL),
     pytest.param(stopped, True, "gave it up: stopped by the signal SIGTERM", marks=FULL),
     pytest.param(supervisor_killed, True, "gave it up: its daemon was killed, or crashed", marks=FULL),
     pytest.param(crashed_and_back, True, "s: its daemon was killed, or crashed", marks=FULL),

@@ -182,7 +182,7 @@ def look_for_reasons(scene: Scene, said: Condition) -> None:
     if said.kind in TOLD_AS_CHANGES:
         assert said.kind.sentence in explained.stdout or said.reason.rpartition(": ")[2] in explained.stdout, explained
     else:
-        assert said.kind.sentence in explained.stdout, explained
+        assert said.kind.sentence in explained.stdout + explained.stderr, explained
         wait_until(lambda: said.kind.sentence in scene.relevo("events", "--kind", "problem").stdout, LIMIT_S, f"an event: {said}")
 
 

@@ -56,6 +56,10 @@ def status(as_json: bool, run_dir: str | None) -> None:
         for silent in snapshot.balancer.silent_directors:
             state = f"{state_text('SILENT')} for {span(snapshot.taken_at - silent.since_at)}"
             echo(f"{silent.name or '-':<20} {silent.address:<16} {state}", styled=True)
+        if len({director.services for director in directors}) > 1:
+            echo("! their files have other virtual servers, servers or weights: relevo pair compares them", err=True)
+        elif len({director.table for director in directors}) > 1:
+            echo("! they send clients to other servers: a check fails on one alone, or one alone has an order", err=True)
     if len({(director.services, director.table) for director in directors}) > 1:
         raise SystemExit(EXIT_DIFFERENT)
 

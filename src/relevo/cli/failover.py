@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+
 import click
 
 from relevo.api import schema
@@ -9,6 +11,9 @@ from relevo.api.client import ask_daemon
 from relevo.cli import completion
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo
+from relevo.errors import ControlError
+from relevo.observe.explain import MAX_NAMED
+from relevo.observe.verdict import ORDERED_OUT
 
 
 @click.command()
@@ -28,3 +33,13 @@ def failover(instance: str, back: bool, run_dir: str | None) -> None:
         echo("routes are announced again" if instance == "bgp" else f"priorities decide about {instance} again")
     else:
         echo(f"{instance} is handed over")
+        _name_orders(run_dir)
+
+
+def _name_orders(run_dir: str | None) -> None:
+    """Say which servers are out here by an order: the next master may not have it, and send them clients."""
+    with contextlib.suppress(ControlError):  # the hand-over is done, whatever this question meets
+        servers = (server for service in ask_daemon(run_dir, schema.Status()).balancer.services for server in service.servers)
+        if out := sorted({f"{server.endpoint} {server.order}" for server in servers if server.order in ORDERED_OUT}):
+            named = ", ".join(out[:MAX_NAMED]) + (", …" if len(out) > MAX_NAMED else "")
+            echo(f"relevo: orders are of this node alone: {named}. Give them on the other node, if it lacks them", err=True)

@@ -41,8 +41,8 @@ from relevo.observe.verdict import shown, verdict
 SOON_S: Final = 3.0
 RARELY_S: Final = 30.0
 """Seconds between two looks at the snapshot."""
-SHARE: Final = 0.01
-"""Part of the time that looks may take: a snapshot of ten thousand servers takes long."""
+SHARE: Final = 0.003
+"""Part of the time that looks may take in this process; the workers need twice as much for their parts of a snapshot."""
 PASSING_S: Final = 8.0
 """What the snapshot shows for less is told to nobody: connections that are being synced, directors that reload in turn."""
 GATHER_S: Final = 0.2
@@ -132,13 +132,13 @@ class ConditionsPart(Part):
                     async with asyncio.timeout(RARELY_S):
                         await self._news.wait()
             self._news.clear()
-            begun = time.monotonic()
+            begun = time.process_time()
             try:
                 self._look(await self.daemon.snapshot())
             except Exception as error:  # the task that looks for faults must not end in silence
                 self.say(own_fault("the state of the node was not judged", error))
-            # Not longer than that: a worker that hangs makes a snapshot slow, and costs nothing.
-            pause_s = min(max(SOON_S, (time.monotonic() - begun) / SHARE), RARELY_S)
+            # By the processor's time, which grows with the servers. That of the clock grows on a busy machine too.
+            pause_s = min(max(SOON_S, (time.process_time() - begun) / SHARE), RARELY_S)
 
     def _look(self, snapshot: Snapshot) -> None:
         now = time.monotonic()

@@ -54,7 +54,7 @@ class Why(enum.StrEnum):
     RECONFIGURED = "reconfigured", "{} changed"
     AWAITS_TRACKER = "awaits_tracker", "waits for the first result of {}"
     # -- of how a master went: what this node can know
-    GAVE_UP_UNTOLD = "gave_up_untold", "it was handed over, was stopped, or has a fault"
+    GAVE_UP_UNTOLD = "gave_up_untold", "it was handed over or is in FAULT, or its daemon has stopped or died"
     SILENT_UNTOLD = "silent_untold", "it died, or is cut off"
     HOST_GONE = "host_gone", "its host does not answer either: it is down, or cut off"
     HOST_THERE = "host_there", "its host answers: its daemon died, or its adverts are filtered"

@@ -469,7 +469,9 @@ SPANISH: Final[dict[str, str]] = {
     "no advert received for {}": "ningún anuncio en {}",
     "master {} was silent for {}: {}": "el maestro {} calló durante {}: {}",
     "master {} gave it up: {}": "el maestro {} lo dejó: {}",
-    "it was handed over, was stopped, or has a fault": "se cedió, se paró o tiene un fallo",
+    "it was handed over or is in FAULT, or its daemon has stopped or died": (
+        "se cedió o está en FAULT, o su demonio se paró o murió"
+    ),
     "it died, or is cut off": "ha muerto o está aislado",
     "its host does not answer either: it is down, or cut off": "su máquina tampoco responde: está caída o aislada",
     "its host answers: its daemon died, or its adverts are filtered": (

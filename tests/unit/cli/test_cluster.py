@@ -56,3 +56,8 @@ def test_idle_directors_of_a_former_release_have_no_share_and_are_not_called_wel
 
 def test_a_node_that_knows_no_others_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
     assert "no other directors" in str(status(monkeypatch).exception)
+
+
+@pytest.mark.parametrize(("changes", "said"), [({}, ""), ({"table": "0"}, "! they send"), ({"services": "0"}, "! their fil")])
+def test_a_mark_is_explained(monkeypatch: pytest.MonkeyPatch, changes: dict[str, str], said: str) -> None:
+    assert status(monkeypatch, directors=(OWN, replace(OTHER, **changes))).stderr[:11] == said

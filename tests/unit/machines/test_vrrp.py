@@ -252,7 +252,7 @@ def test_missing_adverts_make_a_backup_master():
     assert (machine.master_address, machine.master_priority) == (OWN, 100)
 
 
-GAVE_UP = f"master {HIGH} gave it up: it was handed over, was stopped, or has a fault"
+GAVE_UP = f"master {HIGH} gave it up: it was handed over or is in FAULT, or its daemon has stopped or died"
 
 
 @pytest.mark.parametrize(

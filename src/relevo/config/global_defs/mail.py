@@ -114,6 +114,13 @@ def _webhook(cursor: Cursor) -> str:
     raise cursor.reject("this is no URL of a webhook", "write https://HOST/PATH, or file:/full/path", word=1)
 
 
+def _last_webhook(former: str, url: str, cursor: Cursor) -> str:
+    if url != former:
+        hint = "for several chats, name a receiver that passes alerts on"
+        cursor.report(Severity.WARNING, "there is one webhook: that of the line before this one gets no alerts", hint, word=0)
+    return url
+
+
 MAIL_ROWS: Final[tuple[Keyword[Any], ...]] = (
     Keyword("notification_email", Argument(_recipients, "{ ADDRESS … }", takes_block=True), "recipients of alerts", target="recipients", again=Again.JOIN),
     Keyword("notification_email_from", Argument(_sender, "ADDRESS"), "sender of alerts", target="sender", default_text="the daemon's user at the full name of the host"),
@@ -122,7 +129,7 @@ MAIL_ROWS: Final[tuple[Keyword[Any], ...]] = (
     Keyword("smtp_connect_timeout", whole_seconds(0, 4294, "a time limit", least=1), "time limit of each step with the mail server", target="connect_timeout_s"),
     Keyword("smtp_security", choice(("none", "starttls", "tls"), "a kind of security", any_case=True), "encryption of the way to the mail server", target="security", since=OURS),
     Keyword("smtp_user", text("a user"), "user for AUTH at the mail server", target="user", since=OURS),
-    Keyword("webhook", Argument(_webhook, "URL | file:PATH"), "URL that every alert is posted to as JSON", default_text="none", since=OURS),
+    Keyword("webhook", Argument(_webhook, "URL | file:PATH"), "the one URL that every alert is posted to as JSON", default_text="none", merge=_last_webhook, since=OURS),
     Keyword("smtp_password", secret_file("password"), "file with the password for AUTH", target="password_file", since=OURS),
     Keyword("smtp_alert", boolean(), "mail alerts of every block without its own setting", default_text="{real_server.smtp_alert} for real servers"),
     Keyword("smtp_alert_vrrp", boolean(), "the same for VRRP only", default_text="that of `smtp_alert`"),

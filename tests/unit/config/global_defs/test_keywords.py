@@ -1,6 +1,7 @@
 import msgspec
 import pytest
 
+from relevo.config import compile_text
 from relevo.config.global_defs.mail import looks_like_address
 from relevo.model import Endpoint, GlobalDefs, PlaneTimeouts, SyncDaemon, VrrpTransport
 from tests.unit.config.compiling import compiled, messages, out_of_range, rendered, with_globals
@@ -282,3 +283,9 @@ def test_another_word_is_refused_without_showing_it(given):
     assert result.configuration.global_defs.mail.webhook == ""
     assert messages(result) == ["error: this is no URL of a webhook"]
     assert "secretpart" not in rendered(result)
+
+
+def test_a_webhook_that_another_one_replaces_is_named_without_its_secret():
+    result = compile_text("global_defs {\nwebhook https://a.example/one\nwebhook https://b.example/two\n}", "f")
+    assert result.configuration.global_defs.mail.webhook == "https://b.example/two"
+    assert "there is one webhook: that of the line before this one gets no alerts" in [each.message for each in result.findings]
