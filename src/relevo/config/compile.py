@@ -19,7 +19,7 @@ import msgspec
 from relevo.config.assembly import configuration
 from relevo.config.language.cursor import Cursor
 from relevo.config.language.inheritance import Fields
-from relevo.config.language.reading import evaluate
+from relevo.config.language.reading import evaluate, grammar_of
 from relevo.config.root import ROOT
 from relevo.config.text.diagnostics import Findings
 from relevo.config.text.macros import NOWHERE, Surroundings
@@ -60,7 +60,7 @@ def compile_text(
     """
     with _without_collector():
         findings = Findings()
-        tree = parse(text, file, reader, findings, surroundings)
+        tree = parse(text, file, reader, findings, surroundings, lambda: grammar_of(ROOT))
         first = tree.sources[file][0]
         top = Statement("", [], Line(file, 1, first), 0)
         top.block = tree.statements

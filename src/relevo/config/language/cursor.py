@@ -22,7 +22,7 @@ from typing import Final
 import msgspec
 
 from relevo.config.text.diagnostics import Findings, Severity
-from relevo.config.text.source import Quoted, script_words
+from relevo.config.text.source import Quoted, command_words, script_words
 from relevo.config.text.tree import Statement
 from relevo.model import Endpoint, Script
 
@@ -77,7 +77,7 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
 
     def peek(self) -> str:
         """Return the next argument without consuming it; empty at the end."""
-        return self.statement.args[self.position] if self.more() else ""
+        return str(self.statement.args[self.position]) if self.more() else ""
 
     def word(self, what: str = "a value") -> str:
         """Return the next argument. A missing one is fatal in keepalived: exit status 2."""
@@ -87,7 +87,11 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
             self.report(Severity.MISSING, message, f"write: {self.statement.keyword} <{_bare(what)}>", word=0)
             raise Rejected
         self.position += 1
-        return str(args[self.position - 1])
+        word = args[self.position - 1]
+        if type(word) is Quoted and '"' in word:  # keepalived knows escapes in commands alone, and peers must have one password
+            self.warn("a backslash does not escape a quote here: the value ends at it, as in keepalived", "leave the quote out")
+            return word.partition('"')[0]
+        return str(word)
 
     def need(self, option: str, what: str) -> None:
         """Reject the statement unless a value follows ``option``, which has just been read."""
@@ -253,6 +257,13 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
 
     # -- scripts -----------------------------------------------------------------------------------------------
 
+    def command(self) -> tuple[str, ...]:
+        """Return the program and its arguments, which the next argument has."""
+        if not self.more():
+            self.word("a command")  # raises, with the usual message
+        self.position += 1
+        return command_words(self.statement.args[self.position - 1])
+
     def script(self, *, identity: bool = True) -> Script:
         """Return a command with its arguments, and ``user [group]`` after it unless ``identity`` is false."""
         if not self.more():
@@ -260,10 +271,11 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
         raw = self.rest()
         if raw[0].startswith("'") and not isinstance(raw[0], Quoted):
             # Single quotes group words only in scripts. The line was split without regard to them: join it, and split it again.
-            command, *names = script_words(" ".join(raw))
+            line = " ".join(f'"{word}"' if isinstance(word, Quoted) else word for word in raw)
+            command, *names = script_words(line, escapes=False)
         else:
             command, *names = raw
-        argv = script_words(command)
+        argv = command_words(command)
         if names and not identity:
             message = f"'{' '.join(names)}' after the command is ignored, as in keepalived"
             self.warn(message, "write the command with its arguments in quotes", word=2)

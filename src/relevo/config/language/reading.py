@@ -17,6 +17,7 @@ from relevo.config.language.arguments import Argument
 from relevo.config.language.cursor import Cursor, Rejected
 from relevo.config.language.inheritance import Fields, default_of
 from relevo.config.language.registry import Again, Block, Keyword, Standing
+from relevo.config.text.braces import Grammar
 from relevo.config.text.diagnostics import Severity
 from relevo.config.text.tree import Statement
 
@@ -27,6 +28,12 @@ MAX_KNOWN: Final = 1024
 def in_braces(declared: Block) -> Argument[Fields]:
     """The lines of a block in braces, with the words before them."""
     return Argument(partial(read, declared), f"{declared.syntax} {{ … }}".strip(), takes_block=True, block=declared)
+
+
+def grammar_of(declared: Block | None) -> Grammar:
+    """Return which keywords of a block have blocks, and so on inwards; ``None`` is a list of free lines."""
+    rows = () if declared is None else declared.keywords
+    return {row.name: grammar_of(row.argument.block) if row.argument.takes_block else None for row in rows}
 
 
 def read(declared: Block, cursor: Cursor) -> Fields:

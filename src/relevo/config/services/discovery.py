@@ -17,7 +17,6 @@ from typing import Any, Final
 from relevo.config.language.arguments import Argument
 from relevo.config.language.cursor import Cursor
 from relevo.config.language.registry import OURS, Again, Keyword
-from relevo.config.text.source import script_words
 from relevo.model import Endpoint, Script
 from relevo.model.configuration import is_url
 from relevo.model.discovery import Source, SourceKind
@@ -45,7 +44,7 @@ def _url(cursor: Cursor, word: str) -> str:
 def _source(cursor: Cursor) -> tuple[Source, ...]:
     kind = SourceKind(cursor.choice(tuple(SourceKind), "a source"))
     if kind is SourceKind.COMMAND:
-        argv = script_words(cursor.word("a command"))
+        argv = cursor.command()
         if not argv or not argv[0].startswith("/"):
             raise cursor.reject("a command begins with the full path of a program", 'write "/usr/local/bin/servers web"')
         return (Source(kind=kind, at=argv[0], command=Script(tuple(argv)), **_options(cursor)),)

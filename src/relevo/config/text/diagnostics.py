@@ -101,7 +101,7 @@ class Findings:
             self._left_out.setdefault(severity, place)
             return
         line = "" if public else line_of(self.sources, place)
-        message, hint, keyword = (masked_message(text, line) for text in (message, hint, keyword))
+        message, hint, keyword = (masked_message(str(text), line) for text in (message, hint, keyword))  # never ``Quoted``
         self.items.append(Finding(severity, place, message, hint, keyword))
 
     def count_the_rest(self) -> None:

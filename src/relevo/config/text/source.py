@@ -44,11 +44,12 @@ _USUAL = re.compile(r"[\t\r %&'()*+,\-./0-9:;<=>?A-Z\[\]^_`a-z|]*(\{?)[\t\r ]*\Z
 _PLAIN = re.compile(r'[^"#!\\{}]*\Z')
 """A line that ``str.split`` splits as keepalived does."""
 # The tokens of any other line. "80{" is a word and a brace. A quote that is not closed ends with the line.
+# A quote behind a backslash closes only if no other does.
 _PART: Final = r"""(?xs)
       (?P<blank>\s+)
     | (?P<comment>[#!].*)
     | (?P<brace>[{}])
-    | "(?P<quoted>[^"]*)(?P<closed>"?)
+    | "(?P<quoted>(?:\\.|[^"\\])*(?=")|[^"]*)(?P<closed>"?)
     | (?P<word>(?:\\[#!]|[^\s"#!{}])+)
     """  # compiled on first use, like the other patterns that are strings
 _ESCAPED: Final = r"\\([#!])"
@@ -200,22 +201,37 @@ def control_characters(line: str) -> list[int]:
 
 # -- the command line of a script --------------------------------------------------------------------------------------
 
-_SCRIPT_WORD: Final = r"""(?s)\s*((?:"(?:\\.|[^"\\])*"?|'[^']*'?|\\.|[^\s"'\\])+)"""
-_SCRIPT_PART: Final = r'(?s)"((?:\\.|[^"\\])*)"?|\'([^\']*)\'?|(\\(?:[0-7]{1,3}|x[0-9A-Fa-f]{1,2}|c.|.))|([^"\'\\]+)'
+_SCRIPT_WORD: Final = r"""(?s)\s*((?:"(?:\\.|[^"\\])*"?|'(?:\\.|[^'\\])*'?|\\.|[^\s"'\\])+)"""
+_SCRIPT_PART: Final = r"""(?s)"((?:\\.|[^"\\])*)"?|'((?:\\.|[^'\\])*)'?|((?:\\c.|\\.|[^"'\\])+)"""
+_INNER_QUOTES: Final = r"""(?s)'(?:\\.|[^'\\])*'|\\"((?:\\\\\\"|\\[^"]|[^\\])*)\\"|\\."""
+"""Group 1 is what stands between two escaped quotes. The alternatives skip single quotes and other escapes."""
 _ESCAPES = {"a": "\a", "b": "\b", "E": "\x1b", "f": "\f", "n": "\n", "r": "\r", "t": "\t", "v": "\v"}
 _ESCAPE: Final = r"(?s)\\([0-7]{1,3}|x[0-9A-Fa-f]{1,2}|c.|.)"
 
 
-def script_words(text: str) -> tuple[str, ...]:
-    """Split a command as keepalived does for scripts: both kinds of quotes group words, and C escapes work."""
-    return tuple(_unquote(match.group(1)) for match in re.finditer(_SCRIPT_WORD, text))
+def script_words(text: str, *, escapes: bool = True) -> tuple[str, ...]:
+    """Split a command as keepalived does for scripts: both kinds of quotes group words, and C escapes work in both.
+
+    Without ``escapes`` they stay as they are written, for a word that is split again.
+    """
+    return tuple(_unquote(match.group(1), escapes) for match in re.finditer(_SCRIPT_WORD, text))
 
 
-def _unquote(word: str) -> str:
-    parts: list[str] = []
-    for double, single, escaped, bare in re.findall(_SCRIPT_PART, word):  # at most one of the four groups is not empty
-        parts.append(re.sub(_ESCAPE, _escape, double) or single or re.sub(_ESCAPE, _escape, escaped) or bare)
-    return "".join(parts)
+def command_words(command: str) -> tuple[str, ...]:
+    r"""Split a command that stood in quotes, where ``\"`` is the only way to write the inner ones: ``"sh -c \"a b\""``.
+
+    keepalived 2.2.7 takes a pair of them for quotes. In single quotes, and alone, ``\"`` is a character, as its manual says.
+    """
+    return script_words(re.sub(_INNER_QUOTES, _inner_quotes, command) if '\\"' in command else command)
+
+
+def _inner_quotes(match: re.Match[str]) -> str:
+    return match[0] if match[1] is None else '"' + match[1].replace(r"\\\"", r"\"") + '"'
+
+
+def _unquote(word: str, escapes: bool) -> str:
+    parts = map("".join, re.findall(_SCRIPT_PART, word))  # at most one of the three groups is not empty
+    return "".join(re.sub(_ESCAPE, _escape, part) if escapes else part for part in parts)
 
 
 def _escape(match: re.Match[str]) -> str:

@@ -2,25 +2,25 @@
 
 A statement is a keyword with the other words of its line, and the block that follows, if any. The brace may close the
 line or open the next one; ``{ a b }`` on one line is a block of one statement; several closing braces may share a line.
+A file whose braces do not match is read a second time, with the repairs that ``braces`` finds.
 """
 
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator
 from operator import attrgetter
 from typing import Final
 
 import msgspec
 
+from relevo.config.text.braces import MAX_BLOCK_DEPTH, Grammar, Repair, repairs
 from relevo.config.text.diagnostics import Findings, Severity
 from relevo.config.text.macros import NOWHERE, Surroundings
 from relevo.config.text.place import Place
 from relevo.config.text.preprocess import Preprocessor, Read, Reader, Run
-from relevo.config.text.source import OPEN, Brace, Line
+from relevo.config.text.source import CLOSE, OPEN, Brace, Line
 
-MAX_BLOCK_DEPTH: Final = 32
-"""Nesting of blocks; the language itself needs five."""
 MAX_STATEMENTS: Final = 4_000_000
 """Statements in all files: enough for 400 000 real servers, in less than 2 GB of memory."""
 
@@ -60,12 +60,47 @@ class Tree(msgspec.Struct):
     sources: dict[str, list[str]]
 
 
-def parse(text: str, file: str, reader: Reader, findings: Findings, surroundings: Surroundings = NOWHERE) -> Tree:
-    """Parse ``text`` and its includes; malformed parts are reported and left out."""
+def parse(
+    text: str,
+    file: str,
+    reader: Reader,
+    findings: Findings,
+    surroundings: Surroundings = NOWHERE,
+    grammar: Callable[[], Grammar] | None = None,
+) -> Tree:
+    """Parse ``text`` and its includes; malformed parts are reported and left out. With a ``grammar``, braces are repaired."""
     parser = _Parser(findings)
     parser.read(Preprocessor(reader, findings, surroundings).parts(text, file))
+    if grammar is not None and (parser.faults or parser.open) and parser.count <= MAX_STATEMENTS:
+        pieces = list(_pieces_of_all(parser.parts))
+        if repaired := repairs([words[start] for _, words, start, _ in pieces], grammar()):
+            parser = _Parser(findings)
+            for number, piece in enumerate(pieces):
+                parser.take_repaired(piece, repaired.get(number, []))
     parser.finish()
     return Tree(parser.top, findings.sources)
+
+
+Piece = tuple[Line, list[str], int, int]
+"""A statement or a brace: its line, the words of that line, and where among them it begins and ends."""
+
+
+def _pieces(line: Line, words: list[str]) -> Iterator[Piece]:
+    start = 0
+    for index, word in enumerate(words):
+        if type(word) is Brace:
+            if start < index:
+                yield line, words, start, index
+            yield line, words, index, index + 1
+            start = index + 1
+    if start < len(words):
+        yield line, words, start, len(words)
+
+
+def _pieces_of_all(parts: Iterable[Run | Read]) -> Iterator[Piece]:
+    for part in parts:
+        for line, words in part.lines() if isinstance(part, Run) else (part,):
+            yield from _pieces(line, words.all)
 
 
 _is_single: Final = attrgetter("single")
@@ -79,10 +114,14 @@ class _Parser:
         self.current = self.top
         self.count = 0
         self.closed: list[tuple[Statement, str]] = []  # blocks and the lines that close them, if both begin a line
+        self.unclosed: list[Statement] = []  # blocks that a repair has closed
+        self.parts: list[Run | Read] = []  # for a second reading
+        self.faults: list[tuple[Line, int | None, str, str]] = []  # reported at the end, as a second reading has others
 
     def read(self, parts: Iterable[Run | Read]) -> None:
         """Read lines until the end, or until there are too many statements: some lines have several."""
         for part in parts:
+            self.parts.append(part)
             if isinstance(part, Run):
                 last = self._run(part)
             else:
@@ -130,23 +169,33 @@ class _Parser:
 
     def _braces(self, line: Line, words: list[str]) -> None:
         """Take a line whose braces stand elsewhere than usual."""
-        start = 0
-        for index, word in enumerate(words):
-            if type(word) is not Brace:
-                continue
-            if start < index:
-                self._statement(line, words, start, index)
-            if word is OPEN:
-                self._open_block(line, index)
-            else:
-                self._close_block(line, index)
-            start = index + 1
-        if start < len(words):
-            self._statement(line, words, start, len(words))
+        for piece in _pieces(line, words):
+            self._take(*piece)
 
-    def _statement(self, line: Line, words: list[str], start: int, end: int) -> None:
-        self.count += 1
-        self.current.append(Statement(words[start], words[start + 1 : end], line, start))
+    def _take(self, line: Line, words: list[str], start: int, end: int) -> None:
+        if words[start] is OPEN:
+            self._open_block(line, start)
+        elif words[start] is CLOSE:
+            self._close_block(line, start)
+        else:
+            self.count += 1
+            self.current.append(Statement(words[start], words[start + 1 : end], line, start))
+
+    def take_repaired(self, piece: Piece, repairs: list[Repair]) -> None:
+        """Take a statement or a brace with its repairs, and report them."""
+        line, words, start, end = piece
+        if Repair.IGNORE in repairs:
+            message = "'{' opens no block: ignored, as in keepalived"
+            self.findings.add(Severity.WARNING, line.place(start), message, "remove the brace")
+            return
+        for _ in range(repairs.count(Repair.CLOSE_BEFORE)):
+            self.current, opener = self.open.pop()
+            self.unclosed.append(opener)
+        self._take(*piece)
+        if Repair.OPEN_BEHIND in repairs:
+            message = f"'{words[start]}' lacks its '{{': the block begins all the same, as in keepalived"
+            self.findings.add(Severity.WARNING, line.place(end), message, "add the brace", words[start])
+            self._open_block(line, end)
 
     def _open_block(self, line: Line, index: int) -> None:
         if not self.current or self.current[-1].block is not None:  # the brace may open the line after its keyword
@@ -173,10 +222,12 @@ class _Parser:
         That is the first block that a brace further left than its own keyword closes: the brace was meant for an outer one. The
         last open block is where the file ends, which helps nobody.
         """
-        unclosed = [opener for _, opener in self.open]
+        for line, word, message, hint in self.faults:
+            self.findings.add(Severity.ERROR, line.place(word), message, hint)
+        unclosed = [*self.unclosed, *(opener for _, opener in self.open)]
         suspects = (opener for opener, line in self.closed if _stands_left(line, opener.source.text))
         suspect = next(suspects, None) if unclosed else None
-        if suspect is not None:
+        if suspect is not None and suspect not in unclosed:
             unclosed[-1] = suspect
         for opener in unclosed:
             message = f"block '{opener.keyword}' is never closed"
@@ -187,7 +238,7 @@ class _Parser:
             self.findings.torn = "the file is empty"
 
     def _report(self, line: Line, word: int | None, message: str, hint: str) -> None:
-        self.findings.add(Severity.ERROR, line.place(word), message, hint)
+        self.faults.append((line, word, message, hint))
 
 
 def _stands_left(closing: str, opening: str) -> bool:

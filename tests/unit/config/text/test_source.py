@@ -116,7 +116,7 @@ def test_a_backslash_does_not_join_words():
         (r'/bin/x "\101\x41\x4\cA\""', ("/bin/x", 'AA\x04\x01"')),
         (r'/bin/x "\x \777"', ("/bin/x", text_of(b"x \xff"))),
         (r'"/bin/x \c"', ("/bin/x c",)),
-        (r"/bin/x '\t'", ("/bin/x", r"\t")),
+        (r"/bin/x '\t'", ("/bin/x", "\t")),
         ('/bin/x "open', ("/bin/x", "open")),
         ("/bin/x 'open", ("/bin/x", "open")),
     ],

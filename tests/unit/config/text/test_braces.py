@@ -1,0 +1,57 @@
+"""A brace too few or too many, anywhere in a file, costs no block."""
+
+import pytest
+
+from tests.unit.config.compiling import compiled, messages
+
+SERVICE = "virtual_server 192.0.2.1 %d {\nprotocol TCP\n%s}\n"
+SERVER = "real_server 10.0.0.%d 80 {\nweight 2\nTCP_CHECK {\nretry 2\n}\n}\n"
+INSTANCE = "vrrp_instance VI {\ninterface eth0\nvirtual_router_id 1\nvirtual_ipaddress {\n192.0.2.1\n}\n}\n"
+WHOLE = INSTANCE + SERVICE % (80, SERVER % 1 + SERVER % 2) + SERVICE % (443, SERVER % 3)
+LINES = WHOLE.splitlines()
+MEANT = compiled(WHOLE).configuration
+
+
+def changed(lines: dict[int, str]) -> str:
+    return "\n".join(lines.get(number, line) for number, line in enumerate(LINES))
+
+
+def with_brace(brace: str) -> list[int]:
+    return [number for number, line in enumerate(LINES) if line.endswith(brace)]
+
+
+@pytest.mark.parametrize("number", with_brace("{"))
+def test_a_block_begins_without_its_brace(number: int) -> None:
+    result = compiled(changed({number: LINES[number][:-1]}))
+    assert (result.configuration, result.findings.torn) == (MEANT, "")
+    assert [(finding.severity, finding.place.line) for finding in result.findings] == [("warning", number + 1)]
+
+
+@pytest.mark.parametrize("number", [number for number, line in enumerate(LINES) if line != "192.0.2.1"])
+def test_a_brace_that_opens_nothing_is_ignored(number: int) -> None:
+    result = compiled(changed({number: LINES[number] + "\n{"}))
+    assert (result.configuration, result.findings.torn) == (MEANT, "")
+    assert messages(result) == ["warning: '{' opens no block: ignored, as in keepalived"]
+
+
+def test_a_brace_too_few_and_one_too_many_do_not_make_up_for_each_other() -> None:
+    first, *_, last = with_brace("{")
+    assert compiled(changed({first: LINES[first] + " {", last: LINES[last][:-1]})).configuration == MEANT
+
+
+@pytest.mark.parametrize("number", with_brace("}"))
+def test_a_block_without_its_end_takes_no_other_with_it_and_a_reload_refuses_the_file(number: int) -> None:
+    result = compiled(changed({number: ""}))
+    assert result.configuration == MEANT
+    assert "is never closed" in result.findings.torn
+
+
+@pytest.mark.parametrize("text", [WHOLE, WHOLE.replace("VI {", "VI"), WHOLE.replace("VI {", "VI { {")])
+def test_a_file_that_ends_in_a_block_is_half_written_whatever_is_forgiven_above(text: str) -> None:
+    for length in range(text.rindex("protocol"), text.rindex("}\n}\n")):
+        assert compiled(text[:length]).findings.torn, text[:length]
+
+
+def test_a_block_whose_keyword_is_a_comment_stays_out() -> None:
+    result = compiled(WHOLE + "# " + (SERVICE % (25, SERVER % 4)).replace(" {", "\n{", 1))
+    assert (result.configuration, messages(result)) == (MEANT, ["error: '{' without a keyword before it"])
