@@ -48,6 +48,7 @@ class ScheduledReload(Part):
         settings = configuration.global_defs.reload
         if settings.time_file != self._settings.time_file:
             self._close()
+            self.say(Release(Kind.NOT_IN_FORCE))
         self._settings = settings
         if settings.time_file:
             if self._watcher is None:

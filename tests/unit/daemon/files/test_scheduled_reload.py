@@ -210,3 +210,19 @@ def test_a_time_that_passes_while_a_configuration_is_read_is_not_lost(tmp_path):
         await told.scheduled.end()
 
     run(story())
+
+
+def test_a_line_that_is_no_time_is_a_condition_until_the_keyword_goes(tmp_path):
+    (tmp_path / "time").write_text("after lunch\n")
+
+    async def held():
+        house = House(tmp_path)
+        part = ScheduledReload(house)
+        for file in (str(tmp_path / "time"), ""):
+            part.match(Configuration(global_defs=GlobalDefs(reload=ReloadSettings(time_file=file))))
+            yield [condition.subject for condition in house.ledger.present()]
+
+    async def story():
+        return [subjects async for subjects in held()]
+
+    assert asyncio.run(story()) == [["reload_time_file"], []]
