@@ -10,6 +10,7 @@ import contextlib
 import os
 import socket
 import ssl
+import time
 from base64 import b64encode
 from collections.abc import AsyncIterator, Mapping
 from http import HTTPStatus
@@ -29,7 +30,11 @@ IDLE_S: Final = 10
 """Seconds of silence after which a connection is asked whether it is alive, and between further questions."""
 NO_TLS: Final = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
 """Reasons of OpenSSL for an answer that is no TLS; the second is that of newer versions."""
+REFUSED_S: Final = 180.0
+"""Seconds for which a proxy is not shown an account that it has refused: fail2ban allows five attempts in ten minutes."""
 _SIZE: Final = 1 << 16
+
+_refused_until: dict[WebProxy, float] = {}
 
 
 class Response(msgspec.Struct, frozen=True):
@@ -76,7 +81,7 @@ async def request(
             avoid(address)
             raise
         if forwarder and head.status_code == HTTPStatus.PROXY_AUTHENTICATION_REQUIRED:
-            raise ValueError(f"{forwarder}: {_refusal(forwarder, head.status_code)}")
+            raise ValueError(f"{forwarder}: {_note_refusal(forwarder)}")
         fields = {name.decode().lower(): value.decode("latin-1") for name, value in head.headers}
         yield Response(head.status_code, fields, _body(connection, reader))
     finally:
@@ -103,6 +108,8 @@ async def _open_proxy(
     proxy: WebProxy, host: str, port: int, *, tunnel: bool
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter, Address]:
     """Return a connection to a proxy, or through its ``tunnel`` to a server; ``ValueError`` that names the proxy if it fails."""
+    if time.monotonic() < _refused_until.get(proxy, 0.0):
+        raise ValueError(f"{proxy}: it refuses the account")
     try:
         reader, writer, address = await _open(proxy.host, proxy.port)
         try:
@@ -127,15 +134,19 @@ async def _ask_for_tunnel(
     head = h11.Request(method="CONNECT", target=target, headers=[("Host", target), *proxy.headers.items()])
     writer.write(connection.send(head) + connection.send(h11.EndOfMessage()))
     status = (await _response_head(connection, reader)).status_code
+    # The proxy's own words are left out: they may repeat the account. tinyproxy answers a wrong password with 401.
+    if status in (HTTPStatus.PROXY_AUTHENTICATION_REQUIRED, HTTPStatus.UNAUTHORIZED):
+        raise ValueError(_note_refusal(proxy))
     if not 200 <= status <= 299:
-        raise ValueError(_refusal(proxy, status))
+        raise ValueError(f"status {status}: it does not connect to the server; no_proxy names those that need no proxy")
 
 
-def _refusal(proxy: WebProxy, status: int) -> str:
-    """Return what a proxy's status means. Its own words are left out: they may repeat the account."""
-    if status == HTTPStatus.PROXY_AUTHENTICATION_REQUIRED:
-        return f"status {status}: it {'refuses the' if proxy.account else 'wants an'} account"
-    return f"status {status}: it does not connect to the server; no_proxy names those that need no proxy"
+def _note_refusal(proxy: WebProxy) -> str:
+    """Remember that a proxy has not let us in; return the reason in words."""
+    if not proxy.account:
+        return "it wants an account"
+    _refused_until[proxy] = time.monotonic() + REFUSED_S
+    return "it refuses the account"
 
 
 def _request_bytes(

@@ -13,6 +13,7 @@ from tests.unit.probes.certificates import self_signed
 
 NAME = "chat.example"
 ACCOUNT = b"Proxy-Authorization: Basic " + b64encode(b"me:hush/@")
+REFUSES = "it refuses the account"
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 
 
@@ -62,6 +63,7 @@ def certificate(tmp_path_factory):
 @pytest.fixture
 def through(monkeypatch, certificate):
     """Return a function that asks for a URL through a proxy, which plays the server too; it returns the heads that arrived."""
+    monkeypatch.setattr(http_client, "_refused_until", {})
     monkeypatch.setenv("SSL_CERT_FILE", certificate[0])
     serving = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     serving.load_cert_chain(*certificate)
@@ -116,9 +118,23 @@ def test_the_server_behind_a_tunnel_must_have_a_certificate_for_its_own_name(thr
 
 @pytest.mark.parametrize(
     ("scheme", "status", "reason"),
-    [("http", 407, "it refuses the account"), ("https", 407, "it refuses the account"), ("https", 403, "it does not connect")],
+    [("http", 407, REFUSES), ("https", 407, REFUSES), ("https", 401, REFUSES), ("https", 403, "status 403: it does not connect")],
 )
 def test_a_proxy_that_refuses_is_named_and_its_password_is_not(through, scheme, status, reason):
-    with pytest.raises(ValueError, match=rf"^proxy 127\.0\.0\.1:\d+ \({scheme}_proxy\): status {status}: {reason}") as raised:
+    with pytest.raises(ValueError, match=rf"^proxy 127\.0\.0\.1:\d+ \({scheme}_proxy\): {reason}") as raised:
         through(f"{scheme}://{NAME}/", b"HTTP/1.1 %d not me:hush\r\n\r\n" % status)
     assert "hush" not in str(raised.value)
+
+
+def test_an_account_that_was_refused_is_not_shown_again_at_once(through):
+    async def ask_again():
+        async with http_client.request(f"https://{NAME}/"):
+            pass
+
+    with pytest.raises(ValueError, match=REFUSES):
+        through(f"https://{NAME}/", b"HTTP/1.1 407 no\r\n\r\n")
+    with pytest.raises(ValueError, match=REFUSES):  # the proxy has ended: a connection would be refused
+        asyncio.run(ask_again())
+    http_client._refused_until.clear()
+    with pytest.raises(ValueError, match=r"\(https_proxy\): Connection refused"):
+        asyncio.run(ask_again())
