@@ -29,9 +29,10 @@ from relevo.model import SyncGroup, VirtualServer, VrrpInstance
 from relevo.model.condition import Condition
 from relevo.model.problems import MAILS, TOLD_AS_CHANGES, WEBHOOK_ALERTS, Kind
 from relevo.model.reason import Reason, Why
+from relevo.node.alarms import Alarms
 from relevo.node.balancer.cluster import Standing
 from relevo.node.director.effects import InstanceChanged
-from relevo.node.ledger import Alarms, Key
+from relevo.node.ledger import Change, Key
 from relevo.observe.alike import foremost, together
 from relevo.observe.history import EventKind
 from relevo.observe.names import spelled
@@ -171,7 +172,7 @@ class ConditionsPart(Part):
         self._timer, now, ledger = None, time.monotonic(), self.daemon.ledger
         for line in ledger.expire(now):
             self.daemon.say(line)
-        changes = [(condition, begun) for condition, begun in ledger.changes() if condition.kind not in TOLD_AS_CHANGES]
+        changes = [change for change in ledger.changes() if change.condition.kind not in TOLD_AS_CHANGES]
         for condition, begun in _briefly(changes):
             self.daemon.record.add(
                 EventKind.PROBLEM, condition.subject, condition.level.upper() if begun else "OVER", condition.predicate
@@ -194,11 +195,13 @@ class ConditionsPart(Part):
             self.daemon.find(AlertsPart).mailbox.send(condition_alert(condition, begun=begun), mail=by_mail)
 
 
-def _briefly(changes: list[tuple[Condition, bool]]) -> list[tuple[Condition, bool]]:
-    """Return one change for each cause, and not too many. Of a condition that has changed twice the last change comes last."""
-    lasting = {(condition.kind, condition.subject): begun for condition, begun in changes}
-    begun_ones = {(condition.kind, condition.subject): condition for condition, begun in changes if begun}
-    ended_ones = {(condition.kind, condition.subject): condition for condition, begun in changes if not begun}
-    beginnings = foremost(together(begun_ones.values()), MAX_TOLD)
-    ends = foremost(together(condition for key, condition in ended_ones.items() if not lasting[key]), MAX_TOLD)
-    return [*((condition, True) for condition in beginnings), *((condition, False) for condition in ends)]
+def _briefly(changes: list[Change]) -> list[Change]:
+    """Return one change for each cause, and not too many: beginnings, then the ends of those that have not begun again."""
+    begun: dict[Key, Condition] = {}
+    ended: dict[Key, Condition] = {}
+    for condition, has_begun in changes:
+        key = condition.kind, condition.subject
+        ended.pop(key, None)
+        (begun if has_begun else ended)[key] = condition
+    beginnings = [Change(condition, begun=True) for condition in foremost(together(begun.values()), MAX_TOLD)]
+    return beginnings + [Change(condition, begun=False) for condition in foremost(together(ended.values()), MAX_TOLD)]

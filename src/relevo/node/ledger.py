@@ -11,7 +11,7 @@ no condition, and makes none older.
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -37,39 +37,47 @@ LONGEST_S: Final = 900.0
 """Seconds that a condition lasts at most after its last sign: three adverts of the longest interval."""
 SUCCESSOR_S: Final = 10.0
 """Seconds in which a worker that replaces a dead one finds out again what that one held."""
-ALL_CLEAR_S: Final = 30.0
-"""Seconds that a condition must stay away before an alert says that it is over."""
 
 Key = tuple[Kind, str]
 """A condition's kind and subject."""
 
 
+class Change(NamedTuple):
+    """A condition has begun, or ended."""
+
+    condition: Condition
+    begun: bool
+
+
 class _Entry(msgspec.Struct):
     condition: Condition
-    said_at: float
-    ends: float | None = None
-    unsteady: bool = False
+    said_at: float  # the last ``Hold``
+    ends: float | None = None  # ``None``: with its ``Release``
+    unsteady: bool = False  # it began within ``SETTLE_S`` of its last end
 
 
 class Ledger:
     """Keeps conditions by their holders. Two may hold the same one: it is shown once, and lasts until both have let go."""
 
     def __init__(self) -> None:
-        self._held: dict[tuple[str, Kind], dict[str, _Entry]] = {}
+        self._held: dict[tuple[str, Kind], dict[str, _Entry]] = {}  # by holder and kind, then by subject
         self._ended_at: dict[Key, float] = {}  # of the last ``SETTLE_S``
-        self._changes: list[tuple[Condition, bool]] = []
+        self._changes: list[Change] = []
 
     def present(self, but: str | None = None) -> list[Condition]:
         """Return the conditions that last, without those of the holder ``but``."""
         conditions: dict[Key, Condition] = {}
         for (holder, kind), entries in self._held.items():
-            for subject, entry in entries.items() if holder != but else ():
+            if holder == but:
+                continue
+            for subject, entry in entries.items():
+                # Of two holders the first counts, unless the other knows that clients feel it.
                 if (kind, subject) not in conditions or entry.condition.level is Level.CRITICAL:
                     conditions[kind, subject] = entry.condition
         return list(conditions.values())
 
-    def changes(self) -> list[tuple[Condition, bool]]:
-        """Return the conditions that have begun (``True``) or ended since the last call, in their order."""
+    def changes(self) -> list[Change]:
+        """Return the conditions that have begun or ended since the last call, in their order."""
         changes, self._changes = self._changes, []
         return changes
 
@@ -126,7 +134,8 @@ class Ledger:
         if not entry.unsteady:
             return self._end(entries, subject, now)
         # Between two of its failures nobody must be told that all is well. A repeated release does not put the end off.
-        entry.ends = min(entry.ends or now + SETTLE_S, now + SETTLE_S)
+        if entry.ends is None or entry.ends > now + SETTLE_S:
+            entry.ends = now + SETTLE_S
         return []
 
     def _end(self, entries: dict[str, _Entry], subject: str, now: float) -> list[Log]:
@@ -141,7 +150,7 @@ class Ledger:
         return self._tell(condition, begun=begun)
 
     def _tell(self, condition: Condition, *, begun: bool) -> list[Log]:
-        self._changes.append((condition, begun))
+        self._changes.append(Change(condition, begun))
         if begun:
             return [Log(str(condition), Severity.ERROR if condition.level is Level.CRITICAL else Severity.WARNING)]
         return [Log(f"no longer: {replace(condition, reason='')}", Severity.NOTICE)]
@@ -158,30 +167,3 @@ def _condition(said: Hold, since_at: float | None) -> Condition:
 
 def _line(text: str) -> str:
     return in_one_line(text[:MAX_TEXT])[:MAX_TEXT]
-
-
-class Alarms:
-    """Which changes are worth an alert: a beginning at once, an end when the condition has stayed away for ``ALL_CLEAR_S``.
-
-    So one that comes and goes makes one alert, and the last alert that somebody got is never "over" for one that lasts.
-    """
-
-    def __init__(self) -> None:
-        self._ended: dict[Key, tuple[Condition, float]] = {}  # with the time at which that is told
-
-    def follow(self, changes: list[tuple[Condition, bool]], now: float) -> list[tuple[Condition, bool]]:
-        """Take the changes of a ledger; return those to alert now."""
-        alerts = []
-        for condition, begun in changes:
-            key = condition.kind, condition.subject
-            if not begun:
-                self._ended[key] = condition, now + ALL_CLEAR_S
-            elif (former := self._ended.pop(key, None)) is None or former[0].level is not condition.level:
-                alerts.append((condition, True))
-        for key in [key for key, (_, due) in self._ended.items() if due <= now]:
-            alerts.append((self._ended.pop(key)[0], False))
-        return alerts
-
-    def deadline(self) -> float | None:
-        """Return when ``follow`` must be called next."""
-        return earliest(due for _, due in self._ended.values())

@@ -13,7 +13,7 @@ from relevo.machines.said import Hold, Incident, Release
 from relevo.model import Configuration, VrrpInstance
 from relevo.model.problems import MAILS, Kind, Mishap
 from relevo.model.reason import in_words
-from relevo.node import ledger
+from relevo.node import alarms
 from relevo.node.director.effects import InstanceChanged
 from tests.unit.daemon.house import House, until
 from tests.unit.observe.test_verdict import node
@@ -47,7 +47,7 @@ class Watched(House):
 def run(tmp_path, monkeypatch):
     for name, seconds in {"SOON_S": 0.01, "PASSING_S": 0.05, "GATHER_S": 0.01, "SHARE": 1.0}.items():
         monkeypatch.setattr(conditions, name, seconds)
-    monkeypatch.setattr(ledger, "ALL_CLEAR_S", 0.01)
+    monkeypatch.setattr(alarms, "ALL_CLEAR_S", 0.01)
 
     async def watched(story):
         await story(Watched(tmp_path))

@@ -2,7 +2,8 @@
 
 from relevo.machines.said import Hold, Release
 from relevo.model.problems import Kind, Level
-from relevo.node.ledger import ALL_CLEAR_S, MAX_HELD, MAX_TEXT, OVERFLOW, SETTLE_S, SUCCESSOR_S, Alarms, Ledger
+from relevo.node.alarms import ALL_CLEAR_S, Alarms
+from relevo.node.ledger import MAX_HELD, MAX_TEXT, OVERFLOW, SETTLE_S, SUCCESSOR_S, Ledger
 from relevo.severity import Severity
 
 FULL, OVER = Hold(Kind.PIPE_FAILS, "/run/events", "full"), Release(Kind.PIPE_FAILS, "/run/events")
