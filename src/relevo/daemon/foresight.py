@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 from relevo.daemon.balancer.messages import AskOnce
 from relevo.daemon.balancer.part import BalancerPart
 from relevo.daemon.balancer.trial import TRIAL_S
-from relevo.daemon.files.contents import NamedFile
+from relevo.daemon.files.contents import ChangedFile
 from relevo.daemon.part import Daemon
 from relevo.host.files.tls_files import read_tls_files
 from relevo.machines.check import Result
@@ -25,7 +25,7 @@ from relevo.observe.consequences.checks import answered, changed_checks, to_ask
 
 
 async def foresee(
-    daemon: Daemon, former: Configuration, new: Configuration, files: Sequence[NamedFile], steps: Sequence[Step], *, ask: bool
+    daemon: Daemon, former: Configuration, new: Configuration, files: Sequence[ChangedFile], steps: Sequence[Step], *, ask: bool
 ) -> list[Consequence]:
     """Return what a reload means that changes ``files`` too, and takes ``steps``. Without ``ask`` no packet leaves for it."""
     changed = changed_checks(former, new, other_tls_files=any(named.purpose == "SSL" for named in files))
@@ -34,7 +34,7 @@ async def foresee(
     services = frozenset(service.name for service in snapshot.balancer.services)
     situation = Situation(former, new, daemon.plane.name, instances, services)
     foreseen = [*consequences.of_settings(situation), *answered(changed, answers)]
-    foreseen += [consequence for named in files for consequence in consequences.of_file(*named, situation)]
+    foreseen += [consequence for named in files for consequence in consequences.of_file(named.purpose, named.path, situation)]
     return consequences.together(foreseen, steps)
 
 

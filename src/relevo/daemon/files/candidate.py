@@ -56,9 +56,9 @@ def _fixed_setting(former: Configuration, new: Configuration) -> str:
 
 
 async def read_while_serving(file: str | Texts, options: Options) -> Reading:
-    """Have ``file`` read and compiled, while the event loop goes on."""
+    """Have ``file`` read and compiled, and this machine inspected for it, while the event loop goes on."""
     try:
-        pid, sock = begin(file, options.config_id, strict=options.strict)
+        pid, sock = begin(file, options.config_id, strict=options.strict, inspected=True)
     except OSError as error:
         return not_begun(error)
     sock.setblocking(False)

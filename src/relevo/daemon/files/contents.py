@@ -25,12 +25,27 @@ class NamedFile(NamedTuple):
     purpose: str
     path: str
 
+
+class ChangedFile(NamedTuple):
+    """A named file that is not as it was, and both states in words."""
+
+    purpose: str
+    path: str
+    former: str
+    new: str
+
     def as_difference(self) -> Difference:
-        """Return that it has changed, as a difference of the configuration."""
-        return Difference(tuple(self), "as it was read", "changed")
+        """Return that as a difference of the configuration."""
+        return Difference((self.purpose, self.path), self.former, self.new)
 
 
-Contents = Mapping[NamedFile, object]
+class _State(NamedTuple):
+    rights: str
+    digest: bytes | int
+
+
+Contents = Mapping[NamedFile, _State | None]
+"""``None`` is a file that cannot be read."""
 
 
 def contents_of(configuration: Configuration) -> Contents:
@@ -38,9 +53,18 @@ def contents_of(configuration: Configuration) -> Contents:
     return {named: _content(named.path) for named in _named(configuration) if named.path}
 
 
-def changed_files(former: Contents, new: Contents) -> list[NamedFile]:
+def changed_files(former: Contents, new: Contents) -> list[ChangedFile]:
     """Return the files that have changed. One that only one side names is a difference of the configurations already."""
-    return [named for named, content in new.items() if named in former and former[named] != content]
+    changed = (named for named in new if named in former and former[named] != new[named])
+    return [ChangedFile(*named, *_in_words(former[named], new[named])) for named in changed]
+
+
+def _in_words(former: _State | None, new: _State | None) -> tuple[str, str]:
+    if former is None or new is None:
+        return ("not readable", "readable") if former is None else ("readable", "not readable")
+    if former.digest == new.digest:
+        return former.rights, new.rights
+    return "its content", "another content" if former.rights == new.rights else f"another content, {new.rights}"
 
 
 def _named(configuration: Configuration) -> Iterator[NamedFile]:
@@ -58,13 +82,13 @@ def _named(configuration: Configuration) -> Iterator[NamedFile]:
         yield from (NamedFile(purpose, path) for path in paths)
 
 
-def _content(path: str) -> object:
+def _content(path: str) -> _State | None:
     try:
         status = os.stat(path)
-        rights = status.st_mode, status.st_uid, status.st_gid
+        rights = f"mode {stat.S_IMODE(status.st_mode):o}, owner {status.st_uid}:{status.st_gid}"
         if not stat.S_ISREG(status.st_mode) or status.st_size > MAX_READ or os.path.realpath(path).startswith(KERNELS):
-            return rights, status.st_mtime_ns
+            return _State(rights, status.st_mtime_ns)
         with open(path, "rb", opener=without_waiting) as file:
-            return rights, hashlib.file_digest(file, "blake2b").digest()
+            return _State(rights, hashlib.file_digest(file, "blake2b").digest())
     except (OSError, ValueError):
         return None

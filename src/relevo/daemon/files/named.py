@@ -10,12 +10,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from relevo.model import Check, Configuration, Script, TrackerKind, VrrpInstance, VrrpNotify
 from relevo.model.checks import MiscCheck
+
+if TYPE_CHECKING:
+    from relevo.config import Places
 
 Path = tuple[str, ...]
 
@@ -31,6 +34,16 @@ class NamedInterface(msgspec.Struct, frozen=True):
     without: str
     keyword: str
     path: Path
+
+
+def sync_path(configuration: Configuration, places: Places) -> Path:
+    """Return the path of what declares the sync daemon: today's keyword, or that of old releases."""
+    blocks = [("global_defs", ""), *(("vrrp_instance", instance.name) for instance in configuration.vrrp_instances)]
+    for block in blocks:
+        for keyword in ("lvs_sync_daemon", "lvs_sync_daemon_interface"):
+            if places.of(*block, keyword) != places.of(*block):  # else it is not in there, and the block answers
+                return (*block, keyword)
+    return ("global_defs", "lvs_sync_daemon")
 
 
 def interfaces(configuration: Configuration, sync_path: Path) -> Iterator[NamedInterface]:

@@ -25,11 +25,10 @@ OFFLINE: Final = "--offline skips this check"
 
 
 def look_at_files(configuration: Configuration) -> Iterator[Remark]:
-    """Yield what is wrong with them."""
+    """Yield what is wrong with them, but for lists of prefixes."""
     yield from _keys(configuration)
     yield from _of_alerts(configuration)
     yield from _of_sources(configuration)
-    yield from _lists(configuration)
     if configuration.web is not None:
         yield from _of_web(configuration.web)
 
@@ -132,7 +131,8 @@ def _of_sources(configuration: Configuration) -> Iterator[Remark]:
         yield from _opened(what, file, read, place)
 
 
-def _lists(configuration: Configuration) -> Iterator[Remark]:
+def look_at_lists(configuration: Configuration) -> Iterator[Remark]:
+    """Yield what is wrong with the lists of prefixes."""
     settings = configuration.global_defs
     for keyword, file in (("deny_file", settings.deny_file), ("allow_file", settings.allow_file)):
         path = ("global_defs", keyword)

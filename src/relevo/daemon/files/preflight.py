@@ -16,58 +16,79 @@ import pwd
 from ipaddress import ip_address
 from typing import Final
 
-from relevo.config import Compiled, Place, Places, Severity
+from relevo.config import Compiled, Places, Severity
 from relevo.config.files.own_addresses import own_addresses
+from relevo.config.files.remark import Remark
 from relevo.daemon.files import named
-from relevo.daemon.files.named_files import OFFLINE, look_at_files, out_of_reach
+from relevo.daemon.files.named_files import OFFLINE, look_at_files, look_at_lists, out_of_reach
 from relevo.errors import HostError, PlaneError
 from relevo.host.network.addresses import local_addresses, local_networks
 from relevo.host.network.interfaces import Interfaces
 from relevo.host.processes.scripts import needs_shell, prepare, problem_of
-from relevo.model import Forwarding, HttpCheck, Script
+from relevo.model import Configuration, Forwarding, HttpCheck, Script
 
 LOOKUP_S: Final = 3.0
 """Seconds that looking up a name may take."""
 
 
 class Preflight:
-    """Adds findings about this machine to those of the compiler, whose ``places`` have them point at the right words.
+    """Adds findings about this machine to those of the compiler, whose ``places`` have them point at the right words."""
+
+    def __init__(self, compiled: Compiled, places: Places, file: str) -> None:
+        self._compiled, self._places, self._file = compiled, places, file
+        self.plane = compiled.configuration.global_defs.plane  # after ``look``, the one that "auto" means here
+
+    def look(self) -> None:
+        """Add all of them."""
+        model = self._compiled.configuration
+        inspection = Inspection(model, named.sync_path(model, self._places))
+        inspection.look()
+        self.plane = inspection.plane
+        for remark in inspection.remarks:
+            remark.add_to(self._compiled.findings, self._places, self._file)
+
+
+class Inspection:
+    """Collects ``remarks`` about a model on this machine.
 
     Whoever checks a file waits for it. So each method imports what it alone needs, after it has seen that the file asks for it.
     """
 
-    def __init__(self, compiled: Compiled, places: Places, file: str) -> None:
-        self.model = compiled.configuration
-        self.findings = compiled.findings
-        self.places = places
-        self.top = Place(file, 1)
-        self.plane = self.model.global_defs.plane  # after ``look``, the one that "auto" means here
+    def __init__(self, model: Configuration, sync_path: named.Path) -> None:
+        self.model = model
+        self.remarks: list[Remark] = []
+        self.plane = model.global_defs.plane  # after a look, the one that "auto" means here
+        self._sync_path = sync_path
 
     def look(self) -> None:
-        """Add all of them."""
+        """Look at everything."""
+        self.look_for_daemon()
+        self._look_at_expressions()
+        self._look_for_mail_server()
+        self.remarks += look_at_lists(self.model)
+
+    def look_for_daemon(self) -> None:
+        """Look at what a daemon may: its root parses neither expressions nor lists, and a reload waits for no name server."""
         self._look_for_interfaces()
         self._look_for_scripts()
-        self._look_at_expressions()
         self._look_at_certificates()
-        self._look_for_mail_server()
         self._look_for_own_addresses()
-        for remark in look_at_files(self.model):
-            remark.add_to(self.findings, self.places, self.top.file)
+        self.remarks += look_at_files(self.model)
         if self._asks_of_a_plane():
             self._look_at_plane()
 
     def _add(self, severity: Severity, message: str, hint: str, *path: str) -> None:
-        """Add a finding at the place of ``path``, whose last part is a keyword."""
+        """Add a remark at the place of ``path``, whose last part is a keyword."""
         self._add_at(path, severity, message, hint, path[-1])
 
     def _add_at(self, path: named.Path, severity: Severity, message: str, hint: str, keyword: str) -> None:
-        self.findings.add(severity, self.places.of(*path) or self.top, message, hint, keyword)
+        self.remarks.append(Remark(severity, message, hint, path, keyword))
 
     # -- interfaces and scripts --------------------------------------------------------------------------------
 
     def _look_for_interfaces(self) -> None:
         interfaces = Interfaces()
-        for interface in named.interfaces(self.model, self._sync_path()):
+        for interface in named.interfaces(self.model, self._sync_path):
             if "$" in interface.name:  # a name without definition stays as it is written
                 message = f"{interface.owner}: '{interface.name}' contains a name that is not defined"
                 hint = "define it above, or write the interface's name"
@@ -135,7 +156,7 @@ class Preflight:
         tls = self.model.tls
         for file in filter(None, (tls.authorities, tls.certificate, tls.key)):
             if unknown := out_of_reach(file, ("SSL",)):
-                unknown.add_to(self.findings, self.places, self.top.file)
+                self.remarks.append(unknown)
                 return
         for problem in TlsContexts(read_tls_files(self.model)).problems:
             self._add(Severity.WARNING, f"SSL: {problem}", f"files in PEM are expected; {OFFLINE}", "SSL")
@@ -243,16 +264,7 @@ class Preflight:
         if daemon is not None and not daemon.key_file:
             message = f"connections are synchronised without a key: every host on {daemon.interface} can send forged ones"
             hint = "lvs_sync_key file:PATH, where all directors are Relevo's; forged connections yield to those of this node"
-            self._add(Severity.NOTE, message, hint, *self._sync_path())
-
-    def _sync_path(self) -> named.Path:
-        """Return the path of what declares the sync daemon: today's keyword, or that of old releases."""
-        blocks = [("global_defs", ""), *(("vrrp_instance", instance.name) for instance in self.model.vrrp_instances)]
-        for block in blocks:
-            for keyword in ("lvs_sync_daemon", "lvs_sync_daemon_interface"):
-                if self.places.of(*block, keyword) != self.places.of(*block):  # else it is not in there, and the block answers
-                    return (*block, keyword)
-        return ("global_defs", "lvs_sync_daemon")
+            self._add(Severity.NOTE, message, hint, *self._sync_path)
 
 
 def _missing_identity(user: str, group: str) -> str:

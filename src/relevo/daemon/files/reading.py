@@ -11,7 +11,8 @@ A configuration is input, of whoever may write the file or one that it includes.
     the same bytes, to the daemon
 
 Both end with the reading, and take their memory along: the daemon never imports the compiler. A file that hangs, or that takes
-the compiler's memory or time, costs a reload, not the daemon.
+the compiler's memory or time, costs a reload, not the daemon. For a plan or a reload a third one looks at this
+machine (``inspector``).
 """
 
 from __future__ import annotations
@@ -29,6 +30,7 @@ import msgspec
 
 from relevo.daemon import confinement
 from relevo.errors import ConfigurationError, RelevoError
+from relevo.host import libc
 from relevo.host.processes.fork import end, fork_connected, how_it_ended
 from relevo.model import Configuration
 from relevo.octets import bytes_of, text_of
@@ -39,10 +41,13 @@ if TYPE_CHECKING:
 
 READ_S: Final = 120.0
 """Seconds that a reading may take: ten times those of 100 000 real servers on a slow machine."""
+INSPECT_S: Final = 5.0
+"""Seconds for which a reload waits for the inspector."""
 MAX_MEMORY: Final = 4 << 30
 """Bytes of address space of the compiler: a file of the largest size takes less."""
 _CHUNK: Final = 1 << 20
 _QUESTION: Final = b"?"
+_INSPECT: Final = b"!"
 _RESULT: Final = b"="
 """The first byte of what the compiler says."""
 COMPILER: Final = confinement.Role(
@@ -91,6 +96,7 @@ class Reading(msgspec.Struct, frozen=True):
     ``findings`` are a line each for the log, ``rendered`` the same with an excerpt of the text. ``blocking`` says why the file
     must not be used, and ``status`` is keepalived's exit status for it. ``torn`` says why it looks as if somebody were still
     writing it. ``error`` says why there is no configuration at all. ``left_out`` names the errors that have cost a part of it.
+    Findings about this machine are in ``findings`` alone: they forbid nothing, not even with ``--strict``.
     """
 
     configuration: Configuration = Configuration()
@@ -186,21 +192,22 @@ def result_of(data: bytearray) -> Reading:
 # -- the reader ------------------------------------------------------------------------------------------------------
 
 
-def begin(file: str | Texts, config_id: str | None, *, strict: bool) -> tuple[int, socket.socket]:
+def begin(file: str | Texts, config_id: str | None, *, strict: bool, inspected: bool = False) -> tuple[int, socket.socket]:
     """Start a reader; return its process and the socket from which a ``Reading`` comes, to the end of the stream.
 
     With ``Texts`` in place of a file's name it opens no file. ``OSError`` if there can be no process.
     """
-    return fork_connected(lambda sock: _read(sock, file, config_id, strict), "relevo-reader")
+    return fork_connected(lambda sock: _read(sock, file, config_id, strict, inspected), "relevo-reader")
 
 
-def _read(owner: socket.socket, source: str | Texts, config_id: str | None, strict: bool) -> None:
+def _read(owner: socket.socket, source: str | Texts, config_id: str | None, strict: bool, inspected: bool) -> None:
     """Serve the compiler with files, and pass its result on."""
     from relevo.host.files.configuration_file import read_configuration
 
     file = source if isinstance(source, str) else _path(source.files[0].path)
     # Before the file is read: the compiler needs a moment to load the language.
-    pid, ours = fork_connected(lambda sock: _compile(sock, file, config_id, strict), "relevo-compiler")
+    pid, ours = fork_connected(lambda sock: _compile(sock, file, config_id, strict, inspected), "relevo-compiler")
+    inspector = fork_connected(_inspect, "relevo-inspect")[1] if inspected else None  # it loads its code meanwhile
     try:
         main = _Main(read_configuration(file) if isinstance(source, str) else source.files[0].text)
     except ConfigurationError as error:
@@ -219,6 +226,9 @@ def _read(owner: socket.socket, source: str | Texts, config_id: str | None, stri
             if body[:1] == _RESULT:
                 body = body[1:]
                 break
+            if body[:1] == _INSPECT and inspector is not None:
+                ours.sendall(frame(_INSPECT + _answer_of(inspector, body[1:])))
+                continue
             include = decode(body[1:])
             ours.sendall(frame(_encode(_from_disk(include) if isinstance(source, str) else _from_texts(include, source))))
     except ConfigurationError as error:
@@ -227,6 +237,23 @@ def _read(owner: socket.socket, source: str | Texts, config_id: str | None, stri
         body = _encode(Reading(error=f"the process that compiles the file does not keep to the protocol: {error}"))
     with contextlib.suppress(BrokenPipeError):  # whoever asked has been killed
         owner.sendall(body)
+
+
+def _inspect(reader: socket.socket) -> None:
+    libc.die_with_parent()  # nobody else ends one that hangs
+    from relevo.daemon.files import inspector
+
+    inspector.serve(reader, lambda sock: _next_frame(sock, Deframer()) or b"")
+
+
+def _answer_of(inspector: socket.socket, question: bytes) -> bytes:
+    """Return what the inspector says; nothing if it fails, or is late."""
+    try:
+        inspector.settimeout(INSPECT_S)
+        inspector.sendall(frame(question))
+        return bytes(to_end(inspector, INSPECT_S))
+    except OSError:
+        return b""
 
 
 def _from_disk(include: _Include) -> list[_Included]:
@@ -264,9 +291,10 @@ def _next_frame(sock: socket.socket, frames: Deframer) -> bytes | None:
 # -- the compiler ----------------------------------------------------------------------------------------------------
 
 
-def _compile(reader: socket.socket, file: str, config_id: str | None, strict: bool) -> None:
-    from relevo.config import Included, compile_text
+def _compile(reader: socket.socket, file: str, config_id: str | None, strict: bool, inspected: bool) -> None:
+    from relevo.config import Included, Places, compile_text
     from relevo.daemon.files.configuration import blocking_problem
+    from relevo.daemon.files.inspector import add_findings
     from relevo.host.files.includes import surroundings
 
     around = surroundings(file, config_id)  # before it is confined: the names of routing tables are in files
@@ -295,8 +323,12 @@ def _compile(reader: socket.socket, file: str, config_id: str | None, strict: bo
         reading = Reading(error=main.error, hint=main.hint)
     else:
         try:
-            compiled = compile_text(main.text, file, read, surroundings=around)
+            places = Places(wanted=inspected)
+            compiled = compile_text(main.text, file, read, places=places, surroundings=around)
             reading = _describe(compiled, blocking_problem(compiled, strict=strict), refused)
+            if inspected and not reading.blocking:
+                add_findings(compiled, places, file, lambda question: ask(_INSPECT + question)[1:])
+                reading = msgspec.structs.replace(reading, findings=(*refused, *_lines(compiled)))
             reading.texts.files.append(Text(text_of(os.fsencode(file)), main.text))
             for asked, parts in included.items():
                 reading.texts.files.extend(
@@ -319,13 +351,19 @@ def _describe(compiled: Compiled, blocking: str, refused: list[str]) -> Reading:
     more = f", and {len(errors) - 1} more" if len(errors) > 1 else ""
     return Reading(
         compiled.configuration,
-        (*refused, *(_encodable(f"{finding.place}: {finding.severity.value}: {finding.message}") for finding in findings)),
+        (*refused, *_lines(compiled)),
         (*refused, *(_encodable(render(finding, compiled.sources)) for finding in findings)),
         _encodable(blocking),
         exit_status(compiled.findings),
         _encodable(compiled.findings.torn),
         _encodable(f"{errors[0]}{more}" if errors else ""),
     )
+
+
+def _lines(compiled: Compiled) -> list[str]:
+    return [
+        _encodable(f"{finding.place}: {finding.severity.value}: {finding.message}") for finding in compiled.findings.in_order()
+    ]
 
 
 def _encodable(text: str) -> str:
