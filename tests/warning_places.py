@@ -51,9 +51,11 @@ def places(name: str, text: str) -> Iterator[Place]:
     """Yield the places of a module."""
     tree = ast.parse(text)
     # Findings of a configuration have a ``Severity`` of their own, and are no lines of the log.
-    logs = any(isinstance(node, ast.ImportFrom) and node.module == "relevo.severity" for node in ast.walk(tree))
+    logs = "from relevo.severity import" in text
     told: set[ast.AST] = set()
     for node in ast.walk(tree):  # a call comes before its arguments
+        if not isinstance(node, ast.Call | ast.Attribute):
+            continue
         called = ast.unparse(node.func) if isinstance(node, ast.Call) else ""
         if called in WAYS:
             told.update(ast.walk(node))
@@ -69,7 +71,7 @@ def _kinds(call: ast.AST) -> list[Kind | Mishap]:
 
 def _warns(node: ast.AST, called: str, *, logs: bool, speaks: bool) -> bool:
     if isinstance(node, ast.Attribute):
-        return logs and ast.unparse(node) in ("Severity.WARNING", "Severity.ERROR")
+        return logs and node.attr in ("WARNING", "ERROR") and ast.unparse(node.value) == "Severity"
     if not isinstance(node, ast.Call):
         return False
     if called == "Log" or called.endswith("log"):
