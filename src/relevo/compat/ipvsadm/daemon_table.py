@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import errno
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Final, NamedTuple, TypeVar
@@ -47,7 +47,7 @@ IPVS_VERSION: Final = 0x010201
 """1.2.1, the version of every kernel since 2005."""
 MEASURE_S: Final = 1.0
 """How long traffic is counted for rates, which a plane does not have."""
-BATCH: Final = 200
+BATCH: Final = 100
 """Operations in a request, whose size is limited."""
 _ROLES: Final = {SyncRole.MASTER: DaemonState.MASTER, SyncRole.BACKUP: DaemonState.BACKUP}
 _NUMBERS: Final[Mapping[str, int]] = {
@@ -62,6 +62,14 @@ _NUMBERS: Final[Mapping[str, int]] = {
 """The kernel's error numbers for what a plane refuses; EINVAL for every other kind."""
 
 A = TypeVar("A")
+
+
+class Change(NamedTuple):
+    """A service, or a ``destination`` of it, is added, edited or deleted."""
+
+    command: Command
+    service: Service
+    destination: Destination | None = None
 
 
 class _Reading(NamedTuple):
@@ -104,12 +112,6 @@ class DaemonTable:
             self._ask(schema.Table())
         assert self._present is not None
         return self._present
-
-    def _change(self, operation: Operation) -> None:
-        answer = self._ask(schema.Table(operations=[operation], show=False))
-        (reason,), (kind,) = answer.refused, answer.kinds or [""]  # a daemon of a former release sends no kinds
-        if reason:
-            raise OSError(_NUMBERS.get(kind, errno.EINVAL), reason)
 
     # -- reading -----------------------------------------------------------------------------------------------
 
@@ -192,24 +194,34 @@ class DaemonTable:
 
     # -- changing ----------------------------------------------------------------------------------------------
 
-    def change_service(self, command: Command, service: Service) -> None:
-        """Add, edit or delete a service. Reconciling with the configuration leaves services added so alone."""
+    def change(self, changes: Sequence[Change]) -> list[int]:
+        """Make at most ``BATCH`` changes by one request. Reconciling with the configuration leaves services added so alone."""
+        numbers = [0] * len(changes)
+        operations: dict[int, Operation] = {}
+        for place, change in enumerate(changes):
+            try:
+                operations[place] = self._operation(change)
+            except OSError as error:
+                numbers[place] = error.errno or errno.EINVAL
+        if operations:
+            answer = self._ask(schema.Table(operations=list(operations.values()), show=False))
+            kinds = answer.kinds or [""] * len(operations)  # a daemon of a former release sends none
+            for place, reason, kind in zip(operations, answer.refused, kinds, strict=True):
+                numbers[place] = _NUMBERS.get(kind, errno.EINVAL) if reason else 0
+        return numbers
+
+    def _operation(self, change: Change) -> Operation:
+        command, service, destination = change
         key = self._key(service.identity)
+        if destination is not None:
+            if command == Command.DEL_DEST:
+                return DeleteServer(key, Endpoint(destination.address, destination.port))
+            return (AddServer if command == Command.NEW_DEST else EditServer)(key, convert.server_of(destination))
         if command == Command.DEL_SERVICE:
-            self._change(DeleteService(key))
-            return
+            return DeleteService(key)
         if service.engine:
             raise OSError(errno.ENOENT, "the planes of a daemon have no persistence engines")
-        entry = convert.entry_of(service, key)
-        self._change(AddService(entry) if command == Command.NEW_SERVICE else EditService(entry))
-
-    def change_destination(self, command: Command, identity: Identity, destination: Destination) -> None:
-        key = self._key(identity)
-        if command == Command.DEL_DEST:
-            self._change(DeleteServer(key, Endpoint(destination.address, destination.port)))
-            return
-        entry = convert.server_of(destination)
-        self._change(AddServer(key, entry) if command == Command.NEW_DEST else EditServer(key, entry))
+        return (AddService if command == Command.NEW_SERVICE else EditService)(convert.entry_of(service, key))
 
     @staticmethod
     def _key(identity: Identity) -> ServiceKey:

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import errno
 import os
+import select
 import socket
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import cache
 from io import StringIO, TextIOWrapper
 from pathlib import Path
@@ -15,7 +16,7 @@ from typing import TextIO
 import msgspec
 
 from relevo.compat.ipvsadm import grammar, listing
-from relevo.compat.ipvsadm.daemon_table import DaemonTable
+from relevo.compat.ipvsadm.daemon_table import BATCH, Change, DaemonTable
 from relevo.compat.ipvsadm.grammar import Names, Request
 from relevo.compat.ipvsadm.options import FAILED, REFUSED, USAGE, Usage
 from relevo.compat.ipvsadm.tables import Table, table_in_charge
@@ -87,7 +88,7 @@ class Program:
         try:
             if [*words[:1]] not in _WITHOUT_TABLE:
                 self._open()  # as the original, before parsing the command line
-            return self._parse_and_execute(words)
+            return self._try(_parse(words))
         except Usage as refused:
             self._report(str(refused))
             return refused.status
@@ -99,8 +100,7 @@ class Program:
             self._report("Are you sure that IP Virtual Server is built in the kernel or as module?")
             return USAGE
 
-    def _parse_and_execute(self, words: Sequence[str]) -> int:
-        request = grammar.parse(words, Names(find_host, find_port))
+    def _try(self, request: Request) -> int:
         try:
             return self._execute(request)
         except OSError as error:
@@ -130,27 +130,59 @@ class Program:
                 assert request.daemon is not None
                 (table.start_daemon if request.command == "start-daemon" else table.stop_daemon)(request.daemon)
             case _:
-                self._change(table, request)
+                return self._change([request])
         return 0
 
-    def _change(self, table: Table, request: Request) -> None:
-        command = _COMMANDS[request.command]
-        assert request.identity is not None
-        if request.destination is not None:
-            table.change_destination(command, request.identity, request.destination)
-        else:
-            table.change_service(command, request.service or Service(identity=request.identity))
+    def _change(self, requests: Sequence[Request]) -> int:
+        """Make changes of services and servers, and report those that are refused; return the status of the last."""
+        changes = []
+        for request in requests:
+            assert request.identity is not None
+            service = request.service or Service(identity=request.identity)
+            changes.append(Change(_COMMANDS[request.command], service, request.destination))
+        try:
+            numbers = self._open().change(changes)
+        except OSError as error:
+            numbers = [error.errno or errno.EINVAL] * len(changes)
+        for request, number in zip(requests, numbers, strict=True):
+            if number:
+                self._report(message(request.command, number))
+        return REFUSED if numbers[-1] else 0
 
     def _restore(self) -> int:
         """Run every line of the input. A line that the kernel refuses is reported and skipped; a wrong line stops the run."""
         status = 0
-        for line in text_lines(self._in.buffer) if isinstance(self._in, TextIOWrapper) else self._in:
-            words = line.split()
-            if words and words[0] == "ipvsadm":
-                words = words[1:]
-            if words:
-                status = self._parse_and_execute(words)
+        for requests in self._batches():
+            status = self._change(requests) if requests[0].command in _COMMANDS else self._try(requests[0])
         return status
+
+    def _batches(self) -> Iterator[list[Request]]:
+        """Yield the commands of the input. Changes that follow each other come together: a daemon answers 50 times a second."""
+        changes: list[Request] = []
+        try:
+            for line in text_lines(self._in.buffer) if isinstance(self._in, TextIOWrapper) else self._in:
+                words = line.split()
+                words = words[1:] if words[:1] == ["ipvsadm"] else words
+                request = _parse(words) if words else None
+                is_other = request is not None and request.command not in _COMMANDS
+                if request is not None and not is_other:
+                    changes.append(request)
+                if changes and (is_other or len(changes) == BATCH or self._input_pauses()):
+                    yield changes
+                    changes = []
+                if request is not None and is_other:
+                    yield [request]
+        except Usage:
+            yield from filter(None, [changes])  # the lines before a wrong one count
+            raise
+        yield from filter(None, [changes])
+
+    def _input_pauses(self) -> bool:
+        """Whether the next line may be long in coming: a program may keep the pipe open, and expects its lines to count."""
+        try:
+            return not select.select([self._in], (), (), 0)[0]
+        except (OSError, ValueError):  # it is in memory
+            return False
 
     def _list(self, table: Table, request: Request) -> None:
         naming = _naming(request)
@@ -175,6 +207,10 @@ class Program:
     def _report(self, text: str) -> None:
         self._out.flush()  # what was printed before comes first, also where both go into one file
         self._err.write(f"{text}\n")
+
+
+def _parse(words: Sequence[str]) -> Request:
+    return grammar.parse(words, Names(find_host, find_port))
 
 
 def message(command: str, number: int) -> str:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import errno
 import socket
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Protocol
 
@@ -16,7 +16,7 @@ import msgspec
 from relevo.api import schema
 from relevo.api.client import ask
 from relevo.api.schema import ANSWER_S
-from relevo.compat.ipvsadm.daemon_table import DaemonTable
+from relevo.compat.ipvsadm.daemon_table import Change, DaemonTable
 from relevo.errors import ControlError, HostError, PlaneError
 from relevo.host.files.folders import SOCKET_NAME, directory_of_daemon
 from relevo.planes.catalogue import is_kernel_table
@@ -45,12 +45,8 @@ class Table(Protocol):
         """Return a service's servers, newest first."""
         ...
 
-    def change_service(self, command: Command, service: Service) -> None:
-        """Add (NEW_SERVICE), edit (SET_SERVICE) or delete (DEL_SERVICE) a service."""
-        ...
-
-    def change_destination(self, command: Command, identity: Identity, destination: Destination) -> None:
-        """Add (NEW_DEST), edit (SET_DEST) or delete (DEL_DEST) a server."""
+    def change(self, changes: Sequence[Change]) -> list[int]:
+        """Make changes in this order; return the error number of each, 0 if it is made."""
         ...
 
     def connections(self) -> Iterable[ConnectionLine]:
@@ -101,16 +97,21 @@ class KernelTable:
         self.set_timeouts, self.start_daemon = kernel.set_timeouts, kernel.start_daemon
         self.zero, self.flush = kernel.zero, kernel.flush
 
-    def change_service(self, command: Command, service: Service) -> None:
-        names_only = command == Command.DEL_SERVICE
-        self._kernel.command(command, wire.encode_service_key(service.identity) if names_only else wire.encode_service(service))
+    def change(self, changes: Sequence[Change]) -> list[int]:
+        return [self._change(*change) for change in changes]
 
-    def change_destination(self, command: Command, identity: Identity, destination: Destination) -> None:
-        if command == Command.DEL_DEST:
-            body = wire.encode_destination_key(identity, destination.address, destination.port)
+    def _change(self, command: Command, service: Service, destination: Destination | None) -> int:
+        if destination is None:
+            body = wire.encode_service_key(service.identity) if command == Command.DEL_SERVICE else wire.encode_service(service)
+        elif command == Command.DEL_DEST:
+            body = wire.encode_destination_key(service.identity, destination.address, destination.port)
         else:
-            body = wire.encode_destination(identity, destination)
-        self._kernel.command(command, body)
+            body = wire.encode_destination(service.identity, destination)
+        try:
+            self._kernel.command(command, body)
+        except OSError as error:
+            return error.errno or errno.EINVAL
+        return 0
 
     def connections(self) -> Iterable[ConnectionLine]:
         """Read ``/proc/net/ip_vs_conn``."""

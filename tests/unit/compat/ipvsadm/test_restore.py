@@ -4,13 +4,18 @@ from __future__ import annotations
 
 import codecs
 import io
+import os
+import threading
+from collections.abc import Sequence
 from typing import Any, cast
 
 import pytest
 
+from relevo.compat.ipvsadm.daemon_table import BATCH, Change
 from relevo.compat.ipvsadm.options import REFUSED
 from relevo.compat.ipvsadm.program import Program
-from relevo.wire.ipvs_netlink import Command, Destination, Identity, Service
+from relevo.wire.ipvs_netlink import Command
+from tests.unit.running import until
 
 SAVED = "-A -t 192.0.2.1:80 -s rr\n-a -t 192.0.2.1:80 -r 10.0.0.1:80 -m -w 1\n"
 WAYS = {
@@ -28,12 +33,17 @@ class Recorded:
 
     def __init__(self) -> None:
         self.told: list[tuple[Command, str]] = []
+        self.batches: list[int] = []
 
-    def change_service(self, command: Command, service: Service) -> None:
-        self.told.append((command, f"{service.identity.address}:{service.identity.port} {service.scheduler}"))
+    def change(self, changes: Sequence[Change]) -> list[int]:
+        self.batches.append(len(changes))
+        for command, service, server in changes:
+            of_service = f"{service.identity.address}:{service.identity.port} {service.scheduler}"
+            self.told.append((command, f"{server.address}:{server.port}" if server else of_service))
+        return [0] * len(changes)
 
-    def change_destination(self, command: Command, _identity: Identity, destination: Destination) -> None:
-        self.told.append((command, f"{destination.address}:{destination.port}"))
+    def flush(self) -> None:
+        self.batches.append(0)
 
 
 def restore(data: bytes) -> tuple[int, Recorded, str]:
@@ -53,3 +63,22 @@ def test_what_is_no_text_is_refused_with_its_cause() -> None:
     status, table, errors = restore(codecs.BOM_UTF16_LE + b"-")
     assert (status, table.told) == (REFUSED, [])
     assert errors == "the saved table cannot be read: it begins as UTF-16, and byte 3 is none: save it as UTF-8\n"
+
+
+def test_changes_go_together_up_to_another_command_or_a_wrong_line() -> None:
+    status, table, errors = restore(f"{SAVED * (BATCH // 2 + 1)}-C\n\n{SAVED}--nonsense\n{SAVED}".encode())
+    assert table.batches == [BATCH, 2, 0, 2]
+    assert status
+    assert "ipvsadm -h" in errors
+
+
+def test_lines_count_while_their_writer_keeps_the_pipe_open() -> None:
+    table, (ours, theirs) = Recorded(), os.pipe()
+    with open(ours) as inside:
+        program = Program(lambda: cast(Any, table), inside, io.StringIO(), io.StringIO())
+        restoring = threading.Thread(target=program.run, args=(["-R"],))
+        restoring.start()
+        with open(theirs, "wb", 0) as writer:
+            writer.write(SAVED.encode())
+            until(lambda: len(table.told) == 2, "both lines")
+        restoring.join()
