@@ -9,15 +9,17 @@ import socket
 import struct
 import time
 from pathlib import Path
-from typing import TypeVar
+from typing import Final, TypeVar
 
 import msgspec
 
 from relevo.api.schema import ANSWERS, RequestRefusal, _Request, changes, limit_s
 from relevo.errors import ControlError, NoAnswer
-from relevo.host.files.folders import SOCKET_NAME, directory_of_daemon
+from relevo.host.files.folders import SOCKET_NAME, directory_of_daemon, is_taken
 
 A = TypeVar("A")
+AGAIN_S: Final = 0.05
+"""Seconds between two tries to reach a daemon that is starting."""
 
 
 def ask_daemon(run_dir: str | None, request: _Request[A]) -> A:
@@ -47,9 +49,9 @@ def ask_raw(path: Path, request: _Request[A], timeout_s: float | None = None) ->
         request = msgspec.structs.replace(request, by=caller().encode(errors="replace").decode())  # a name may be no UTF-8
     limit = max(0.001, limit_s(request) if timeout_s is None else timeout_s)  # 0 would mean to wait for ever
     with socket.socket(socket.AF_UNIX) as sock:
-        ends = time.monotonic() + limit  # of the whole: a daemon that sends a byte now and then does not keep anybody
         try:
-            _connect(sock, path, limit)
+            # The limit is that of the whole: a daemon that sends a byte now and then does not keep anybody.
+            ends = _connect_when_open(sock, path, limit) + limit
             sock.settimeout(max(0.001, ends - time.monotonic()))  # 0 would mean not to wait at all
             sock.sendall(msgspec.json.encode(request) + b"\n")
             received = bytearray()
@@ -65,6 +67,26 @@ def ask_raw(path: Path, request: _Request[A], timeout_s: float | None = None) ->
             what = error.strerror or "no answer in time"  # a TimeoutError of Python's has no number
             raise NoAnswer(f"no answer from the daemon at {path}: {what}") from error
     return bytes(received)
+
+
+def _connect_when_open(sock: socket.socket, path: Path, limit_s: float) -> float:
+    """Connect, also to a daemon that has its folder and no socket yet; return when the try began that has succeeded."""
+    gives_up: float | None = None
+    while True:
+        now = time.monotonic()
+        try:
+            _connect(sock, path, limit_s)
+        except (FileNotFoundError, ConnectionRefusedError):
+            # Not asked in between: for a moment nobody has the folder, when the process that reads the file hands over.
+            if gives_up is None or now >= gives_up:
+                if not is_taken(path.parent):
+                    raise
+                if gives_up is not None:
+                    raise NoAnswer(f"the daemon at {path.parent} is starting, or ending", hint="ask again") from None
+                gives_up = now + limit_s / 2
+            time.sleep(AGAIN_S)
+        else:
+            return now
 
 
 def _connect(sock: socket.socket, path: Path, limit_s: float) -> None:

@@ -9,7 +9,12 @@ from __future__ import annotations
 import gc
 import os
 import sys
-from typing import NoReturn
+
+from relevo import import_msgspec
+
+TYPE_CHECKING = False  # typing is slow to import, and until ``main`` runs a signal ends a daemon that starts
+if TYPE_CHECKING:
+    from typing import NoReturn
 
 
 def main() -> None:
@@ -18,10 +23,15 @@ def main() -> None:
     ``relevo run`` parts here, so that the daemon has nothing of the command line in memory.
     """
     if sys.argv[1:2] == ["run"]:
+        from relevo.host.processes import early_signals
+
+        early_signals.remember()
+        import_msgspec()
         from relevo.daemon.launch import split
 
         split("relevo")  # before any other import: the process that becomes the daemon keeps what it has loaded here
     gc.disable()  # a command ends before it has garbage worth looking for; the lab, which lasts, enables it
+    import_msgspec()
     from relevo.cli import quick
     from relevo.cli.output import echo, use_any_encoding
     from relevo.errors import RelevoError

@@ -12,7 +12,7 @@ from relevo.api.client import ask
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo
 from relevo.errors import ControlError
-from relevo.host.files.folders import directory_of_daemon
+from relevo.host.files.folders import directory_of_daemon, is_taken
 from relevo.host.processes.ending import RunningDaemon
 from relevo.model.process import PlaneAtStop
 
@@ -38,6 +38,9 @@ def stop(keep_plane: bool, for_restart: bool, timeout: int, run_dir: str | None)
     at_stop = PlaneAtStop.KEEP if keep_plane else PlaneAtStop.KEEP_CONNECTIONS if for_restart else PlaneAtStop.REMOVE
     folder = directory_of_daemon(run_dir)
     daemon = RunningDaemon.at(folder)
+    if daemon is None and is_taken(folder):
+        ask(folder, schema.Plane())  # any question waits for one that is starting
+        daemon = RunningDaemon.at(folder)
     if daemon is None and at_stop is PlaneAtStop.REMOVE and _remove_kept_connections(folder):
         echo("no daemon is running; removed the connections that the last one had kept", err=True)
         return

@@ -55,6 +55,8 @@ class Options(msgspec.Struct, frozen=True):
     """Comes before that of the file."""
     facility: str = ""
     """Of syslog; empty for daemon."""
+    log_file: str = ""
+    """Gets the log besides."""
     apart: str = ""
     """A name for folders of its own, which the daemon takes where another one has ``runtime`` or ``state``."""
     in_place_of_keepalived: bool = False
@@ -72,9 +74,9 @@ def with_own_folders(options: Options) -> Options:
         state = private_directory(state / options.apart)
         take(state)
     mark = state_mark.mark_of(state)
-    notes: tuple[str, ...] = ()
+    notes = options.notes
     if mark is not None and mark.format > state_mark.FORMAT:
-        notes = (f"{state} is left as it is: a later release has written it. What this one keeps is gone after a restart",)
+        notes += (f"{state} is left as it is: a later release has written it. What this one keeps is gone after a restart",)
         state = private_directory(runtime / "state")
     else:
         with contextlib.suppress(OSError):  # every snapshot says so, as long as the folder takes nothing

@@ -28,7 +28,7 @@ from relevo.daemon.control.record import Record
 from relevo.daemon.messages import StepsTaken
 from relevo.daemon.options import Options, part_of
 from relevo.machines.events import Log
-from relevo.machines.said import Hold, Incident, Said, own_fault
+from relevo.machines.said import Hold, Incident, Said, hold_if, own_fault
 from relevo.model import Configuration
 from relevo.model.problems import Kind
 from relevo.model.process import PlaneAtStop
@@ -136,14 +136,17 @@ class Daemon:
         self.starting, self.stopping = True, False
         self.at_stop = options.at_stop
         self.parts: dict[Entry, Part] = {}
-        self._journal = Journal(console=options.console, facility=options.facility)
+        self._journal = Journal(console=options.console, facility=options.facility, file=options.log_file)
         self._log_timer: asyncio.TimerHandle | None = None
         self._tasks: set[asyncio.Task[Any]] = set()
 
     def log(self, text: str, severity: int = Severity.INFO, process: str = "") -> None:
         """Write a line to the log. It waits when nobody takes it. Warnings come by way of ``say``."""
+        former = self._journal.file_error
         if not self._journal.write(text, severity, process) and self._log_timer is None:
             self._log_later()
+        if self._journal.file_error != former:
+            self.say(hold_if(Kind.NOT_IN_FORCE, f"log file {self.options.log_file}", self._journal.file_error))
 
     def say(self, said: Said, holder: str = "", process: str = "") -> None:
         """Take what a part or its worker says (``machines.said``): log it, and keep the conditions of ``holder``."""

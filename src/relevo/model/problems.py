@@ -33,6 +33,7 @@ class Kind(enum.StrEnum):
         return member
 
     # -- the daemon and its files
+    STARTING = "starting", "is starting: whether it is well is not known yet"
     NOTHING_CONFIGURED = "nothing_configured", "has no virtual router, server or route: this node does nothing"
     RELOAD_REFUSED = "reload_refused", "was refused at the last reload: the former one counts"
     FORMER_IN_USE = "former_in_use", "is not in use, and the next reload or restart reads it", "mend the file, and reload"
@@ -41,6 +42,7 @@ class Kind(enum.StrEnum):
     PROCESS_SILENT = "process_silent", "does not answer", "the log says why; one that hangs is replaced when it is killed"
     PROCESS_LIMITED = "process_limited", "does not run as it should", "give the daemon what it lacks, and restart it"
     STATE_NOT_KEPT = "state_not_kept", "cannot be written: a restart would lose orders and alerts", "make room, or mend its mode"
+    STATE_NOT_READ = "state_not_read", "has what the daemon may not read", "give it to the daemon's user, and restart"
     ORDERS_LOST = (
         "orders_lost",
         "has orders that cannot be read: their servers may be in service",
@@ -87,6 +89,7 @@ class Kind(enum.StrEnum):
 
 TOLD_AS_CHANGES: Final = frozenset(
     (
+        Kind.STARTING,
         Kind.INSTANCE_FAULT,
         Kind.SERVICE_DOWN,
         Kind.SERVICE_ON_SORRY_SERVER,

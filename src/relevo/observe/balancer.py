@@ -138,5 +138,6 @@ class ServiceView(msgspec.Struct, frozen=True):
             last_result=str(result),
             why=result if isinstance(result, Reason) else UNSET,
             last_at=None if machine.last_at is None else machine.last_at + self.offset,
+            awaited=runner.is_awaited,
             certificate=None if last is None else last.certificate,
         )

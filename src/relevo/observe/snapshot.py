@@ -213,6 +213,8 @@ class CheckSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """What its last result says: why it failed, or ``ok``; empty before the first."""
     last_at: float | None = None
     """When it had its last result; ``None`` before the first."""
+    awaited: bool = False
+    """Whether its first result is to come. One that is suspended, or that reads a file or a session, has none to come."""
     certificate: Certificate | None = None
     """What the server showed at the last check over TLS; of several pages the one that ends first."""
     why: Reason | UnsetType = UNSET

@@ -54,7 +54,7 @@ def verdict(snapshot: Snapshot) -> Verdict:
 
 def shown(snapshot: Snapshot) -> Iterator[Condition]:
     """Yield the conditions that the state of a node shows, each subject by itself."""
-    for area in (_node, _cluster, _instances, _services, _denied, _attacked, _certificates):
+    for area in (_node, _starting, _cluster, _instances, _services, _denied, _attacked, _certificates):
         yield from area(snapshot)
 
 
@@ -98,6 +98,22 @@ def _node(snapshot: Snapshot) -> Iterator[Condition]:
         if route.reason in ("different", "flapping"):  # the other reasons are meant, or are problems themselves
             ask = f"relevo explain {route.prefix}"
             yield Condition.of(Level.WARNING, Kind.ROUTE_UNHEARD, route.prefix, route.detail, since_at=route.since_at, ask=ask)
+
+
+def _starting(snapshot: Snapshot) -> Iterator[Condition]:
+    """Yield what has had no time to fail: nothing is known to be wrong with it, and that is not "all is well"."""
+    for router in snapshot.director.instances:
+        cause = router.why.kind if router.why else ""
+        unheard = router.state == "BACKUP" and cause == Why.STARTED and not router.master_address
+        if unheard or (router.state == "INIT" and cause != Why.STOPPED):
+            why, ask = Reason(Why.NO_MASTER_HEARD) if unheard else router.why or router.reason, f"relevo explain {router.name}"
+            yield Condition.of(Level.WARNING, Kind.STARTING, router.name, why, since_at=router.since_at, ask=ask)
+    for service in snapshot.balancer.services:
+        # Servers of a source come and go all day: that is no start.
+        unchecked = [server for server in service.servers for check in server.checks if check.awaited and not server.source]
+        if service.waits or unchecked:
+            since_at, why = min((server.since_at for server in unchecked), default=service.since_at), Reason(Why.AWAITS_CHECKS)
+            yield Condition.of(Level.WARNING, Kind.STARTING, title(service), why, since_at=since_at, ask=_ask(service))
 
 
 def _alerts(what: str, queue: MailSnapshot) -> Iterator[Condition]:

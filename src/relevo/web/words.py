@@ -290,6 +290,8 @@ SPANISH: Final[dict[str, str]] = {
     "is not complete: a takeover now would lose connections": "no está completa: un relevo ahora perdería conexiones",
     "has other services than this node": "tiene otros servicios que este nodo",
     "must be replaced": "hay que reemplazarlo",
+    "is starting: whether it is well is not known yet": "está arrancando: aún no se sabe si está bien",
+    "has what the daemon may not read": "tiene algo que el demonio no puede leer",
     "has errors, and is used in part only": "tiene errores, y solo se usa en parte",
     "has orders that cannot be read: their servers may be in service": (
         "tiene órdenes que no se pueden leer: sus servidores pueden estar en servicio"
@@ -329,6 +331,7 @@ SPANISH: Final[dict[str, str]] = {
         "un cortafuegos rechaza los anuncios, y puede ser maestro también"
     ),
     # -- what to do about a problem
+    "give it to the daemon's user, and restart": "déselo al usuario del demonio y reinicie",
     "mend the file, and reload": "corrija el archivo y recargue",
     "mend the cause, and reload": "corrija la causa y recargue",
     "the log says why; one that hangs is replaced when it is killed": (

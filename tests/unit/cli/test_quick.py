@@ -53,7 +53,8 @@ def test_a_command_that_runs_often_loads_only_what_it_needs(
 ) -> None:
     file = tmp_path / "test.conf"
     file.write_text(text)
-    script = f"from relevo.cli import quick; command = quick.called({[*words.split(), str(file)]})"
+    script = "import relevo; relevo.import_msgspec(); from relevo.cli import quick"
+    script += f"; command = quick.called({[*words.split(), str(file)]})"
     if text:  # else a daemon would be asked
         script += "; command()"
     done = subprocess.run([sys.executable, "-X", "importtime", "-c", script], capture_output=True, text=True, check=False)

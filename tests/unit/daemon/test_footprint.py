@@ -27,7 +27,8 @@ def printed_by(script: str) -> list[str]:
 
 
 def test_the_supervisor_loads_nothing_that_only_others_need():
-    loaded = printed_by("import sys, relevo.daemon.supervisor, relevo.planes.ebpf.plane; print(*sys.modules)")
+    imports = "import sys, relevo; relevo.import_msgspec(); import relevo.daemon.supervisor, relevo.planes.ebpf.plane"
+    loaded = printed_by(f"{imports}; print(*sys.modules)")
     assert sorted(set(loaded) & set(" ".join(NOT_IN_THE_SUPERVISOR).split())) == []
 
 

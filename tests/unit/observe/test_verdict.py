@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from relevo.model.certificate import Certificate
 from relevo.model.condition import Condition
 from relevo.model.problems import Kind, Level
+from relevo.model.reason import Reason, Why
 from relevo.model.table import Offender, ShieldState, SyncPeer, SyncRole, SyncState
 from relevo.observe.snapshot import (
     BalancerSnapshot,
@@ -34,6 +35,7 @@ from relevo.observe.verdict import verdict
 NOW = 1_800_000_000.0
 OFFENDER = Offender(source="198.51.100.7", refused=9)
 REFUSED = CheckSnapshot(kind="TCP_CHECK", target="x", up=False, state="DOWN", last_result="connection refused", last_at=NOW)
+AWAITED = CheckSnapshot(kind="TCP_CHECK", target="x", up=True, state="unproven-up", awaited=True)
 ENDED = Certificate(name="shop.example.com", fingerprint_sha256="ab", begins_at=NOW - 9e6, ends_at=NOW - 1)
 TLS = CheckSnapshot(kind="SSL_GET", target="10.0.0.1:80", up=True, state="UP", certificate=ENDED)
 
@@ -128,7 +130,7 @@ WELL = {
     "a backup": node(service(server(1)), **router(state="BACKUP", master_address="192.0.2.2")),
     "a server is drained": node(service(server(1), server(2, order="drain", weight=0))),
     "a server is out for maintenance, and fails meanwhile": node(service(server(1), server(2, order="maint", **DOWN))),
-    "checks have not run yet": node(service(server(1, up=False), waits=True)),
+    "a server of a source has not been checked yet": node(service(server(1, source="dns", checks=(AWAITED,)))),
     "a tracker that shall be down is": node(
         **router(trackers=(TrackerSnapshot(kind="script", name="chk", weight=5, reverse=True, value=0),))
     ),
@@ -327,3 +329,20 @@ def test_what_clients_feel_comes_first_and_the_latest_before_the_older() -> None
     down = [service(server(1, **DOWN), port=port, since_at=NOW - port) for port in (80, 81)]
     judged = verdict(node(*down, mail=STUCK))
     assert [problem.subject for problem in judged.problems] == ["TCP 192.0.2.80:80", "TCP 192.0.2.80:81", "mails"]
+
+
+@pytest.mark.parametrize(
+    "snapshot",
+    [
+        node(service(server(1, up=False), waits=True)),
+        node(service(server(1), server(2, checks=(AWAITED,)))),
+        node(**router(state="INIT", why=Reason(Why.AWAITS_TRACKER, ("chk",)))),
+        node(**router(state="BACKUP", why=Reason(Why.STARTED))),
+    ],
+)
+def test_what_has_had_no_time_to_fail_is_not_called_well(snapshot: Snapshot) -> None:
+    assert [(problem.level, problem.kind) for problem in verdict(snapshot).problems] == [(Level.WARNING, Kind.STARTING)]
+
+
+def test_an_instance_that_has_stopped_is_not_starting() -> None:
+    assert not verdict(node(**router(state="INIT", why=Reason(Why.STOPPED)))).problems

@@ -59,7 +59,7 @@ NOT_CLEARED: Final = "signal to clear statistics ignored: counters only grow; re
 class Dumps(Part):
     """Writes the snapshot that ``relevo status -j`` prints, or for statistics that of the director."""
 
-    async def open(self) -> None:
+    def start(self) -> None:
         loop = asyncio.get_running_loop()
         for number in DUMPS:
             loop.add_signal_handler(number, self._begin, number)

@@ -2,24 +2,39 @@
 
 from __future__ import annotations
 
-from functools import partial
+import asyncio
+from typing import Any
 
+from relevo.api.schema import Request, limit_s
 from relevo.api.server import ControlServer
 from relevo.daemon.control.requests import handle
 from relevo.daemon.part import Daemon, Part
+from relevo.errors import NoAnswer
 from relevo.host.files.folders import SOCKET_NAME
 
 
 class ControlPart(Part):
-    """Passes requests on."""
+    """Passes requests on. Those that come while the daemon starts wait for that: it has no plane and no workers yet."""
 
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)
-        self._server = ControlServer(daemon.options.runtime / SOCKET_NAME, partial(handle, daemon))
+        self._server = ControlServer(daemon.options.runtime / SOCKET_NAME, self._handle)
+        self._started = asyncio.Event()
 
     async def open(self) -> None:
         """Open the socket; ``HostError`` if another daemon listens there."""
         await self._server.open()
+
+    def start(self) -> None:
+        self._started.set()  # those who wait go on when the other parts have started too: nothing is awaited in between
+
+    async def _handle(self, request: Request) -> Any:
+        try:
+            async with asyncio.timeout(limit_s(request) / 2):  # the other half of the client's patience is for the answer
+                await self._started.wait()
+        except TimeoutError:
+            raise NoAnswer("the daemon is starting, and has done nothing for this request", hint="ask again") from None
+        return await handle(self.daemon, request)
 
     async def end(self) -> None:
         await self._server.close()

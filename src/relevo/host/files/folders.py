@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import fcntl
 import os
 import pwd
 import stat
+import time
 from pathlib import Path
 from typing import Final
 
@@ -16,6 +18,8 @@ RUN: Final = Path("/run/relevo")
 STATE: Final = Path("/var/lib/relevo")
 SOCKET_NAME: Final = "control.sock"
 WITH_SUDO: Final = "run the command with sudo"
+_TRIES: Final = 1000
+"""Tries to take a folder, one each millisecond, while commands look whether somebody has it."""
 
 _taken: Final[list[int]] = []
 """Folders that this process holds, to its end."""
@@ -25,15 +29,20 @@ def take(path: Path) -> bool:
     """Make a folder that of this process; return False if another daemon has it."""
     # The lock lasts until the last copy of the descriptor is closed (flock(2)). A command with one might outlive the daemon.
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        os.close(descriptor)
-        return False
-    except OSError:  # a file system without locks
-        pass
-    _taken.append(descriptor)
-    return True
+    for _ in range(_TRIES):
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            if is_taken(path):
+                break
+            time.sleep(0.001)  # it was only a command in ``is_taken``
+            continue
+        except OSError:  # a file system without locks
+            pass
+        _taken.append(descriptor)
+        return True
+    os.close(descriptor)
+    return False
 
 
 def is_taken(path: Path) -> bool:
@@ -115,20 +124,41 @@ def _only_other(usual: Path) -> Path | None:
 
 
 def state_directory(state_dir: str | None, runtime: Path) -> Path:
-    """Return the directory of data that survives a restart (queued mails)."""
-    if state_dir := state_dir or os.environ.get("RELEVO_STATE_DIR"):
-        return private_directory(Path(state_dir))
-    if os.geteuid() == 0:
-        try:
-            _adopt(STATE)
-            return private_directory(STATE)
-        except HostError:
-            return private_directory(runtime / "state")
-    base = os.environ.get("XDG_STATE_HOME") or os.path.join(os.path.expanduser("~"), ".local", "state")
+    """Return the directory of data that survives a restart (queued mails). Where the usual one is of no use, nothing does."""
+    state_dir = state_dir or os.environ.get("RELEVO_STATE_DIR")
     try:
-        return private_directory(Path(base) / "relevo")
+        return _own_state(Path(state_dir) if state_dir else _usual_state())
     except HostError:
+        if state_dir:
+            raise
         return private_directory(runtime / "state")
+
+
+def passed_over(state_dir: str | None) -> tuple[str, ...]:
+    """Return why ``state_directory`` has not taken the usual folder, if that may have something in it."""
+    if state_dir or os.environ.get("RELEVO_STATE_DIR"):
+        return ()
+    usual = _usual_state()
+    if not os.path.isdir(usual) or (os.access(usual, os.R_OK) and not os.listdir(usual)):
+        return ()
+    try:
+        _own_state(usual)
+    except HostError as error:
+        return (f"{error}: what it has is not used",)
+    return ()
+
+
+def _usual_state() -> Path:
+    if os.geteuid() == 0:
+        return STATE
+    return Path(os.environ.get("XDG_STATE_HOME") or os.path.join(os.path.expanduser("~"), ".local", "state")) / "relevo"
+
+
+def _own_state(path: Path) -> Path:
+    if path == STATE and os.geteuid() == 0:  # no other folder: anybody may have made that one, and filled it with orders
+        with contextlib.suppress(OSError):  # it stays the other user's, which is refused below
+            _adopt(path)
+    return private_directory(path)
 
 
 def _adopt(folder: Path) -> None:
@@ -156,8 +186,21 @@ def private_directory(path: Path) -> Path:
         hint = "let it be written to, or name another one with --run-dir, RELEVO_RUN_DIR or RELEVO_STATE_DIR"
         raise HostError(f"cannot create {path}: {error.strerror}", hint=hint) from error
     if not stat.S_ISDIR(status.st_mode) or status.st_uid != os.geteuid() or status.st_mode & 0o022:
-        raise HostError(f"{path} is not a directory that only this user can write to", hint="remove it, or name another one")
+        hint = f"if you trust what it has: chown -R {os.geteuid()} and chmod 700; else remove it, or name another one"
+        raise HostError(f"{path} is not a directory that only this user can write to", hint=hint)
     return path.absolute()
+
+
+def why_unreadable(folder: Path) -> str:
+    """Return the first thing in a folder that this process may not read, such as what root has restored there; else nothing."""
+    for parent, folders, files in os.walk(folder):
+        for name in sorted((*folders, *files)):
+            try:
+                os.close(os.open(os.path.join(parent, name), os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC))
+            except OSError as error:
+                if error.errno == errno.EACCES and name != "lost+found":  # root's, where the folder is a file system
+                    return f"{error.filename}: {error.strerror}"
+    return ""
 
 
 def why_unwritable(folder: Path) -> str:

@@ -17,16 +17,9 @@ from itertools import pairwise
 from typing import Any, Final, NoReturn
 
 from relevo.host import libc
+from relevo.host.processes.early_signals import REQUESTS
 
-IGNORED: Final = (
-    signal.SIGTERM,
-    signal.SIGINT,
-    signal.SIGHUP,
-    signal.SIGUSR1,
-    signal.SIGUSR2,
-    signal.SIGRTMIN + 2,  # keepalived's, as the next one: write a snapshot in JSON
-    signal.SIGRTMAX - 1,  # clear the statistics
-)
+IGNORED: Final = (signal.SIGTERM, signal.SIGINT, *REQUESTS)
 """Signals that workers ignore: terminals and service managers send them to the whole group, and the supervisor handles them."""
 
 _inherited: Final[list[Any]] = []

@@ -72,6 +72,11 @@ class CheckRunner(msgspec.Struct, eq=False):
     followers: list[CheckRunner] | None = None
 
     @property
+    def is_awaited(self) -> bool:
+        """Whether its first result is still to come, by a probe that nothing holds back."""
+        return self.machine.is_unproven and not self.suspended and not isinstance(self.check, ObservedCheck)
+
+    @property
     def why_down(self) -> Reason:
         """The reason why the check is down."""
         last = self.machine.last

@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 
 from relevo.model import VirtualServer
-from relevo.model.checks import ObservedCheck
 from relevo.node.balancer.checks import CheckKey, CheckRunner
 
 
@@ -25,8 +24,7 @@ class FirstRound:
         names = {service.name for service in services if service.wait_for_checks}
         awaited: dict[str, set[CheckKey]] = {name: set() for name in names if name not in former or name in self.awaited}
         for key, runner in runners.items() if awaited else ():  # most reloads add no service, and there may be many checks
-            asks = not runner.suspended and not isinstance(runner.check, ObservedCheck)
-            if key.service in awaited and runner.machine.is_unproven and asks:
+            if key.service in awaited and runner.is_awaited:
                 awaited[key.service].add(key)
         before, self.awaited = self.awaited, {name: frozenset(keys) for name, keys in awaited.items() if keys}
         return sorted(self.awaited.keys() - before), sorted(before.keys() - self.awaited)

@@ -211,6 +211,7 @@ class VirtualRouters:
         instances = changes(previous.vrrp_instances, configuration.vrrp_instances)
         for instance in instances.added:
             router = routers[instance.name] = Router(instance, grouped=False, utc=self._utc)
+            router.machine.since = now
             router.machine.hold_until = self.hold_until
             router.machine.was_announced = self._has_leftover_address(instance)
             router.machine.preemption.suppressed = instance.name in self._handed_over

@@ -13,9 +13,9 @@ from typing import Any, NamedTuple
 import pytest
 from msgspec.structs import asdict
 
-from relevo.compat.keepalived import program
+from relevo.compat.keepalived import command
+from relevo.compat.keepalived.command import pid_files_of, run_folder
 from relevo.compat.keepalived.options import read
-from relevo.compat.keepalived.program import pid_files_of, run_folder
 from relevo.daemon.launch import Start
 from relevo.daemon.options import Scope
 from relevo.host.files import folders
@@ -38,21 +38,21 @@ Keepalived = Callable[..., Ran]
 def keepalived(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> Iterator[Keepalived]:
     """Runs a command line on a file with a service and a text, on a machine whose /run and /var/lib are in ``tmp_path``."""
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(program, "PID_FOLDER", str(tmp_path))
+    monkeypatch.setattr(command, "PID_FOLDER", str(tmp_path))
     monkeypatch.setattr(folders, "_runtime_path", lambda given: Path(given or "run"))
-    monkeypatch.setattr(program, "state_directory", lambda given, _: folders.private_directory(Path(given or "state")))
+    monkeypatch.setattr(command, "state_directory", lambda given, _: folders.private_directory(Path(given or "state")))
     monkeypatch.delenv("RELEVO_RUN_DIR", raising=False)
     monkeypatch.delenv("RELEVO_STATE_DIR", raising=False)
 
     def run(words: str, text: str = "") -> Ran:
         parted: list[str] = []
         started: list[Start] = []
-        monkeypatch.setattr(program, "split", parted.append)
-        monkeypatch.setattr(program, "hand_over", started.append)
+        monkeypatch.setattr(command, "split", parted.append)
+        monkeypatch.setattr(command, "hand_over", started.append)
         monkeypatch.setattr(sys, "argv", ["keepalived", "-f", "k.conf", *words.split()])
         Path("k.conf").write_text(SERVICE + text)
         with pytest.raises(SystemExit) as end:
-            program.main()
+            command.main()
         assert parted or not started, "only a process that has parted can hand over"
         return Ran(end.value.code, *capfd.readouterr(), started[0] if started else None)
 

@@ -133,3 +133,33 @@ def test_a_user_without_the_right_is_told_of_sudo(
     with pytest.raises(HostError, match=f"{name} belongs to .*: you may not ask a daemon there") as caught:
         directory_of_daemon(str(tmp_path / name) if named else None)
     assert "sudo" in caught.value.hint
+
+
+def test_a_usual_state_folder_that_is_passed_over_is_named_if_it_has_something(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    usual = tmp_path / "usual"
+    monkeypatch.setattr(folders, "_usual_state", lambda: usual)
+    monkeypatch.delenv("RELEVO_STATE_DIR", raising=False)
+    usual.mkdir()
+    usual.chmod(0o775)
+    assert (state_directory(None, tmp_path), folders.passed_over(None)) == (tmp_path / "state", ())
+    (usual / "orders.json").touch()
+    assert str(usual) in folders.passed_over(None)[0]
+    usual.chmod(0o700)
+    assert (state_directory(None, tmp_path), folders.passed_over(None)) == (usual, ())
+
+
+def test_what_the_user_of_the_daemon_may_not_read_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    tmp_path.chmod(0o755)
+    (tmp_path / "mail").mkdir(mode=0o755)
+    (tmp_path / "mail" / "1.mail").touch(mode=0)
+    user = os.geteuid()
+    os.seteuid(user or 65534)
+    try:
+        assert folders.why_unreadable(Path()) == "./mail/1.mail: Permission denied"
+    finally:
+        os.seteuid(user)
+    (tmp_path / "mail" / "1.mail").chmod(0o600)
+    assert folders.why_unreadable(Path()) == ""

@@ -1,0 +1,283 @@
+"""``relevo-keepalived``: Relevo under keepalived's name, options, exit statuses and PID files.
+
+Unit files, scripts, and roles of Ansible and Puppet that call ``keepalived`` work when this program is linked in its place. So
+texts and statuses that such a caller may look at are keepalived's, to the letter. ``tests/compat`` runs both programs with the
+same options; ``docs/reference/differences.md`` lists where they differ on purpose.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import os
+import re
+import sys
+from pathlib import Path
+from typing import Final, NoReturn
+
+import msgspec
+
+from relevo import __version__
+from relevo.compat.keepalived.options import SIGNALS, UNNEEDED, Arguments, BadOption, read
+from relevo.daemon.files.reading import read_apart
+from relevo.daemon.launch import Start, hand_over, split
+from relevo.daemon.options import Options, Scope
+from relevo.errors import ConfigurationError, RelevoError
+from relevo.host.files import state_mark
+from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION
+from relevo.host.files.folders import passed_over, private_directory, runtime_directory, state_directory
+from relevo.model.process import PlaneAtStop, Processes
+from relevo.observe.configuration import without_secrets
+
+KEEPALIVED_VERSION: Final = "2.4.3"
+"""Release of keepalived whose language this is; scripts look for it in the first line of ``--version``."""
+EXIT_FATAL: Final = 1
+EXIT_CONFIG: Final = 2
+EXIT_NO_CONFIG: Final = 6
+"""keepalived's exit statuses (lib/scheduler.h)."""
+ENDING: Final = frozenset(("v", "h", "signum", "T", "t"))
+"""Options that answer something and start no daemon."""
+PID_FOLDER: Final = "/run"
+PID_FILES: Final = {
+    "p": ("main", "keepalived"),
+    "r": ("director", "vrrp"),
+    "c": ("balancer", "checkers"),
+}
+"""Option → process, and the name of its PID file; keepalived(8) names other ones than its program writes."""
+DAEMONS: Final = frozenset((b"keepalived", b"relevo", b"relevo-keepalived"))
+"""What the command line of a daemon contains."""
+MAX_NAME: Final = 40
+"""Characters of a PID file's name that go into a folder's: the path of a socket in there may have 107 bytes (unix(7))."""
+HELP: Final = f"""Usage: keepalived [OPTION...]     (Relevo {__version__} in place of keepalived)
+  -f, --use-file=FILE          Use the specified configuration file (default {DEFAULT_CONFIGURATION})
+  -P, --vrrp                   Only run VRRP
+  -C, --check                  Only run health checks and the data plane
+  -l, --log-console            Log messages to local console
+  -D, --log-detail             Detailed log messages (always on)
+  -S, --log-facility=FACILITY  Set syslog facility to local0..7, user or daemon (default)
+  -g, --log-file[=FILE]        Also log to FILE (default /tmp/keepalived.log)
+  -G, --no-syslog              Don't log via syslog
+  -u, --umask=MASK             umask for file creation
+  -I, --dont-release-ipvs      Leave the data plane running on daemon stop
+  -R, --dont-respawn           Stop when a child process dies
+  -n, --dont-fork              Don't fork the daemon process
+  -d, --dump-conf              Dump the configuration as JSON
+  -p, --pid=FILE               PID file of the parent process
+  -r, --vrrp_pid=FILE          PID file of the VRRP process
+  -c, --checkers_pid=FILE      PID file of the checkers process
+  -s, --namespace=NAME         Run in network namespace NAME (overrides config)
+  -m, --core-dump              Produce core dump if terminate abnormally
+  -e, --all-config             Error if any configuration file is missing
+  -i, --config-id=ID           Skip lines beginning '@' that don't match ID
+      --signum=SIGFUNC         Return signal number for {", ".join(SIGNALS)}
+  -t, --config-test[=LOG_FILE] Check the configuration
+  -v, --version                Display the version number
+  -h, --help                   Display this help message
+Accepted without effect: {" ".join("-" + name if len(name) == 1 else "--" + name for name in sorted(UNNEEDED))}
+"""
+
+
+def main() -> None:
+    """Run keepalived's command line. Where that starts the daemon, it parts here (see ``relevo.daemon.launch``)."""
+    try:
+        arguments = read(sys.argv[1:])
+    except BadOption as error:
+        _fail(str(error))
+    if not ENDING & (arguments.flags | arguments.values.keys()):
+        split("keepalived")  # what follows is a child; this process waits for its word, and becomes the daemon
+    try:
+        sys.exit(run(arguments))
+    except RelevoError as error:
+        hint = f" ({error.hint})" if error.hint else ""
+        _fail(f"keepalived: {error}{hint}")
+
+
+def _fail(text: str, status: int = EXIT_FATAL) -> NoReturn:
+    print(text, file=sys.stderr)  # noqa: T201 - the messages of a command
+    sys.exit(status)
+
+
+def run(arguments: Arguments) -> int:
+    """Do what the options say; return the exit status."""
+    if "v" in arguments.flags:
+        sys.stderr.write(f"Keepalived v{KEEPALIVED_VERSION} (Relevo {__version__} in its place)\n")
+        return 0
+    if "h" in arguments.flags:
+        sys.stderr.write(HELP)
+        return 0
+    if "signum" in arguments.values:
+        number = SIGNALS.get(arguments.values["signum"])
+        if number is None:
+            _fail(f"Unknown sigfunc {arguments.values['signum']}")
+        sys.stdout.write(f"{int(number)}\n")
+        return 0
+    if "T" in arguments.flags:
+        _fail("genhash is not part of Relevo: curl -s URL | md5sum prints the same digest")
+    if arguments.rest:
+        sys.stdout.write(f"Unexpected argument(s): {' '.join(arguments.rest)} \n")  # and it goes on, as keepalived does
+    for name in sorted(UNNEEDED.keys() & (arguments.flags | arguments.values.keys())):
+        sys.stderr.write(f"keepalived: option '{name}' has no effect here: {UNNEEDED[name]}\n")
+    file, config_id = arguments.values.get("f", DEFAULT_CONFIGURATION), arguments.values.get("i")
+    if "t" in arguments.values:
+        return _test(file, config_id, arguments.values["t"])
+    return _start(arguments, file, config_id)
+
+
+def _test(file: str, config_id: str | None, log: str) -> int:
+    """Check a file as ``keepalived -t`` does: messages to standard error or a file, and the status of the gravest."""
+    out = sys.stderr
+    with contextlib.ExitStack() as stack:
+        if log:
+            try:
+                # Root writes into a folder that may be everybody's, such as /tmp: a link there could lead to any file.
+                descriptor = os.open(log, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NOFOLLOW, 0o644)
+            except OSError as error:
+                _fail(f"Unable to open config-test log file {log} {error.errno} - {error.strerror}")
+            out = stack.enter_context(os.fdopen(descriptor, "a", encoding="utf-8", errors="backslashreplace"))
+        # Imported here because the daemon has this module in memory, and never the compiler: `read_apart` runs that elsewhere.
+        from relevo.config import STATUS_UNREADABLE, Places, Severity, exit_status, render
+        from relevo.config.text.preprocess import INCLUDES
+        from relevo.daemon.files.configuration import compile_file
+        from relevo.daemon.files.preflight import Preflight
+
+        try:
+            places = Places()
+            compiled = compile_file(file, config_id, places)
+        except ConfigurationError as error:
+            out.write(f"{error}\n")
+            return STATUS_UNREADABLE
+        Preflight(compiled, places, file).look()
+        for finding in compiled.findings.in_order():
+            out.write(render(finding, compiled.sources) + "\n")
+        # keepalived does not count a file that is not there to be included: it may be written later.
+        return exit_status(f for f in compiled.findings if f.severity is not Severity.WARNING or f.keyword not in INCLUDES)
+
+
+def _start(arguments: Arguments, file: str, config_id: str | None) -> int:
+    """Have the daemon started, or return the exit status of a start that fails."""
+    reading = read_apart(file, config_id, strict=False)
+    if reading.error:
+        _fail(f"keepalived: {reading.error}", EXIT_NO_CONFIG)
+    for finding in reading.rendered:
+        sys.stderr.write(finding + "\n")
+    if reading.blocking:
+        _fail(f"keepalived: {reading.blocking}", EXIT_CONFIG)
+    processes = reading.configuration.global_defs.processes
+    pid_files = pid_files_of(arguments, processes)
+    with contextlib.suppress(OSError):  # a daemon runs without its PID file too; the log says that it cannot be written
+        pid_files["main"].parent.mkdir(mode=0o755, exist_ok=True)
+    running = _running(pid_files["main"])
+    if running:
+        _fail(f"daemon is already running with PID {running}", EXIT_FATAL)
+    if "d" in arguments.flags:
+        sys.stderr.write(msgspec.json.format(msgspec.json.encode(without_secrets(reading.configuration))).decode() + "\n")
+    umask = _mask(arguments.values["u"]) if "u" in arguments.values else None
+    if umask is not None:
+        os.umask(umask)  # for the folders, which are made here; the daemon is another process, and gets its own
+    name = _own_name(arguments, processes, pid_files["main"])
+    runtime, state = _folders(processes, name)
+    options = Options(
+        os.path.abspath(file),
+        runtime,
+        state,
+        console="l" in arguments.flags or "G" in arguments.flags,
+        left_out=reading.left_out,
+        config_id=config_id,
+        scope=Scope.VRRP if "P" in arguments.flags else Scope.SERVICES if "C" in arguments.flags else Scope.ALL,
+        pid_files=pid_files,
+        at_stop=PlaneAtStop.KEEP if "I" in arguments.flags else PlaneAtStop.KEEP_CONNECTIONS,
+        respawn="R" not in arguments.flags,
+        net_namespace=arguments.values.get("s", ""),
+        facility=arguments.values.get("S", ""),
+        in_place_of_keepalived=True,
+        apart=name,
+        log_file=_log_file(arguments.values["g"]) if "g" in arguments.values else "",
+        notes=passed_over(None),
+    )
+    hand_over(
+        Start(
+            options,
+            reading.configuration,
+            background="n" not in arguments.flags,
+            umask=umask,
+            core_dumps="m" in arguments.flags or "M" in arguments.values,
+            texts=reading.texts,
+        )
+    )
+
+
+def _log_file(name: str) -> str:
+    """Return the file of ``-g``. As in keepalived, a name that is no full path is in the folder of temporary files."""
+    return os.path.abspath(os.path.join(os.environ.get("TMPDIR") or "/tmp", name or "keepalived.log"))  # noqa: S108
+
+
+def pid_files_of(arguments: Arguments, processes: Processes) -> dict[str, Path]:
+    """Return the PID files of the processes: as the options name them, else where keepalived has them."""
+    folder, suffix = Path(PID_FOLDER), f"_{processes.instance}" if processes.instance else ""
+    if processes.use_pid_dir or processes.instance or processes.net_namespace or "s" in arguments.values:
+        folder /= "keepalived"
+    return {
+        process: Path(arguments.values.get(letter) or folder / f"{name}{suffix}.pid")
+        for letter, (process, name) in PID_FILES.items()
+    }
+
+
+def run_folder(processes: Processes) -> str | None:
+    """Return the folder of sockets that the environment names, or that an ``instance`` has to itself; ``None``: the usual one."""
+    folder = os.environ.get("RELEVO_RUN_DIR")
+    if folder is None and processes.instance and os.geteuid() == 0:
+        return f"/run/relevo-{processes.instance}"
+    return folder
+
+
+def _folders(processes: Processes, name: str) -> tuple[Path, Path]:
+    """Return the folders of a daemon's sockets and of its state.
+
+    One with a name leaves the usual ones to the one without, which may start later, unless they were its own before.
+    """
+    run_dir, state_dir = run_folder(processes), os.environ.get("RELEVO_STATE_DIR")
+    runtime = runtime_directory(run_dir)
+    state = state_directory(state_dir, runtime)
+    if name and run_dir is state_dir is None and not state_mark.is_of(state, name):
+        runtime = private_directory(runtime.with_name(f"{runtime.name}-{name}"))
+        state = private_directory(state / name)
+    return runtime, state
+
+
+def _own_name(arguments: Arguments, processes: Processes, pid_file: Path) -> str:
+    """Return the name by which a daemon is told apart from others of this machine, empty if it is the only one.
+
+    keepalived tells them apart by their PID files, or by their network namespace.
+    """
+    path = os.path.realpath(pid_file)
+    if "p" not in arguments.values or path == os.path.realpath(f"{PID_FOLDER}/{PID_FILES['p'][1]}.pid"):
+        return arguments.values.get("s") or processes.net_namespace
+    # The file's own name is for people, and may be that of another one in another folder. The digest tells them apart.
+    name = re.sub("[^A-Za-z0-9.]+", "-", pid_file.stem)[:MAX_NAME]
+    return f"{name}-{hashlib.sha256(os.fsencode(path)).hexdigest()[:8]}"
+
+
+def _running(file: Path) -> int:
+    """Return the daemon that a PID file names, 0 if it does not run.
+
+    A file can be left from a former life, above all in a container: the number is another process's now, or our own.
+    """
+    try:
+        number = int(file.read_text())
+        command = Path(f"/proc/{number}/cmdline").read_bytes()
+    except (OSError, ValueError):
+        return 0
+    # The parent is the process that becomes the daemon, and its command line is a daemon's already.
+    # The program may be a script, whose interpreter comes before it, or a module (``python -m relevo``).
+    names = set(map(os.path.basename, command.split(b"\0")[:3]))
+    if number in (os.getpid(), os.getppid()) or not names & DAEMONS:
+        return 0
+    return number
+
+
+def _mask(text: str) -> int:
+    """Read a number as strtol(3) does with base 0: ``0x1b``, ``033`` and ``27`` are the same."""
+    try:
+        return int(text, 0 if text[:2].lower() == "0x" else 8 if text[:1] == "0" else 10) & 0o777
+    except ValueError:
+        _fail(f"Invalid umask '{text}'")

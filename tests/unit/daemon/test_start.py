@@ -1,0 +1,85 @@
+"""The first moments of a daemon: signals and commands that come before it is ready, and the state that it finds."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from relevo.api import schema
+from relevo.api.client import ask
+from relevo.daemon.plane import PlaneChooser
+from relevo.errors import NoAnswer
+from relevo.model import Configuration
+from relevo.model.problems import Kind
+from relevo.planes.catalogue import Choice
+from tests.unit.running import FIRST, Running, following, instance, service, until
+
+SERVED = "global_defs {\ndata_plane memory\n}\n" + service(4180, FIRST, check="")
+INTERRUPTED = """
+import os, signal, sys
+sys.addaudithook(lambda event, about: event == "import" and about[0] == "msgspec" and os.kill(os.getpid(), signal.SIGHUP))
+from {module} import main
+main()
+"""
+
+
+def held_up(folder: Path) -> str:
+    """Return a file whose daemon starts when ``go`` exists, and makes ``waits`` before."""
+    script = f"/bin/sh -c 'touch {folder}/waits; until test -e {folder}/go; do sleep 0.02; done'"
+    return f'{SERVED}global_defs {{\nstartup_script "{script}"\n}}\n'
+
+
+@pytest.mark.parametrize(("module", "words"), [("cli.main", ["run"]), ("compat.keepalived.program", [])])
+def test_a_signal_during_the_first_import_ends_nothing(tmp_path: Path, module: str, words: list[str]) -> None:
+    command = [sys.executable, "-c", INTERRUPTED.format(module=f"relevo.{module}"), *words, "--help"]
+    assert subprocess.run(command, capture_output=True, check=False).returncode == 0
+
+
+def test_signals_and_commands_that_come_early_are_acted_on_when_the_daemon_is_ready(tmp_path: Path) -> None:
+    with Running(tmp_path, held_up(tmp_path)) as daemon:
+        until((tmp_path / "waits").exists, "the script")
+        for number in (signal.SIGHUP, signal.SIGUSR1):
+            os.kill(daemon.pid, number)
+        with following("status", "--run-dir", daemon.run_dir) as lines:
+            with pytest.raises(NoAnswer, match="is starting"):
+                ask(daemon.run_dir, schema.Status(), timeout_s=0.4)
+            (tmp_path / "go").touch()
+            until(lambda: any("data plane memory" in line for line in lines()), "the answer")
+        until((daemon.run_dir / "relevo.data.json").exists, "the dump")
+        until(lambda: "Reloaded the configuration" in daemon.log(), "the reload")
+
+
+def test_a_request_waits_until_the_plane_is_chosen(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    choose = PlaneChooser.choose
+
+    async def slowly(chooser: PlaneChooser, configuration: Configuration) -> Choice:
+        while not (tmp_path / "go").exists():
+            await asyncio.sleep(0.005)
+        return await choose(chooser, configuration)
+
+    monkeypatch.setattr(PlaneChooser, "choose", slowly)
+    monkeypatch.setattr("relevo.daemon.control.part.limit_s", lambda _: 0.02)
+    with Running(tmp_path, SERVED) as daemon:
+        until((daemon.run_dir / "control.sock").exists, "the socket")
+        try:
+            with pytest.raises(NoAnswer, match="is starting"):
+                daemon.ask(schema.Plane())
+        finally:
+            (tmp_path / "go").touch()
+            until(lambda: "data plane: memory" in daemon.log(), "the start")
+        assert not daemon.ask(schema.Reload()).problems
+
+
+def test_an_instance_that_waits_for_a_script_says_so_and_since_when(tmp_path: Path) -> None:
+    slow = 'vrrp_script slow {\nscript "/bin/sleep 60"\ninterval 90\n}\n'
+    with Running(tmp_path, slow + instance(4181, "track_script {\nslow\n}")) as daemon:
+        snapshot = daemon.shows(lambda snapshot: "slow" in snapshot.director.instances[0].reason)
+        assert snapshot.director.instances[0].since_at > snapshot.started_at - 1
+        ran = daemon.relevo("status", "--problems")
+        assert (ran.status, f"V {Kind.STARTING.sentence}" in ran.out) == (3, True)
