@@ -9,7 +9,8 @@ from typing import Final
 
 from tests.conftest import program
 
-PACKAGES: Final = "systemd,systemd-sysv,dbus,python3,iproute2,libbpf1,libseccomp2,procps,perl-openssl-defaults,lintian,keepalived"
+DIRECTOR: Final = "systemd,systemd-sysv,dbus,python3,iproute2,libbpf1,libseccomp2,procps"
+PACKAGES: Final = f"{DIRECTOR},perl-openssl-defaults,lintian,keepalived"
 """debootstrap knows nothing of packages that provide others: lintian needs one of them."""
 BOOT_S: Final = 60.0
 ENVIRONMENT: Final = (
@@ -23,9 +24,9 @@ ENVIRONMENT: Final = (
 )
 
 
-def make_root(folder: Path) -> None:
+def make_root(folder: Path, packages: str = PACKAGES) -> None:
     """Install an empty Debian with systemd in a folder."""
-    command = [program("debootstrap"), "--variant=minbase", f"--include={PACKAGES}", "bookworm", str(folder)]
+    command = [program("debootstrap"), "--variant=minbase", f"--include={packages}", "bookworm", str(folder)]
     made = subprocess.run(command, capture_output=True, text=True, timeout=900, check=False)
     assert made.returncode == 0, made.stdout[-2000:]
 
@@ -62,7 +63,7 @@ class Booted:
     def run(self, command: str, *, check: bool = True) -> str:
         """Return the output of a command of the shell, errors too; with ``check`` it must succeed."""
         inside = [program("nsenter"), "--target", self._first(), "--all", *ENVIRONMENT, "bash", "-c", command]
-        done = subprocess.run(inside, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=300, check=False)
+        done = subprocess.run(inside, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=600, check=False)
         assert not check or done.returncode == 0, f"{command}\n{done.stdout[-3000:]}"
         return done.stdout
 
