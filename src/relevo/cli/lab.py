@@ -15,19 +15,18 @@ import signal
 import sys
 import threading
 import time
+from importlib.util import find_spec
 from pathlib import Path
 from types import FrameType
-from typing import Any, NoReturn
+from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 import click
 import msgspec
 from click.shell_completion import CompletionItem
-from rich.console import Console
-from rich.markup import escape
-from rich.table import Table
 
 from relevo.config import Severity, compile_text, render
 from relevo.daemon.files.configuration import compile_file, flat_text
+from relevo.errors import LabError
 from relevo.lab.cluster import Cluster
 from relevo.lab.dashboards import Dashboards
 from relevo.lab.drill import Drill, Outcome
@@ -35,6 +34,12 @@ from relevo.lab.sealing import seal
 from relevo.lab.servers import nginx
 from relevo.lab.stages import choose_stage
 from relevo.lab.topology import plan
+
+if TYPE_CHECKING:
+    from rich.console import Console
+
+LIBRARIES: Final = ("aiosmtpd", "pyroute2", "rich")
+"""The extra ``lab`` of the distribution. They are imported on use: help, completion and the manual work without them."""
 
 
 class _DefaultUp(click.Group):
@@ -74,6 +79,19 @@ _speed_up = click.option(
 _config_ids = click.option(
     "-i", "--config-id", "config_ids", multiple=True, metavar="ID", help="For @ID lines: once for each file, in their order."
 )
+
+
+def _require_libraries() -> None:
+    """Say what to install before anything is built, not in the middle of a drill."""
+    if missing := [library for library in LIBRARIES if find_spec(library) is None]:
+        hint = "install Relevo with them, in its clone: pip install '.[lab]' (or pipx install --force, or uv tool install)"
+        raise LabError(f"the lab needs libraries that are not installed: {', '.join(missing)}", hint=hint)
+
+
+def _progress_console() -> Console:
+    from rich.console import Console
+
+    return Console(stderr=True, soft_wrap=True)
 
 
 def _make(
@@ -127,7 +145,8 @@ def _end_on_signals() -> threading.Event:
 @_config_ids
 def up(files: tuple[str, ...], stage: str, speed_up: float, web: bool, config_ids: tuple[str, ...]) -> None:
     """Start the cluster and keep it running until Ctrl-C."""
-    console = Console(stderr=True, soft_wrap=True)
+    _require_libraries()
+    console = _progress_console()
     ended = _end_on_signals()
     try:
         with _make(files, config_ids, stage, speed_up, console, web=web) as cluster:
@@ -168,7 +187,8 @@ def drill(
     config_ids: tuple[str, ...],
 ) -> None:
     """Run an administrator's checks on the cluster; exit 1 when one of them fails."""
-    console = Console(stderr=True, soft_wrap=True)
+    _require_libraries()
+    console = _progress_console()
     _end_on_signals()
     begun = time.monotonic()
     outcomes: list[Outcome] = []
@@ -191,6 +211,8 @@ def drill(
 
 def _drill(cluster: Cluster, console: Console, outcomes: list[Outcome]) -> None:
     """Run the steps and show progress: a live line on a terminal, a line for each step elsewhere."""
+    from rich.markup import escape
+
     status = console.status("") if console.is_terminal else None
 
     def report(text: str) -> None:
@@ -217,6 +239,10 @@ def _keep_logs(cluster: Cluster, folder: str) -> None:
 
 
 def _show(outcomes: list[Outcome], details: bool) -> None:
+    from rich.console import Console
+    from rich.markup import escape
+    from rich.table import Table
+
     table = Table("", "step", "measured", "s", box=None, pad_edge=False, header_style="bold")
     for outcome in outcomes:
         mark = "[green]ok[/]" if outcome.passed else "[red]FAILED[/]"
