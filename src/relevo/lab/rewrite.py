@@ -25,6 +25,7 @@ ON_INTERFACE = (
     *("lvs_sync_daemon", "lvs_sync_daemon_interface", "lvs_sync_daemon_inteface"),
 )
 """Keywords followed by an interface, or by a block of them."""
+FORWARDING = ("lb_kind", "lvs_method", "sorry_server_lvs_method")
 
 
 class Changes(msgspec.Struct, frozen=True):
@@ -33,7 +34,8 @@ class Changes(msgspec.Struct, frozen=True):
     ``interface`` replaces every interface name, ``mail_server`` the address and port of ``smtp_server``. ``speed_up`` divides
     check intervals and persistence timeouts. With ``switches``, a folder, each ``vrrp_script`` succeeds while the file of
     ``switch_name`` exists there: what the script would look at is not in the lab. ``routing`` is what ``bgp`` says of the
-    lab's routing daemon, in place of the administrator's.
+    lab's routing daemon, in place of the administrator's. With ``proxied`` the plane is ``proxy``, and what it cannot do
+    is changed: DR and TUN become NAT, and nobody waits for connections that are never synchronised.
     """
 
     address: Callable[[str], str] = lambda text: text
@@ -44,6 +46,7 @@ class Changes(msgspec.Struct, frozen=True):
     interface: str = ""
     switches: str = ""
     routing: Mapping[str, str] = msgspec.field(default_factory=dict)
+    proxied: bool = False
 
 
 def rewrite(text: str, changes: Changes) -> str:
@@ -57,6 +60,8 @@ def rewrite(text: str, changes: Changes) -> str:
 
 def _visit(statement: Statement, changes: Changes, edits: Edits) -> None:
     _move_addresses(statement, changes, edits)
+    if changes.proxied:
+        _proxy(statement, edits)
     if statement.keyword == "smtp_server" and changes.mail_server:
         _move_mail_server(statement, changes.mail_server, edits)
     elif statement.keyword in HEADS and statement.args[1:]:
@@ -84,6 +89,17 @@ def _move_addresses(statement: Statement, changes: Changes, edits: Edits) -> Non
             edits.word(statement, number, changes.address(address) + slash + length)
         elif word == "dev" and 0 < number < len(statement.args) and changes.interface:
             edits.word(statement, number + 1, changes.interface)
+
+
+def _proxy(statement: Statement, edits: Edits) -> None:
+    if statement.keyword == "data_plane" and statement.args:
+        edits.word(statement, 1, "proxy")
+    elif statement.keyword in FORWARDING and statement.args[:1] in (["DR"], ["TUN"]):
+        for number in range(1, len(statement.args) + 1):  # a tunnel has more words
+            edits.word(statement, number, "NAT" if number == 1 else "")
+    elif statement.keyword == "preempt_when_synced":
+        for number in range(len(statement.args) + 1):
+            edits.word(statement, number, "")
 
 
 def _shorten(statement: Statement, seconds: float, speed_up: float, edits: Edits) -> None:

@@ -79,6 +79,7 @@ class Loopback(Stage):
 
     def __init__(self, reason: str) -> None:
         self.description = f"loopback addresses ({reason}); VRRP over UDP, ports below 1024 shifted by {PORT_SHIFT}"
+        self.description += ", the proxy plane"
         self._map: dict[str, str] = {}
 
     def build(self, topology: Topology) -> Topology:
@@ -107,12 +108,17 @@ class Loopback(Stage):
         return port + PORT_SHIFT if port < 1024 else port
 
     def changes(self, topology: Topology, director: Host) -> Changes:
-        """Move addresses and ports; carry adverts in UDP between the directors."""
+        """Move addresses and ports; carry adverts in UDP between the directors.
+
+        The network is this machine's own, so a plane in the kernel must stay out of it, whatever the file names.
+        """
         peers = [other.address for other in topology.directors if other is not director] or [UNUSED_PEER]
         lines = [f"vrrp_transport udp {VRRP_PORT}", f"unicast_src_ip {director.address}"]
         lines += ["unicast_peer {", *(f"    {peer}" for peer in peers), "}"]
         mail_server = f"{director.address} {director.inbox.port}" if director.inbox else ""
-        return Changes(address=self._known, port=self._port, instance=tuple(lines), mail_server=mail_server, interface=LOOPBACK)
+        return Changes(
+            address=self._known, port=self._port, instance=tuple(lines), mail_server=mail_server, interface=LOOPBACK, proxied=True
+        )
 
     def _known(self, address: str) -> str:
         """Return the address here of one in a file, which may also be a mask, a wildcard or a group."""

@@ -92,3 +92,17 @@ def test_a_cluster_that_the_lab_cannot_build_is_refused_with_the_reason(text: st
 def test_a_model_survives_json() -> None:
     configuration = model(MASTER.read_text())
     assert msgspec.json.decode(msgspec.json.encode(configuration), type=Configuration) == configuration
+
+
+@pytest.mark.parametrize("kind", ["DR", "TUN type gue port 6080"])
+def test_the_loopback_stage_keeps_planes_of_the_kernel_out_of_this_machine_s_network(kind: str) -> None:
+    text = "global_defs {\ndata_plane ebpf\n}\n"
+    text += (
+        "vrrp_instance V {\ninterface eth0\nvirtual_router_id 1\npreempt_when_synced 60\nvirtual_ipaddress { 10.0.0.1/24 }\n}\n"
+    )
+    text += f"virtual_server 10.0.0.1 80 {{\nprotocol TCP\nlb_kind {kind}\nreal_server 10.0.0.2 80 {{\n}}\n}}\n"
+    stage = Loopback("a test")
+    topology = stage.build(plan([("x.conf", model(text))]))
+    after = model(rewrite(text, stage.changes(topology, topology.directors[0])))
+    assert (after.global_defs.plane, after.virtual_servers[0].real_servers[0].forwarding) == ("proxy", "NAT")
+    assert not after.vrrp_instances[0].preempt_when_synced_s
