@@ -29,6 +29,21 @@ def pitfalls(configuration: Configuration, places: Places, plane: str) -> Iterat
     yield from _hidden_senders(configuration, plane)
 
 
+def unsynchronised(configuration: Configuration, plane: str) -> Iterator[Remark]:
+    """Yield one note for a pair whose connections end with their master. That may be meant, so it fails no check."""
+    instances, services = configuration.vrrp_instances, configuration.virtual_servers
+    if not instances or not services or configuration.global_defs.lvs_sync_daemon is not None or plane == "proxy":
+        return
+    served = {key.endpoint.address for service in services for key in service.keys}
+    serving = (instance for instance in instances if any(virtual.address in served for virtual in instance.addresses))
+    instance = next(serving, instances[0])  # only the firewall knows the addresses of a mark
+    message = f"no lvs_sync_daemon: when '{instance.name}' moves, as at an upgrade, the new master does not know the connections"
+    hint = f"write lvs_sync_daemon {instance.interface or 'INTERFACE'} {instance.name} into global_defs of both nodes"
+    if any(server.forwarding is Forwarding.FULLNAT for service in services for server in service.possible_servers):
+        hint += "; it hands over those of NAT, DR and TUN, and none of FULLNAT"
+    yield Remark(Severity.NOTE, message, hint, ("vrrp_instance", instance.name), "lvs_sync_daemon")
+
+
 def _unanswered(instance: VrrpInstance, configuration: Configuration, places: Places, plane: str) -> Iterator[Remark]:
     """Yield the addresses that strict mode makes deaf. The rules spare what a data plane in the kernel takes before them."""
     block = ("vrrp_instance", instance.name)

@@ -5,7 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
+from relevo.cli.check import check
 from relevo.config import compile_text
 from tests.unit.daemon.files.test_preflight import INSTANCE, SERVICE, found, places
 
@@ -29,7 +31,7 @@ def said(tmp_path: Path, text: str) -> list[tuple[str, str]]:
         (STRICT % "" + instance(), "vrrp_strict"),
         (instance("strict_mode"), "strict_mode"),
         (STRICT % "data_plane proxy" + instance() + SERVED, "vrrp_strict"),
-        (STRICT % "" + instance() + SERVED, ""),
+        (STRICT % "lvs_sync_daemon eth0 A" + instance() + SERVED, ""),
         (STRICT % "" + instance("no_accept"), ""),
         (STRICT % "" + instance("version 3\naccept"), ""),
         (STRICT % "" + instance("state MASTER\npriority 255"), ""),
@@ -62,3 +64,35 @@ def test_a_mail_server_that_sees_only_the_director_gets_a_note(
 ) -> None:
     findings = found(tmp_path, f"global_defs {{\ndata_plane {plane}\n}}\n" + SERVICE % (port, kind, port, server), "--offline")
     assert [(finding["severity"], "relays" in finding["message"]) for finding in findings] == [("note", True)] * count
+
+
+OTHER = INSTANCE % ("B", "eth1", 2, "198.51.100.1", "")
+ADVICE = "write lvs_sync_daemon eth0 A into global_defs of both nodes"
+
+
+@pytest.mark.parametrize(
+    ("text", "hints"),
+    [
+        (instance() + SERVED, [ADVICE]),
+        (OTHER + instance() + SERVED + SERVICE % (81, "DR", 81, ""), [ADVICE]),
+        (
+            instance() + SERVICE % (80, "FULLNAT", 80, ""),
+            [f"{ADVICE}; it hands over those of NAT, DR and TUN, and none of FULLNAT"],
+        ),
+        ("global_defs {\nlvs_sync_daemon eth0 A\n}\n" + instance() + SERVED, []),
+        (instance("lvs_sync_daemon_interface eth0") + SERVED, []),
+        ("global_defs {\ndata_plane proxy\n}\n" + instance() + SERVED, []),
+        (instance(), []),
+        (SERVED, []),
+    ],
+)
+def test_a_pair_without_synchronisation_gets_a_note(tmp_path: Path, text: str, hints: list[str]) -> None:
+    notes = [finding for finding in found(tmp_path, text, "--offline") if "no lvs_sync_daemon" in finding["message"]]
+    assert [(note["severity"], note["hint"]) for note in notes] == [("note", hint) for hint in hints]
+
+
+@pytest.mark.parametrize("options", [(), ("--strict",)])
+def test_that_note_changes_no_exit_status(tmp_path: Path, options: tuple[str, ...]) -> None:
+    (file := tmp_path / "file").write_text(instance() + SERVED)
+    checked = CliRunner().invoke(check, ["--offline", *options, str(file)])
+    assert (checked.exit_code, checked.stdout.endswith(": 1 note\n")) == (0, True)
