@@ -24,8 +24,13 @@ spec:
       volumeMounts:
         - { name: configuration, mountPath: /etc/keepalived }
         - { name: state, mountPath: /var/lib/relevo }
+        # The ebpf plane keeps its connections here while the container restarts. Without it the plane is proxy.
+        - { name: bpf, mountPath: /sys/fs/bpf }
   volumes:
     - name: configuration
       configMap: { name: relevo }
     - name: state
       hostPath: { path: /var/lib/relevo, type: DirectoryOrCreate }
+    - name: bpf
+      # A folder of the node's BPF file system: the maps of other programs stay out of reach.
+      hostPath: { path: /sys/fs/bpf/relevo-pod, type: DirectoryOrCreate }

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -159,3 +160,22 @@ def test_a_daemon_that_comes_before_its_instances_waits_for_them(folder: Path, c
     (folder / "file.conf").write_text(GLOBALS + INSTANCE % "")
     os.kill(containers[0].first, signal.SIGHUP)
     wait_until(containers[0].has_address, 20.0, "the address is there")
+
+
+@pytest.mark.usefixtures("ebpf")
+def test_the_pod_of_the_example_has_the_plane_that_its_rights_are_for(folder: Path, containers: list[Container]) -> None:
+    """An engine gives it the capabilities of its file, a /sys that it cannot write, and its volumes."""
+    pod = (Path(__file__).parents[2] / "examples/container/pod.yaml").read_text()
+    (capabilities,) = re.findall(r"add: \[(.*)\]", pod)
+    rights = ("setpriv", f"--bounding-set=-all,+{capabilities.lower().replace(', ', ',+')}", "--inh-caps=-all")
+    (node := folder / "node").mkdir()
+    mounts = [f"mount -t bpf bpf {node}", "mount -t sysfs -o ro sysfs /sys"]
+    for name, below in re.findall(r"- name: (\w+)\n(?: *#.*\n)* *hostPath: { path: /sys/fs/bpf([^,]*),", pod):
+        (target,) = re.findall(rf"name: {name}, mountPath: (\S+)", pod)
+        mounts += [f"mkdir -p {node}{below}", f"mount --bind {node}{below} {target}"]
+    service = "virtual_server 10.9.0.9 80 {\n  protocol TCP\n  lb_kind DR\n  real_server 10.9.0.2 80 {\n  }\n}\n"
+    (folder / "file.conf").write_text(GLOBALS + INSTANCE % "" + service)
+    containers.append(Container(folder, rights=rights, network="; ".join((NETWORK, *mounts))))
+    wait_until(containers[0].has_address, 20.0, "the address is there")
+    wait_until(lambda: "data plane: " in containers[0].log.read_text(), 20.0, "a plane is chosen")
+    assert re.findall(r"data plane: (\w+)", containers[0].log.read_text())[0] in ("ebpf", "ipvs")  # where the kernel has IPVS
