@@ -94,6 +94,18 @@ def test_a_configuration_of_a_guide_is_accepted(page: Path, tmp_path: Path) -> N
             assert [str(each) for each in compile_file(str(file)).findings if each.severity not in IGNORED] == []
 
 
+def test_the_first_file_has_all_that_an_upgrade_needs_to_keep_its_connections(tmp_path: Path) -> None:
+    """``upgrading.md`` promises it. Without the key and the wait, those that came meanwhile break when the master returns."""
+    (text,) = filter(CONFIGURATION.match, blocks(ROOT / "docs" / "guides" / "first-steps.md"))
+    (file := tmp_path / "first.conf").write_text(text, encoding="utf-8")
+    model = compile_file(str(file)).configuration
+    sync = model.global_defs.lvs_sync_daemon
+    assert sync is not None and sync.key_file
+    assert model.global_defs.plane == "ebpf", "the kernel's sync daemon has no key"
+    assert all(instance.preempt_when_synced_s for instance in model.vrrp_instances)
+    assert "FULLNAT" not in {server.forwarding for service in model.virtual_servers for server in service.real_servers}
+
+
 def _code(page: Path) -> Counter[str]:
     """Return the commands, keywords and names in the text of a page."""
     text = re.sub(r"^```.*?^```$", "", page.read_text(encoding="utf-8"), flags=re.M | re.S)
