@@ -66,5 +66,7 @@ print(len({malloc(40) // 4096 for _ in range(1000)}))
 
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="the figure is that of glibc's allocator")
 def test_after_the_gaps_are_filled_small_allocations_lie_side_by_side():
+    # Beside the same without it: a process that has compiled its modules just now has several times as many gaps.
+    (without,) = printed_by(PAGES_OF_ALLOCATIONS.replace("libc.fill_heap_gaps()", ""))
     (pages,) = printed_by(PAGES_OF_ALLOCATIONS)
-    assert int(pages) <= 30  # 48 kB are 12 pages; the gaps are on more than a hundred
+    assert int(pages) < 0.75 * int(without)
