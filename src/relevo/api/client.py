@@ -71,19 +71,16 @@ def ask_raw(path: Path, request: _Request[A], timeout_s: float | None = None) ->
 
 def _connect_when_open(sock: socket.socket, path: Path, limit_s: float) -> float:
     """Connect, also to a daemon that has its folder and no socket yet; return when the try began that has succeeded."""
-    gives_up: float | None = None
+    gives_up = time.monotonic() + limit_s / 2
     while True:
         now = time.monotonic()
         try:
             _connect(sock, path, limit_s)
         except (FileNotFoundError, ConnectionRefusedError):
-            # Not asked in between: for a moment nobody has the folder, when the process that reads the file hands over.
-            if gives_up is None or now >= gives_up:
-                if not is_taken(path.parent):
-                    raise
-                if gives_up is not None:
-                    raise NoAnswer(f"the daemon at {path.parent} is starting, or ending", hint="ask again") from None
-                gives_up = now + limit_s / 2
+            if not is_taken(path.parent):
+                raise
+            if now >= gives_up:
+                raise NoAnswer(f"the daemon at {path.parent} is starting, or ending", hint="ask again") from None
             time.sleep(AGAIN_S)
         else:
             return now

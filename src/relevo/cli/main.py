@@ -26,6 +26,7 @@ def main() -> None:
         from relevo.host.processes import early_signals
 
         early_signals.remember()
+        _take_run_folder(sys.argv[2:])
         import_msgspec()
         from relevo.daemon.launch import split
 
@@ -65,6 +66,23 @@ def main() -> None:
         if isinstance(end.code, int):
             _leave(end.code)
         raise  # a text for Python to print
+
+
+def _take_run_folder(words: list[str]) -> None:
+    """Take the folder of ``relevo run`` before imports and file take their seconds: commands then wait for this daemon."""
+    from relevo.errors import HostError
+    from relevo.host.files.folders import runtime_directory, take
+
+    if "--help" in words or "-h" in words:
+        return
+    run_dir = None
+    for word, following in zip(words, [*words[1:], None], strict=False):
+        if word == "--run-dir" or word.startswith("--run-dir="):
+            run_dir = word.partition("=")[2] if "=" in word else following
+    try:
+        take(runtime_directory(run_dir))
+    except (HostError, OSError):
+        pass  # ``cli.run`` says what is wrong with it
 
 
 def _as_in_files(word: str) -> str:

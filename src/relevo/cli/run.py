@@ -17,7 +17,7 @@ from relevo.daemon.files.reading import read_apart
 from relevo.daemon.launch import Start, hand_over
 from relevo.daemon.options import Options
 from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION
-from relevo.host.files.folders import passed_over, runtime_directory, state_directory, take
+from relevo.host.files.folders import passed_over, runtime_directory, state_directory
 
 EXIT_NO_CONFIGURATION: Final = 6
 """keepalived's exit status for a file that cannot be read (lib/scheduler.h)."""
@@ -34,8 +34,6 @@ EXIT_NO_CONFIGURATION: Final = 6
 @config_id_option
 def run(file: str, run_dir: str | None, state_dir: str | None, log_console: bool, strict: bool, config_id: str | None) -> None:
     """Run the daemon in the foreground. SIGHUP reloads the file, SIGTERM stops gracefully."""
-    runtime = runtime_directory(run_dir)
-    take(runtime)  # a large file takes seconds, in which commands wait for this daemon
     reading = read_apart(file, config_id, strict=strict)
     if reading.error:
         echo(f"relevo: {reading.error}", err=True)
@@ -47,6 +45,7 @@ def run(file: str, run_dir: str | None, state_dir: str | None, log_console: bool
     if reading.blocking:
         echo(f"relevo: not started: {reading.blocking}", err=True)
         sys.exit(reading.status)
+    runtime = runtime_directory(run_dir)
     options = Options(
         file,
         runtime,

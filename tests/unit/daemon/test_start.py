@@ -41,6 +41,18 @@ def test_a_signal_during_the_first_import_ends_nothing(tmp_path: Path, module: s
     assert subprocess.run(command, capture_output=True, check=False).returncode == 0
 
 
+def test_the_folder_is_taken_before_the_first_import(tmp_path: Path) -> None:
+    script = f"""
+import os, pathlib, sys
+from relevo.cli.main import main
+from relevo.host.files.folders import is_taken
+look = lambda: os._exit(7 if is_taken(pathlib.Path("{tmp_path}")) else 0)
+sys.addaudithook(lambda event, about: event == "import" and about[0] == "msgspec" and look())
+main()
+"""
+    assert subprocess.run([sys.executable, "-c", script, "run", "--run-dir", tmp_path], check=False).returncode == 7
+
+
 def test_signals_and_commands_that_come_early_are_acted_on_when_the_daemon_is_ready(tmp_path: Path) -> None:
     with Running(tmp_path, held_up(tmp_path)) as daemon:
         until((tmp_path / "waits").exists, "the script")
