@@ -16,6 +16,14 @@ from relevo.config.text.tree import Statement
 MAX_GUESSES: Final = 500
 """Findings after which "did you mean" stops: a guess costs a millisecond, and such a file is no configuration."""
 
+_OTHER_FILES: Final = {
+    **dict.fromkeys(
+        ("frontend", "backend", "listen", "defaults"), "this seems to be HAProxy's file: Relevo reads keepalived.conf"
+    ),
+    **dict.fromkeys(("-A", "-a", "ipvsadm"), "this seems to be a table of ipvsadm -S: relevo ipvsadm -R reads that"),
+}
+"""Words outside any block by which the file of another program is known."""
+
 
 def report_unknown(block: Block, statement: Statement, findings: Findings) -> None:
     """Report a statement whose keyword ``block`` does not have."""
@@ -27,6 +35,8 @@ def report_unknown(block: Block, statement: Statement, findings: Findings) -> No
     message = f"unknown keyword '{word}' {where}: ignored{behind}"
     if word in REMOVED:
         message, hint = f"keyword '{word}' is ignored: {REMOVED[word]}", "remove the line"
+    elif not block.name and word in _OTHER_FILES:
+        hint = _OTHER_FILES[word]
     elif alias:
         hint = f"write '{alias}'"
     elif homes:

@@ -199,7 +199,23 @@ def _scheduler_flag(name: str) -> Keyword[str]:
     return Keyword(name, Argument(_flag_name), "scheduler flag", sets="scheduler_flags", again=Again.EACH, below=below)
 
 
-_SCHEDULER: Final = choice(SCHEDULERS, "a scheduler")
+_OF_HAPROXY: Final = {
+    "roundrobin": "wrr, or rr without weights",
+    "static-rr": "wrr, or rr without weights",
+    "leastconn": "wlc, or lc without weights",
+    "source": "mh or sh, which choose by the client's address",
+}
+"""What HAProxy's ``balance`` takes, and the nearest schedulers."""
+
+
+def _scheduler(cursor: Cursor) -> str:
+    if (word := cursor.peek()) in _OF_HAPROXY:
+        cursor.word("a scheduler")
+        raise cursor.reject(f"'{word}' is not a scheduler", f"write {_OF_HAPROXY[word]}")
+    return cursor.choice(SCHEDULERS, "a scheduler")
+
+
+_SCHEDULER: Final = Argument(_scheduler, "WORD", "", " ".join(SCHEDULERS))
 SCHEDULER: Final = Keyword("lb_algo", _SCHEDULER, "which server gets the next connection", target="scheduler")
 KIND: Final = Keyword("lb_kind", METHOD_ARGUMENT, "how packets reach the servers; FULLNAT is Relevo's", default=Method())
 PROTOCOL: Final = Keyword(
