@@ -86,7 +86,7 @@ def test_a_service_added_manually_stays_and_a_declared_one_is_restored(cluster: 
     assert outcome(cluster, "-a", *service, *server, "-m", "-w", "5") == (0, "", "")
     assert outcome(cluster, "-a", *service, *server, "-m")[2] == "Destination already exists\n"
     assert outcome(cluster, "-e", *service, *server, "-m", "-w", "7") == (0, "", "")
-    assert outcome(cluster, "-D", "-t", "192.168.6.240:80") == (0, "", "")
+    assert outcome(cluster, "-D", "-t", "192.168.6.240:80")[:2] == (0, "")
     wait_until(lambda: "192.168.6.240:80 wrr" in outcome(cluster, "-Ln")[1], 20, "the declared service is there again")
     out = outcome(cluster, "-Ln")[1]
     assert "192.168.6.240:8080 rr\n  -> 192.168.6.4:80               Masq    7 " in out

@@ -164,7 +164,10 @@ def rehearse_balancer(
     """
     copy = balancer.copy()
     before, effects = BalancerBefore(balancer), copy.receive(UseConfiguration(configuration), now)
-    return balancer_steps(before, effects, copy.table.operations(observed, shared=shared), observed, copy)
+    # What is due anyway, as after a change by ``relevo ipvsadm``, is not the reload's doing.
+    due = set(balancer.table.copy(balancer.services).operations(observed, shared=shared))
+    operations = [operation for operation in copy.table.operations(observed, shared=shared) if operation not in due]
+    return balancer_steps(before, effects, operations, observed, copy)
 
 
 def balancer_steps(
@@ -175,7 +178,7 @@ def balancer_steps(
     balancer: Balancer,
 ) -> list[Step]:
     """Describe a reload: its ``effects``, and ``operations`` on the ``observed`` table; ``balancer`` is as it is afterwards."""
-    steps = _table_steps(operations, {state.service.key: state for state in observed})
+    steps = table_steps(operations, observed)
     for name in sorted(balancer.services.first_round.awaited.keys() - before.awaited):
         steps += [Step(Do.ADD_SERVICE, str(key), "after the first checks") for key in balancer.pools[name].service.keys]
     steps += _check_steps(before.checks, BalancerBefore(balancer).checks)
@@ -201,7 +204,9 @@ def _check_text(key: CheckKey) -> str:
     return f"{kind} of {endpoint} in {service}" + (f" (number {number + 1})" if number else "")
 
 
-def _table_steps(operations: Sequence[Operation], observed: Mapping[ServiceKey, ServiceState]) -> list[Step]:
+def table_steps(operations: Sequence[Operation], table: Iterable[ServiceState]) -> list[Step]:
+    """Describe operations on an observed table."""
+    observed = {state.service.key: state for state in table}
     moves = dict(_moves(operations, observed))
     touched = {operation.key for operation in operations if isinstance(operation, EditServer | DeleteServer)}
     servers = {key: {server.server.endpoint: server for server in observed[key].servers} for key in touched}

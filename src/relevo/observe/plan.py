@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from relevo.model.plan import Certainty, Consequence, Step
@@ -21,6 +21,12 @@ def line_of(step: Step) -> str:
     """Return an operation as a line: what is done, the detail behind a colon, what it breaks in parentheses."""
     text = f"{step.do.value} {step.name}" + (f": {step.detail}" if step.detail else "")
     return f"{text} ({step.breaks})" if step.breaks else text
+
+
+def in_short(steps: Sequence[Step]) -> str:
+    """Return the first operations in one line."""
+    more = [MORE.format(len(steps) - NAMED)] if len(steps) > NAMED else []
+    return "; ".join([*map(line_of, steps[:NAMED]), *more])
 
 
 def subjects_of(consequence: Consequence, translate: Callable[[str], str] = str) -> str:

@@ -15,14 +15,15 @@ from typing import TextIO
 
 import msgspec
 
-from relevo.compat.ipvsadm import grammar, listing
+from relevo.compat.ipvsadm import grammar, listing, notices
 from relevo.compat.ipvsadm.daemon_table import BATCH, Change, DaemonTable
 from relevo.compat.ipvsadm.grammar import Names, Request
 from relevo.compat.ipvsadm.options import FAILED, REFUSED, USAGE, Usage
 from relevo.compat.ipvsadm.tables import Table, table_in_charge
 from relevo.errors import ControlError, PlaneError
 from relevo.host.files.written_text import NoText, text_lines
-from relevo.wire.ipvs_netlink import Command, Service
+from relevo.planes.ipvs.convert import FULLNAT
+from relevo.wire.ipvs_netlink import Command, Identity, Service
 
 VERSION = "ipvsadm v1.31 2019/12/24 (compiled with popt and IPVS v1.2.1)"
 HELP = """\
@@ -82,6 +83,9 @@ class Program:
         self._open = cache(table)
         self._in, self._out, self._err = inside, out, err
         self._json = as_json
+        self.changed: set[Identity] = set()
+        """The services that it has changed or removed."""
+        self.flushed = False
 
     def run(self, words: Sequence[str]) -> int:
         """Run a command line; return the exit status."""
@@ -116,11 +120,12 @@ class Program:
             case "list":
                 self._list(table, request)
             case "save":
-                self._out.write(listing.save(_whole(table), request, _naming(request)))
+                self._save(_whole(table), request)
             case "restore":
                 return self._restore()
             case "flush":
                 table.flush()
+                self.flushed = True
             case "zero":
                 table.zero(request.identity)
             case "set":
@@ -147,7 +152,13 @@ class Program:
         for request, number in zip(requests, numbers, strict=True):
             if number:
                 self._report(message(request.command, number))
+        self.changed.update(change.service.identity for change, number in zip(changes, numbers, strict=True) if not number)
         return REFUSED if numbers[-1] else 0
+
+    def _save(self, whole: listing.Table, request: Request) -> None:
+        self._out.write(listing.save(whole, request, _naming(request)))
+        if any(server.method == FULLNAT for _, servers in whole for server in servers):
+            self._report(notices.FULLNAT_SAVED)
 
     def _restore(self) -> int:
         """Run every line of the input. A line that the kernel refuses is reported and skipped; a wrong line stops the run."""
@@ -283,7 +294,10 @@ def main(words: list[str] | None = None) -> int:
     as_json = words[:1] == ["-j"]
     program = Program(table_in_charge, sys.stdin, sys.stdout, sys.stderr, as_json=as_json)
     try:
-        return program.run(words[1:] if as_json else words)
+        status = program.run(words[1:] if as_json else words)
+        if notice := notices.of_changes(program.changed, flushed=program.flushed):
+            sys.stderr.write(f"{notice}\n")
+        return status
     except BrokenPipeError:  # the reader has seen enough, as with ``| head``
         os.dup2(os.open(os.devnull, os.O_WRONLY), 1)  # Python flushes once more at its end, which would fail again
         return 0

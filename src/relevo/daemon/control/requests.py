@@ -20,7 +20,7 @@ from relevo.daemon.director.part import DirectorPart
 from relevo.daemon.mail.part import AlertsPart
 from relevo.daemon.part import Daemon
 from relevo.errors import ControlError, NoAnswer, RelevoError, UnknownName
-from relevo.model import Configuration, ServerMode
+from relevo.model import Configuration, PlaneTimeouts, ServerMode, table
 from relevo.model.access import Listings
 from relevo.model.process import PlaneAtStop
 from relevo.model.reason import Reason, Why
@@ -32,7 +32,7 @@ from relevo.octets import in_one_line
 from relevo.severity import Severity
 
 MAX_NAMED: Final = 5
-"""Prefixes that a line of the log names."""
+"""Prefixes or operations that a line of the log names."""
 BGP: Final = "bgp"
 """What ``relevo failover`` calls all routes that lead here."""
 
@@ -104,9 +104,33 @@ def _describe(request: Request) -> str:
             wanted = {"deny": deny, "allow": allow, "forget": forget}
             return f"access: {', '.join(_few(what, prefixes) for what, prefixes in wanted.items() if prefixes)}"
         case schema.Table():
-            return f"table: {len(request.operations)} operations"
+            return f"table: {_of_table(request)}"
         case _:
             return type(request).__name__.lower()
+
+
+def _of_table(request: schema.Table) -> str:
+    asked = [_operation(operation) for operation in request.operations[:MAX_NAMED]]
+    if len(request.operations) > MAX_NAMED:
+        asked.append(f"{len(request.operations) - MAX_NAMED} more")
+    if request.timeouts != PlaneTimeouts():
+        asked.append("set timeouts")
+    if request.zero or request.zero_all:
+        asked.append(f"zero the counters of {request.zero or 'all'}")
+    return in_one_line("; ".join(asked))
+
+
+def _operation(operation: table.Operation) -> str:
+    match operation:
+        case table.AddService(service=service) | table.EditService(service=service):
+            return f"{'add' if isinstance(operation, table.AddService) else 'edit'} service {service.key}, {service.scheduler}"
+        case table.DeleteService(key=key):
+            return f"delete service {key}"
+        case table.AddServer(key=key, server=server) | table.EditServer(key=key, server=server):
+            verb = "add" if isinstance(operation, table.AddServer) else "edit"
+            return f"{verb} server {server.endpoint} of {key}, {server.forwarding.value}, weight {server.weight}"
+        case table.DeleteServer(key=key, endpoint=endpoint):
+            return f"delete server {endpoint} of {key}"
 
 
 def _few(what: str, prefixes: list[str]) -> str:
@@ -165,7 +189,7 @@ async def _test_alert(_: schema.TestAlert, daemon: Daemon) -> schema.Done:
     mail = daemon.configuration.global_defs.mail
     if not mail.webhook and (not mail.recipients or mail.server is None):
         raise ControlError("no alert is sent: global_defs needs notification_email and smtp_server, or a webhook")
-    alert = Alert("Test", "=> relevo alert test: mails of this node arrive <=")
+    alert = Alert("Test", "=> relevo alert test: alerts of this node arrive <=")
     daemon.find(AlertsPart).mailbox.send(alert)
     return schema.Done()
 

@@ -13,7 +13,7 @@ from relevo.api.schema import TableAnswer, TableView
 from relevo.compat.ipvsadm import daemon_table
 from relevo.compat.ipvsadm.daemon_table import DaemonTable
 from relevo.compat.ipvsadm.program import Program
-from relevo.model import Endpoint, Protocol, ServiceKey
+from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.table import ServerEntry, ServerState, ServiceEntry, ServiceState, Traffic
 from tests.unit.growth import grows_evenly
 from tests.unit.running import FIRST, SECOND, VIRTUAL, Running, connection, relevo
@@ -52,6 +52,14 @@ def test_rates_are_what_came_between_two_readings(monkeypatch: pytest.MonkeyPatc
     readings = (Traffic(connections=5, bytes_in=1000), Traffic(connections=25, bytes_in=9000))
     answering(monkeypatch, iter([states(1, traffic) for traffic in readings]))
     assert listed("--rate").partition("\n")[2] == RATES
+
+
+def test_saving_says_that_fullnat_becomes_nat(monkeypatch: pytest.MonkeyPatch) -> None:
+    server = ServerState(server=ServerEntry(endpoint=Endpoint("10.0.0.1", 80), forwarding=Forwarding.FULLNAT))
+    answering(monkeypatch, iter([[ServiceState(service=states(1)[0].service, servers=(server,))]]))
+    out, errors = io.StringIO(), io.StringIO()
+    assert Program(lambda: DaemonTable(Path()), io.StringIO(), out, errors).run(["-S", "-n"]) == 0
+    assert (out.getvalue().endswith(" -m -w 1\n"), "would be restored as NAT" in errors.getvalue()) == (True, True)
 
 
 def test_each_of_many_services_is_listed_at_the_same_cost(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -95,5 +103,8 @@ def test_the_table_of_a_running_daemon_is_changed_as_the_kernels(
         assert ipvsadm(impossible) != ""
     assert running.relevo("status", "-L").out == ipvsadm("-Ln")
     assert ipvsadm("-Ln --nosort").split()[-5] == f"{FIRST}:{served_port}", "the newest comes first"
-    assert ipvsadm(f"-A {manual}") + ipvsadm("-C") == ""
+    assert ipvsadm(f"-A {manual}") == ""
+    for undone in (f"-e -t {VIRTUAL}:{served_port} -r {FIRST} -m -w 0", "-C"):
+        status, out, err = relevo("ipvsadm", *undone.split())
+        assert (status, out, f"TCP {VIRTUAL}:{served_port} is in the daemon's file" in err, "drain" in err) == (0, "", True, True)
     assert manual not in ipvsadm("-Sn")
