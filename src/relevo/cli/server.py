@@ -17,6 +17,7 @@ from relevo.cli.output import echo
 from relevo.errors import ControlError
 from relevo.model import ServerMode, ServerOrder
 from relevo.model.table import ConnectionFilter
+from relevo.observe.plan import counted
 from relevo.observe.remaining import ordered, remaining
 from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot
 
@@ -102,10 +103,10 @@ def _wait(run_dir: str | None, orders: list[ServerOrder], timeout: float) -> Non
     deadline, shown = time.monotonic() + timeout, -1
     while (left := _connections(run_dir, orders)) and time.monotonic() < deadline:
         if left != shown:
-            echo(f"{left} connections left", err=True)
+            echo(f"{counted(left, 'connection')} left", err=True)
             shown = left
         time.sleep(POLL_S)
-    echo(f"{left} connections left")
+    echo(f"{counted(left, 'connection')} left")
     if left:
         sys.exit(1)
 

@@ -16,7 +16,7 @@ from relevo.daemon.files.contents import ChangedFile
 from relevo.daemon.part import Daemon
 from relevo.host.files.tls_files import read_tls_files
 from relevo.machines.check import Result
-from relevo.model import Check, Configuration
+from relevo.model import Check, Configuration, Endpoint
 from relevo.model.checks import AskedCheck
 from relevo.model.plan import Consequence, Step
 from relevo.observe import consequences
@@ -33,7 +33,14 @@ async def foresee(
     instances = {instance.name: instance for instance in snapshot.director.instances}
     services = frozenset(service.name for service in snapshot.balancer.services)
     situation = Situation(former, new, daemon.plane.name, instances, services)
-    foreseen = [*consequences.of_settings(situation), *answered(changed, answers)]
+    down = {
+        (service.name, Endpoint(server.address, port))
+        for service in snapshot.balancer.services
+        for server in service.servers
+        if not server.up
+        for port in (server.port, 0)
+    }
+    foreseen = [*consequences.of_settings(situation), *answered(changed, answers, down)]
     foreseen += [consequence for named in files for consequence in consequences.of_file(named.purpose, named.path, situation)]
     return consequences.together(foreseen, steps)
 

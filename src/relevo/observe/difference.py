@@ -61,7 +61,7 @@ def _compare(former: Any, latter: Any, path: tuple[str, ...], differing: list[Di
         if before == after:  # the elements are the same: their order differs
             differing.append(Difference(path, list(before), list(after)))
     elif path[-1] in SECRETS:  # that it differs is said, and no value
-        differing.append(Difference(path, former and MASK, latter and f"another {MASK}"))
+        differing.append(Difference(path, former and MASK, latter and (f"another {MASK}" if former else MASK)))
     else:
         # Only what differs becomes plain values: the daemon compares at every reload, and may have ten thousand servers.
         differing.append(Difference(path, masked(msgspec.to_builtins(former)), masked(msgspec.to_builtins(latter))))

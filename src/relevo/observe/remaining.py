@@ -20,7 +20,7 @@ class Remaining(NamedTuple):
 
     def __str__(self) -> str:
         left = f"{self.service} has weight {self.weight} in service, its quorum is {self.quorum}"
-        return f"{left}; {self.active} connections are still open"
+        return f"{left}; {self.active} {'connection is' if self.active == 1 else 'connections are'} still open"
 
 
 def ordered(snapshot: Snapshot, orders: Iterable[ServerOrder]) -> Iterator[tuple[ServiceSnapshot, ServerSnapshot]]:

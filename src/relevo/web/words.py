@@ -106,8 +106,14 @@ SPANISH: Final[dict[str, str]] = {
     ),
     "it ends no connection, and refuses none": "no corta ninguna conexión, ni rechaza ninguna",
     "a client's next connection may get another server": "la próxima conexión de un cliente puede ir a otro servidor",
-    "it gets no more clients, and its open connections may end": (
-        "no recibe más clientes, y sus conexiones abiertas pueden cortarse"
+    "asked once, and passed: the server is out of service now, and may come back": (
+        "preguntada una vez, y superada: el servidor está ahora fuera de servicio, y puede volver"
+    ),
+    "the quorum is there again, and clients get the real servers": "vuelve el quórum, y los clientes llegan a los servidores",
+    "somebody has gone back to the former configuration": "alguien ha vuelto a la configuración anterior",
+    "changes: {}, operations: {}": "cambios: {}, operaciones: {}",
+    "no more clients go there, and open connections may end": (
+        "no van más clientes allí, y las conexiones abiertas pueden cortarse"
     ),
     "nobody serves it here any more, and its open connections may end": (
         "aquí ya no lo atiende nadie, y sus conexiones abiertas pueden cortarse"
@@ -527,7 +533,7 @@ SPANISH: Final[dict[str, str]] = {
     "it has no servers": "no tiene servidores",
     "too little weight": "demasiado poco peso",
     "adverts of {} are dropped": "se descartan los anuncios de {}",
-    "{} wait": "{} esperan",
+    "{} waiting": "{} en espera",
     "connections of {} are missing here": "faltan aquí conexiones de {}",
     "no master is heard": "no se oye a ningún maestro",
     "no program there speaks VRRP": "allí ningún programa habla VRRP",

@@ -10,6 +10,7 @@ import pytest
 from relevo.api import schema
 from relevo.cli import events, plan, reload, status
 from relevo.model.problems import Kind
+from relevo.web.words import say
 from tests.unit.running import FIRST, SECOND, Running, following, service, until
 
 __all__ = ["events", "plan", "reload", "status"]  # they run in forks
@@ -45,6 +46,9 @@ def test_the_way_back_leaves_the_file_and_warns_until_that_is_read_again(running
     planned, back = running.relevo("plan", "--former"), running.relevo("reload", "--former")
     assert (back.status, f"add server {SECOND}" in back.out, planned.out.startswith(back.out)) == (0, True, True)
     assert (running.file.read_text(), Kind.FORMER_IN_USE in kinds()) == (bad, True)
+    assert "reads it: somebody has gone back to the former configuration" in running.relevo("status").out
+    *_, done = (event for event in running.ask(schema.Events()).events if event.kind == "reload")
+    assert say(done.why or done.reason, "es").startswith("cambios: ")
     assert running.relevo("reload", "--former").out == ""
     assert f"delete server {SECOND}" in running.relevo("reload").out
     assert Kind.FORMER_IN_USE not in kinds()
@@ -68,3 +72,17 @@ def test_events_are_chosen_by_kind_name_and_number_and_followed(running: Running
         running.ask(schema.Reload())
         until(lambda: len(lines()) == 3)
         assert [line.split()[2] for line in lines()] == ["request", "reload", "request"]
+
+
+def test_a_plan_that_ends_an_outage_is_one_that_clients_notice(running: Running, served_port: int) -> None:
+    def plans(text: str, meaning: str) -> bool:
+        running.shows(lambda snapshot: not snapshot.balancer.services[0].up)
+        running.file.write_text(text)
+        planned = running.relevo("plan")
+        return meaning in planned.out and planned.err.endswith(": clients notice it\n")
+
+    good = service(served_port, FIRST, SECOND)  # nobody listens at the second
+    running.reload(good.replace("rr\n", "rr\nquorum 2\n"))
+    assert plans(good, "the quorum is there again")
+    running.reload(good.replace("retry 0", "retry 0\nconnect_port 1", 1))
+    assert plans(good, "out of service now, and may come back")

@@ -15,6 +15,7 @@ from relevo.cli import server
 from relevo.errors import ControlError
 from relevo.host.processes import caller
 from relevo.model import ServerMode, ServerOrder
+from relevo.observe.remaining import Remaining
 from relevo.observe.snapshot import DirectorSnapshot, ServiceSnapshot, Snapshot
 from tests.unit.observe.test_verdict import node as in_a_pair
 from tests.unit.observe.test_verdict import server as real
@@ -124,3 +125,7 @@ def test_who_calls_is_who_logged_in(login: str, sudo: str, name: str, tmp_path: 
     monkeypatch.setattr(caller.os, "getuid", lambda: 0)
     monkeypatch.setenv("SUDO_USER", sudo)
     assert caller.caller() == name
+
+
+def test_one_connection_is_singular() -> None:
+    assert str(Remaining("web", 1, 1, 1, False)).endswith("; 1 connection is still open")

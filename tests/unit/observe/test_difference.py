@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from relevo.config import compile_text
+from relevo.model.configuration import Configuration, GlobalDefs, Mail
 from relevo.model.secret import WithSecrets
 from relevo.observe.configuration import SECRETS, without_secrets
 from relevo.observe.difference import differences
@@ -92,3 +93,8 @@ def test_a_dumped_configuration_has_no_secrets():
     shown = str(without_secrets(compile_text(FILE, "f").configuration))
     assert "'password': '***'" in shown
     assert "secret'" not in shown
+
+
+def test_a_first_secret_is_not_another_one() -> None:
+    hooked = Configuration(global_defs=GlobalDefs(mail=Mail(webhook="https://chat.example/secret")))
+    assert [str(difference) for difference in differences(Configuration(), hooked)] == ['~ global_defs mail webhook: "" → ***']

@@ -222,7 +222,7 @@ PROBLEMS = {
     ),
     "mails are stuck": (
         node(mail=STUCK),
-        (Level.WARNING, Kind.ALERTS_STUCK, "mails do not leave: 3 wait: connection refused"),
+        (Level.WARNING, Kind.ALERTS_STUCK, "mails do not leave: 3 waiting: connection refused"),
     ),
     "a reload was refused": (
         node(reload_error="line 3: …"),

@@ -43,6 +43,10 @@ def together(consequences: Iterable[Consequence], steps: Sequence[Step]) -> list
         # Which setting made an operation that breaks something is not known: a weight may cost the quorum.
         if not (operations_break and consequence.why.kind == Why.CONNECTIONS_STAY):
             subjects.setdefault((consequence.certainty, consequence.why), {}).update(dict.fromkeys(consequence.subjects))
+    # Settings that are harmless each may end an outage, as a lower quorum does. One that is lost has its operation that breaks.
+    gaining = dict.fromkeys(step.name for step in steps if step.do is Do.CHANGE_QUORUM and not step.breaks)
+    if gaining and all(certainty is Certainty.HARMLESS for certainty, _ in subjects):
+        subjects[Certainty.HAPPENS, Reason(Why.QUORUM_RETURNS)] = gaining
     # A server may leave by settings that are harmless each, as for a new check with ``alpha``, and get a connection before that.
     leaving = dict.fromkeys(step.name for step in steps if step.do is Do.DELETE_SERVER)
     if leaving and all(certainty is Certainty.HARMLESS for certainty, _ in subjects):

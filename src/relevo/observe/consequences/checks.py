@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from typing import Final, NamedTuple
 
 from relevo.machines.check import Failure, Result
-from relevo.model import Check, Configuration, HttpCheck, RealServer, VirtualServer
+from relevo.model import Check, Configuration, Endpoint, HttpCheck, RealServer, VirtualServer
 from relevo.model.checks import AgentCheck, AskedCheck, MiscCheck
 from relevo.model.diff import check_names
 from relevo.model.plan import Certainty, Consequence
@@ -47,11 +47,18 @@ def to_ask(changed: list[ChangedCheck]) -> tuple[AskedCheck, ...]:
     return tuple(dict.fromkeys(check for _, _, check in changed if isinstance(check, AskedCheck)))[:MAX_ASKED]
 
 
-def answered(changed: list[ChangedCheck], answers: Mapping[Check, Result | None]) -> Iterator[Consequence]:
-    """Yield what the ``answers`` mean. A check that is not among them was not asked; ``None`` did not end in time."""
+def answered(
+    changed: list[ChangedCheck], answers: Mapping[Check, Result | None], down: Collection[tuple[str, Endpoint]] = ()
+) -> Iterator[Consequence]:
+    """Yield what the ``answers`` mean. A check that is not among them was not asked; ``None`` did not end in time.
+
+    ``down`` are the servers that fail now, each with the name of its service; one without a port has port 0.
+    """
     failing: set[tuple[str, str]] = set()
     for service, server, check in changed:
         certainty, why = _meaning(check, answers)
+        if why.kind == Why.CHECK_PASSES and (service.name, server.endpoint) in down:
+            certainty, why = Certainty.HAPPENS, Reason(Why.CHECK_PASSES_AGAIN)
         yield Consequence(certainty, (f"{service.name} {server.endpoint} {check.name}",), why)
         if why.kind == Why.CHECK_FAILS:
             failing.add((service.name, str(server.endpoint)))
