@@ -80,6 +80,11 @@ def includes(count: int) -> str:
     return "".join(f"include {number}\n" for number in range(count))
 
 
+def passwords_by_definition(count: int) -> str:
+    authentication = block("authentication", ["auth_type PASS", "auth_pass $WORD"])
+    return "".join(f"$WORD=w{number:05}\n{instance(number, authentication)}" for number in range(count))
+
+
 def compile_it(text: str) -> None:
     result = compile_text(text, "test.conf", lambda pattern, _: [Included(pattern, service(int(pattern)))])
     assert not result.findings.torn
@@ -100,6 +105,7 @@ def compile_it(text: str) -> None:
         unicast,
         link_delays,
         includes,
+        passwords_by_definition,
     ],
     ids=lambda text: text.__name__,
 )

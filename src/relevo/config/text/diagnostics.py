@@ -16,7 +16,7 @@ import msgspec
 from msgspec.structs import replace
 
 from relevo.config.text.place import Place
-from relevo.config.text.secrets import MASK, SHORTEST, masked_line, masked_message
+from relevo.config.text.secrets import MASK, KnownSecrets, masked_line, masked_message
 from relevo.config.text.source import MAX_LINE_LENGTH
 from relevo.octets import visible
 
@@ -84,12 +84,13 @@ class Findings:
 
     def hide_secrets(self) -> None:
         """Mask the secrets of definitions in every finding and in the lines for the excerpts."""
-        # The longest first: one may be a part of another, whose rest would stay.
-        hidden = sorted((secret for secret in self.secrets if len(secret) >= SHORTEST), key=len, reverse=True)
-        for secret in hidden:
-            self.items = [_without(secret, finding) for finding in self.items]
-            for lines in self.sources.values():
-                lines[:] = [line.replace(secret, "*" * len(secret)) if secret in line else line for line in lines]
+        if not self.secrets:
+            return
+        secrets = KnownSecrets(self.secrets)
+        self.items = [_without(secrets, finding) for finding in self.items]
+        for lines in self.sources.values():
+            masked = {line: secrets.masked(line) for line in set(lines)}
+            lines[:] = map(masked.__getitem__, lines)
 
     def add(
         self, severity: Severity, place: Place, message: str, hint: str = "", keyword: str = "", *, public: bool = False
@@ -124,9 +125,9 @@ class Findings:
         return sorted(self.items, key=lambda f: (rank[f.place.file], f.place.line, f.place.column))
 
 
-def _without(secret: str, finding: Finding) -> Finding:
-    message, hint, keyword = (text.replace(secret, MASK) for text in (finding.message, finding.hint, finding.keyword))
-    chain = tuple(replace(step, text=step.text.replace(secret, MASK)) if step.text else step for step in finding.place.chain)
+def _without(secrets: KnownSecrets, finding: Finding) -> Finding:
+    message, hint, keyword = (secrets.masked(text, MASK) for text in (finding.message, finding.hint, finding.keyword))
+    chain = tuple(replace(step, text=secrets.masked(step.text, MASK)) for step in finding.place.chain)
     return Finding(finding.severity, replace(finding.place, chain=chain), message, hint, keyword)
 
 

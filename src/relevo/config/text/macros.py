@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Mapping
+from functools import lru_cache
 from typing import Final
 
 import msgspec
@@ -35,12 +36,17 @@ MAX_SCANNED: Final = 16 * MAX_LINE_LENGTH
 MAX_DEPTH: Final = 64
 """How deeply loops and multi-line definitions may nest."""
 MAX_LINES: Final = 1_000_000
-"""Lines that all macros of a configuration may generate."""
+"""Lines that all macros of a configuration may generate, and rounds of all its loops."""
 MAX_STEPS: Final = 8
 """Definitions that a finding lists as the origin of a line."""
 
 SPECIAL: Final = re.compile(r"[$@~]")
 """A line without these characters needs no expansion."""
+
+_LOOPS: Final = ("~SEQ", "~LST")
+
+Derived = tuple[str, tuple[Step, ...]]
+"""A text, and the includes and definitions that have produced it."""
 
 Draw = Callable[[int, int], int]
 """``draw(low, high)`` returns a random number in that range."""
@@ -94,6 +100,8 @@ class Expander:
         self._seed: int | None = None
         self._instance = ""
         self._generated = 0  # lines, for ``MAX_LINES``
+        self._rounds = 0  # likewise: a round need not generate a line
+        self._written = ""  # the line that is being expanded, without its comment
         self._reported: set[str] = set()  # undefined names that already have a finding
         self._stopped = False  # a limit was exceeded: all further lines are dropped
 
@@ -113,7 +121,7 @@ class Expander:
 
     def expand(self, line: Line, folder: str) -> Iterator[Line]:
         """Yield the lines to which ``line`` expands. ``folder`` is that of its file."""
-        text = without_comment(line.text)
+        text = self._written = without_comment(line.text)
         if self._open is not None:
             self._continue(text, line)
         elif text and not self._stopped:
@@ -159,9 +167,9 @@ class Expander:
     def _look_up(self, name: str, arguments: str, folder: str) -> Definition | None:
         """Return the definition of a name; ``None`` if it has none. The user's definition overrides a predefined name."""
         defined = self._defined.get(name)
-        words = arguments.split()
         if defined is not None:
-            return None if words else defined
+            return None if arguments else defined
+        words = arguments.split()
         match name, words:
             case "_PWD", []:
                 return Definition((text_of(bytes_of(folder)),))
@@ -193,36 +201,45 @@ class Expander:
         if depth > MAX_DEPTH:
             self._abort(line, f"definitions and repetitions stand more than {MAX_DEPTH} deep in one another")
             return
-        follow: list[tuple[str, tuple[Step, ...]]] = []  # the remaining lines of multi-line definitions
         used: list[Definition] = []
-        scanned = 0
+        follow: list[Derived] = []
+        text, chain = self._substitute((text, chain), line, folder, used, follow)
+        if text.startswith(_LOOPS):
+            yield from self._repeat(text, line, folder, chain, depth)
+        elif text and (expanded := self._finished(line, text, chain, used)):
+            yield expanded
+        for next_text, next_chain in follow:
+            if SPECIAL.search(next_text):
+                yield from self._process(next_text, line, folder, next_chain, depth + 1)
+            elif expanded := self._finished(line, next_text, next_chain, []):  # most lines of a definition are plain
+                yield expanded
+
+    def _substitute(self, derived: Derived, line: Line, folder: str, used: list[Definition], follow: list[Derived]) -> Derived:
+        """Substitute names until the text is a loop or has none left; it is empty if nothing of it is for the parser.
+
+        ``used`` gets their definitions, and ``follow`` the remaining lines of those that have several.
+        """
+        (text, chain), scanned = derived, 0
         # Each round substitutes one name. The result may be a condition, a definition or a loop, so it is examined again.
         while True:
             scanned += len(text)
-            if text.startswith("@"):
-                text = self._apply_conditions(text)
-            if not text:
-                break
-            if defined := re.match(_DEFINITION, text):
+            text = self._apply_conditions(text)
+            if text.startswith("$") and (defined := re.match(_DEFINITION, text)):
                 self._define(defined[1], text[defined.end() :], line)
-                break
-            if text.startswith(("~SEQ", "~LST")):
-                yield from self._repeat(text, line, folder, chain, depth)
-                break
-            use = self._next_use(text, folder)
+                return "", chain
+            use = None if text.startswith(_LOOPS) else self._next_use(text, folder)
             if use is None:
-                yield from self._emit(line, text, chain, used)
-                break
+                return text, chain
             match, definition = use
             used.append(definition)
             if len(used) > MAX_REPLACED or len(text) > MAX_LINE_LENGTH or scanned > MAX_SCANNED:
                 self._abort(line, f"the line does not come to an end: ${match[1] or match[3]} probably contains itself")
-                break
-            chain = self._extend_chain(chain, definition)
+                return "", chain
+            if definition.file:
+                chain = _with_definition(chain, definition.file, definition.number)
             text = without_comment(text[: match.start()] + definition.lines[0] + text[match.end() :])
-            follow[:0] = [(next_text, chain) for next_text in definition.lines[1:]]
-        for next_text, next_chain in follow:
-            yield from self._process(next_text, line, folder, next_chain, depth + 1)
+            if len(definition.lines) > 1:
+                follow[:0] = [(next_text, chain) for next_text in definition.lines[1:]]
 
     def _apply_conditions(self, text: str) -> str:
         """Strip the leading ``@id`` and ``@^id`` conditions; return an empty string if one excludes this node."""
@@ -246,34 +263,27 @@ class Expander:
                 return match, definition
         return None
 
-    @staticmethod
-    def _extend_chain(chain: tuple[Step, ...], definition: Definition) -> tuple[Step, ...]:
-        step = Step(How.EXPANDED, definition.file, definition.number)
-        if not definition.file or step in chain or sum(earlier.how is How.EXPANDED for earlier in chain) >= MAX_STEPS:
-            return chain
-        return (step, *chain)
-
-    def _emit(self, line: Line, text: str, chain: tuple[Step, ...], used: list[Definition]) -> Iterator[Line]:
-        """Yield a fully expanded line, and register the secrets that the expansion has put into it."""
-        if text == without_comment(line.text):
+    def _finished(self, line: Line, text: str, chain: tuple[Step, ...], used: list[Definition]) -> Line | None:
+        """Return a fully expanded line, ``None`` beyond a limit; register the secrets that the expansion has put into it."""
+        if self._stopped:
+            return None
+        if text == self._written:
             self._note_undefined(line)
-            yield line
-            return
+            return line
         self._generated += 1
         if self._generated > MAX_LINES:
             self._abort(line, f"definitions and repetitions make more than {MAX_LINES} lines")
-        elif len(text) > MAX_LINE_LENGTH:
+            return None
+        if len(text) > MAX_LINE_LENGTH:
             self._abort(line, f"the line has {len(text)} characters after its definitions are replaced")
-        else:
-            secret = text[secret_start(text) :]
-            if secret:
-                self._findings.secrets.update(map(str, words(secret)[:1] or [secret]))
-                self._findings.secrets.update(part for definition in used for part in definition.lines if part and part in secret)
-            if not line.text.rstrip().endswith(text):
-                chain = (Step(How.BECOMES, line.file, line.number, masked_line(text)), *chain)
-            expanded = ExpandedLine(line.file, line.number, text, chain, line.text)
+            return None
+        if secret := text[secret_start(text) :]:
+            self._findings.secrets.update(map(str, words(secret)[:1] or [secret]))
+            self._findings.secrets.update(part for definition in used for part in definition.lines if part and part in secret)
+        expanded = ExpandedLine(line.file, line.number, text, chain, line.text)
+        if "$" in text:
             self._note_undefined(expanded)
-            yield expanded
+        return expanded
 
     def _note_undefined(self, line: Line) -> None:
         """Report each undefined name once. A line with a secret is skipped, because the name may be part of the secret."""
@@ -309,7 +319,10 @@ class Expander:
             )
             self._findings.add(Severity.ERROR, line.place(), message, hint, name)
             return
-        rows, body = repeated
+        rounds, rows, body = repeated
+        self._rounds += rounds
+        if self._rounds > MAX_LINES:  # known beforehand: the refusal need not take the time of a million lines
+            self._abort(line, f"definitions and repetitions make more than {MAX_LINES} lines")
         for row in rows:
             if self._stopped:
                 return
@@ -317,7 +330,7 @@ class Expander:
                 self._defined[name] = Definition((value,))  # the variable keeps its last value after the loop
             yield from self._process(body, line, folder, chain, depth + 1)
 
-    def _sequence(self, text: str, folder: str) -> tuple[Iterator[list[tuple[str, str]]], str] | None:
+    def _sequence(self, text: str, folder: str) -> tuple[int, Iterator[list[tuple[str, str]]], str] | None:
         from relevo.config.text.repetitions import SEQUENCE, sequence
 
         match = re.match(SEQUENCE, text)
@@ -332,8 +345,8 @@ class Expander:
             if len(definition.lines) > 1:
                 break
             limits = limits[: name.start()] + definition.lines[0] + limits[name.end() :]
-        rows = sequence(match[2], limits, hexadecimal=bool(match[1]), most=MAX_LINES + 1)
-        return None if rows is None else (rows, text[match.end() :])
+        rows = sequence(match[2], limits, hexadecimal=bool(match[1]))
+        return None if rows is None else (*rows, text[match.end() :])
 
 
 class ExpandedLine(Line):
@@ -343,14 +356,25 @@ class ExpandedLine(Line):
 
     def place(self, word: int | None = None) -> Place:
         """Return the place of a word in the written line; of the whole line if the words cannot be matched up."""
+        chain = self.chain
+        if not self.written.rstrip().endswith(self.text):
+            chain = (Step(How.BECOMES, self.file, self.number, masked_line(self.text)), *chain)
         written, expanded = located_words(self.written), located_words(self.text)
         skipped = len(written) - len(expanded)  # the words of an @id prefix
         words_match = skipped == 0 or (skipped > 0 and _texts(written)[skipped:] == _texts(expanded))
         if word is not None and written and words_match:
             _, column, length = written[min(word + skipped, len(written) - 1)]
-            return Place(self.file, self.number, column, length, self.chain)
+            return Place(self.file, self.number, column, length, chain)
         bare = self.written.strip()
-        return Place(self.file, self.number, self.written.find(bare) + 1, max(1, len(bare)), self.chain)
+        return Place(self.file, self.number, self.written.find(bare) + 1, max(1, len(bare)), chain)
+
+
+@lru_cache(maxsize=64)  # a loop uses the same definitions in every round
+def _with_definition(chain: tuple[Step, ...], file: str, number: int) -> tuple[Step, ...]:
+    step = Step(How.EXPANDED, file, number)
+    if step in chain or sum(earlier.how is How.EXPANDED for earlier in chain) >= MAX_STEPS:
+        return chain
+    return (step, *chain)
 
 
 def _texts(located: list[tuple[str, int, int]]) -> list[str]:

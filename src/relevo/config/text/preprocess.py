@@ -16,6 +16,7 @@ equal lines are split only once. Only the other lines take the slow path::
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from functools import lru_cache
 from typing import Any, Final
 
 import msgspec
@@ -156,7 +157,11 @@ class Preprocessor:
             line = self._check_characters(line)
             folder = line.file.rpartition("/")[0] or self._folder
             for expanded in self._expander.expand(line, folder):
-                yield from self._line(expanded, Words.of(expanded.text), outer)
+                words = _split(expanded.text)
+                if words.single and words.keyword not in INCLUDES:
+                    yield expanded, words
+                else:
+                    yield from self._line(expanded, words, outer)
         else:
             words = Words.of(line.text)
             if words.all and (cleaned := self._check_characters(line)) is not line:
@@ -257,7 +262,7 @@ class Preprocessor:
                 self._not_included(keyword, pattern, part, place)
             else:
                 self._included += 1
-                chain = (Step(How.INCLUDED, line.file, line.number), *line.chain)
+                chain = (Step(How.INCLUDED, line.file, line.number), *place.chain)
                 yield from self.parts(part.text, part.path, chain, (*outer, line.file))
 
     def _not_included(self, keyword: str, pattern: str, part: Included, place: Place) -> None:
@@ -278,6 +283,11 @@ class Preprocessor:
         else:
             message, hint = f"line of {len(line.text)} characters: ignored", f"at most {MAX_LINE_LENGTH} are read"
         self._findings.add(Severity.ERROR, line.place(), message, hint)
+
+
+@lru_cache(maxsize=256)  # a definition has the same lines each time that it is used
+def _split(text: str) -> Words:
+    return Words.usual(text) or Words.of(text)
 
 
 def _is_plain(text: str) -> bool:

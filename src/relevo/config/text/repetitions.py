@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from itertools import islice
 from typing import Final
 
 from relevo.strtol import strtol
@@ -29,8 +28,8 @@ _LIST: Final = r"~LST[ \t]*\("
 Row = list[tuple[str, str]]
 
 
-def sequence(name: str, limits: str, *, hexadecimal: bool, most: int) -> Iterator[Row] | None:
-    """Return the rows of a ``~SEQ`` with these numbers, and not more than ``most``; ``None`` if they make no sequence."""
+def sequence(name: str, limits: str, *, hexadecimal: bool) -> tuple[int, Iterator[Row]] | None:
+    """Return how many rows a ``~SEQ`` with these numbers has, and the rows; ``None`` if they make no sequence."""
     numbers = [_integer(part) for part in limits.split(",")]
     bounds = _bounds([number for number in numbers if number is not None]) if None not in numbers else None
     if bounds is None or (hexadecimal and min(bounds[0], bounds[2]) < 0):
@@ -38,7 +37,7 @@ def sequence(name: str, limits: str, *, hexadecimal: bool, most: int) -> Iterato
     first, step, last = bounds
     form = "x" if hexadecimal else "d"
     values = range(first, last + (1 if step > 0 else -1), step)
-    return ([(name, format(value, form))] for value in islice(values, most))
+    return (last - first) // step + 1, ([(name, format(value, form))] for value in values)
 
 
 def _bounds(numbers: list[int]) -> tuple[int, int, int] | None:
@@ -61,8 +60,8 @@ def _integer(text: str) -> int | None:
     return number[0] if number is not None and not number[1].strip(" \t") else None
 
 
-def listed(text: str) -> tuple[Iterator[Row], str] | None:
-    """Return the rows of a ``~LST``, and the line that it repeats; missing values are empty."""
+def listed(text: str) -> tuple[int, Iterator[Row], str] | None:
+    """Return how many rows a ``~LST`` has, the rows, and the line that it repeats; missing values are empty."""
     match = re.match(_LIST, text)
     end = text.find(")")
     if match is None or end < 0:
@@ -72,7 +71,7 @@ def listed(text: str) -> tuple[Iterator[Row], str] | None:
         return None
     names = groups[0]
     rows = ([(name, (group + [""] * len(names))[i]) for i, name in enumerate(names)] for group in groups[1:])
-    return rows, text[end + 1 :].strip()
+    return len(groups) - 1, rows, text[end + 1 :].strip()
 
 
 def _groups(text: str) -> list[list[str]] | None:

@@ -7,6 +7,8 @@ Hiding a harmless word is better than showing a secret.
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable, Iterator
+from functools import lru_cache
 from typing import Final
 
 from relevo.config.text.source import words
@@ -26,6 +28,7 @@ SHORTEST: Final = 3
 """Shortest secret that is replaced anywhere in a message; a shorter one is replaced only where it is quoted alone."""
 
 
+@lru_cache(maxsize=1024)
 def is_secret(word: str) -> bool:
     """Whether the keyword or definition ``word`` has a secret as its value, judged by its name alone."""
     name = _LETTERS.sub("", word.lower())
@@ -34,6 +37,7 @@ def is_secret(word: str) -> bool:
     return any(part in name for part in _TELLING) or name.endswith("key") or name.startswith(("auth", "lvssynck"))
 
 
+@lru_cache(maxsize=256)  # a definition has the same lines each time that it is used
 def secret_start(text: str) -> int:
     """Return the index in ``text`` at which the secret begins; its length if there is none."""
     named = next((match.end() for match in re.finditer(_CANDIDATE, text) if is_secret(match[1])), len(text))
@@ -59,3 +63,35 @@ def masked_message(message: str, line: str) -> str:
         shown = word if len(word) >= SHORTEST else f"'{word}'"
         message = message.replace(shown, MASK if shown == word else f"'{MASK}'")
     return message
+
+
+class KnownSecrets:
+    """Masks values that are known to be secrets, wherever they stand.
+
+    A file may have a secret on every line, so a text is not searched for each: what stands at a place is looked up.
+    """
+
+    def __init__(self, secrets: Iterable[str]) -> None:
+        self._secrets = {secret for secret in secrets if len(secret) >= SHORTEST}
+        self._lengths = sorted({len(secret) for secret in self._secrets}, reverse=True)
+        classes = (re.escape("".join({secret[index] for secret in self._secrets})) for index in range(SHORTEST))
+        self._beginning = re.compile("(?=" + "".join(f"[{letters}]" for letters in classes) + ")") if self._secrets else None
+
+    def masked(self, text: str, mask: str = "") -> str:
+        """Return ``text`` with ``mask`` in place of each secret; without one, with an asterisk for each character."""
+        parts, shown_from = [], 0
+        for start, end in self._spans(text):
+            if start >= shown_from:
+                parts += [text[shown_from:start], mask or "*" * (end - start)]
+            elif not mask:  # it overlaps the one before
+                parts.append("*" * (end - shown_from))
+            shown_from = max(shown_from, end)
+        return "".join((*parts, text[shown_from:])) if parts else text
+
+    def _spans(self, text: str) -> Iterator[tuple[int, int]]:
+        """Yield start and end of the longest secret at each place: one may be a part of another, whose rest would stay."""
+        for start in map(re.Match.start, self._beginning.finditer(text)) if self._beginning else ():
+            for length in self._lengths:
+                if start + length <= len(text) and text[start : start + length] in self._secrets:
+                    yield start, start + length
+                    break

@@ -19,7 +19,7 @@ from relevo.config.text.diagnostics import Findings, Severity
 from relevo.config.text.macros import NOWHERE, Surroundings
 from relevo.config.text.place import Place
 from relevo.config.text.preprocess import Preprocessor, Read, Reader, Run
-from relevo.config.text.source import CLOSE, OPEN, Brace, Line
+from relevo.config.text.source import CLOSE, OPEN, Brace, Line, Words
 
 MAX_STATEMENTS: Final = 4_000_000
 """Statements in all files: enough for 400 000 real servers, in less than 2 GB of memory."""
@@ -126,7 +126,7 @@ class _Parser:
                 last = self._run(part)
             else:
                 last = part[0]
-                self._braces(last, part[1].all)
+                self._line(*part)
             if self.count > MAX_STATEMENTS:
                 self.findings.add(Severity.FATAL, last.place(), f"more than {MAX_STATEMENTS} statements")
                 break
@@ -166,6 +166,18 @@ class _Parser:
         self.current = current
         self.count += sum(map(_is_single, run.words))
         return run.line(number)
+
+    def _line(self, line: Line, words: Words) -> None:
+        """Take a line that is in no run. Definitions make most of these, and most are as usual as those of a run."""
+        if words.single:
+            self.count += 1
+            self.current.append(Statement(words.keyword, words.args, line, 0))
+            if words.opens:
+                self._open_block(line, len(words.args) + 1)
+        elif words.closes:
+            self._close_block(line, 0)
+        else:
+            self._braces(line, words.others)
 
     def _braces(self, line: Line, words: list[str]) -> None:
         """Take a line whose braces stand elsewhere than usual."""

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from relevo.config import Compiled, Finding, Findings, Place, Severity, exit_status, render
 from relevo.config.text.diagnostics import MAX_FINDINGS
-from relevo.config.text.secrets import masked_line, masked_message
+from relevo.config.text.secrets import KnownSecrets, masked_line, masked_message
 from tests.unit.config.compiling import INSTANCE, compiled, rendered, with_globals, with_instance
 
 HERE = Place("f.conf", 1)
@@ -287,3 +287,12 @@ def test_an_argument_whose_finding_was_only_counted_has_its_finding_in_the_next_
 )
 def test_a_url_is_a_secret_wherever_it_stands(line):
     assert "SECRET" not in rendered(compiled(f"global_defs {{\n{line}\n}}\n"))
+
+
+@pytest.mark.parametrize(
+    ("text", "line", "message"),
+    [("a abcdef b", "a ****** b", "a *** b"), ("abcdefgh", "********", "***"), ("abc ^]-x ab", "*** ***x ab", "*** ***x ab")],
+)
+def test_known_secrets_are_masked_whole_where_they_overlap(text, line, message):
+    secrets = KnownSecrets(["abc", "abcdef", "efgh", "^]-", "ab"])
+    assert (secrets.masked(text), secrets.masked(text, "***")) == (line, message)

@@ -288,7 +288,7 @@ def test_nothing_is_expanded_after_a_definition_that_does_not_come_to_an_end():
     [
         ("~SEQ(i, 1, 1000000000) $i", [Severity.FATAL]),
         ("~SEQ(i, 1, 9999) ~SEQ(j, 1, 9999) $j", [Severity.FATAL]),
-        ("~SEQ(i, 1, 10000000000000000000) $D=$i", []),
+        ("~SEQ(i, 1, 10000000000000000000) $D=$i", [Severity.FATAL]),
     ],
 )
 def test_an_exploding_repetition_ends(text, severities, monkeypatch):
