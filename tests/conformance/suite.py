@@ -618,6 +618,12 @@ class PlaneSuite:
     def told(self, refused: list[Refused]) -> list[tuple[Operation, str]]:
         return [(each.operation, str(each.reason)) for each in refused]
 
+    def test_an_sctp_service_is_there_or_refused_with_its_reason(self, plane: Adapter) -> None:
+        key = ServiceKey(Transport.SCTP, plane.key().endpoint)
+        refused = [reason for _, reason in self.told(plane.apply(AddService(ServiceEntry(key=key))))]
+        is_there = key in [state.service.key for state in plane.observe()]
+        assert (refused, is_there) in (([], True), (["an SCTP service needs plane ipvs"], False))
+
     def test_impossible_operations_are_refused_with_their_reason_and_the_others_are_applied(self, plane: Adapter) -> None:
         key, absent = self.make(plane, "A"), plane.key()
         here, there = ServerEntry(endpoint=plane.endpoint("A")), ServerEntry(endpoint=plane.endpoint("B"))

@@ -390,7 +390,7 @@ def test_a_source_beside_them_is_served(director: Director, family: int, client:
     assert director.run(syn(family, client=client))[0] == REDIRECT
 
 
-@pytest.mark.parametrize("protocol", list(Protocol))
+@pytest.mark.parametrize("protocol", [Protocol.TCP, Protocol.UDP])
 @pytest.mark.parametrize("method", [NAT, DR, FULLNAT], ids=lambda method: method.value)
 def test_an_ipv6_packet_to_a_mapped_address_finds_no_ipv4_service(
     director: Director, protocol: Protocol, method: Forwarding
@@ -453,7 +453,7 @@ def test_extension_headers_are_not_read_from_where_they_are_not(director: Direct
 
 
 @families
-@pytest.mark.parametrize("protocol", list(Protocol))
+@pytest.mark.parametrize("protocol", [Protocol.TCP, Protocol.UDP])
 def test_a_clients_port_of_ftp_data_is_never_scheduled(director: Director, family: int, protocol: Protocol) -> None:
     director.serve(family, protocol)
     packet = syn(family, 20) if protocol is Protocol.TCP else datagram(family, 20)

@@ -19,7 +19,7 @@ from relevo.model.endpoint import Endpoint
 from relevo.model.reason import Reason, Why, in_words, several
 from relevo.model.table import ShieldState
 from relevo.observe.certificates import date
-from relevo.observe.names import is_same, server_and_service
+from relevo.observe.names import is_same, server_and_service, spelled
 from relevo.observe.snapshot import (
     BalancerSnapshot,
     BgpRouteSnapshot,
@@ -168,7 +168,9 @@ def all_names(snapshot: Snapshot) -> Iterator[str]:
 
 def title(virtual: ServiceSnapshot) -> str:
     """Return the name of a virtual server: its protocol and address, or its mark."""
-    return f"mark {virtual.mark}" if virtual.mark else f"{virtual.protocol} {virtual.endpoint}"
+    if not virtual.mark:
+        return f"{virtual.protocol} {virtual.endpoint}"
+    return f"mark {virtual.mark}" if virtual.group else spelled(virtual.name)  # a mark's second service has its IP version
 
 
 def state_of_service(virtual: ServiceSnapshot) -> str:

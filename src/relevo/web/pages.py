@@ -94,8 +94,8 @@ def _overview(view: View, state: State) -> Content:
 
 def _service_of(state: State, name: str) -> views.ServiceLine:
     """Return a virtual server by its title, or by the name that logs and mails have."""
-    # The exact name first: the services of one mark for IPv4 and IPv6 have the same title.
-    for service in sorted(state.snapshot.balancer.services, key=lambda service: service.name != name):
+    # The exact name first: the services of one mark for IPv4 and IPv6 answer to the same names.
+    for service in sorted(state.snapshot.balancer.services, key=lambda service: name not in (service.name, title(service))):
         if name == service.name or is_same(name, title(service)):
             return views.service(service, state.rates.get(title(service), []))
     raise Missing(name)

@@ -45,7 +45,7 @@ def test_a_service_key_is_spelled_with_its_protocol(key, text):
 
 
 def test_service_keys_are_ordered_by_protocol_address_and_port():
-    keys = [ServiceKey(p, Endpoint(a, n)) for p in Protocol for a in ("192.0.2.1", "192.0.2.2") for n in (25, 80)]
+    keys = [ServiceKey(p, Endpoint(a, n)) for p in sorted(Protocol) for a in ("192.0.2.1", "192.0.2.2") for n in (25, 80)]
     assert sorted(keys, reverse=True) == keys[::-1]
 
 

@@ -188,9 +188,7 @@ class Services:
         services = configuration.virtual_servers
 
         # The checks first: the pools start from their verdicts.
-        verdicts = {
-            (name, endpoint): health.passes for name, pool in self.pools.items() for endpoint, health in pool.servers.items()
-        }
+        verdicts = self._verdicts(services)
         effects: list[Effect] = [AbandonProbe(key) for key in self.checks.configure(services, verdicts, now)]
         suspended = self._suspend(now)
 
@@ -209,6 +207,16 @@ class Services:
         if starting and configuration.global_defs.rs_init_notifies:
             effects += self._initial_servers()
         return [*effects, *suspended, *self._tracked_states(previous, old_pools)]
+
+    def _verdicts(self, services: tuple[VirtualServer, ...]) -> dict[tuple[str, Endpoint], bool]:
+        """Return what is known of the servers, by the names that their services have now: two of a group may change places."""
+        by_identity = {pool.service.identity: pool for pool in self.pools.values()}
+        return {
+            (service.name, endpoint): health.passes
+            for service in services
+            if (pool := by_identity.get(service.identity) or self.pools.get(service.name)) is not None
+            for endpoint, health in pool.servers.items()
+        }
 
     def _configure_pool(
         self, service: VirtualServer, pool: PoolMachine | None, failing: Failing, weights: Weights, now: float, *, starting: bool

@@ -79,7 +79,9 @@ SERVERS = st.dictionaries(
     )
 )
 SERVICES = st.dictionaries(
-    st.builds(ServiceKey, st.sampled_from(Protocol), st.builds(Endpoint, st.just("192.0.2.1"), st.integers(1, 3))),
+    st.builds(
+        ServiceKey, st.sampled_from([Protocol.TCP, Protocol.UDP]), st.builds(Endpoint, st.just("192.0.2.1"), st.integers(1, 3))
+    ),
     st.tuples(st.sampled_from(("rr", "wlc", "sh")), st.sampled_from((0, 50)), SERVERS),
     max_size=4,
 ).map(

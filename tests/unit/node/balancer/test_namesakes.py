@@ -1,0 +1,16 @@
+"""Two services of one group, whose names depend on their order in the file."""
+
+from relevo.model import Protocol, VirtualServer
+from tests.unit.node.balancer.test_balancer import Story, at, http, server, service, tcp
+
+
+def test_a_dead_server_stays_out_of_its_own_service_when_the_two_change_places() -> None:
+    def by_tcp(namesakes: int) -> VirtualServer:
+        return service(server(1, http(2)), group="DNS", namesakes=namesakes)
+
+    def by_udp(namesakes: int) -> VirtualServer:
+        return service(server(1, tcp(1)), group="DNS", namesakes=namesakes, protocol=Protocol.UDP)
+
+    story = Story(by_tcp(0), by_udp(1), dead={at(2)}).wait(20.0)
+    story.reload(by_udp(0), by_tcp(1))
+    assert {key.protocol: len(state.servers) for key, state in story.host.table.items()} == {"TCP": 0, "UDP": 1}
