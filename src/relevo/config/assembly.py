@@ -29,7 +29,7 @@ from relevo.config.vrrp.announcements import GARP_GROUPS
 from relevo.config.vrrp.instances import Instances
 from relevo.config.vrrp.keywords import INSTANCES
 from relevo.config.vrrp.link_delays import link_delays
-from relevo.config.vrrp.sync_groups import SYNC_GROUPS, sync_groups
+from relevo.config.vrrp.sync_groups import SYNC_GROUPS, sync_groups, with_settings_of_groups
 from relevo.config.web.keywords import WEB
 from relevo.model import Configuration, TrackerKind
 from relevo.model.web import Web
@@ -63,6 +63,7 @@ def configuration(root: Fields, places: Places, surroundings: Surroundings = NOW
         defaults["lvs_sysctls"] = sysctls(routes, plane, defaults.get("lvs_sysctls", ()))
 
     groups = sync_groups(root, defaults, {instance.name for instance in built})
+    built = with_settings_of_groups(built, instances.blocks, groups)
     built = track(built, instances.blocks, groups, trackers, virtual_servers, places)
     look_at_scripts(root, defaults)
     if not built and not virtual_servers and not root.findings.too_large:

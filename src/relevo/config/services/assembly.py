@@ -36,7 +36,7 @@ from relevo.config.services.keywords import (
     SORRY_SERVER,
     endpoint_of,
 )
-from relevo.config.services.servers import discovered, inherited_port, real_servers
+from relevo.config.services.servers import KEEPS_PORT, discovered, inherited_port, real_servers
 from relevo.config.services.shield import shield
 from relevo.config.text.diagnostics import Severity
 from relevo.config.text.place import Places
@@ -146,14 +146,26 @@ def _service(fields: Fields, groups: Mapping[str, Group], pools: Mapping[str, Gr
         persistence_granularity=persistence.granularity(fields, ipv6=":" in endpoint.address),
         quorum=quorum,
         hysteresis=hysteresis,
-        sorry_server=sorry and Endpoint(sorry.address, sorry.port or inherited_port(fields, endpoint)),
+        sorry_server=sorry and _sorry_server(fields, sorry, endpoint, client_ports),
         sorry_forwarding=None if sorry_method is None else sorry_method.forwarding,
         sorry_tunnel=Tunnel() if sorry_method is None else sorry_method.tunnel,
         real_servers=servers,
         discovery=_discovery(fields, sources) if sources else None,
         discovered=template,
-        **_without_effect(fields, protocol),
+        **_without_effect(fields, protocol, members),
     )
+
+
+def _sorry_server(fields: Fields, declared: Endpoint, service: Endpoint, client_ports: set[int]) -> Endpoint:
+    """Return the destination of the sorry server's packets. With DR and TUN that is the service's port, as for real servers."""
+    port = inherited_port(fields, service)
+    forwarding = fields.given(SORRY_METHOD, fields.effective(KIND)).forwarding
+    if declared.port and forwarding not in KEEPS_PORT:
+        return declared
+    if declared.port and client_ports - {declared.port}:
+        message = f"{forwarding} cannot change the port: {port or 'that of the packet'} is used"
+        fields.report(Severity.WARNING, SORRY_SERVER.key, message, "write the port of the virtual server")
+    return Endpoint(declared.address, port)
 
 
 def is_empty(fields: Fields) -> bool:
@@ -178,14 +190,14 @@ def _with_ports(sources: tuple[Source, ...], protocol: Protocol | None, template
     )
 
 
-def _without_effect(fields: Fields, protocol: Protocol) -> dict[str, bool]:
+def _without_effect(fields: Fields, protocol: Protocol, members: Sequence[Member]) -> dict[str, bool]:
     """Report the switches that cannot apply to this service; return overrides that turn them off."""
     off = {}
-    if HA_SUSPEND.key in fields and "mark" in fields:
+    if HA_SUSPEND.key in fields and any(member.mark for member in members):
         message = "ha_suspend has no effect for a firewall mark, which has no address: ignored, as in keepalived"
         fields.report(Severity.WARNING, HA_SUSPEND.key, message, "remove the line")
         off["ha_suspend"] = False
-    if ONE_PACKET.key in fields and protocol is not Protocol.UDP and "mark" not in fields:
+    if ONE_PACKET.key in fields and protocol is not Protocol.UDP and not all(member.mark for member in members):
         fields.report(Severity.WARNING, ONE_PACKET.key, "ops is for UDP alone: ignored", "remove the line")
         off["one_packet"] = False
     return off
@@ -210,23 +222,32 @@ def _members(fields: Fields, groups: Mapping[str, Group]) -> tuple[Member, ...]:
     if "endpoint" in fields:
         return (Member(endpoint_of(fields)),)
     if "mark" in fields:
-        mark, family = int(fields["mark"]), fields.given(IP_FAMILY)
-        servers: list[Fields] = fields.given(REAL_SERVERS, [])
-        # The mark itself does not tell the IP version, and IPVS has a service for each.
-        ipv6 = family == "inet6" if family else bool(servers) and ":" in endpoint_of(servers[0]).address
-        return (Member(ServiceKey.of_mark(mark, ipv6=ipv6).endpoint, mark),)
+        return (_mark(int(fields["mark"]), ipv6=_marks_are_ipv6(fields)),)
     group = groups.get(fields["group"])
     if group is None or not group.members:
         message = f"virtual_server_group '{fields['group']}' does not exist or lists nothing: the virtual server is left out"
         fields.report(Severity.ERROR, "", message, "declare it in a block of its own")
         return ()
-    ipv6 = ":" in group.members[0].endpoint.address
-    fitting = tuple(member for member in group.members if (":" in member.endpoint.address) == ipv6)
-    if len(fitting) == len(group.members) or _only_tunnels(fields):
-        return group.members
+    first = next((member for member in group.members if not member.any_version), None)
+    ipv6 = ":" in first.endpoint.address if first else _marks_are_ipv6(fields)
+    members = tuple(dict.fromkeys(_mark(member.mark, ipv6=ipv6) if member.any_version else member for member in group.members))
+    fitting = tuple(member for member in members if (":" in member.endpoint.address) == ipv6)
+    if len(fitting) == len(members) or _only_tunnels(fields):
+        return members
     message = f"group '{group.name}' mixes IP versions: only IPv{6 if ipv6 else 4} is used, as of its first member"
     fields.report(Severity.ERROR, "", message, "make a group for each, or write lb_kind TUN")
     return fitting
+
+
+def _mark(number: int, *, ipv6: bool) -> Member:
+    return Member(ServiceKey.of_mark(number, ipv6=ipv6).endpoint, number)
+
+
+def _marks_are_ipv6(fields: Fields) -> bool:
+    """A mark itself does not tell the IP version, and IPVS has a service for each."""
+    family = fields.given(IP_FAMILY)
+    servers: list[Fields] = fields.given(REAL_SERVERS, [])
+    return family == "inet6" if family else bool(servers) and ":" in endpoint_of(servers[0]).address
 
 
 def _only_tunnels(fields: Fields) -> bool:

@@ -42,7 +42,9 @@ CONNECT_IP: Final = Keyword(
 )
 CONNECT_PORT: Final = Keyword("connect_port", integer(1, 65535, "a port number"), "port checked", default_text="the server's")
 BINDTO: Final = Keyword("bindto", address_with_zone("a source address"), "source address of the check", default_text="any")
-BIND_PORT: Final = Keyword("bind_port", integer(1, 65535, "a port number"), "source port of the check", default_text="any")
+BIND_PORT: Final = Keyword(
+    "bind_port", integer(1, 65535, "a port number"), "source port of the check, with `bindto`", default_text="any"
+)
 LOG_ALL: Final = Keyword("log_all_failures", boolean(), "log each failure", inherits=("global_defs.checker_log_all_failures",))
 
 
@@ -104,7 +106,7 @@ class Common(msgspec.Struct, frozen=True):
 def connect_to(fields: Fields, name: str, declared: Endpoint, inherited_port: int) -> Endpoint:
     """Return what a check connects to; one without any port is reported."""
     port = fields.given(CONNECT_PORT) or declared.port
-    if not port and declared.address != ANY.address:  # the port of a discovered server is not known yet
+    if not port and name != "PING_CHECK" and declared.address != ANY.address:  # a discovered server's is not known yet
         port = inherited_port
         if port:
             message = f"{name} goes to port {port}, that of the service; keepalived's goes to port 0 and always fails"
@@ -118,15 +120,17 @@ def connect_to(fields: Fields, name: str, declared: Endpoint, inherited_port: in
 
 def bind_to(fields: Fields, connect: Endpoint) -> Endpoint | None:
     """Return what a check is bound to, ``None`` for what the kernel chooses."""
-    if BINDTO.key not in fields and BIND_PORT.key not in fields:
+    address = fields.given(BINDTO)
+    if address is None:
+        if BIND_PORT.key in fields:
+            message = "bind_port without bindto: ignored, as in keepalived"
+            fields.report(Severity.WARNING, BIND_PORT.key, message, "add bindto; 0.0.0.0 or :: is any address")
         return None
-    address, port = fields.given(BINDTO), fields.given(BIND_PORT)
-    ipv6 = ":" in connect.address
-    if address is not None and (":" in address) != ipv6:
+    if (":" in address) != (":" in connect.address):
         message = f"bindto {address} is of another IP version than {connect.address}: ignored"
         fields.report(Severity.ERROR, BINDTO.key, message, "name an address of that version")
-        address = None
-    return Endpoint(address or ("::" if ipv6 else "0.0.0.0"), port or 0)  # noqa: S104 - "any source"
+        return None
+    return Endpoint(address, fields.given(BIND_PORT, 0))
 
 
 class Kind(msgspec.Struct, frozen=True):

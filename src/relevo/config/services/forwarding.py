@@ -5,8 +5,7 @@
     lb_kind DR
     lb_kind TUN type gue port 6080 csum
 
-keepalived reads the words of a tunnel only behind ``type``, and ignores the whole line otherwise, which leaves the service with
-NAT. Here the line counts without the word that has no meaning: the service goes where its administrator sent it.
+A mistake in the words behind ``TUN`` leaves a tunnel, as in keepalived: the servers expect one, and NAT would not reach them.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ from typing import Final
 import msgspec
 
 from relevo.config.language.arguments import Argument
-from relevo.config.language.cursor import Cursor
+from relevo.config.language.cursor import Cursor, Rejected
 from relevo.config.text.diagnostics import Severity
 from relevo.model import Forwarding, Tunnel, TunnelChecksum, TunnelKind
 from relevo.model.services import DEFAULT_FORWARDING
@@ -35,7 +34,14 @@ def _method(cursor: Cursor) -> Method:
         cursor.report(Severity.NOTE, "'FNAT', the word of DPVS, is FULLNAT here; keepalived ignores the line", "write FULLNAT")
         return Method(Forwarding.FULLNAT)
     forwarding = Forwarding(cursor.choice(tuple(Forwarding), "a forwarding method"))
-    return Method(forwarding, _tunnel(cursor)) if forwarding is Forwarding.TUN else Method(forwarding)
+    if forwarding is not Forwarding.TUN:
+        return Method(forwarding)
+    cursor.instead = "a tunnel of type ipip"
+    try:
+        return Method(forwarding, _tunnel(cursor))
+    except Rejected:
+        cursor.rest()
+        return Method(forwarding)
 
 
 def _tunnel(cursor: Cursor) -> Tunnel:
@@ -52,10 +58,10 @@ def _tunnel(cursor: Cursor) -> Tunnel:
     if kind is TunnelKind.GUE and not port:
         raise cursor.reject("a GUE tunnel needs a port", "write: TUN type gue port 6080", word=0)
     if kind is not TunnelKind.GUE and port:
-        cursor.warn(f"a tunnel of type {kind} has no port: ignored; keepalived ignores the whole line", "remove it")
+        cursor.warn(f"a tunnel of type {kind} has no port: ignored", "remove it")
         port = 0
     if kind is TunnelKind.IPIP and checksum is not TunnelChecksum.NONE:
-        cursor.warn("a tunnel of type ipip has no checksum: ignored; keepalived ignores the whole line", "remove the word")
+        cursor.warn("a tunnel of type ipip has no checksum: ignored", "remove the word")
         checksum = TunnelChecksum.NONE
     return Tunnel(kind, port, checksum)
 

@@ -43,6 +43,8 @@ class Member(msgspec.Struct, frozen=True):
 
     endpoint: Endpoint
     mark: int = 0
+    any_version: bool = False
+    """Whether it is a mark that names no IP version, and so has that of each service that uses its group."""
 
 
 class Group(msgspec.Struct, frozen=True):
@@ -118,8 +120,8 @@ def _service_members(line: Cursor) -> Iterator[Member]:
     if line.peek() == "fwmark":
         line.word()
         number = mark(line)
-        ipv6 = line.more() and line.choice(("inet", "inet6"), "an IP version") == "inet6"
-        yield Member(ServiceKey.of_mark(number, ipv6=ipv6).endpoint, number)
+        family = line.choice(("inet", "inet6"), "an IP version") if line.more() else ""
+        yield Member(ServiceKey.of_mark(number, ipv6=family == "inet6").endpoint, number, any_version=not family)
         return
     listed = addresses(line)
     port = line.port() if line.more() else 0

@@ -37,7 +37,7 @@ from relevo.model import Check, Endpoint, Forwarding, RealServer
 from relevo.model.checks import NEVER, AgentCheck, CheckTiming, DnsCheck, HttpCheck, NetworkCheck, SmtpCheck, TcpCheck, UdpCheck
 from relevo.model.discovery import ANY
 
-_KEEPS_PORT: Final = (Forwarding.DR, Forwarding.TUN)
+KEEPS_PORT: Final = (Forwarding.DR, Forwarding.TUN)
 """The forwarding methods that cannot change the port: the server gets the client's packet as it is."""
 _PLAIN_KEYS: Final = frozenset(("endpoint", WEIGHT.key, CHECKS))
 """The settings of a plain server, which are all that most ``real_server`` blocks have."""
@@ -110,9 +110,7 @@ class _Defaults(msgspec.Struct):
         method = service.effective(KIND)
         weight = service.given(WEIGHT, default_of(REAL_SERVER, WEIGHT))
         slow_start_s = service.given(SLOW_START, default_of(REAL_SERVER, SLOW_START))
-        return cls(
-            method, weight, slow_start_s, inherited_port(service, endpoint), method.forwarding in _KEEPS_PORT, client_ports
-        )
+        return cls(method, weight, slow_start_s, inherited_port(service, endpoint), method.forwarding in KEEPS_PORT, client_ports)
 
 
 def _server(fields: Fields, outer: Fields, service: Endpoint, defaults: _Defaults) -> RealServer:
@@ -146,7 +144,7 @@ def _server(fields: Fields, outer: Fields, service: Endpoint, defaults: _Default
 
 def _forwarded_to(fields: Fields, declared: Endpoint, method: Method, defaults: _Defaults) -> Endpoint:
     """Return the destination of a server's packets. With DR and TUN that is always the service's port, as in IPVS."""
-    keeps_port = method.forwarding in _KEEPS_PORT
+    keeps_port = method.forwarding in KEEPS_PORT
     if keeps_port and declared.port and defaults.client_ports - {declared.port}:
         message = f"{method.forwarding} cannot change the port: {defaults.port or 'that of the packet'} is used"
         message += f"; checks go to {declared.port}" if fields.get(CHECKS) else ""

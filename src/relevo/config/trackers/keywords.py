@@ -51,8 +51,10 @@ def weight(low: int, high: int) -> Argument[Weight]:
 
     def read(cursor: Cursor) -> Weight:
         value = cursor.integer(low, high, "a weight", words=True)
-        reverse = cursor.more() and cursor.choice(("reverse",), "an option of a weight") == "reverse"
-        return Weight(value, reverse)
+        option = cursor.word() if cursor.more() else None
+        if option not in (None, "reverse"):  # the weight counts all the same, as in keepalived
+            cursor.report(Severity.ERROR, f"'{option}' is not an option of a weight: ignored", "write reverse, or nothing")
+        return Weight(value, option == "reverse")
 
     return Argument(
         read, "N [reverse]", "", f"{low}..{high}", written=lambda weight: f"{weight.value}{' reverse' * weight.reverse}"

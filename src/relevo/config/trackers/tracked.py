@@ -70,7 +70,8 @@ def track(
         if instance.priority == PRIORITY_OWNER or name in without_weights:
             lines = _without_weights(instance, lines, fields, in_group=name in without_weights)
         _record(lines, places, "vrrp_instance", name)
-        tracking.append(msgspec.structs.replace(instance, tracked=_joined(lines, grouped.get(name, ()))))
+        own, of_group = (_needed_anyway(instance, listed, fields) for listed in (lines, grouped.get(name, [])))
+        tracking.append(msgspec.structs.replace(instance, tracked=_joined(own, of_group)))
     return tuple(tracking)
 
 
@@ -167,6 +168,22 @@ def _without_own_interface(instance: VrrpInstance, lines: list[Line], fields: Fi
             line.warn(
                 fields, f"{instance.interface} is the instance's own interface: ignored, as in keepalived", "remove the line"
             )
+        else:
+            kept.append(line)
+    return kept
+
+
+def _needed_anyway(instance: VrrpInstance, lines: list[Line], fields: Fields) -> list[Line]:
+    """Take the weight from interfaces whose loss means FAULT for another reason: a positive one would decide elections."""
+    needed = {address.device for address in (*instance.addresses, *instance.excluded_addresses) if address.tracked}
+    needed = needed | {instance.interface} if instance.track_primary else needed - {instance.interface}
+    kept = []
+    for line in lines:
+        kind, name = line.tracked.kind, line.tracked.name
+        if kind is TrackerKind.INTERFACE and name in needed and line.tracked.weight:
+            message = f"the weight is 0, as in keepalived: '{instance.name}' has its adverts or an address on {name}"
+            line.warn(fields, message, "write no_track behind the address, or the weight 0")
+            kept.append(msgspec.structs.replace(line, tracked=Tracked(kind, name)))
         else:
             kept.append(line)
     return kept

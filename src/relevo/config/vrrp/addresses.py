@@ -128,9 +128,11 @@ def _prefix_length(cursor: Cursor, text: str, longest: int) -> int:
     if not text:
         cursor.warn(f"'/' without a length: /{longest} is used; keepalived takes it for /0", f"write /{longest}")
         return longest
-    message = f"'/{text}' is not a prefix length: /{longest} is used, as in keepalived"
+    digits = text[: len(text) - len(text.lstrip("0123456789"))]  # of "24;"
+    length = int(digits) if is_decimal(digits, longest) else longest
+    message = f"'/{text}' is not a prefix length: /{length} is used, as in keepalived"
     cursor.report(Severity.ERROR, message, f"a prefix length lies in 0..{longest}; netmasks are not understood")
-    return longest
+    return length
 
 
 def _address_options(cursor: Cursor) -> _Options:

@@ -126,8 +126,8 @@ def version(fields: Fields, *, ipv6: bool) -> int:
     if not ipv6 or declared == 3:
         return declared
     if VERSION.key in fields:  # an inherited 2 was not meant for IPv6
-        message = "VRRPv2 is for IPv4 alone: version 3 is used, as in keepalived"
-        fields.report(Severity.WARNING, VERSION.key, message, "write version 3")
+        message = "VRRPv2 is for IPv4 alone: version 3 is used, unlike in keepalived"
+        fields.report(Severity.WARNING, VERSION.key, message, "write version 3, on every node")
     return 3
 
 

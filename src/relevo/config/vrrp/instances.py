@@ -134,7 +134,7 @@ class Instances:
             peer_limits=adverts.limits(fields, peers),
             multicast_group=adverts.group(fields, self._defaults, ipv6=ipv6),
             transport=transport,
-            preempt=_preempt(fields, starts_as_master, priority),
+            preempt=_preempt(fields, starts_as_master and not strict, priority),  # strict mode makes it BACKUP
             preempt_delay_s=_preempt_delay(fields, starts_as_master),
             garp=garp_policy(fields, self._defaults, self._pauses.get(interface, {})),
             notify=fields.into(VrrpNotify),

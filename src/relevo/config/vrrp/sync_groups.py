@@ -15,8 +15,10 @@ An instance is in one group at most. A group that lists instances which do not e
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
+
+import msgspec
 
 from relevo.config.language.arguments import flag, word_list
 from relevo.config.language.inheritance import NO_BLOCKS, Fields
@@ -26,7 +28,7 @@ from relevo.config.text.diagnostics import Severity
 from relevo.config.trackers.lists import TRACKS
 from relevo.config.vrrp.behaviour import PRIORITY_CHANGES
 from relevo.config.vrrp.keywords import NOTIFIES, SMTP_ALERT
-from relevo.model import SyncGroup, VrrpNotify
+from relevo.model import SyncGroup, VrrpInstance, VrrpNotify
 
 MEMBERS: Final = Keyword("group", word_list("INSTANCE"), "the instances that move together", again=Again.FIRST)
 
@@ -75,6 +77,18 @@ def sync_groups(root: Fields, defaults: Fields, instances: set[str]) -> tuple[tu
         taken.update(dict.fromkeys(members, name))
         groups[name] = fields.into(SyncGroup, name=name, members=members, notify=fields.into(VrrpNotify)), fields
     return tuple(groups.values())
+
+
+def with_settings_of_groups(
+    instances: Sequence[VrrpInstance], blocks: Mapping[str, Fields], groups: Sequence[tuple[SyncGroup, Fields]]
+) -> tuple[VrrpInstance, ...]:
+    """Give each instance the ``notify_priority_changes`` of its group, unless it has its own in ``blocks``."""
+    key = PRIORITY_CHANGES.key
+    given = {name: fields[key] for group, fields in groups if key in fields for name in group.members if key not in blocks[name]}
+    return tuple(
+        msgspec.structs.replace(instance, notify_priority_changes=given[instance.name]) if instance.name in given else instance
+        for instance in instances
+    )
 
 
 def _members(fields: Fields, instances: set[str], taken: dict[str, str]) -> tuple[str, ...]:

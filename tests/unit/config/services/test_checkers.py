@@ -73,9 +73,9 @@ def test_warmup_is_the_delay_loop_unless_given():
         ("connect_port 8080", Endpoint("10.0.0.1", 8080), None),
         ("connect_ip 2001:db8::9\nconnect_port 8080", Endpoint("2001:db8::9", 8080), None),
         ("bindto 10.0.0.2", Endpoint("10.0.0.1", 80), Endpoint("10.0.0.2", 0)),
-        ("bind_port 4000", Endpoint("10.0.0.1", 80), Endpoint("0.0.0.0", 4000)),
+        ("bind_port 4000", Endpoint("10.0.0.1", 80), None),
         ("bindto 10.0.0.2\nbind_port 4000", Endpoint("10.0.0.1", 80), Endpoint("10.0.0.2", 4000)),
-        ("connect_ip 2001:db8::9\nbind_port 4000", Endpoint("2001:db8::9", 80), Endpoint("::", 4000)),
+        ("connect_ip 2001:db8::9\nbindto ::\nbind_port 4000", Endpoint("2001:db8::9", 80), Endpoint("::", 4000)),
     ],
 )
 def test_a_checker_connects_to_its_declared_endpoint(kind, body, connect, bind):

@@ -67,18 +67,28 @@ HOLES = "error: '%s' has holes for a netmask: an address is a client, unlike in 
     [
         ("lb_algo loadbalance", "error: 'loadbalance' is not a scheduler", "scheduler", "wlc"),
         ("lb_kind LOCAL", "error: 'LOCAL' is not a forwarding method", "forwarding", Forwarding.NAT),
-        ("lb_kind TUN type gue", "error: a GUE tunnel needs a port", "forwarding", Forwarding.NAT),
-        ("lb_kind TUN type l2tp", "error: 'l2tp' is not a kind of tunnel", "forwarding", Forwarding.NAT),
-        ("lb_kind TUN fast", "error: 'fast' is not an option of a tunnel", "forwarding", Forwarding.NAT),
+        ("lb_kind TUN type gue", "error: a GUE tunnel needs a port: a tunnel of type ipip is used", "forwarding", Forwarding.TUN),
+        (
+            "lb_kind TUN type l2tp",
+            "error: 'l2tp' is not a kind of tunnel: a tunnel of type ipip is used",
+            "forwarding",
+            Forwarding.TUN,
+        ),
+        (
+            "lb_kind TUN fast",
+            "error: 'fast' is not an option of a tunnel: a tunnel of type ipip is used",
+            "forwarding",
+            Forwarding.TUN,
+        ),
         (
             "lb_kind TUN csum",
-            "warning: a tunnel of type ipip has no checksum: ignored; keepalived ignores the whole line",
+            "warning: a tunnel of type ipip has no checksum: ignored",
             "tunnel",
             Tunnel(),
         ),
         (
             "lb_kind TUN port 6080",
-            "warning: a tunnel of type ipip has no port: ignored; keepalived ignores the whole line",
+            "warning: a tunnel of type ipip has no port: ignored",
             "tunnel",
             Tunnel(),
         ),

@@ -790,7 +790,7 @@ def bare(body, before=""):
             3,
             ["error: group 224.0.0.7 is of another IP version than the addresses: ff02::12 is used"],
         ),
-        (SIX + "version 2", "", "ff02::12", 3, ["warning: VRRPv2 is for IPv4 alone: version 3 is used, as in keepalived"]),
+        (SIX + "version 2", "", "ff02::12", 3, ["warning: VRRPv2 is for IPv4 alone: version 3 is used, unlike in keepalived"]),
         (SIX, "global_defs {\nvrrp_version 2\n}\n", "ff02::12", 3, []),
         (
             "virtual_ipaddress {\n2001:db8::1\nfe80::1\n}",

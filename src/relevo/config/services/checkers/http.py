@@ -69,7 +69,10 @@ def _path(cursor: Cursor) -> str:
     value = cursor.word("a path")
     if not value.isprintable() or " " in value:
         raise cursor.reject("a path has no blanks or control characters", "encode them as %20 and so on")
-    return value if value.startswith("/") else f"/{value}"
+    if value.lower().startswith(("/", "http://", "https://")):  # every server takes a whole URL (RFC 9112 §3.2.2)
+        return value
+    cursor.report(Severity.NOTE, f"/{value} is asked for; keepalived sends the path without its '/'", f"write /{value}")
+    return f"/{value}"
 
 
 def _protocol(cursor: Cursor) -> str:

@@ -20,14 +20,16 @@ from relevo.config.language.inheritance import Fields
 from relevo.config.language.registry import Block, Keyword
 from relevo.config.services.checks import Common, Kind, register, timing
 from relevo.config.text.diagnostics import Severity
+from relevo.model import Protocol, VirtualServer
 from relevo.model.checks import CheckTiming, MiscCheck
+from relevo.model.discovery import ANY
 
-PATH: Final = Keyword("misc_path", script(), "the command", default_text="none: it is required")
+PATH: Final = Keyword("misc_path", script(identity=False), "the command", default_text="none: it is required")
 TIMEOUT: Final = Keyword(
     "misc_timeout",
-    whole_seconds(0, 4294, "a time limit", least=1),
-    "time limit of the command",
-    default_text="that of `delay_loop`",
+    whole_seconds(0, 4294, "a time limit"),
+    "time limit of the command; 0 is the default",
+    default_text="the `delay_loop` of the virtual server",
 )
 USER: Final = Keyword("user", user(), "user of the command", default_text="that of `script_user`")
 MISC_CHECK: Final = Block(
@@ -41,6 +43,7 @@ MISC_CHECK: Final = Block(
     ),
     (MiscCheck, CheckTiming),
 )
+_USUAL_LIMIT_S: Final = VirtualServer(endpoint=ANY, protocol=Protocol.TCP).delay_loop_s
 
 
 def _build(fields: Fields, common: Common) -> MiscCheck | None:
@@ -51,7 +54,8 @@ def _build(fields: Fields, common: Common) -> MiscCheck | None:
     if USER.key in fields:
         name, group = fields[USER.key]
         command = msgspec.structs.replace(command, user=name, group=group)
-    limit_s = fields.given(TIMEOUT, common.timing.delay_loop_s)
+    # As in keepalived, a shorter delay_loop of the server or the check does not shorten the limit.
+    limit_s = fields.given(TIMEOUT) or fields.above.value((("virtual_server", "delay_loop"),), _USUAL_LIMIT_S)
     return fields.into(MiscCheck, timing=common.timing, script=command, timeout_s=limit_s)
 
 

@@ -1,0 +1,70 @@
+"""Meanings that no manual gives, as keepalived's dump has them. tests/interop/files has the judge; these need no keepalived."""
+
+import pytest
+
+from relevo.model import Endpoint, Forwarding, Script, Tunnel
+from tests.unit.config.compiling import compiled, instance, messages, server, service, with_server
+
+GROUP = "vrrp_sync_group G {\ngroup {\nVI\n}\nnotify_priority_changes\n}\n"
+
+
+@pytest.mark.parametrize(("own", "expected"), [("", True), ("notify_priority_changes off", False)])
+def test_an_instance_has_notify_priority_changes_from_its_group(own: str, expected: bool) -> None:
+    assert instance(own, GROUP).notify_priority_changes is expected
+
+
+@pytest.mark.parametrize(("option", "weight"), [("", 0), ("no_track", 20)])
+def test_an_interface_with_an_address_of_the_instance_has_no_weight(option: str, weight: int) -> None:
+    body = f"virtual_ipaddress_excluded {{\n10.0.0.1 dev eth1 {option}\n}}\ntrack_interface {{\neth1 weight 20\n}}"
+    assert [tracked.weight for tracked in instance(body).tracked] == [weight]
+
+
+def test_a_weight_counts_in_spite_of_a_wrong_word_behind_it() -> None:
+    script = "vrrp_script s {\nscript /bin/true\nweight 5 noreverse\n}\n"
+    assert [tracked.weight for tracked in instance("track_script {\ns\n}", script).tracked] == [5]
+
+
+def test_strict_mode_makes_a_backup_that_keeps_nopreempt() -> None:
+    assert not instance("strict_mode\nstate MASTER\npriority 100\nnopreempt").preempt
+
+
+def test_a_prefix_length_counts_in_spite_of_what_follows_it() -> None:
+    assert instance("virtual_ipaddress_excluded {\n10.0.0.1/24;\n}").excluded_addresses[0].prefix_length == 24
+
+
+@pytest.mark.parametrize("line", ["", "misc_timeout 0", "delay_loop 2"])
+def test_a_script_has_the_interval_of_the_service_as_its_limit(line: str) -> None:
+    (check,) = server(f"delay_loop 3\nMISC_CHECK {{\nmisc_path /bin/true\n{line}\n}}", "delay_loop 9").checks
+    assert check.limit_s == 9
+
+
+def test_a_word_behind_misc_path_is_no_user() -> None:
+    (check,) = server("MISC_CHECK {\nmisc_path /bin/true 10.0.0.1\n}").checks
+    assert check.script == Script(("/bin/true",))
+
+
+def test_a_whole_url_is_asked_for_as_it_is() -> None:
+    (check,) = server("HTTP_GET {\nurl {\npath http://example.com/health\n}\n}").checks
+    assert check.urls[0].path == "http://example.com/health"
+
+
+def test_a_ping_needs_no_port() -> None:
+    assert messages(compiled("virtual_server fwmark 1 {\nreal_server 10.0.0.1 {\nPING_CHECK {\n}\n}\n}")) == []
+
+
+@pytest.mark.parametrize(("kind", "port"), [("NAT", 8080), ("DR", 80)])
+def test_a_sorry_server_has_another_port_with_nat_alone(kind: str, port: int) -> None:
+    assert service(f"lb_kind {kind}\nsorry_server 10.0.0.9 8080").sorry_server == Endpoint("10.0.0.9", port)
+
+
+def test_a_mistake_behind_tun_leaves_a_tunnel() -> None:
+    result = with_server("lvs_method TUN gre csum")
+    (real,) = result.configuration.virtual_servers[0].real_servers
+    assert (real.forwarding, real.tunnel) == (Forwarding.TUN, Tunnel())
+    assert messages(result) == ["error: 'gre' is not an option of a tunnel: a tunnel of type ipip is used"]
+
+
+def test_a_mark_of_a_group_has_the_ip_version_of_its_servers_and_no_address_to_suspend_by() -> None:
+    text = "virtual_server_group G {\nfwmark 1\n}\nvirtual_server group G {\nha_suspend\nreal_server fd00::1 80 {\n}\n}"
+    (pool,) = compiled(text).configuration.virtual_servers
+    assert (str(pool.keys[0]), len(pool.real_servers), pool.ha_suspend) == ("FWM 1 IPv6", 1, False)
