@@ -1,0 +1,159 @@
+"""The installed keepalived as a reader of files, on a host where nothing that a file names reaches anything outside."""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import re
+import resource
+import socket
+import struct
+import subprocess
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final, NamedTuple, TypeVar
+
+from relevo.host import libc
+from tests.conftest import program
+from tests.forked import in_child
+
+Result = TypeVar("Result")
+
+HOST: Final = "lb1"
+INTERFACES: Final = ("eth0", "eth1", "eth2")
+FOLDER: Final = Path("/run/judge")
+"""The only place that can be written. It has the file, and the scripts that it names."""
+FILE: Final = FOLDER / "keepalived.conf"
+MEMORY: Final = 1 << 30
+"""For a file whose definitions multiply."""
+USERS: Final = {"root": 0, "daemon": 1, "keepalived_script": 990, "nobody": 65534}
+"""Each has a group of its name and number."""
+
+_ETC: Final = {
+    "hosts": f"127.0.0.1 localhost\n127.0.1.1 {HOST}\n",
+    "passwd": "".join(f"{name}:x:{number}:{number}::/:/bin/sh\n" for name, number in USERS.items()),
+    "group": "".join(f"{name}:x:{number}:\n" for name, number in USERS.items()),
+}
+_CLONE_NEWUTS: Final = 0x04000000
+_END: Final = b"======< Status >======\n"
+_STOPS: Final = re.compile(
+    "virtual router id must be set|Unknown interface|Non-existent interface|both use VRID|duplicate VRID"
+    "|No VIP specified; at least one is required"
+    "|Unicast peers are not supported in strict mode|Unicast instances must have|Non link-local address required"
+)
+"""After these messages the daemon ends (vrrp_complete_init), though -t has the status of any other mistake."""
+
+
+class Reading(NamedTuple):
+    """What keepalived makes of a file. A negative ``status`` is the signal that ended it."""
+
+    status: int
+    messages: list[str]
+    dump: str
+
+    @property
+    def runs(self) -> bool:
+        """Whether a daemon would run with this file. If not, the file has no meaning to compare."""
+        return self.status in (0, 5, 6) and bool(self.dump) and not any(map(_STOPS.search, self.messages))
+
+
+class Keepalived:
+    """One process that reads one file after the other (``dump.c``)."""
+
+    def __init__(self, library: Path) -> None:
+        self._process = subprocess.Popen(
+            [program("keepalived"), "-t", "-f", str(FILE)],
+            env={"LD_PRELOAD": str(library), "PATH": "/usr/bin:/bin"},
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+        )
+        resource.prlimit(self._process.pid, resource.RLIMIT_CORE, (0, 0))
+        resource.prlimit(self._process.pid, resource.RLIMIT_AS, (MEMORY, MEMORY))
+
+    def read(self, text: str) -> Reading:
+        requests, answers = self._process.stdin, self._process.stdout
+        assert requests and answers
+        FILE.write_bytes(text.encode("utf-8", "surrogateescape"))
+        os.write(requests.fileno(), b"\n")
+        output = bytearray()
+        while (line := answers.readline()) != _END:
+            assert line, f"keepalived has ended: {output.decode(errors='replace')}"
+            output += line
+        messages, mark, dump = output.decode("utf-8", "surrogateescape").partition("------< Global definitions")
+        return Reading(int(answers.readline()), list(dict.fromkeys(messages.strip().splitlines())), mark + dump)
+
+    def close(self) -> None:
+        self._process.communicate()
+
+
+def build_library(folder: Path) -> Path:
+    """Compile ``dump.c``."""
+    library = folder / "dump.so"
+    source = Path(__file__).with_name("dump.c")
+    compiler = [sys.executable, "-m", "ziglang", "cc", "-shared", "-fPIC", "-O2"]
+    subprocess.run([*compiler, "-o", str(library), str(source)], check=True)
+    return library
+
+
+def beside_keepalived(library: Path, work: Callable[[Keepalived], Result]) -> Result:
+    """Return the result of ``work``, which is done in a child process on a host of its own."""
+
+    def shut_in() -> Result:
+        contents = library.read_bytes()  # it may lie below /run
+        _make_host()
+        (FOLDER / library.name).write_bytes(contents)
+        keepalived = Keepalived(FOLDER / library.name)
+        try:
+            return work(keepalived)
+        finally:
+            keepalived.close()
+
+    return in_child(shut_in)
+
+
+def add_interface(name: str) -> None:
+    """Give the host an interface whose cable leads nowhere, unless it has one of that name."""
+    present = [known for _, known in socket.if_nameindex()]
+    if name not in present:
+        number = len(present)
+        commands = (
+            f"link add name {name} up type veth peer name end{number}\n"
+            f"link set end{number} up\naddress add 172.20.{number}.1/24 dev {name}\n"
+        )
+        subprocess.run([program("ip"), "-batch", "-"], input=commands, text=True, check=True)
+
+
+def add_script(path: Path) -> None:
+    """Give the host a script: keepalived drops those that it does not find. Nothing runs it."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text("#!/bin/sh\n")
+    path.chmod(0o755)
+
+
+def _make_host() -> None:
+    """Leave the network, name, users and mounts of the machine. Its files stay readable; /run, with its sockets, is new."""
+    libc.unshare(libc.CLONE_NEWNET | libc.CLONE_NEWNS | _CLONE_NEWUTS)
+    socket.sethostname(HOST)
+    libc.make_mounts_private()
+    _make_mounts_read_only()
+    libc.mount("none", "/run", "tmpfs")
+    os.umask(0o022)
+    os.chmod("/run", 0o755)  # with enable_script_security, nobody else may write above a script
+    for name in ("check", "notify"):
+        add_script(FOLDER / name)
+    for name, text in _ETC.items():
+        (FOLDER / name).write_text(text)
+        subprocess.run([program("mount"), "--bind", str(FOLDER / name), f"/etc/{name}"], check=True)
+    for name in INTERFACES:
+        add_interface(name)
+
+
+def _make_mounts_read_only() -> None:
+    """mount_setattr(2), which has one number on all machines."""
+    number, current_folder, recursive, read_only = 442, -100, 0x8000, 1
+    attributes = struct.pack("4Q", read_only, 0, 0, 0)
+    call = ctypes.CDLL(None, use_errno=True).syscall
+    if call(number, current_folder, b"/", recursive, attributes, ctypes.c_size_t(len(attributes))):
+        raise OSError(ctypes.get_errno(), "cannot make the mounts read-only")
