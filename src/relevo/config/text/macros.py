@@ -18,7 +18,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Mapping
-from functools import lru_cache
+from functools import cache, lru_cache
+from itertools import groupby
 from typing import Final
 
 import msgspec
@@ -47,6 +48,9 @@ _LOOPS: Final = ("~SEQ", "~LST")
 
 Derived = tuple[str, tuple[Step, ...]]
 """A text, and the includes and definitions that have produced it."""
+Texts = tuple[str, ...]
+Following = tuple[Texts, tuple[Step, ...]]
+"""The same for the lines of a definition after its first."""
 
 Draw = Callable[[int, int], int]
 """``draw(low, high)`` returns a random number in that range."""
@@ -88,6 +92,14 @@ class Definition(msgspec.Struct, frozen=True):
     number: int = 0
 
 
+class Copied(msgspec.Struct, frozen=True, gc=False):
+    """Consecutive lines of a definition that stay as they are, and the ``written`` line that has used it."""
+
+    written: Line
+    texts: Texts
+    chain: tuple[Step, ...]
+
+
 class Expander:
     """Expands the lines of a configuration in order. A definition holds from its line on, also in included files."""
 
@@ -119,7 +131,7 @@ class Expander:
         if self._seed is None and "random_seed" in text and (seed := re.search(_SEED, text)):
             self._seed = int(seed[1])
 
-    def expand(self, line: Line, folder: str) -> Iterator[Line]:
+    def expand(self, line: Line, folder: str) -> Iterator[Line | Copied]:
         """Yield the lines to which ``line`` expands. ``folder`` is that of its file."""
         text = self._written = without_comment(line.text)
         if self._open is not None:
@@ -194,7 +206,7 @@ class Expander:
 
     # -- lines -------------------------------------------------------------------------------------------------
 
-    def _process(self, text: str, line: Line, folder: str, chain: tuple[Step, ...], depth: int) -> Iterator[Line]:
+    def _process(self, text: str, line: Line, folder: str, chain: tuple[Step, ...], depth: int) -> Iterator[Line | Copied]:
         """Yield the expansion of ``text``. It stems from the written ``line``, through the definitions in ``chain``."""
         if self._stopped:
             return
@@ -202,19 +214,25 @@ class Expander:
             self._abort(line, f"definitions and repetitions stand more than {MAX_DEPTH} deep in one another")
             return
         used: list[Definition] = []
-        follow: list[Derived] = []
+        follow: list[Following] = []
         text, chain = self._substitute((text, chain), line, folder, used, follow)
         if text.startswith(_LOOPS):
             yield from self._repeat(text, line, folder, chain, depth)
         elif text and (expanded := self._finished(line, text, chain, used)):
             yield expanded
-        for next_text, next_chain in follow:
-            if SPECIAL.search(next_text):
-                yield from self._process(next_text, line, folder, next_chain, depth + 1)
-            elif expanded := self._finished(line, next_text, next_chain, []):  # most lines of a definition are plain
-                yield expanded
+        for lines, next_chain in follow:
+            yield from self._follow(lines, line, folder, next_chain, depth + 1)
 
-    def _substitute(self, derived: Derived, line: Line, folder: str, used: list[Definition], follow: list[Derived]) -> Derived:
+    def _follow(self, lines: Texts, line: Line, folder: str, chain: tuple[Step, ...], depth: int) -> Iterator[Line | Copied]:
+        """Yield the expansion of the remaining ``lines`` of a definition. Most need none, and are passed on together."""
+        for are_plain, texts in _stretches(lines):
+            if not are_plain:
+                for text in texts:
+                    yield from self._process(text, line, folder, chain, depth)
+            elif self._may_generate(len(texts), line):
+                yield Copied(line, texts, chain)
+
+    def _substitute(self, derived: Derived, line: Line, folder: str, used: list[Definition], follow: list[Following]) -> Derived:
         """Substitute names until the text is a loop or has none left; it is empty if nothing of it is for the parser.
 
         ``used`` gets their definitions, and ``follow`` the remaining lines of those that have several.
@@ -239,7 +257,7 @@ class Expander:
                 chain = _with_definition(chain, definition.file, definition.number)
             text = without_comment(text[: match.start()] + definition.lines[0] + text[match.end() :])
             if len(definition.lines) > 1:
-                follow[:0] = [(next_text, chain) for next_text in definition.lines[1:]]
+                follow.insert(0, (definition.lines[1:], chain))
 
     def _apply_conditions(self, text: str) -> str:
         """Strip the leading ``@id`` and ``@^id`` conditions; return an empty string if one excludes this node."""
@@ -257,7 +275,7 @@ class Expander:
         """Return the first defined name in ``text``. A multi-line definition counts only at the end of the text."""
         if "$" not in text:
             return None
-        for match in re.finditer(_USE, text):
+        for match in _uses().finditer(text):
             definition = self._look_up(match[1] or match[3], match[2] or "", folder)
             if definition is not None and (len(definition.lines) == 1 or match.end() == len(text)):
                 return match, definition
@@ -265,14 +283,10 @@ class Expander:
 
     def _finished(self, line: Line, text: str, chain: tuple[Step, ...], used: list[Definition]) -> Line | None:
         """Return a fully expanded line, ``None`` beyond a limit; register the secrets that the expansion has put into it."""
-        if self._stopped:
-            return None
         if text == self._written:
             self._note_undefined(line)
             return line
-        self._generated += 1
-        if self._generated > MAX_LINES:
-            self._abort(line, f"definitions and repetitions make more than {MAX_LINES} lines")
+        if not self._may_generate(1, line):
             return None
         if len(text) > MAX_LINE_LENGTH:
             self._abort(line, f"the line has {len(text)} characters after its definitions are replaced")
@@ -284,6 +298,12 @@ class Expander:
         if "$" in text:
             self._note_undefined(expanded)
         return expanded
+
+    def _may_generate(self, count: int, line: Line) -> bool:
+        self._generated += count
+        if self._generated > MAX_LINES:
+            self._abort(line, f"definitions and repetitions make more than {MAX_LINES} lines")
+        return not self._stopped
 
     def _note_undefined(self, line: Line) -> None:
         """Report each undefined name once. A line with a secret is skipped, because the name may be part of the secret."""
@@ -305,7 +325,7 @@ class Expander:
 
     # -- loops -------------------------------------------------------------------------------------------------
 
-    def _repeat(self, text: str, line: Line, folder: str, chain: tuple[Step, ...], depth: int) -> Iterator[Line]:
+    def _repeat(self, text: str, line: Line, folder: str, chain: tuple[Step, ...], depth: int) -> Iterator[Line | Copied]:
         from relevo.config.text.repetitions import listed  # imported late: few files have loops
 
         repeated = self._sequence(text, folder) if text.startswith("~SEQ") else listed(text)
@@ -370,11 +390,26 @@ class ExpandedLine(Line):
 
 
 @lru_cache(maxsize=64)  # a loop uses the same definitions in every round
+def _stretches(lines: Texts) -> list[tuple[bool, Texts]]:
+    """Group consecutive lines by whether they are plain: without macro, secret or include."""
+
+    def is_plain(text: str) -> bool:
+        return not SPECIAL.search(text) and secret_start(text) == len(text) and "include" not in text
+
+    return [(are_plain, tuple(texts)) for are_plain, texts in groupby(lines, is_plain)]
+
+
+@lru_cache(maxsize=64)  # likewise
 def _with_definition(chain: tuple[Step, ...], file: str, number: int) -> tuple[Step, ...]:
     step = Step(How.EXPANDED, file, number)
     if step in chain or sum(earlier.how is How.EXPANDED for earlier in chain) >= MAX_STEPS:
         return chain
     return (step, *chain)
+
+
+@cache  # ``re.finditer`` would look the pattern up for each name
+def _uses() -> re.Pattern[str]:
+    return re.compile(_USE)
 
 
 def _texts(located: list[tuple[str, int, int]]) -> list[str]:

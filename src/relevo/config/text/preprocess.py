@@ -15,14 +15,14 @@ equal lines are split only once. Only the other lines take the slow path::
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache
 from typing import Any, Final
 
 import msgspec
 
 from relevo.config.text.diagnostics import Findings, Severity
-from relevo.config.text.macros import NOWHERE, SPECIAL, Expander, Surroundings
+from relevo.config.text.macros import NOWHERE, SPECIAL, Copied, ExpandedLine, Expander, Surroundings
 from relevo.config.text.place import How, Place, Step
 from relevo.config.text.secrets import secret_start
 from relevo.config.text.source import (
@@ -73,7 +73,7 @@ class Run(msgspec.Struct, frozen=True, eq=False, gc=False):
 
     file: str
     first: int
-    texts: list[str]
+    texts: Sequence[str]
     words: list[Words]
     chain: tuple[Step, ...]
 
@@ -86,6 +86,16 @@ class Run(msgspec.Struct, frozen=True, eq=False, gc=False):
         for number, words in enumerate(self.words, self.first):
             if words.all:
                 yield self.line(number), words
+
+
+class CopiedRun(Run, frozen=True, eq=False, gc=False):
+    """Plain lines of a definition, numbered from 0. Findings about them point to the ``written`` line that has used it."""
+
+    written: Line
+
+    def line(self, number: int) -> Line:
+        """Return the line with this number."""
+        return ExpandedLine(self.file, self.written.number, self.texts[number], self.chain, self.written.text)
 
 
 class Preprocessor:
@@ -157,11 +167,10 @@ class Preprocessor:
             line = self._check_characters(line)
             folder = line.file.rpartition("/")[0] or self._folder
             for expanded in self._expander.expand(line, folder):
-                words = _split(expanded.text)
-                if words.single and words.keyword not in INCLUDES:
-                    yield expanded, words
+                if isinstance(expanded, Copied):
+                    yield CopiedRun(line.file, 0, expanded.texts, _split(expanded.texts), expanded.chain, expanded.written)
                 else:
-                    yield from self._line(expanded, words, outer)
+                    yield from self._line(expanded, Words.usual(expanded.text) or Words.of(expanded.text), outer)
         else:
             words = Words.of(line.text)
             if words.all and (cleaned := self._check_characters(line)) is not line:
@@ -169,7 +178,9 @@ class Preprocessor:
             yield from self._line(line, words, outer)
 
     def _line(self, line: Line, words: Words, outer: tuple[str, ...]) -> Iterator[Run | Read]:
-        if words.all and words.all[0] in INCLUDES:
+        if words.single and words.keyword not in INCLUDES:  # the common case, without making a list of all words
+            yield line, words
+        elif words.all and words.all[0] in INCLUDES:
             yield from self._include(line, words.all, outer)
         elif words.all:
             yield line, words
@@ -286,8 +297,8 @@ class Preprocessor:
 
 
 @lru_cache(maxsize=256)  # a definition has the same lines each time that it is used
-def _split(text: str) -> Words:
-    return Words.usual(text) or Words.of(text)
+def _split(texts: tuple[str, ...]) -> list[Words]:
+    return list(map(Words.of, texts))
 
 
 def _is_plain(text: str) -> bool:

@@ -359,3 +359,10 @@ def test_a_secret_behind_an_open_quote_is_hidden_though_it_is_no_word():
 def test_the_name_of_the_daemon_is_that_of_the_instance_wherever_it_stands():
     assert lines("$_INSTANCE\ninstance lb1 # the first")[0] == "lb1"
     assert lines("$_INSTANCE\nnotinstance lb1")[0] == HERE.config_id
+
+
+def test_a_finding_in_a_plain_line_of_a_definition_points_to_the_line_that_uses_it():
+    text = "$RS=real_server 10.0.0.1 80 { \\\nretry 1 \\\nweight heavy \\\n}\nvirtual_server 192.0.2.1 80 {\nprotocol TCP\n$RS\n}"
+    (finding,) = compile_text(text, "f").findings
+    assert finding.place.line == 7
+    assert [str(step) for step in finding.place.chain] == ["read as: weight heavy", "with the definition at f:1"]
