@@ -119,7 +119,7 @@ def lines(flow: Flow, report: TraceReport, snapshot: Snapshot) -> list[str]:
     virtual = next((known for known in snapshot.balancer.services if is_same(key, explain.title(known))), None)
     rows += [("server", _server(report.trace)), ("why", _why(report, virtual))]
     rows += [("not used", text) for text in (_unused(virtual, snapshot.taken_at) if virtual else ())]
-    rows += [("but", text) for text in (_master_elsewhere(flow.virtual.address, snapshot), _firewall(report, snapshot)) if text]
+    rows += [row for row in (("but", _master_elsewhere(flow.virtual.address, snapshot)), _firewall(report, snapshot)) if row[1]]
     return [f"  {title:<14}  {text}" if title else text for title, text in rows]
 
 
@@ -130,13 +130,12 @@ def _unused(virtual: ServiceSnapshot, now: float) -> list[str]:
     return named + ([f"{len(unused) - len(named)} more"] if len(unused) > len(named) else [])
 
 
-def _firewall(report: TraceReport, snapshot: Snapshot) -> str:
-    """Say that the host's firewall comes first, if it is known to drop something: the plane counts, but not by client."""
-    dropped = snapshot.balancer.packets.get("drop_filtered")
-    if not dropped or report.service is None or report.trace.by is Traced.CONNECTION:
-        return ""
-    counted = f"has dropped {dropped} first packets (drop filtered), of whichever clients"
-    return f"the firewall of this host decides first, and {counted}: nft list ruleset"
+def _firewall(report: TraceReport, snapshot: Snapshot) -> tuple[str, str]:
+    """Return the row of the host's firewall, which decides first. Only late drops speak against the server that is named."""
+    filtered = explain.firewall(snapshot.balancer, snapshot.taken_at)
+    if filtered is None or report.service is None or report.trace.by is Traced.CONNECTION:
+        return "", ""
+    return "but" if explain.is_filtering(snapshot.balancer, snapshot.taken_at) else "note", str(filtered)
 
 
 def _server(trace: Trace) -> str:

@@ -88,6 +88,9 @@ def explain(snapshot: Snapshot, subject: str) -> list[tuple[str, list[Sentence]]
         for real in virtual.servers:
             if is_meant(*names_of_server(real, virtual)):
                 explained.append((f"{real.endpoint} of {title(virtual)}", [*server(real, now), *elsewhere(snapshot, virtual)]))
+    for name in () if of_service else snapshot.balancer.other_services:
+        if is_meant(*names_of_other(name)):
+            explained.append((name, [*other_service(snapshot.balancer)]))
     return explained or [*_around(snapshot, is_meant)]
 
 
@@ -131,6 +134,11 @@ def names_of_service(virtual: ServiceSnapshot) -> tuple[str, ...]:
     return (title(virtual), virtual.group, "" if virtual.mark else virtual.address)
 
 
+def names_of_other(name: str) -> tuple[str, ...]:
+    """Return what a service that is not in the file can be called: its name, and its address if it has one."""
+    return name, name.partition(" ")[2].rpartition(":")[0].strip("[]")
+
+
 def names_of_server(real: ServerSnapshot, virtual: ServiceSnapshot) -> tuple[str, ...]:
     """Return what a real server can be called. Logs give it the protocol of its service, and port 0 if the file names none."""
     return (real.address, f"{virtual.protocol} {real.endpoint}", f"{virtual.protocol} {Endpoint(real.address)}")
@@ -164,6 +172,7 @@ def all_names(snapshot: Snapshot) -> Iterator[str]:
     for virtual in snapshot.balancer.services:
         yield from filter(None, names_of_service(virtual))
         yield from (real.endpoint for real in virtual.servers)
+    yield from snapshot.balancer.other_services
 
 
 def title(virtual: ServiceSnapshot) -> str:
@@ -332,11 +341,8 @@ def service(virtual: ServiceSnapshot, balancer: BalancerSnapshot, now: float) ->
         yield Sentence("It does not listen: {reason}.", reason=virtual.listening)
     if balancer.plane_error:
         yield Sentence("The data plane fails: {reason}.", reason=balancer.plane_error)
-    if filtered := balancer.packets.get("drop_filtered"):
-        yield Sentence(
-            "The firewall of this host has dropped {count} first packets of connections, of whatever service (drop filtered).",
-            count=filtered,
-        )
+    if filtered := firewall(balancer, now):
+        yield filtered
     servers = [real for real in virtual.servers if not real.sorry]
     out = [real for real in servers if real.unused or not real.gets_connections]
     if out:
@@ -344,6 +350,36 @@ def service(virtual: ServiceSnapshot, balancer: BalancerSnapshot, now: float) ->
         named += [in_words("…")] if len(out) > MAX_NAMED else []
         counts = {"count": len(out), "all": len(servers)}
         yield Sentence("{count} of {all} servers get no new connections: {named}.", **counts, named=several(named))
+
+
+def is_filtering(balancer: BalancerSnapshot, now: float) -> bool:
+    """Whether the host's firewall has dropped a first packet so lately that it may be why a client gets no answer."""
+    return balancer.filtered_at is not None and now - balancer.filtered_at < MENTIONED_S
+
+
+def firewall(balancer: BalancerSnapshot, now: float) -> Sentence | None:
+    """Say what the host's firewall has dropped, and when. The plane counts neither by client nor by service."""
+    if not (count := balancer.packets.get("drop_filtered")):
+        return None
+    if balancer.filtered_at is None:
+        return Sentence("The firewall of this host has dropped first packets ({count} in all); when is not known.", count=count)
+    values = {"count": count, "time": span(now - balancer.filtered_at)}
+    if is_filtering(balancer, now):
+        return Sentence(
+            "The firewall of this host drops first packets, of whichever clients ({count} in all, the last {time} ago): "
+            "nft list ruleset.",
+            **values,
+        )
+    return Sentence("The firewall of this host has dropped no first packet for {time} ({count} before that).", **values)
+
+
+def other_service(balancer: BalancerSnapshot) -> Iterator[Sentence]:
+    """Explain a service that the plane has, and the file has not."""
+    yield Sentence("It is not in the file: Relevo does not check its servers, and relevo ipvsadm -L -n lists them.")
+    if balancer.plane == "ipvs":
+        yield Sentence("It is the kernel's, and a reload leaves it alone.")
+    else:
+        yield Sentence("It was added by relevo ipvsadm, and does not outlast a restart of the daemon or its balancer.")
 
 
 def elsewhere(snapshot: Snapshot, virtual: ServiceSnapshot) -> Iterator[Sentence]:

@@ -19,6 +19,7 @@ from relevo.observe.explain import (
     is_named,
     names_in_router,
     names_of_director,
+    names_of_other,
     names_of_server,
     names_of_service,
     names_of_sorry_server,
@@ -41,7 +42,9 @@ def select(snapshot: Snapshot, subject: str, *, parts: bool = True) -> Snapshot 
         is_meant = partial(is_named, match, subject)
         selected = selection(snapshot, is_meant)
         director, balancer = selected.director, selected.balancer
-        others = director.sessions or balancer.directors or balancer.silent_directors
+        others = director.sessions or balancer.directors or balancer.silent_directors or balancer.other_services
+        if balancer.other_services:  # alone, it would look like an empty file
+            selected = replace(selected, workers=tuple(worker for worker in snapshot.workers if worker.answered))
         if director.instances or balancer.services or selected.bgp.routes or others:
             return replace(selected, conditions=_conditions(snapshot, selected, is_meant))
     # The subject of a problem is a name too: "mails", a file. Without its workers the rest would look like an empty file.
@@ -131,6 +134,7 @@ def _select(snapshot: Snapshot, is_meant: Callable[..., bool]) -> Snapshot:
             snapshot.balancer,
             plane="",
             services=services,
+            other_services=tuple(name for name in snapshot.balancer.other_services if is_meant(*names_of_other(name))),
             plane_error="",
             plane_attachments=(),
             plane_lacks=(),

@@ -405,6 +405,8 @@ class BalancerSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """What the plane does not do for this configuration, on this host."""
     packets: dict[str, int] = {}
     """Packets that were dropped or passed on, by reason."""
+    filtered_at: float | None = None
+    """When ``drop_filtered`` was last seen to grow, at most 5 s late; ``None`` if this balancer has not seen that."""
     denied: int = 0
     """Prefixes whose packets are dropped (``relevo access``)."""
     allowed: int = 0
@@ -423,6 +425,8 @@ class BalancerSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """Files of the ``SSL`` block: what checks show to servers, and the authority that lasts longest."""
     services: tuple[ServiceSnapshot, ...] = ()
     """The virtual servers, in the order of the file."""
+    other_services: tuple[str, ...] = ()
+    """Names of services that the plane has and the file has not: those of ``relevo ipvsadm -A``, or of another program."""
 
 
 # -- routes -----------------------------------------------------------------------------------------------------------

@@ -421,9 +421,23 @@ SPANISH: Final[dict[str, str]] = {
     "It last took over {time} ago: {reason}.": "Tomó el relevo por última vez hace {time}: {reason}.",
     "It gets no new connections: {reason}.": "No recibe conexiones nuevas: {reason}.",
     "Clients do not come to this node: {name} is {state} here.": "Los clientes no llegan a este nodo: aquí {name} es {state}.",
-    "The firewall of this host has dropped {count} first packets of connections, of whatever service (drop filtered).": (
-        "El cortafuegos de esta máquina ha descartado {count} primeros paquetes de conexiones, de cualquier servicio "
-        "(drop filtered)."
+    "The firewall of this host has dropped first packets ({count} in all); when is not known.": (
+        "El cortafuegos de esta máquina ha descartado primeros paquetes ({count} en total); no se sabe cuándo."
+    ),
+    "The firewall of this host has dropped no first packet for {time} ({count} before that).": (
+        "El cortafuegos de esta máquina no descarta ningún primer paquete desde hace {time} ({count} antes)."
+    ),
+    "It is not in the file: Relevo does not check its servers, and relevo ipvsadm -L -n lists them.": (
+        "No está en el fichero: Relevo no comprueba sus servidores, y relevo ipvsadm -L -n los muestra."
+    ),
+    "It is the kernel's, and a reload leaves it alone.": "Es del núcleo, y una recarga no lo toca.",
+    "It was added by relevo ipvsadm, and does not outlast a restart of the daemon or its balancer.": (
+        "Se añadió con relevo ipvsadm, y no sobrevive a un reinicio del demonio o de su balanceador."
+    ),
+    "The firewall of this host drops first packets, of whichever clients ({count} in all, the last {time} ago): "
+    "nft list ruleset.": (
+        "El cortafuegos de esta máquina descarta primeros paquetes, de los clientes que sean ({count} en total, "
+        "el último hace {time}): nft list ruleset."
     ),
     "Nobody answers: it has no sorry server.": "Nadie responde: no tiene servidor de disculpas.",
     "Its shield goes up when unknown clients send more than {above} SYNs a second; now it is {rate}.": (

@@ -12,7 +12,7 @@ from relevo.cli.trace import lines, trace
 from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.reason import Reason, Why
 from relevo.model.table import Flow, ServerEntry, ServerState, ServiceEntry, ServiceState, Trace, Traced
-from tests.unit.observe.test_verdict import node, server, service
+from tests.unit.observe.test_verdict import NOW, node, server, service
 from tests.unit.running import SECOND, VIRTUAL, Running, connection, following, real_server, until
 from tests.unit.web.asking import snapshot
 
@@ -81,10 +81,12 @@ def test_the_sorry_server_the_servers_that_it_stands_in_for_and_the_firewall_are
     healthy = server(2, in_plane=False, unused=Reason(Why.SORRY_INSTEAD, ("1", "2")))
     virtual = service(server(1, sorry=True), healthy, up=False, uses_sorry_server=True, quorum=2, live_weight=1)
     report = TraceReport(Trace(by=Traced.SCHEDULER, server=SERVER), SERVICE)
-    why, unused, but = lines(FLOW, report, node(virtual, balancer={"packets": {"drop_filtered": 7}}))[3:]
+    why, unused, but = lines(FLOW, report, node(virtual, balancer={"packets": {"drop_filtered": 7}, "filtered_at": NOW - 2}))[3:]
     assert why.endswith("this is the sorry server: the servers have weight 1, the quorum is 2")
     assert "10.0.0.2:80: the quorum is missing" in unused
-    assert "the firewall of this host decides first, and has dropped 7 first packets" in but
+    assert (but.split()[0], "(7 in all, the last 2.0 s ago)" in but) == ("but", True)
+    *_, old = lines(FLOW, report, node(virtual, balancer={"packets": {"drop_filtered": 7}, "filtered_at": NOW - 300}))
+    assert (old.split()[0], "has dropped no first packet for 5 min" in old, "nft" in old) == ("note", True, False)
     assert "firewall" not in "".join(lines(FLOW, report, node(virtual, balancer={"packets": {"pass_filters": 7}})))
 
 

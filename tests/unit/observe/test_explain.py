@@ -138,7 +138,7 @@ def script(**changes):
         (of_service(up=False), of_service(up=False, uses_sorry_server=True), "it has no sorry server"),
         (of_service(listening="in use"), of_service(), "It does not listen: in use."),
         (of_service({"plane_error": "gone"}), of_service(), "The data plane fails: gone."),
-        (of_service({"packets": {"drop_filtered": 3}}), of_service(), "has dropped 3 first packets"),
+        (of_service({"packets": {"drop_filtered": 3}}), of_service(), "(3 in all); when is not known"),
         (of_server(source="dns"), of_server(), "comes from dns"),
         (of_server(sorry=True), of_server(), "It is the sorry server"),
         (of_server(kept=True), of_server(), "max_unavailable"),

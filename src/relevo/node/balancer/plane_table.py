@@ -144,6 +144,15 @@ class PlaneTable:
         self._ours |= declared
         return [state for state in observed if state.service.key in self._ours]
 
+    def others(self, keys: Iterable[ServiceKey], *, shared: bool) -> list[ServiceKey]:
+        """Return those of the observed services that are left alone."""
+        if shared:
+            return [] if self._ours is None else [key for key in keys if key not in self._ours]
+        if not self.manual.services:
+            return []
+        declared = {key for pool in self._services.pools.values() for key in pool.service.keys}
+        return [key for key in keys if key in self.manual.services and key not in declared]
+
     def recall(self, removed: frozenset[ServiceKey]) -> None:
         """After a crash of the balancer: adopt the services that a reload has removed, but that may still be in the table."""
         self._ours = set(removed)

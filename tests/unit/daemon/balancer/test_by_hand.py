@@ -28,3 +28,15 @@ def test_the_undoing_is_an_incident_and_no_part_of_a_plan(
     running.ask(schema.Reload())  # the next reconciliation, without the wait for it
     (incident,) = until(undone)  # the order was none
     assert f"{server}: weight 0 → 1" in incident
+
+
+def test_a_service_that_was_added_by_hand_is_known_to_status_and_explain(
+    running: Running, served_port: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    added = f"127.0.41.101:{served_port}"
+    assert "not in the file" not in running.relevo("status").out
+    assert ipvsadm(running, monkeypatch, f"-A -t {added}") == (0, "", "")
+    for words in (["status"], ["status", added], ["explain", added], ["explain", "127.0.41.101"]):
+        ran = running.relevo(*words)
+        assert (ran.status, f"TCP {added}" in ran.out, "not in the file" in ran.out) == (0, True, True), ran
+    assert added not in running.relevo("status", VIRTUAL).out
