@@ -108,7 +108,7 @@ def _extent(lines: list[str], start: int) -> range:
     """Return the indexes of a line and of the block that it opens."""
     depth = 0
     for index in range(start, len(lines)):
-        words = re.split(r"(?:^|\s)[#!]", lines[index])[0]
+        words = re.sub(r'"[^"]*"|(?:^|\s)[#!].*', "", lines[index])
         depth += words.count("{") - words.count("}")
         if depth <= 0 and not (index == start and "".join(lines[index + 1 : index + 2]).strip().startswith("{")):
             return range(start, index + 1)

@@ -25,6 +25,10 @@ class Known(NamedTuple):
     finding: str = ""
     word: str = ""
     """Or it has the word that this finds in a message of keepalived."""
+    said: str = ""
+    """Or keepalived says this of it."""
+    again: str = ""
+    """Or it matches this, as a line before it in its block does."""
     whole: bool = False
     """Whether keepalived reads all the rest otherwise for it, so that nothing can be compared. Only a finding can say so."""
 
@@ -32,10 +36,26 @@ class Known(NamedTuple):
         """Yield the indexes of the lines that cause it. ``findings`` are our messages with the index of their line."""
         for word in re.findall(self.word, "\n".join(messages)) if self.word else ():
             yield from (index for index, line in enumerate(lines) if re.search(rf"[\s\"]{re.escape(word)}([\s\"]|$)", line))
+        if self.said:
+            yield from (int(number) - 1 for number in re.findall(rf"Line (\d+)\) (?:{self.said})", "\n".join(messages)))
+        if self.again:
+            yield from _repeated(lines, self.again)
         if self.line:
             yield from (index for index, line in enumerate(lines) if re.search(self.line, line))
         if self.finding:
             yield from (index for index, message in findings if re.search(self.finding, message))
+
+
+def _repeated(lines: list[str], pattern: str) -> Iterator[int]:
+    seen = [False]  # for each block that is open
+    for index, line in enumerate(lines):
+        words = re.split("[#!]", line)[0]
+        if re.search(pattern, words):
+            if seen[-1]:
+                yield index
+            seen[-1] = True
+        seen += [False] * words.count("{")
+        del seen[max(1, len(seen) - words.count("}")) :]
 
 
 def _instance(lines: str, address: str = "10.0.0.1") -> str:
@@ -71,6 +91,7 @@ KNOWN: Final = (
         _server("FOO_CHECK {; }; uthreshold 5"),
         "",
         finding="ignored with its block|takes no block",
+        said="Unexpected '{'",
     ),
     Known(
         "a script, or its user or group, that does not exist",
@@ -157,7 +178,7 @@ KNOWN: Final = (
     Known(
         "SMTP_CHECK: `connect_timeout` of its server or service, written below it",
         _server("SMTP_CHECK {; }; connect_timeout 2"),
-        "Timeout: keepalived has 5",
+        "Timeout",
         line="SMTP_CHECK",
     ),
     Known(
@@ -187,10 +208,10 @@ KNOWN: Final = (
     ),
     Known("`vrrp_instance NAME more`", _instance("").replace("VI", "VI 1"), "declared", finding="behind the name is ignored"),
     Known(
-        "`file` or `process` of a tracker without a value",
+        "a block without its name; `file` or `process` without a value",
         "track_file f {; file; }; " + _server(""),
         "refused",
-        finding="'(file|process)' needs",
+        finding="'(file|process)' needs|needs a name",
     ),
     Known(
         "`quorum` of a process above its `quorum_max`",
@@ -215,5 +236,45 @@ KNOWN: Final = (
         _server("", head="fwmark x"),
         "declared|refused",
         finding="is not a firewall mark",
+    ),
+    Known("a brace in quotes", 'global_defs {; a "{"; }; ' + _server(""), "", line='"[{}]"'),
+    Known(
+        "a single quote that is not closed in a command",
+        _instance('notify "/bin/echo a\'b"'),
+        "",
+        said="String .* missing terminating '",
+    ),
+    Known(
+        "`lthreshold` above `uthreshold`", _server("lthreshold 50; uthreshold 10"), "limit range", finding="is above uthreshold"
+    ),
+    Known(
+        "a second `lb_kind` below a `real_server`",
+        _server("}; lb_kind DR; real_server 10.0.1.2 80 {", "lb_kind TUN"),
+        "forwarding method|real_server .*: declared",
+        again=r"\b(lb_kind|lvs_method) ",
+    ),
+    Known(
+        "a second `weight` of a tracker, after one with `reverse`",
+        _script("weight 1 reverse; weight 2"),
+        "Tracked .*reverse",
+        again=r"^\s*weight ",
+    ),
+    Known(
+        "two entries on one line of a list",
+        _instance("track_interface {; eth1 weight 1 reverse eth2; }"),
+        "Tracked|Virtual IP|Addresses",
+        finding="is not an option of .*: left out|unknown address option",
+    ),
+    Known(
+        "an address listed twice on one device",
+        _instance("", "10.0.0.1; 10.0.0.1 label eth0:1"),
+        "Virtual IP",
+        finding="is listed twice",
+    ),
+    Known(
+        "static and virtual rules without a priority",
+        "static_rules {; from 10.1.0.0/16 table 1; }; " + _instance("virtual_rules {; from 10.2.0.0/16 table 2; }"),
+        r"static: Rules: .*\(163\d\d,",
+        line="static_rules",
     ),
 )

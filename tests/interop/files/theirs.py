@@ -242,7 +242,8 @@ def _address(line: str) -> tuple[object, ...]:
 
 
 def _route(line: str) -> tuple[object, ...]:
-    behind = _options(re.sub(r"via inet6?", "via", line))
+    first_hop = " nexthop ".join(line.split(" nexthop ")[:2])
+    behind = _options(re.sub(r"via inet6?", "via", first_hop))
     kind, destination = re.findall(r"^\w+ (?:([a-z]+) )?(\S+)", line)[0]
     table, metric = int(behind["table"] or 254), int(behind["metric"] or 0)
     return kind or "unicast", _network(destination), behind["via"], behind["dev"], behind["src"], table, metric
