@@ -47,6 +47,7 @@ CAUSES: Final = {
     Kind.KERNEL_REFUSES: _LINK,
     Kind.PLANE_LIMITED: _LINK,
     Kind.FLAPPING: {"worker"},
+    Kind.NOT_IN_FORCE: {"flush"},  # `directors`, opened anew by a reload while the node has no address
     Kind.TRACKER_FAILS: {"gate"},
     Kind.SYNC_INCOMPLETE: {*_APART, *_LINK},
     Kind.PROCESS_SILENT: {"stall", "stall-worker"},
