@@ -92,10 +92,10 @@ def judge(keepalived: Keepalived, lines: list[str]) -> Verdict:
     while (comparison := compare(keepalived, lines)) and comparison.differences:
         for known in KNOWN:
             shows = any(re.search(known.shows, str(difference)) for difference in comparison.differences)
-            if shows and (causes := set(known.causes(lines, comparison.messages, comparison.findings))):
+            causes = known.causes(lines, comparison.messages, comparison.findings) if shows else ()
+            if gone := {index for cause in causes if 0 <= cause < len(lines) for index in _extent(lines, cause)}:
                 if known.whole:
                     return Verdict(lines, [*rows, known.row], None)
-                gone = {index for cause in causes for index in _extent(lines, cause)}
                 lines = [line for index, line in enumerate(lines) if index not in gone]
                 rows.append(known.row)
                 break

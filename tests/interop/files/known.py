@@ -208,10 +208,10 @@ KNOWN: Final = (
     ),
     Known("`vrrp_instance NAME more`", _instance("").replace("VI", "VI 1"), "declared", finding="behind the name is ignored"),
     Known(
-        "a block without its name; `file` or `process` without a value",
+        "a block without its name; `file`, `process` or `status_code` without a value",
         "track_file f {; file; }; " + _server(""),
         "refused",
-        finding="'(file|process)' needs|needs a name",
+        finding="'(file|process|status_code)' needs|needs a name",
     ),
     Known(
         "`quorum` of a process above its `quorum_max`",
@@ -276,5 +276,11 @@ KNOWN: Final = (
         "static_rules {; from 10.1.0.0/16 table 1; }; " + _instance("virtual_rules {; from 10.2.0.0/16 table 2; }"),
         r"static: Rules: .*\(163\d\d,",
         line="static_rules",
+    ),
+    Known(
+        "a label of more than 15 characters, an invalid broadcast address",
+        _instance("", "10.0.0.1/24 brd x"),
+        "Virtual IP|Addresses",
+        finding="keepalived leaves the address out",
     ),
 )
