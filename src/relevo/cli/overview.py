@@ -25,7 +25,7 @@ def verdict_lines(verdict: Verdict, now: float, limit: int | None = None) -> lis
     """Say in a line whether all is well, then each problem with its age and the command that says more."""
     problems = verdict.problems  # the worst come first
     if not problems:
-        return ["all is well"]
+        return [all_is_well(verdict)]
     counts = Counter(problem.level for problem in problems)
     head = ", ".join(f"{counts[level]} {level}" for level in (Level.CRITICAL, Level.WARNING) if counts[level])
     out = [f"{len(problems)} problem{'s' if len(problems) > 1 else ''}: {head}"]
@@ -37,6 +37,11 @@ def verdict_lines(verdict: Verdict, now: float, limit: int | None = None) -> lis
     if limit is not None and len(problems) > limit:
         out.append(f"and {len(problems) - limit} more: relevo status --problems")
     return out
+
+
+def all_is_well(verdict: Verdict) -> str:
+    """Say that a node has no problem, and what is not known of it yet."""
+    return f"all is well as far as is known; servers not checked yet: {verdict.unchecked}" if verdict.unchecked else "all is well"
 
 
 def age(problem: Condition, now: float) -> str:

@@ -41,6 +41,8 @@ class Verdict(msgspec.Struct, frozen=True, kw_only=True):
 
     level: Level
     problems: tuple[Condition, ...] = ()
+    unchecked: int = 0
+    """Servers that get clients before their first check. That is no problem, and nobody knows them to be well."""
 
 
 def verdict(snapshot: Snapshot) -> Verdict:
@@ -49,7 +51,9 @@ def verdict(snapshot: Snapshot) -> Verdict:
     conditions = [_completed(seen, held.pop((seen.kind, seen.subject), None), snapshot) for seen in shown(snapshot)]
     problems = together([*conditions, *held.values()])
     problems.sort(key=lambda problem: (problem.level is not Level.CRITICAL, -(problem.since_at or 0.0)))
-    return Verdict(level=problems[0].level if problems else Level.OK, problems=tuple(problems))
+    servers = (server for service in snapshot.balancer.services for server in service.servers)
+    unchecked = sum(any(check.awaited for check in server.checks) for server in servers)
+    return Verdict(level=problems[0].level if problems else Level.OK, problems=tuple(problems), unchecked=unchecked)
 
 
 def shown(snapshot: Snapshot) -> Iterator[Condition]:
@@ -109,11 +113,9 @@ def _starting(snapshot: Snapshot) -> Iterator[Condition]:
             why, ask = Reason(Why.NO_MASTER_HEARD) if unheard else router.why or router.reason, f"relevo explain {router.name}"
             yield Condition.of(Level.WARNING, Kind.STARTING, router.name, why, since_at=router.since_at, ask=ask)
     for service in snapshot.balancer.services:
-        # Servers of a source come and go all day: that is no start.
-        unchecked = [server for server in service.servers for check in server.checks if check.awaited and not server.source]
-        if service.waits or unchecked:
-            since_at, why = min((server.since_at for server in unchecked), default=service.since_at), Reason(Why.AWAITS_CHECKS)
-            yield Condition.of(Level.WARNING, Kind.STARTING, title(service), why, since_at=since_at, ask=_ask(service))
+        if service.waits:
+            why = Reason(Why.AWAITS_CHECKS)
+            yield Condition.of(Level.WARNING, Kind.STARTING, title(service), why, since_at=service.since_at, ask=_ask(service))
 
 
 def _alerts(what: str, queue: MailSnapshot) -> Iterator[Condition]:

@@ -270,6 +270,7 @@ SPANISH: Final[dict[str, str]] = {
     "That is less than the quorum: {service} goes down.": "Es menos que el quórum: {service} cae.",
     # -- problems
     "All is well.": "Todo va bien.",
+    "All is well as far as is known. Servers not checked yet": "Todo va bien, hasta donde se sabe. Servidores sin comprobar",
     "Problems": "Problemas",
     "More problems": "Más problemas",
     "has no virtual router, server or route: this node does nothing": (

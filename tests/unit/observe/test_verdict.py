@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from relevo.cli.overview import verdict_lines
 from relevo.model.certificate import Certificate
 from relevo.model.condition import Condition
 from relevo.model.problems import Kind, Level
@@ -335,13 +336,20 @@ def test_what_clients_feel_comes_first_and_the_latest_before_the_older() -> None
     "snapshot",
     [
         node(service(server(1, up=False), waits=True)),
-        node(service(server(1), server(2, checks=(AWAITED,)))),
         node(**router(state="INIT", why=Reason(Why.AWAITS_TRACKER, ("chk",)))),
         node(**router(state="BACKUP", why=Reason(Why.STARTED))),
     ],
 )
 def test_what_has_had_no_time_to_fail_is_not_called_well(snapshot: Snapshot) -> None:
     assert [(problem.level, problem.kind) for problem in verdict(snapshot).problems] == [(Level.WARNING, Kind.STARTING)]
+
+
+def test_a_server_before_its_first_check_is_no_warning_at_each_reload_and_is_counted_as_not_known() -> None:
+    judged = verdict(node(service(server(1), server(2, checks=(AWAITED, AWAITED)))))
+    assert (judged.level, verdict_lines(judged, NOW)) == (
+        Level.OK,
+        ["all is well as far as is known; servers not checked yet: 1"],
+    )
 
 
 def test_an_instance_that_has_stopped_is_not_starting() -> None:

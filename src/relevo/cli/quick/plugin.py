@@ -15,6 +15,7 @@ from collections.abc import Callable
 from typing import Final, NoReturn
 
 from relevo.cli.output import echo
+from relevo.cli.overview import all_is_well
 from relevo.errors import RelevoError
 from relevo.model.problems import Level
 from relevo.observe.alike import foremost
@@ -49,7 +50,7 @@ def unknown(why: str) -> NoReturn:
 
 
 def _lines(health: Verdict, snapshot: Snapshot) -> list[str]:
-    worst, *others = health.problems or ("all is well",)
+    worst, *others = health.problems or (all_is_well(health),)
     more = f" (and {len(others)} more)" if others else ""
     first = f"RELEVO {health.level.upper()} - {_text(str(worst))}{more} | {_performance(health, snapshot)}"
     return [
