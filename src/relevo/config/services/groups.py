@@ -32,7 +32,7 @@ from relevo.model import Endpoint, ServiceKey
 if TYPE_CHECKING:
     from ipaddress import IPv4Address, IPv6Address
 
-MAX_MEMBERS: Final = 4096
+MAX_MEMBERS: Final = 16_384
 """Largest group: each address is a service of its own in the plane, and a /8 would fill it."""
 MAX_MARK: Final = 0xFFFFFFFF
 """Marks of packets have 32 bits."""

@@ -88,9 +88,9 @@ def test_a_line_that_keepalived_leaves_out_is_used_with_a_warning(line, reported
 
 
 def test_a_group_too_large_is_left_out() -> None:
-    result = compiled(group("10.0.0.0/20 80\n10.1.0.0 80"))
+    result = compiled(group("10.0.0.0/18 80\n10.1.0.0 80"))
     assert set(messages(result)) == {
-        "error: 'G' has 4097 members: at most 4096",
+        "error: 'G' has 16385 members: at most 16384",
         "error: virtual_server_group 'G' does not exist or lists nothing: the virtual server is left out",
         "fatal: nothing to run: every vrrp_instance and virtual_server was left out",
     }

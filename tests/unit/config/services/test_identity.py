@@ -71,3 +71,8 @@ def test_sctp_is_a_protocol() -> None:
 def test_an_agent_of_a_server_of_weight_1_gets_a_note(weight: int, notes: int) -> None:
     server = f"protocol TCP\nreal_server 10.0.0.1 53 {{\nweight {weight}\nAGENT_CHECK {{\nconnect_port 9\n}}\n}}"
     assert sum("agent need a weight" in message for message in messages(compiled(block("192.0.2.1 53", server)))) == notes
+
+
+def test_a_group_may_have_a_network_of_20_bits_with_two_ports() -> None:
+    (service,) = services("virtual_server_group DNS {\n10.1.0.0/20 80\n10.1.0.0/20 443\n}\n", TCP)
+    assert len(service.keys) == 8192
