@@ -179,7 +179,8 @@ def title(virtual: ServiceSnapshot) -> str:
     """Return the name of a virtual server: its protocol and address, or its mark."""
     if not virtual.mark:
         return f"{virtual.protocol} {virtual.endpoint}"
-    return f"mark {virtual.mark}" if virtual.group else spelled(virtual.name)  # a mark's second service has its IP version
+    # The name of a mark's second service has its IP version. A member of a group has the name of the group.
+    return spelled(virtual.name) if virtual.name.startswith("FWM ") else f"mark {virtual.mark}"
 
 
 def state_of_service(virtual: ServiceSnapshot) -> str:

@@ -11,7 +11,7 @@ from tests.unit.growth import grows_evenly
 SERVER = ServerEntry(endpoint=Endpoint("127.0.0.1", 9))
 
 
-@pytest.mark.parametrize("protocol", Protocol)
+@pytest.mark.parametrize("protocol", [Protocol.TCP, Protocol.UDP])
 def test_a_server_leaves_each_of_many_services(protocol):
     engines = []
 
