@@ -198,5 +198,5 @@ def test_no_plan_says_nothing_of_a_change_that_clients_feel(pair: Pair) -> None:
             wrong.append(f"{change.name}: {met}\n{plan}")
         if "0 changes" not in last:
             pair.relevo("reload", "--former")
-            assert pair.relevo("plan", "--former").startswith("0 changes")
+            assert pair.relevo("plan", "--former").splitlines()[-1].startswith("0 changes")
     assert not wrong, "\n".join(wrong)
