@@ -208,10 +208,10 @@ KNOWN: Final = (
     ),
     Known("`vrrp_instance NAME more`", _instance("").replace("VI", "VI 1"), "declared", finding="behind the name is ignored"),
     Known(
-        "a block without its name; `file`, `process` or `status_code` without a value",
+        "a missing name or value that keepalived forgives, as of `file` or `status_code`",
         "track_file f {; file; }; " + _server(""),
         "refused",
-        finding="'(file|process|status_code)' needs|needs a name",
+        finding=r"^'\w+' needs an? ",
     ),
     Known(
         "`quorum` of a process above its `quorum_max`",
