@@ -114,7 +114,7 @@ def without_timers(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def without_second_failures(monkeypatch: pytest.MonkeyPatch) -> None:
     """A result counts as known while a check is being tried again."""
-    monkeypatch.setattr(balancer, "_says", lambda machine, result: machine.last == result)
+    monkeypatch.setattr(balancer, "_repeats", lambda machine, result: machine.last == result)
 
 
 def without_sockets(monkeypatch: pytest.MonkeyPatch) -> None:
