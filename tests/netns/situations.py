@@ -177,6 +177,9 @@ def printer_has(scene: Scene, address: str) -> Iterator[None]:
             sock.bind(("eth0", ETHERTYPE))
             sock.send(gratuitous_arp(sock.getsockname()[4], address))
         yield
+    # The other director has believed it, and would send there for up to a minute: this one is silent to it meanwhile.
+    with scene.done(scene.directors[1], "true", "ip neighbour flush all"):
+        pass
 
 
 @contextmanager

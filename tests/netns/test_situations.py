@@ -9,6 +9,7 @@ import re
 import signal
 import sys
 import urllib.request
+from contextlib import suppress
 from http import HTTPStatus
 from pathlib import Path
 from urllib.error import HTTPError, URLError
@@ -107,12 +108,19 @@ def test_every_face_says_the_same(scene: Scene) -> None:
     sys.stdout.write("\n" + ROW.format("situation", "status", "exit", "health", "metric", "alert", "other node", "page, explain"))
     for name, situation in SITUATIONS.items():
         if re.search(CHOSEN, name):
-            wait_until(lambda: kinds(scene) == set(), LIMIT_S, f"all is well before: {name}")
+            await_well(scene)
             with situation.make(scene):
                 wait_until(lambda kind=situation.kind: kind is None or kind in kinds(scene), LIMIT_S, name)
                 sys.stdout.write(ROW.format(name, *row(scene, situation)))
                 sys.stdout.flush()
-    wait_until(lambda: kinds(scene) == set(), LIMIT_S, "all is well in the end")
+    await_well(scene)
+
+
+def await_well(scene: Scene) -> None:
+    """Wait until the last situation is over; what stays is named."""
+    with suppress(AssertionError):
+        wait_until(lambda: not problems(scene), LIMIT_S, "all is well")
+    assert [str(problem) for problem in problems(scene)] == []
 
 
 def test_a_dead_host_of_five_hundred_services_hides_none_of_four_other_problems(scene: Scene) -> None:
