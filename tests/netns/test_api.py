@@ -30,11 +30,17 @@ pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures(
 
 
 RULES = """
+[checks.negative_data_rejection]
+expected-statuses = ["400", "401", "403", "404", "405", "406", "409", "413", "415", "422", "428", "429", "5xx"]
+
 [[operations]]
 include-path = "/api/v1/trace"
 checks.positive_data_acceptance.expected-statuses = ["2xx", "400", "409"]
 """
-"""What a document cannot say of arguments in a query: that both addresses are of the same IP version."""
+"""What Schemathesis takes for a refusal, and 413: a list that is too long is refused by its bytes, before it is read.
+
+And what a document cannot say of arguments in a query: that both addresses are of the same IP version.
+"""
 
 
 def listeners(cluster: Cluster, machine: Host) -> set[str]:
