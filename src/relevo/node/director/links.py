@@ -78,7 +78,7 @@ class Links:
             operation = AddLink(link, base.index)
         elif present.kind not in _KINDS:
             return []  # a foreign interface has this name: ``faults`` reports it
-        elif base is None or not is_same(link, present, base):  # its base was renamed, or the configuration has changed
+        elif base is None or not is_same(link, present, base):  # its base has another name, or it is not as configured
             operation = RemoveLink(name, present.index)
         elif not present.raised and name in self._not_raised:
             operation = RaiseLink(name, present.index)  # a trial: the instance must not become master only to fail again
