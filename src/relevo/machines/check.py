@@ -6,8 +6,8 @@
                  state       UP   RETRYING   DOWN   DOWN   UP
                  then waits  ①    ②          ①      ①      ①        ① delay_loop   ② delay_before_retry
 
-A check starts as up, or as down with ``alpha``. As in keepalived, its first result counts at once, without retries. The probes
-themselves are in ``probes``.
+A check starts as up, or as down with ``alpha``. As in keepalived, its first result counts at once, without retries, and a probe
+that this node could not send changes nothing. The probes themselves are in ``probes``.
 """
 
 from __future__ import annotations
@@ -45,6 +45,7 @@ class Symbol(enum.StrEnum):
 
     PASSED = "passed"
     FAILED = "failed"
+    NOT_ASKED = "not_asked"
     DUE = "due"
 
 
@@ -95,6 +96,13 @@ class Result(msgspec.Struct, frozen=True):
     weight: Weight | None = None
     certificate: Certificate | None = None
     """The server's TLS certificate; of several, the one that expires first."""
+    asked: bool = True
+    """False if this node lacked something for the probe, such as a port: the result says nothing about the server."""
+
+    @classmethod
+    def not_asked(cls, why: str) -> Result:
+        """Return the result of a probe that this node could not make."""
+        return cls(Failure.LOCAL, why, local=True, asked=False)
 
     @property
     def passed(self) -> bool:
@@ -148,6 +156,7 @@ class CheckMachine:
         self.failures = 0
         self.last: Result | None = None
         self.last_at: float | None = None
+        self.hindrance: Result | None = None  # of the last probe, if that could not be made; ``last`` is an earlier one then
         self.since = first_at
         self._due: float | None = first_at
 
@@ -172,6 +181,9 @@ class CheckMachine:
 
     def receive(self, result: Result, now: float) -> list[Effect]:
         """Process the result of the last probe."""
+        self.hindrance = None if result.asked else result
+        if not result.asked:
+            return self._step(Symbol.NOT_ASKED, now)
         self.last, self.last_at = result, now
         return self._step(Symbol.PASSED if result.passed else Symbol.FAILED, now)
 
@@ -204,6 +216,10 @@ class CheckMachine:
 
     def _probe(self, now: float) -> list[Effect]:
         return [_PROBE]
+
+    def _ask_again(self, now: float) -> list[Effect]:
+        self._schedule(now, min(self.timing.delay_loop_s, LOCAL_PAUSE_S), self.state)
+        return []
 
     def _stay_up(self, now: float) -> list[Effect]:
         self.failures = 0
@@ -239,18 +255,23 @@ class CheckMachine:
     TRANSITIONS: ClassVar[Table[State, Symbol, Callable[[CheckMachine, float], list[Effect]]]] = {
         # The first result is not retried.
         (UNPROVEN_UP, Symbol.DUE): Rule(_probe, (UNPROVEN_UP,)),
+        (UNPROVEN_UP, Symbol.NOT_ASKED): Rule(_ask_again, (UNPROVEN_UP,)),
         (UNPROVEN_UP, Symbol.PASSED): Rule(_stay_up, (UP,)),
         (UNPROVEN_UP, Symbol.FAILED): Rule(_go_down, (DOWN,)),
         (UNPROVEN_DOWN, Symbol.DUE): Rule(_probe, (UNPROVEN_DOWN,)),
+        (UNPROVEN_DOWN, Symbol.NOT_ASKED): Rule(_ask_again, (UNPROVEN_DOWN,)),
         (UNPROVEN_DOWN, Symbol.PASSED): Rule(_go_up, (UP,)),
         (UNPROVEN_DOWN, Symbol.FAILED): Rule(_go_down, (DOWN,)),  # a verdict, although nothing changes: it causes the alert
         (UP, Symbol.DUE): Rule(_probe, (UP,)),
+        (UP, Symbol.NOT_ASKED): Rule(_ask_again, (UP,)),
         (UP, Symbol.PASSED): Rule(_stay_up, (UP,)),
         (UP, Symbol.FAILED): Rule(_retry, (RETRYING, DOWN)),
         (RETRYING, Symbol.DUE): Rule(_probe, (RETRYING,)),
+        (RETRYING, Symbol.NOT_ASKED): Rule(_ask_again, (RETRYING,)),
         (RETRYING, Symbol.PASSED): Rule(_stay_up, (UP,)),
         (RETRYING, Symbol.FAILED): Rule(_retry, (RETRYING, DOWN)),
         (DOWN, Symbol.DUE): Rule(_probe, (DOWN,)),
+        (DOWN, Symbol.NOT_ASKED): Rule(_ask_again, (DOWN,)),
         (DOWN, Symbol.PASSED): Rule(_go_up, (UP,)),
         (DOWN, Symbol.FAILED): Rule(_stay_down, (DOWN,)),
     }

@@ -31,6 +31,9 @@ from relevo.model.trackers import TrackerKind
 
 SUCCESS: Final = (200, 299)
 """Status codes of HTTP that pass if the file names none (RFC 9110 §15.3)."""
+BANNING: Final = {22: "PerSourcePenalties", 3306: "max_connect_errors"}
+"""Ports of servers that by default ban an address whose connections end without a login, with the name of that setting: OpenSSH
+from 9.8 on (sshd_config(5)), MySQL and MariaDB."""
 
 
 class CheckTiming(msgspec.Struct, frozen=True, kw_only=True, gc=False):

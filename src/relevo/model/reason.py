@@ -120,6 +120,8 @@ class Why(enum.StrEnum):
     SERVICE_REMOVED = "service_removed", "its virtual server was removed"
     NO_ANSWER = "no_answer", "no answer within {}"
     NOT_CHECKED = "not_checked", "not checked yet"
+    HINDERED = "hindered", "not asked: {}"
+    """What this node lacks for a check."""
     SILENT = "silent", "{}; no news: {}"
     """What an agent said last, and why there is nothing newer."""
     # -- of a server that is in service, and gets no new connections

@@ -129,6 +129,8 @@ class ServiceView(msgspec.Struct, frozen=True):
         machine = runner.machine
         last = machine.last
         result = "" if last is None else last.reason or last.detail or "ok"
+        if machine.hindrance is not None:
+            result = Reason(Why.HINDERED, (machine.hindrance.detail,))
         return CheckSnapshot(
             kind=runner.check.name,
             target=runner.check.target,

@@ -467,6 +467,10 @@ def _order(real: ServerSnapshot, now: float) -> Sentence:
 
 
 def _check(check: CheckSnapshot, now: float) -> Sentence:
+    if check.is_hindered:
+        return Sentence(
+            "{kind} {target} was {result}. Its verdict stays.", kind=check.kind, target=check.target, result=check.why
+        )
     if check.last_at is None:
         return Sentence("{kind} has not run yet.", kind=check.kind)
     result = check.why or check.last_result

@@ -19,7 +19,7 @@ from msgspec import UNSET, UnsetType
 from relevo.model.certificate import Certificate
 from relevo.model.condition import Condition
 from relevo.model.endpoint import Endpoint
-from relevo.model.reason import Reason
+from relevo.model.reason import Reason, Why
 from relevo.model.table import ShieldState, SyncState
 
 # -- VRRP and BFD (``observe.director``) ------------------------------------------------------------------------------
@@ -219,6 +219,11 @@ class CheckSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """What the server showed at the last check over TLS; of several pages the one that ends first."""
     why: Reason | UnsetType = UNSET
     """The last result as a value, where that is more than the words of the server."""
+
+    @property
+    def is_hindered(self) -> bool:
+        """Whether this node lacks something to ask it. Its verdict is then that of an earlier result."""
+        return isinstance(self.why, Reason) and self.why.kind == Why.HINDERED
 
 
 class ServerSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):

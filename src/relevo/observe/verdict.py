@@ -58,7 +58,7 @@ def verdict(snapshot: Snapshot) -> Verdict:
 
 def shown(snapshot: Snapshot) -> Iterator[Condition]:
     """Yield the conditions that the state of a node shows, each subject by itself."""
-    for area in (_node, _starting, _cluster, _instances, _services, _denied, _attacked, _certificates):
+    for area in (_node, _starting, _cluster, _instances, _services, _hindered, _denied, _attacked, _certificates):
         yield from area(snapshot)
 
 
@@ -262,6 +262,13 @@ def _who_is_out(service: ServiceSnapshot, out: list[ServerSnapshot]) -> Reason:
         named = [(_some(names), why) for why, names in list(alike.items())[:MAX_NAMED]]
         details = [in_words(names) if why is None else Reason(Why.WHO, (names, why)) for names, why in named]
     return Reason(Why.OF, (head, several(details))) if details else head
+
+
+def _hindered(snapshot: Snapshot) -> Iterator[Condition]:
+    """Yield the checks for which this node lacks something; equal ones of several services once."""
+    checks = (check for service in snapshot.balancer.services for server in service.servers for check in server.checks)
+    for subject, why in {f"{check.kind} {check.target}": check.why or None for check in checks if check.is_hindered}.items():
+        yield Condition.of(Level.WARNING, Kind.CHECK_NOT_RUN, subject, why)
 
 
 def _denied(snapshot: Snapshot) -> Iterator[Condition]:

@@ -17,6 +17,7 @@ import os
 import select
 import socket
 import ssl
+import struct
 from typing import Any, Final, Generic, TypeVar
 
 from relevo.machines.check import Failure, Result
@@ -200,6 +201,7 @@ class Conversation(Generic[K]):
 
 
 _STREAM, _DATAGRAM = socket.SOCK_STREAM | socket.SOCK_NONBLOCK, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK
+_RESET: Final = struct.pack("ii", 1, 0)  # SO_LINGER on, 0 s: close sends RST
 
 
 def _socket(opening: Opening, ipv6: bool) -> socket.SocketType:
@@ -214,11 +216,23 @@ def _socket(opening: Opening, ipv6: bool) -> socket.SocketType:
         # Delay the handshake's last ACK, so that the request or the FIN carries it: one packet less. Not if the server speaks
         # first, because it would learn of the connection 0.2 s late (TCP_DELACK_MAX).
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)
+    if opening.unseen:
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
     return sock
 
 
-_LOCAL: Final = (errno.ENETUNREACH, errno.ENETDOWN, errno.EADDRNOTAVAIL)
-"""Errors that mean that this node lacks an address, a route or a link: the server is not to blame."""
+_LACKING: Final = {
+    errno.EADDRNOTAVAIL: "this node has no free port for it, or not the address to ask from",
+    errno.EAGAIN: "this node has no free port for it",  # of a datagram socket
+    errno.EADDRINUSE: "its bind_port is in use",
+    errno.ENODEV: "this node lacks the interface of its bind_if",
+    **dict.fromkeys((errno.EMFILE, errno.ENFILE), "this node has no free descriptor for it"),
+    **dict.fromkeys((errno.ENOMEM, errno.ENOBUFS, errno.ENOSPC), "this node has no memory for it"),
+}
+"""Errors of opening a socket that say nothing about the server. keepalived too asks again later, and keeps the verdict
+(socket_bind_connect() in core/layer4.c)."""
+_LOCAL: Final = (errno.ENETUNREACH, errno.ENETDOWN)
+"""This node lacks a route or a link. That fails the check, as in keepalived: no client would reach the server either."""
 _UNREACHABLE: Final = (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.ENETDOWN, errno.EHOSTDOWN)
 
 
@@ -238,13 +252,14 @@ def failed(error: OSError) -> Result:
         case OSError() if error.errno in _UNREACHABLE:
             return Result(Failure.UNREACHABLE, error.strerror or "", local=error.errno in _LOCAL)
         case _:
-            return Result(Failure.LOCAL, error.strerror or str(error), local=error.errno in _LOCAL)
+            return Result(Failure.LOCAL, error.strerror or str(error))
 
 
 def cannot_ask(error: OSError, exchange: Exchange[Any]) -> Result:
     """Return the result of a probe whose socket could not be opened."""
     if isinstance(error, PermissionError) and exchange.opening.transport is Transport.ECHO:
-        return Result(Failure.LOCAL, "net.ipv4.ping_group_range does not allow echo requests")
+        return Result.not_asked("net.ipv4.ping_group_range does not allow echo requests")
     if isinstance(error, PermissionError) and exchange.check.fwmark:
-        return Result(Failure.LOCAL, "a fwmark needs CAP_NET_ADMIN, which this data plane does not have")
-    return failed(error)
+        return Result.not_asked("a fwmark needs CAP_NET_ADMIN, which this data plane does not have")
+    lacking = _LACKING.get(error.errno or 0)
+    return Result.not_asked(lacking) if lacking else failed(error)

@@ -93,11 +93,11 @@ class Engine(Generic[K]):
         conversation = self._running[key] = Conversation(key, exchange, self._loop.time() + limit_s, self.tls, certificate)
         try:
             conversation.open()
+            self._epoll.register(conversation.descriptor, conversation.interest)
         except OSError as error:
             self._end(conversation, cannot_ask(error, exchange))
             return
         self._by_descriptor[conversation.descriptor] = conversation
-        self._epoll.register(conversation.descriptor, conversation.interest)
         if limit_s not in self._by_limit:
             self._by_limit[limit_s] = deque()
         self._by_limit[limit_s].append(conversation)

@@ -44,7 +44,8 @@ class Opening(msgspec.Struct, frozen=True):
     """The socket that an exchange needs. With ``tls`` it is encrypted; ``server_name`` is sent in the handshake unless empty.
 
     With ``verify`` the certificate must be valid, and of that name if there is one. ``server_first``: the server begins to speak,
-    and must know at once that the connection is open.
+    and must know at once that the connection is open. ``unseen``: a reset takes the place of the handshake's last packet, so that
+    the server's program never hears of the connection.
     """
 
     transport: Transport = Transport.STREAM
@@ -52,6 +53,7 @@ class Opening(msgspec.Struct, frozen=True):
     server_name: str = ""
     verify: bool = False
     server_first: bool = False
+    unseen: bool = False
 
 
 class Exchange(Generic[C]):

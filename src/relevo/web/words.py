@@ -479,6 +479,7 @@ SPANISH: Final[dict[str, str]] = {
         "El plano de datos le da peso {weight}; el fichero dice {declared}. Tiene {active} conexiones."
     ),
     "It is not in the data plane, and gets no connections.": "No está en el plano de datos y no recibe conexiones.",
+    "{kind} {target} was {result}. Its verdict stays.": "{kind} {target}: {result}. Su veredicto se mantiene.",
     "{kind} has not run yet.": "{kind} aún no se ha ejecutado.",
     "{kind} {target} succeeded {time} ago: {result}.": "{kind} {target} fue bien hace {time}: {result}.",
     "{kind} {target} fails, {failures} times in a row, last {time} ago: {result}.": (
@@ -566,6 +567,7 @@ SPANISH: Final[dict[str, str]] = {
     "its failed check was removed": "se ha quitado la comprobación que fallaba",
     "its virtual server was removed": "se ha quitado su servidor virtual",
     "not checked yet": "aún sin comprobar",
+    "not asked: {}": "no se preguntó: {}",
     "{}; no news: {}": "{}; sin novedad: {}",
     "{} is master too: adverts do not pass between them": "{} también es maestro: no pasan anuncios entre ellos",
     "interface {} is up": "la interfaz {} está activa",

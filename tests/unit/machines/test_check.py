@@ -9,6 +9,7 @@ from tests.unit.reasons import because
 
 PASSED = Result()
 REFUSED = Result(Failure.REFUSED)
+NO_PORT = Result.not_asked("no port")
 WHY = "connection refused"
 
 
@@ -43,7 +44,7 @@ def feed(machine, symbol):
     if symbol is Symbol.DUE:
         machine._due = 50.0
         return machine.expire(50.0)
-    return machine.receive(PASSED if symbol is Symbol.PASSED else REFUSED, 50.0)
+    return machine.receive({Symbol.PASSED: PASSED, Symbol.FAILED: REFUSED, Symbol.NOT_ASKED: NO_PORT}[symbol], 50.0)
 
 
 def test_the_table_is_sound():
@@ -62,6 +63,15 @@ def test_a_node_that_is_cut_off_asks_again_soon():
     assert machine.deadline() == 18
     probe(machine, REFUSED, machine.deadline())
     assert machine.deadline() == 28, "the server says so itself"
+
+
+@pytest.mark.parametrize("state", State)
+def test_a_probe_that_could_not_be_made_changes_nothing_and_is_made_again_soon(state):
+    machine = REACH[state]()
+    known = (machine.state, machine.failures, machine.last)
+    for now in range(50, 55):
+        assert probe(machine, NO_PORT, now) == []
+        assert ((machine.state, machine.failures, machine.last), machine.deadline()) == (known, now + 1)
 
 
 @pytest.mark.parametrize("state", State)

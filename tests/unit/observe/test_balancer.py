@@ -9,7 +9,9 @@ from relevo.model.reason import Reason, Why
 from relevo.model.table import Traffic
 from relevo.node.balancer.inputs import Orders, ProbeFinished
 from relevo.observe.balancer import ServiceView
+from relevo.observe.verdict import verdict
 from tests.unit.node.balancer.test_balancer import Story, at, server, service
+from tests.unit.observe.test_verdict import node
 
 
 def shown(story):
@@ -45,6 +47,17 @@ def test_what_an_agent_said_last_is_a_value_while_it_is_silent():
         story.host.balancer.receive(ProbeFinished(key, Result(detail=detail)), 13.0)
         ((real,),) = (virtual.servers for virtual in shown(story))
         assert (real.checks[0].last_result, real.checks[0].why) == (str(detail), detail if isinstance(detail, Reason) else UNSET)
+
+
+def test_a_check_that_this_node_cannot_make_keeps_its_server_and_is_a_problem_until_it_can():
+    story = Story(service(server(1))).wait(12.0)
+    ((key, runner),) = story.host.balancer.services.checks.runners.items()
+    for _ in range(5):
+        runner.running = True
+        assert story.host.balancer.receive(ProbeFinished(key, Result.not_asked("no port")), 12.0) == []
+    (problem,) = verdict(node(*shown(story))).problems
+    assert (problem.kind, problem.subject, problem.reason) == ("check_not_run", "TCP_CHECK 10.0.0.1:80", "not asked: no port")
+    assert verdict(node(*shown(story.wait(2.0)))).problems == ()
 
 
 def test_a_service_has_the_bytes_that_its_plane_counts():

@@ -120,7 +120,27 @@ def test_bindto_without_a_port_leaves_each_server_all_ports(monkeypatch: pytest.
 
 def test_an_address_that_is_not_here_cannot_be_bound_to_and_the_server_is_not_blamed() -> None:
     result = probe(tcp(Endpoint(ADDRESS, 1), bind=Endpoint("192.0.2.77")))
-    assert result == Result(Failure.LOCAL, os.strerror(errno.EADDRNOTAVAIL), local=True)
+    assert result == Result.not_asked("this node has no free port for it, or not the address to ask from")
+
+
+@pytest.mark.parametrize("number", [errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS], ids=errno.errorcode.get)
+def test_a_node_without_room_for_a_socket_has_not_asked(monkeypatch: pytest.MonkeyPatch, number: int) -> None:
+    def refuse(*arguments: object) -> None:
+        raise OSError(number, os.strerror(number))
+
+    monkeypatch.setattr(conversation, "_socket", refuse)
+    assert not probe(tcp(Endpoint(ADDRESS, 1))).asked
+
+
+@pytest.mark.parametrize(("port", "is_seen"), [(3306, False), (3305, True)])
+def test_a_server_that_bans_who_does_not_log_in_never_hears_of_the_check(lone_host: None, port: int, is_seen: bool) -> None:
+    with socket.create_server((ADDRESS, port)) as listener:
+        assert probe(tcp(Endpoint(ADDRESS, port))) == Result()
+        with socket.create_connection((ADDRESS, port)) as client:
+            connection, first = listener.accept()
+            connection.close()
+            assert (first != client.getsockname()) is is_seen
+    assert probe(tcp(Endpoint(ADDRESS, port))) == Result(Failure.REFUSED)
 
 
 @pytest.mark.parametrize(

@@ -14,8 +14,13 @@ from relevo.config.files.weights import beside_nopreempt
 from relevo.config.text.diagnostics import Severity
 from relevo.config.text.place import Places
 from relevo.model import Configuration, Forwarding, VrrpInstance
+from relevo.model.checks import BANNING
 
-SMTP_PORT: Final = 25
+BY_ADDRESS: Final = {
+    25: "a mail server that trusts its own network relays for everybody",
+    **{port: f"after too many connections without a login, {setting} shuts everybody out" for port, setting in BANNING.items()},
+}
+"""What comes of it when a server that judges clients by their addresses sees only one, by its port."""
 NAMED: Final = 3
 """Addresses in a message."""
 
@@ -26,7 +31,7 @@ def pitfalls(configuration: Configuration, places: Places, plane: str) -> Iterat
         yield from beside_nopreempt(instance)
         if not instance.accept:
             yield from _unanswered(instance, configuration, places, plane)
-    yield from _hidden_senders(configuration, plane)
+    yield from _hidden_clients(configuration, plane)
 
 
 def unsynchronised(configuration: Configuration, plane: str) -> Iterator[Remark]:
@@ -63,10 +68,12 @@ def _unanswered(instance: VrrpInstance, configuration: Configuration, places: Pl
     yield Remark(Severity.WARNING, message, hint, path)
 
 
-def _hidden_senders(configuration: Configuration, plane: str) -> Iterator[Remark]:
-    """Yield the mail servers to which every client is the director."""
+def _hidden_clients(configuration: Configuration, plane: str) -> Iterator[Remark]:
+    """Yield the servers that judge clients by their addresses, and to which every client is the director."""
     for service in configuration.virtual_servers:
-        if not any(key.endpoint.port == SMTP_PORT for key in service.keys):
+        ports = (end.endpoint.port for ends in (service.keys, service.possible_servers) for end in ends)
+        harm = next((BY_ADDRESS[port] for port in ports if port in BY_ADDRESS), None)
+        if harm is None:
             continue
         hiding = (
             not server.proxy_protocol if plane == "proxy" else server.forwarding is Forwarding.FULLNAT
@@ -74,9 +81,9 @@ def _hidden_senders(configuration: Configuration, plane: str) -> Iterator[Remark
         )
         if any(hiding):
             message = (
-                f"{service.name}: with {'the proxy plane' if plane == 'proxy' else 'FULLNAT'} every sender has the director's "
-                "address: a mail server that trusts its own network relays for everybody"
+                f"{service.name}: with {'the proxy plane' if plane == 'proxy' else 'FULLNAT'} every client has the director's "
+                f"address: {harm}"
             )
-            keeps = "proxy_protocol tells it the sender's" if plane == "proxy" else "lb_kind NAT and DR keep the sender's"
+            keeps = "proxy_protocol tells it the client's" if plane == "proxy" else "lb_kind NAT and DR keep the client's"
             hint = f"have it neither trust nor ban the directors' addresses; {keeps}"
             yield Remark(Severity.NOTE, message, hint, ("virtual_server", service.name, "lb_kind"))

@@ -147,6 +147,8 @@ class CheckEnded(msgspec.Struct, frozen=True, tag=True):
     number: int
     status: int | None
     reason: str = ""
+    asked: bool = True
+    """False if this node had no room for the command just now."""
 
 
 class AskOnce(msgspec.Struct, frozen=True, tag=True):

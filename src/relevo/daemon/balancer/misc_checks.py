@@ -55,7 +55,9 @@ class MiscChecks:
 
 
 def _result_of_script(check: MiscCheck, answer: CheckEnded) -> Result:
-    """Return what an exit status means (keepalived.conf(5), "MISC_CHECK"). A command that cannot run says nothing."""
+    """Return what an exit status means (keepalived.conf(5), "MISC_CHECK"). A command that is missing lets it pass."""
+    if not answer.asked:
+        return Result.not_asked(answer.reason)
     status = answer.status
     if status is None:
         return Result(detail=f"not known: {answer.reason}")

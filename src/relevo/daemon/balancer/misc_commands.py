@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 from collections.abc import Callable
 from functools import partial
 from typing import Final
@@ -23,6 +24,8 @@ EACH_RUNS: Final = 2
 """Commands of a check at the same time: one may be ending because a reload has changed its check."""
 MAX_RUNNING: Final = 256
 """Commands that run at the same time; further ones wait."""
+NO_ROOM: Final = (errno.EAGAIN, errno.ENOMEM, errno.EMFILE, errno.ENFILE)
+"""Why a node that is short of processes, memory or descriptors cannot start a command."""
 
 
 class MiscCommands:
@@ -66,7 +69,7 @@ class MiscCommands:
             self._send(CheckEnded(number, None, "there is no such check"))
             return
         if len(self._running) >= EACH_RUNS * len(self._checks):  # a balancer that has been broken into
-            self._send(CheckEnded(number, None, "too many commands run"))
+            self._send(CheckEnded(number, None, "too many commands run", asked=False))
             return
         task = asyncio.create_task(self._run(number, check), name=f"check {request.server}")
         self._running[number] = task
@@ -124,6 +127,6 @@ def _answer(number: int, result: CommandResult) -> CheckEnded:
         case Outcome.EXITED:
             return CheckEnded(number, result.number, result.reason)
         case Outcome.NOT_STARTED:
-            return CheckEnded(number, None, result.reason)
+            return CheckEnded(number, None, result.reason, asked=result.number not in NO_ROOM)
         case _:
             return CheckEnded(number, -1, result.reason)

@@ -46,7 +46,10 @@ class Outcome(enum.StrEnum):
 
 
 class CommandResult(msgspec.Struct, frozen=True):
-    """``number`` is the exit status of EXITED and the signal of SIGNALLED, else 0; ``reason`` is empty after status 0."""
+    """``number`` is the exit status of EXITED, the signal of SIGNALLED, the errno of NOT_STARTED if it has one, else 0.
+
+    ``reason`` is empty after status 0.
+    """
 
     outcome: Outcome
     number: int = 0
@@ -79,7 +82,7 @@ async def run_command(
         async with starting or contextlib.nullcontext():
             process = await start(argv, identity, stderr=stderr)
     except HostError as error:
-        return not_started(str(error))
+        return not_started(str(error), getattr(error.__cause__, "errno", None) or 0)
     return await _wait(process, limit_s)
 
 
@@ -208,9 +211,9 @@ def _may_change_groups() -> bool:
     return bool(libc.effective_capabilities() >> privileges.CAP_SETGID & 1)
 
 
-def not_started(reason: str) -> CommandResult:
+def not_started(reason: str, number: int = 0) -> CommandResult:
     """Return the result of a command that was not run."""
-    return CommandResult(Outcome.NOT_STARTED, reason=f"not run: {reason}")
+    return CommandResult(Outcome.NOT_STARTED, number, f"not run: {reason}")
 
 
 async def _wait(process: asyncio.subprocess.Process, limit_s: float) -> CommandResult:

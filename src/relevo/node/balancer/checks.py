@@ -74,7 +74,8 @@ class CheckRunner(msgspec.Struct, eq=False):
     @property
     def is_awaited(self) -> bool:
         """Whether its first result is still to come, by a probe that nothing holds back."""
-        return self.machine.is_unproven and not self.suspended and not isinstance(self.check, ObservedCheck)
+        held_back = self.suspended or self.machine.hindrance is not None
+        return self.machine.is_unproven and not held_back and not isinstance(self.check, ObservedCheck)
 
     @property
     def why_down(self) -> Reason:
@@ -271,7 +272,7 @@ class Checks:
         if runner is None or not runner.running:
             return []
         runner.running = False
-        if isinstance(runner.check, AgentCheck):
+        if isinstance(runner.check, AgentCheck) and result.asked:
             result = _agent_result(runner.machine, result)
         verdicts = [(runner, runner.machine.receive(result, now))]
         runner.has_result = True

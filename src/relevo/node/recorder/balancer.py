@@ -168,6 +168,8 @@ class BalancerRecorder(Recorder):
 
 def _repeats(machine: CheckMachine, result: Result) -> bool:
     """Whether a result tells a check nothing new. During retries every result counts."""
+    if machine.hindrance is not None:
+        return machine.hindrance == result
     last = machine.last
     if last is None or machine.state not in (check.State.UP, check.State.DOWN):
         return False

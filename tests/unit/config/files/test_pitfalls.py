@@ -96,3 +96,8 @@ def test_that_note_changes_no_exit_status(tmp_path: Path, options: tuple[str, ..
     (file := tmp_path / "file").write_text(instance() + SERVED)
     checked = CliRunner().invoke(check, ["--offline", *options, str(file)])
     assert (checked.exit_code, checked.stdout.endswith(": 1 note\n")) == (0, True)
+
+
+def test_a_database_that_would_ban_all_its_clients_at_once_gets_a_note_whatever_the_port_in_front(tmp_path: Path) -> None:
+    (note,) = found(tmp_path, "global_defs {\ndata_plane proxy\n}\n" + SERVICE % (6446, "NAT", 3306, ""), "--offline")
+    assert (note["severity"], "max_connect_errors shuts everybody out" in note["message"]) == ("note", True)
