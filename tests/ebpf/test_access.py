@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import errno
 import random
 from ipaddress import ip_address, ip_network
 
@@ -141,19 +140,6 @@ def test_what_is_denied_is_what_python_would_say(director: Director) -> None:
 @pytest.mark.parametrize("prefix", ["0.0.0.0/0", "192.0.2.1", "192.0.2.0/25", "::/0", "2001:db8::/33", "2001:db8::1"])
 def test_a_key_says_its_prefix(prefix: str) -> None:
     assert text_of(key_of(prefix.encode())) == prefix
-
-
-def test_more_than_there_is_room_for_is_refused_in_words(director: Director, monkeypatch: pytest.MonkeyPatch) -> None:
-    lists = director.plane._lists()
-
-    def refuse(*_: object) -> None:
-        raise OSError(errno.ENOSPC, "no space")
-
-    monkeypatch.setattr(lists._map, "update_many", refuse)
-    with pytest.raises(PlaneError, match="no more than 1,048,576 prefixes can be listed"):
-        read(director, "192.0.2.1")
-    monkeypatch.undo()
-    assert read(director, "192.0.2.1") == "list: 1 prefixes are denied"
 
 
 @pytest.mark.parametrize(

@@ -16,7 +16,8 @@ Call = Callable[[ReadAccess], Awaitable[PlaneAnswer]]
 
 async def pass_on(settings: GlobalDefs, call: Call, say: Say) -> None:
     """Have the balancer read each file anew, and forget what it has of a former one. What goes wrong is a condition."""
-    for access, path in ((Access.DENY, settings.deny_file), (Access.ALLOW, settings.allow_file)):
+    # Exceptions first: whoever a new list denies loses his connections at once.
+    for access, path in ((Access.ALLOW, settings.allow_file), (Access.DENY, settings.deny_file)):
         failure = mistakes = ""
         try:
             mistakes = await _pass_file(access, path, call)

@@ -1,23 +1,21 @@
 """The deny and allow lists of the eBPF plane: one longest-prefix-match map, consulted for packets that have no connection yet.
 
     relevo access deny 198.51.100.0/24     ``change``: the entry has the source ``COMMAND``, and no file overrides it
-    deny_file /etc/relevo/denied           ``read``, at every reload: the entries have the number of that reading as their source
+    deny_file /etc/relevo/denied           ``read``, at every reload: the entries have the source ``FILE``
 
-A file is loaded on top of its previous contents. Afterwards, the entries that still have an older number were not in it, and are
-deleted. So a prefix that stays denied is never let in meanwhile.
+A file is read to its end before the map changes, so one that is no list or has no room changes nothing. Then only the difference
+is written: a prefix that stays denied is never let in meanwhile, and keeps its count of packets.
 """
 
 from __future__ import annotations
 
-import errno
 import struct
 import threading
-import time
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from heapq import nlargest
 from ipaddress import ip_network
-from itertools import starmap
+from itertools import islice, starmap
 from socket import IPPROTO_TCP
 from typing import Final
 
@@ -36,8 +34,8 @@ VALUE: Final = struct.Struct("<IIQ")
 """``struct listing``: access, source, packets."""
 KEY: Final = struct.Struct("<I16s")
 """``struct policy_key``: prefix length and address. An IPv4 address is mapped into IPv6, so its prefix length is 96 more."""
-COMMAND: Final = 0
-"""The source of an entry of ``relevo access``. Any other number identifies one reading of a file."""
+COMMAND, FILE = 0, 1
+"""The sources of entries. Every number but ``COMMAND`` means a file."""
 BATCH: Final = 16_384
 """Prefixes in one system call."""
 EVERYBODY: Final = {"IPv4": (96, int.from_bytes(MAPPED + bytes(4))), "IPv6": (0, 0)}
@@ -49,9 +47,9 @@ CLOSED: Final = (TcpState.TIME_WAIT, TcpState.CLOSE)
 
 
 class Reading(msgspec.Struct):
-    """A file that is being read in parts: the source number of its entries, and the counts of its valid and invalid lines."""
+    """A file that is being read in parts: its canonical keys so far, and the counts of its valid and invalid lines."""
 
-    source: int
+    keys: set[bytes] = msgspec.field(default_factory=set)
     tally: Tally = msgspec.field(default_factory=Tally)
 
 
@@ -63,6 +61,8 @@ def key_of(prefix: bytes) -> bytes:
 def _canonical(key: bytes) -> bytes:
     """Return a key with its host bits cleared; the map ignores them."""
     bits, data = KEY.unpack(key)
+    if bits == 128:  # most of a long list
+        return key
     host_bits = 128 - bits
     return KEY.pack(bits, (int.from_bytes(data, "big") >> host_bits << host_bits).to_bytes(16, "big"))
 
@@ -90,7 +90,6 @@ class AccessLists:
         self._busy = threading.Lock()
         self._readings: dict[Access, Reading] = {}
         self._counts: Counter[int] | None = None  # the entries by ``enum access``; ``None`` until they are first counted
-        self._commanded: set[bytes] = set()  # the canonical keys with the source ``COMMAND``; filled with ``_counts``
         self.everybody_denied: tuple[str, ...] = ()  # the IP versions of which no client is let in
 
     def counts(self) -> tuple[int, int]:
@@ -101,11 +100,7 @@ class AccessLists:
     def _counted(self) -> Counter[int]:
         """Return ``_counts``. The first call scans the map, which a previous daemon may have filled."""
         if self._counts is None:
-            self._counts = Counter()
-            for key, access, source, _ in self._entries():
-                self._counts[access] += 1
-                if source == COMMAND:
-                    self._commanded.add(_canonical(key))
+            self._counts = Counter(access for _, access, _, _ in self._entries())
             self._update_flags()
         return self._counts
 
@@ -136,17 +131,18 @@ class AccessLists:
     # -- changes -----------------------------------------------------------------------------------------------
 
     def change(self, request: AccessChange) -> None:
-        """Apply ``relevo access``. An invalid prefix raises ``PlaneError`` before anything is changed."""
+        """Apply ``relevo access``. An invalid prefix, or lack of room, raises ``PlaneError`` before anything is changed."""
         forgotten = _keys(request.forget)
         listed = dict.fromkeys(_keys(request.deny), Access.DENY) | dict.fromkeys(_keys(request.allow), Access.ALLOW)
         with self._busy:
             counts = self._counted()
+            if counts.total() + len(listed) > self._map.max_entries:  # only then is it worth seconds to know which are new
+                present = {_canonical(key) for key, _, _, _ in self._entries()}
+                self._require_room(len(present.difference(forgotten).union(listed)))
             for key in (*forgotten, *listed):
                 self._forget(key, counts)
-            self._commanded -= set(map(_canonical, forgotten))
-            self._commanded |= set(map(_canonical, listed))
             for key, access in listed.items():
-                self._store([key], VALUE.pack(NUMBERS[access], COMMAND, 0))
+                self._store([key], access, COMMAND)
                 counts[NUMBERS[access]] += 1
             self._update_flags()
 
@@ -155,57 +151,61 @@ class AccessLists:
         if value is not None and self._map.delete(key):
             counts[VALUE.unpack(value)[0]] -= 1
 
-    def _store(self, keys: Sequence[bytes], value: bytes) -> None:
-        try:
-            self._map.update_many(b"".join(keys), value * len(keys), len(keys))
-        except OSError as error:
-            if error.errno != errno.ENOSPC:
-                raise
-            raise PlaneError(f"no more than {self._map.max_entries:,} prefixes can be listed") from error
+    def _require_room(self, prefixes: int) -> None:
+        if prefixes > self._map.max_entries:
+            raise PlaneError(f"no more than {self._map.max_entries:,} prefixes can be listed: what was listed before counts")
+
+    def _store(self, keys: Iterable[bytes], access: Access, source: int) -> None:
+        value = VALUE.pack(NUMBERS[access], source, 0)
+        for batch in _batches(keys):
+            self._map.update_many(b"".join(batch), value * len(batch), len(batch))
 
     def read(self, part: AccessPart) -> ListRead:
-        """Add the prefixes in one part of a file. After the last part, drop its stale entries and return a summary."""
+        """Note the prefixes in one part of a file. After the last part, they replace the former ones; return a summary then."""
         with self._busy:
-            self._counted()
-            if part.first:
-                # The time in microseconds differs from the number of any earlier reading, even by a previous daemon.
-                self._readings[part.access] = Reading(max(1, time.time_ns() // 1000 & 0xFFFFFFFF))
-            reading = self._readings[part.access]
-            value = VALUE.pack(NUMBERS[part.access], reading.source, 0)
-            keys: list[bytes] = []
-            for key in starmap(KEY.pack, prefixes_in(part.lines, reading.tally)):
-                if self._commanded and _canonical(key) in self._commanded:
-                    continue
-                keys.append(key)
-                if len(keys) == BATCH:
-                    self._store(keys, value)
-                    keys = []
-            if keys:
-                self._store(keys, value)
-            self._instance.set_flag(SettingFlag.LISTINGS, on=True)
+            reading = Reading() if part.first else self._readings.pop(part.access)
+            reading.keys.update(map(_canonical, starmap(KEY.pack, prefixes_in(part.lines, reading.tally))))
+            self._require_room(len(reading.keys))
             if not part.last:
+                self._readings[part.access] = reading
                 return ListRead()
-            del self._readings[part.access]
-            if reading.tally.is_no_list:  # no line was valid: keep the previous contents
-                self._update_flags()
+            if reading.tally.is_no_list:
+                self._counted()
             else:
-                self._drop_stale(part.access, reading.source)
+                self._replace(part.access, reading.keys)
             return _report(part, reading.tally)
 
-    def _drop_stale(self, access: Access, source: int) -> None:
-        """Delete the entries of earlier readings, and count the rest."""
+    def _replace(self, access: Access, missing: set[bytes]) -> None:
+        """Make ``missing`` what the file of ``access`` has listed; the set loses the keys that need no writing."""
         counts: Counter[int] = Counter()
         stale = []  # deleted afterwards: the kernel continues a listing from the last key that it has returned
-        for key, listed, origin, _ in self._entries():
-            if listed == NUMBERS[access] and origin not in (COMMAND, source):
+        overruled = []
+        own, denied = NUMBERS[access], NUMBERS[Access.DENY]
+        for key, listed, source, _ in self._entries():
+            prefix = _canonical(key)
+            if prefix not in missing and listed == own and source != COMMAND:
                 stale.append(key)
+            elif prefix in missing and listed == denied != own and source != COMMAND:  # who is in both files is allowed
+                overruled.append(key)
             else:
+                missing.discard(prefix)
                 counts[listed] += 1
-        for first in range(0, len(stale), BATCH):
-            keys = stale[first : first + BATCH]
-            self._map.delete_many(b"".join(keys), len(keys))
+        self._require_room(counts.total() + len(missing))
+        # New prefixes come first as far as there is room: they may cover the clients of those that go.
+        room = self._map.max_entries - counts.total() - len(stale) - len(overruled)
+        self._counts = None  # not known if the kernel refuses one of these calls
+        self._delete(overruled)
+        keys = iter(missing)
+        self._store(islice(keys, room), access, FILE)
+        self._delete(stale)
+        self._store(keys, access, FILE)
+        counts[own] += len(missing)
         self._counts = counts
         self._update_flags()
+
+    def _delete(self, keys: Iterable[bytes]) -> None:
+        for batch in _batches(keys):
+            self._map.delete_many(b"".join(batch), len(batch))
 
     # -- queries and connections -------------------------------------------------------------------------------
 
@@ -252,11 +252,17 @@ def widened(prefixes: Iterable[str]) -> dict[str, str]:
     return {prefix: text_of(key) for prefix, key in keys.items() if key != _canonical(key)}
 
 
+def _batches(keys: Iterable[bytes]) -> Iterator[list[bytes]]:
+    left = iter(keys)
+    while batch := list(islice(left, BATCH)):
+        yield batch
+
+
 def _keys(prefixes: Iterable[str]) -> list[bytes]:
     keys = []
     for prefix in prefixes:
         try:
-            keys.append(key_of(prefix.encode()))
+            keys.append(_canonical(key_of(prefix.encode())))
         except (ValueError, OSError):
             raise PlaneError(f"'{prefix}' is no address or prefix", hint="such as 192.0.2.0/24") from None
     return keys

@@ -50,7 +50,7 @@ def test_a_file_comes_in_parts_of_whole_lines(tmp_path: Path, monkeypatch: pytes
     lines = [f"10.0.{number}.0/24\n" for number in range(20)]
     file.write_text("".join(lines))
     parts, problems = passed(GlobalDefs(deny_file=str(file)))
-    *denied, allowed = parts
+    allowed, *denied = parts  # exceptions first
     assert problems == []
     assert b"".join(part.lines for part in denied).decode() == "".join(lines)
     assert all(part.lines.endswith(b"\n") for part in denied)
@@ -62,7 +62,7 @@ def test_an_empty_file_forgets_what_it_had(tmp_path: Path) -> None:
     file = tmp_path / "allowed"
     file.touch()
     parts, problems = passed(GlobalDefs(allow_file=str(file)))
-    assert (parts[1], problems) == (AccessPart(access=Access.ALLOW, file=str(file)), [])
+    assert (parts[0], problems) == (AccessPart(access=Access.ALLOW, file=str(file)), [])
 
 
 def test_what_cannot_be_read_is_said_and_changes_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -70,8 +70,8 @@ def test_what_cannot_be_read_is_said_and_changes_nothing(tmp_path: Path, monkeyp
     parts, problems = passed(GlobalDefs(deny_file=str(tmp_path / "missing"), allow_file=str(tmp_path / "pipe")))
     assert parts == []
     assert [problem.partition(" cannot be read: ")[2] for problem in problems] == [
-        "No such file or directory: what it had before counts",
         "it is no file: what it had before counts",
+        "No such file or directory: what it had before counts",
     ]
     monkeypatch.setattr(prefix_lists, "MAX_FILE", 3)
     (tmp_path / "big").write_text("::/0")

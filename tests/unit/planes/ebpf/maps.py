@@ -41,6 +41,7 @@ class Hash(Map):
 
     def __init__(self) -> None:
         self.descriptor = os.memfd_create("map")
+        self.max_entries = 1 << 20
         self.values: dict[bytes, bytes] = {}
 
     def lookup(self, key: bytes) -> bytes | None:
@@ -62,6 +63,7 @@ class Hash(Map):
         size, length = len(keys) // count, len(values) // count
         for place in range(count):
             self.values[keys[place * size : (place + 1) * size]] = values[place * length : (place + 1) * length]
+            assert len(self.values) <= self.max_entries
 
     def delete_many(self, keys: bytes, count: int) -> None:
         size = len(keys) // count
