@@ -10,7 +10,7 @@ from relevo.api import schema
 from relevo.api.client import ask
 from relevo.errors import ControlError
 from relevo.lab.client import Prober, still_alive
-from relevo.lab.context import Context, Step, StepFailed
+from relevo.lab.context import SLACK_S, Context, Step, StepFailed
 from relevo.lab.topology import Host
 from relevo.machines.tracker import evaluate
 from relevo.model import Endpoint, RealServer, VirtualServer, VrrpScript
@@ -36,13 +36,15 @@ class FailoverSteps:
         """Return the steps by name; empty without a second director."""
         if len(self.context.directors) < 2 or not self.context.instances():
             return []
+        preempts = self._preempts()
+        returns = "it returns and takes over" if preempts else "it returns, waits, and is handed back"
         return [
             ("the master crashes", self.master_crashes),
-            ("it returns and takes over", self.master_returns),
+            (returns, self.master_returns),
             ("the master stops gracefully", self.master_stops),
-            ("it returns and takes over again", self.master_returns),
+            (f"{returns} again", self.master_returns),
             ("it hands over as planned", self.master_hands_over),
-            ("it takes over again by its priority", self.master_takes_back),
+            ("it takes over again by its priority" if preempts else "it waits, and is handed back", self.master_takes_back),
             *self._script_steps(),
         ]
 
@@ -61,7 +63,7 @@ class FailoverSteps:
         assert preferred.configuration is not None
         others = [director.configuration for director in self.context.directors if director is not preferred]
         instances = [instance for other in others if other is not None for instance in other.vrrp_instances]
-        rival = max((instance.priority for instance in instances), default=0)
+        rival = max((instance.priority for instance in instances if instance.preempt), default=0)
         for script in preferred.configuration.trackers.scripts:
             standings = [  # what would become of each instance if this script alone failed
                 evaluate(instance.priority, instance.tracked, lambda source: int(source.name != script.name))  # noqa: B023 - used at once
@@ -97,22 +99,22 @@ class FailoverSteps:
         return text
 
     def master_takes_back(self) -> str:
-        """Run ``relevo failover --back`` on the preferred master; it must take over by its priority."""
+        """Run ``relevo failover --back`` on the preferred master; it must become master again."""
         preferred, present = self.context.preferred_master(), self.context.require_master()
-        bound = self.context.takeover_bound_s()
-        text = self._measure_takeover(present, lambda: self._failover(preferred, back=True), bound)
+        bound = self._preemption_bound_s()
+        text = self._measure_takeover(present, partial(self._bring_back, partial(self._failover, preferred, back=True)), bound)
         self.context.expect_vrrp_mails(preferred, "MASTER")
         self._expect(present, "BACKUP")
         self.context.wait_for_first_checks()
         return text
 
     def master_returns(self) -> str:
-        """Start the preferred master again; it must take over by its priority."""
+        """Start the preferred master again; it must become master."""
         preferred, present = self.context.preferred_master(), self.context.require_master()
         prober = Prober(self.context.client, self._probed_service(), PROBE_S)
         with prober.running() as probes:
-            self.cluster.revive_director(preferred)
-            bound = self.context.takeover_bound_s()
+            self._bring_back(partial(self.cluster.revive_director, preferred))
+            bound = self._preemption_bound_s()
             took = self.context.wait(f"{preferred.name} is master", lambda: self.context.master() is preferred, bound)
             time.sleep(0.5)
         self.context.expect_start_mails(preferred, "BACKUP", "MASTER")
@@ -126,7 +128,7 @@ class FailoverSteps:
         """Have a tracked script fail on the master; another director must take over."""
         master = self.context.require_master()
         noticed_s = script.interval_s * (script.fall + 1) + script.timeout_s
-        bound = noticed_s + self.context.takeover_bound_s()
+        bound = noticed_s + self._preemption_bound_s()
         text = self._measure_takeover(master, lambda: self.cluster.set_script(master, script.name, passes=False), bound)
         at_fault = any(instance.faults for instance in self.cluster.snapshot(master).director.instances)
         self.context.expect_vrrp_mails(master, "FAULT" if at_fault else "BACKUP")
@@ -134,17 +136,49 @@ class FailoverSteps:
         return text
 
     def script_succeeds(self, script: VrrpScript) -> str:
-        """Have the script succeed again; the preferred master must take over by its priority."""
+        """Have the script succeed again; the preferred master must become master again."""
         preferred = self.context.preferred_master()
         was_at_fault = any(instance.faults for instance in self.cluster.snapshot(preferred).director.instances)
-        bound = script.interval_s * (script.rise + 1) + self.context.takeover_bound_s()
-        present = self.context.require_master()
-        text = self._measure_takeover(present, lambda: self.cluster.set_script(preferred, script.name, passes=True), bound)
+        noticed_s = script.interval_s * (script.rise + 1)
+        present, succeed = self.context.require_master(), partial(self.cluster.set_script, preferred, script.name, passes=True)
+        text = self._measure_takeover(
+            present, lambda: self._bring_back(succeed, noticed_s), noticed_s + self._preemption_bound_s()
+        )
         for state in ("BACKUP", "MASTER") if was_at_fault else ("MASTER",):
             self.context.expect_vrrp_mails(preferred, state)
         self._expect(present, "BACKUP")
         self.context.wait_for_first_checks()
         return text
+
+    def _preempts(self) -> bool:
+        """Whether the preferred master takes over by its priority."""
+        configuration = self.context.preferred_master().configuration
+        assert configuration is not None
+        return all(instance.preempt for instance in configuration.vrrp_instances)
+
+    def _preemption_bound_s(self) -> float:
+        """Longest time that a director may take to replace a master of lower priority."""
+        configurations = filter(None, (director.configuration for director in self.context.directors))
+        delays = (instance.preempt_delay_s for file in configurations for instance in file.vrrp_instances)
+        return max(delays) + self.context.takeover_bound_s()
+
+    def _bring_back(self, recover: Callable[[], None], noticed_s: float = 0.0) -> None:
+        """Have the preferred master ``recover``. With ``nopreempt`` it must stay backup, until the present one hands over."""
+        preferred, present = self.context.preferred_master(), self.context.require_master()
+        recover()
+        if self._preempts():
+            return
+
+        def is_backup() -> bool:
+            snapshot = self.context.snapshots().get(preferred.name)
+            return snapshot is not None and {instance.state for instance in snapshot.director.instances} == {"BACKUP"}
+
+        self.context.wait(f"{preferred.name} is backup", is_backup, noticed_s + SLACK_S)
+        time.sleep(self.context.takeover_bound_s() - SLACK_S)  # one that preempts would be master by then
+        if not is_backup():
+            raise StepFailed(f"{preferred.name} has not stayed backup, though it has nopreempt")
+        self._failover(present)
+        self._failover(present, back=True)  # else it would ignore its own priority in the steps that follow
 
     def _measure_takeover(self, master: Host, trigger: Callable[[], None], bound: float) -> str:
         """Call ``trigger`` while a client probes and holds connections; ``StepFailed`` when the gap exceeds ``bound`` seconds,

@@ -145,6 +145,16 @@ def test_a_takeover_is_measured_with_its_gap_and_the_connections_that_it_costs(
             steps.address_on_master()
 
 
+@pytest.mark.parametrize("line", ["nopreempt", pytest.param("preempt_delay 5", marks=pytest.mark.full)])
+def test_a_master_that_is_told_not_to_take_over_at_once_passes(tmp_path: Path, line: str) -> None:
+    text = FILE.replace("smtp_alert", f"smtp_alert\n{line}")
+    with drilled(tmp_path, text % 100, text % 150) as steps:
+        steps.start()
+        steps.failover.master_stops()
+        assert steps.failover.master_returns().startswith("director-2 is master")
+        steps.mails()
+
+
 @pytest.mark.parametrize(("answers", "gap_s"), [([], 10.0), ([4.0, 5.0, 9.0], 4.0), ([1.0, 2.0], 8.0), ([7.0, 9.0], 7.0)])
 def test_a_gap_may_be_at_the_beginning_or_last_to_the_end(answers: list[float], gap_s: float) -> None:
     assert client.Probes(0.1, begun_at=0.0, ended_at=10.0, answers=answers).longest_gap_s() == gap_s
