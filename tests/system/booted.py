@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import time
 from pathlib import Path
 from typing import Final
 
 from tests.conftest import program
+from tests.netns.conftest import wait_until
 
 DIRECTOR: Final = "systemd,systemd-sysv,dbus,python3,iproute2,libbpf1,libseccomp2,procps"
 PACKAGES: Final = f"{DIRECTOR},perl-openssl-defaults,lintian,keepalived"
 """debootstrap knows nothing of packages that provide others: lintian needs one of them."""
 BOOT_S: Final = 60.0
+CONTROL_GROUPS: Final = (Path("/sys/fs/cgroup/unified"), Path("/sys/fs/cgroup"))
+"""Where a machine has those of version 2: beside those of version 1, or alone."""
 ENVIRONMENT: Final = (
     "env",
     "-i",
@@ -45,6 +49,13 @@ class Booted:
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,
         )
+        try:
+            self._await_boot()
+        except BaseException:
+            self.close()
+            raise
+
+    def _await_boot(self) -> None:
         ends = time.monotonic() + BOOT_S
         while self._state() not in ("running", "degraded"):
             if time.monotonic() > ends:
@@ -68,6 +79,12 @@ class Booted:
         return done.stdout
 
     def close(self) -> None:
-        """End all of it."""
+        """End all of it, and remove the control groups that ``boot`` and its systemd have made."""
         self._process.kill()
         self._process.wait()
+        for group in (top / f"relevo-{self._process.pid}" for top in CONTROL_GROUPS):
+            events = group / "cgroup.events"
+            if events.exists():
+                wait_until(lambda: "populated 0" in events.read_text(), BOOT_S, "its processes have ended")  # noqa: B023
+                for folder, _, _ in os.walk(group, topdown=False):
+                    os.rmdir(folder)
