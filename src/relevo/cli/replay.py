@@ -8,7 +8,6 @@ from __future__ import annotations
 import os
 import resource
 import signal
-import stat
 import sys
 from types import FrameType
 from typing import Final, NoReturn
@@ -23,7 +22,7 @@ from relevo.cli.output import echo, json_of
 from relevo.cli.quick.events import line_of
 from relevo.config import STATUS_UNREADABLE
 from relevo.errors import RecordingError
-from relevo.host.files.configuration_file import without_waiting
+from relevo.host.files.regular_file import NotRegular, open_regular
 from relevo.node.recorder.file import MAX_SIZE, read
 from relevo.node.recorder.replay import Outcome
 from relevo.node.recorder.replay import replay as make_again
@@ -61,7 +60,7 @@ def replay(file: str, as_json: bool) -> None:
 
     Exit 0 when the decisions are those of the recording, 1 when one differs, 4 when FILE cannot be replayed.
     """
-    _limit()
+    _limit_resources()
     try:
         outcome = make_again(read(_content(file), __version__))
     except RecordingError as error:
@@ -74,8 +73,8 @@ def replay(file: str, as_json: bool) -> None:
     sys.exit(STATUS_DIFFERENT if outcome.difference is not None else 0)
 
 
-def _limit() -> None:
-    """Have everything end that a file can make endless: an interval of nothing, or of a thousand years."""
+def _limit_resources() -> None:
+    """Limit the time and memory of this process: an edited file may have a timer of 0 s, or a thousand years to go through."""
 
     def end(_: int, __: FrameType | None) -> NoReturn:
         raise TimeoutError
@@ -86,15 +85,14 @@ def _limit() -> None:
     resource.setrlimit(resource.RLIMIT_AS, (MAX_MEMORY, hard))
 
 
-def _content(file: str) -> bytes:
+def _content(path: str) -> bytes:
     try:
-        with open(file, "rb", opener=without_waiting) as opened:
-            status = os.fstat(opened.fileno())
-            if not stat.S_ISREG(status.st_mode):
-                raise RecordingError("it is not a file")
-            if status.st_size > MAX_SIZE:
+        with open_regular(path) as file:
+            if os.fstat(file.fileno()).st_size > MAX_SIZE:
                 raise RecordingError(f"it is larger than any recording, which has at most {MAX_SIZE >> 20} MB")
-            return opened.read()
+            return file.read()
+    except NotRegular:
+        raise RecordingError("it is not a file") from None
     except OSError as error:
         raise RecordingError(f"it cannot be read: {error.strerror}") from error
 
@@ -120,6 +118,6 @@ def _show(outcome: Outcome, as_json: bool) -> None:
         echo(f"{len(events)} events; {outcome.compared} decisions were made again, all as in the recording", err=True)
         return
     echo("relevo: the first decision that is not as in the recording:", err=True)
-    for what, which in ((recorded, "recorded"), (replayed, "replayed")):
-        for line in map(line_of, what) if what else ("nothing",):
-            echo(f"  {which}: {line}", err=True)
+    for side, decided in (("recorded", recorded), ("replayed", replayed)):
+        for line in [line_of(event) for event in decided] or ["nothing"]:
+            echo(f"  {side}: {line}", err=True)

@@ -17,7 +17,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from relevo.host.files.configuration_file import without_waiting
+from relevo.host.files.regular_file import without_waiting
 from relevo.model.reason import Reason, Why
 from relevo.observe.history import Event, EventKind
 

@@ -11,7 +11,8 @@ import stat
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
-from relevo.host.files.configuration_file import KERNELS, without_waiting
+from relevo.host.files.configuration_file import KERNELS
+from relevo.host.files.regular_file import without_waiting
 from relevo.model import Configuration
 from relevo.observe.difference import Difference
 

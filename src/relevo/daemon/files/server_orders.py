@@ -21,8 +21,8 @@ from msgspec.structs import replace
 
 from relevo.api import schema
 from relevo.errors import ControlError, UnknownName
-from relevo.host.files.configuration_file import without_waiting
 from relevo.host.files.files import write_at_once
+from relevo.host.files.regular_file import without_waiting
 from relevo.machines.events import Log
 from relevo.machines.said import Hold, Release, Say, hold_if
 from relevo.machines.server_health import MAX_WEIGHT

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import os
-import stat
 from typing import Final
 
 from relevo.errors import ConfigurationError
+from relevo.host.files.regular_file import NotRegular, open_regular
 from relevo.host.files.written_text import NoText, Written, read_written
 from relevo.octets import MARK
 
@@ -34,11 +34,10 @@ def read_written_configuration(path: str) -> Written:
     if os.path.realpath(path).startswith(KERNELS):
         raise ConfigurationError(f"{path} is the kernel's, and no configuration")
     try:
-        with open(path, "rb", opener=without_waiting) as file:
-            mode = os.fstat(file.fileno()).st_mode
-            if not stat.S_ISREG(mode):
-                raise ConfigurationError(f"{path} is {'a directory' if stat.S_ISDIR(mode) else 'not a file'}")
+        with open_regular(path) as file:
             data = file.read(MAX_CONFIGURATION + 1)
+    except NotRegular:
+        raise ConfigurationError(f"{path} is not a file") from None
     except (OSError, ValueError) as error:
         reason = getattr(error, "strerror", None) or str(error)
         raise ConfigurationError(f"cannot read {path}: {reason}", hint="name the file with -f") from error
@@ -48,8 +47,3 @@ def read_written_configuration(path: str) -> Written:
         return read_written(data)
     except NoText as error:
         raise ConfigurationError(f"cannot read {path}: {error}") from error
-
-
-def without_waiting(path: str, flags: int) -> int:
-    """Open a file for ``open``: a pipe without a writer must not block."""
-    return os.open(path, flags | os.O_NONBLOCK)

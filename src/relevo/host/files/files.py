@@ -1,4 +1,7 @@
-"""Files that are written, and keys."""
+"""Small files: writes one so that no reader sees half of it, and reads keys, passwords and tokens.
+
+No error of this module quotes the content of a file.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from relevo.errors import ConfigurationError, HostError
-from relevo.host.files.configuration_file import without_waiting
+from relevo.host.files.regular_file import NotRegular, open_regular
 from relevo.host.files.written_text import NoText, as_utf_8, plain_text
 
 MIN_KEY: Final = 16
@@ -16,7 +19,7 @@ MIN_KEY: Final = 16
 MAX_KEY: Final = 4096
 MAX_PASSWORD: Final = 4096
 PID_FILE_MODE: Final = 0o644
-_ENDS: Final = b"\r\n"
+_LINE_ENDS: Final = b"\r\n"
 
 
 def replace_configuration(path: str, content: bytes) -> None:
@@ -70,7 +73,7 @@ def remove_pid_file(path: Path) -> None:
 
 def read_key(path: str) -> bytes:
     """Return the key in a file, without trailing line ends; ``HostError`` if it is no key, or if others may read the file."""
-    key = as_utf_8(_read(path, "the key", MAX_KEY)).rstrip(_ENDS)
+    key = as_utf_8(_read(path, "the key", MAX_KEY)).rstrip(_LINE_ENDS)
     if not MIN_KEY <= len(key) <= MAX_KEY:
         raise HostError(f"{path}: a key has {MIN_KEY} to {MAX_KEY} bytes", hint=f"openssl rand -base64 32 > {path}")
     return key
@@ -98,12 +101,11 @@ def read_token(path: str) -> str:
 def _read(path: str, what: str, limit: int, *, private: bool = True) -> bytes:
     """Return at most one byte more than ``limit`` of a file, which nobody but its owner may read if it is ``private``."""
     try:
-        with open(path, "rb", opener=without_waiting) as file:
-            mode = os.fstat(file.fileno()).st_mode
-            if not stat.S_ISREG(mode):
-                raise HostError(f"{path} is not a file")
-            if private and mode & (stat.S_IRWXG | stat.S_IRWXO):
+        with open_regular(path) as file:
+            if private and os.fstat(file.fileno()).st_mode & (stat.S_IRWXG | stat.S_IRWXO):
                 raise HostError(f"{path}: others may read {what}", hint=f"chmod 600 {path}")
             return file.read(limit + 1)
+    except NotRegular:
+        raise HostError(f"{path} is not a file") from None
     except OSError as error:
         raise HostError(f"cannot read {path}: {error.strerror}") from error

@@ -10,7 +10,7 @@
     198.51.100.0    198.51.100.255    24    2514        DShield's block.txt: first, last, length, attacks
     198.51.100.7    9                                   IPsum: the address, and on how many lists it is
 
-What follows is a comment. A line that could mean a network or one address is wrong: neither is guessed.
+The rest of a line is a comment. A line that could mean a network or one address is wrong: neither is guessed.
 """
 
 from __future__ import annotations
@@ -20,14 +20,13 @@ import io
 import os
 import re
 import socket
-import stat
 from collections.abc import Iterator
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, summarize_address_range
 from typing import BinaryIO, Final
 
 import msgspec
 
-from relevo.host.files.configuration_file import without_waiting
+from relevo.host.files.regular_file import open_regular
 from relevo.host.files.written_text import NoText, has_mark, read_written
 from relevo.octets import bytes_of
 
@@ -72,11 +71,8 @@ class Tally(msgspec.Struct):
 
 def parts_of(path: str) -> Iterator[bytes]:
     """Yield a file in parts of whole lines, in UTF-8 without a mark. ``OSError`` if it cannot be read, before the first one."""
-    with open(path, "rb", opener=without_waiting) as file:
-        state = os.fstat(file.fileno())
-        if not stat.S_ISREG(state.st_mode):
-            raise OSError("it is no file")
-        if state.st_size > MAX_FILE:
+    with open_regular(path) as file:
+        if os.fstat(file.fileno()).st_size > MAX_FILE:
             raise OSError(f"it has more than {MAX_FILE >> 20} MB")
         plain = _as_plain(file)
         while lines := plain.read(PART) + plain.readline(PART):  # up to the end of a line: no prefix is cut in two
@@ -124,7 +120,8 @@ def prefixes_in(lines: bytes, tally: Tally) -> Iterator[Prefix]:
                 tally.wrong += 1
                 tally.first_wrong = tally.first_wrong or tally.lines
             continue
-        if prefixes[0][0] <= 96 and b":" in words[0]:
+        bits, _ = prefixes[0]
+        if bits <= 96 and b":" in words[0]:  # only so short a prefix of IPv6 can contain ::ffff:0:0/96
             prefixes = [part for prefix in prefixes for part in _without_ipv4(prefix)]
         tally.prefixes += len(prefixes)
         yield from prefixes
@@ -136,7 +133,8 @@ def _without_ipv4(prefix: Prefix) -> list[Prefix]:
     ::/0 is everybody.
     """
     bits, data = prefix
-    if not bits or (int.from_bytes(data) ^ int.from_bytes(MAPPED + bytes(4))) >> 128 - bits:
+    differing_bits = int.from_bytes(data) ^ int.from_bytes(MAPPED + bytes(4))
+    if not bits or differing_bits >> (128 - bits):  # everybody, or a prefix that lies elsewhere
         return [prefix]
     others = IPv6Network((data, bits), strict=False).address_exclude(IPv6Network((MAPPED + bytes(4), 96)))
     return [(network.prefixlen, network.network_address.packed) for network in others]
@@ -153,6 +151,7 @@ def _of_line(line: bytes, words: list[bytes]) -> list[Prefix]:
 
 
 def _of_columns(line: bytes) -> list[Prefix]:
+    """Return the prefixes of a line in any form of the module's example; ``ValueError`` or ``OSError`` if it has none."""
     text = re.split(rb"[#;]|//", line, maxsplit=1)[0].decode("latin-1")
     match re.findall(r"[-/]|[^-/\s]+", text):
         case [address, "/", mask, *_] if "." in mask:

@@ -10,8 +10,8 @@ from typing import Final
 
 import msgspec
 
-from relevo.host.files.configuration_file import without_waiting
 from relevo.host.files.files import write_at_once
+from relevo.host.files.regular_file import without_waiting
 
 FORMAT: Final = 1
 """Is raised when a release before would lose or misread what it finds. That of a later release is left as it is."""

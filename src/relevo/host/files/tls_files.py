@@ -1,16 +1,24 @@
-"""Reads the files of the ``SSL`` block, for the process that runs the checks and has no right to read them."""
+"""Reads the files of the ``SSL`` block, for the process that runs the checks and has no right to read them.
+
+    SSL {
+        ca          /etc/ssl/authorities.pem      whom checks trust
+        certificate /etc/ssl/director.pem         what checks show to a server that asks for one
+        key         /etc/ssl/director.key
+    }
+
+Nothing here raises: a file that cannot be read is empty in the result, and ``TlsFiles.problems`` says why.
+"""
 
 from __future__ import annotations
 
 import os
 import ssl
-import stat
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Final
 
 from msgspec.structs import replace
 
-from relevo.host.files.configuration_file import without_waiting
+from relevo.host.files.regular_file import NotRegular, open_regular
 from relevo.host.files.written_text import as_utf_8
 from relevo.model import Configuration, HttpCheck
 from relevo.model.certificate import Certificate
@@ -41,20 +49,23 @@ class TlsFiles(WithSecrets, frozen=True, tag=True):
 
 
 def read_tls_files(configuration: Configuration) -> TlsFiles:
-    """Read what the ``SSL`` block names. Without authorities there, those of the system, if a check needs any."""
-    client, problems = configuration.tls, list[str]()
-    authorities = client.authorities or (_system_authorities() if _verifies(configuration) else "")
-    trusted, shown = _read(authorities, problems.append), _read(client.certificate, problems.append)
-    expiring = [first_certificate(client.certificate, shown)]
-    if client.authorities:
-        expiring.append(max(_certificates(client.authorities, trusted), key=lambda authority: authority.ends_at, default=None))
+    """Read what the ``SSL`` block names. Without authorities there, read those of the system, if a check needs any."""
+    tls = configuration.tls
+    problems: list[str] = []
+    authorities_file = tls.authorities or (_system_authorities() if _verifies(configuration) else "")
+    authorities = _read(authorities_file, problems)
+    own_certificate = _read(tls.certificate, problems)
+    key = _read(tls.key or tls.certificate, problems)  # one file may have both
+    expiring = [first_certificate(tls.certificate, own_certificate)]
+    if tls.authorities:  # those of the system are not the administrator's to replace
+        expiring.append(max(_certificates(tls.authorities, authorities), key=lambda authority: authority.ends_at, default=None))
     return TlsFiles(
-        trusted,
-        shown,
-        _read(client.key or client.certificate, problems.append),  # one file may have both
-        client.password,
-        tuple(dict.fromkeys(problems)),  # of such a file, a problem is noted twice
-        tuple(certificate for certificate in expiring if certificate is not None),
+        authorities=authorities,
+        certificate=own_certificate,
+        key=key,
+        password=tls.password,
+        problems=tuple(dict.fromkeys(problems)),  # a file with certificate and key was read twice
+        certificates=tuple(certificate for certificate in expiring if certificate is not None),
     )
 
 
@@ -79,21 +90,22 @@ def _system_authorities() -> str:
     return next((path for path in candidates if path and os.path.isfile(path)), paths.openssl_cafile)
 
 
-def _read(path: str, note: Callable[[str], None]) -> bytes:
+def _read(path: str, problems: list[str]) -> bytes:
+    """Return the content of a file. If there is none to be had, return nothing, and add the reason to ``problems``."""
     if not path:
         return b""
     try:
-        with open(path, "rb", opener=without_waiting) as file:
-            if not stat.S_ISREG(os.fstat(file.fileno()).st_mode):
-                note(f"{path} is not a file")
-                return b""
+        with open_regular(path) as file:
             content = file.read(MAX_FILE + 1)
+    except NotRegular:
+        problems.append(f"{path} is not a file")
+        return b""
     except OSError as error:
-        note(f"cannot read {path}: {error.strerror}")
+        problems.append(f"cannot read {path}: {error.strerror}")
         return b""
     if len(content) > MAX_FILE:
-        note(f"{path} has more than {MAX_FILE} bytes")
+        problems.append(f"{path} has more than {MAX_FILE} bytes")
         return b""
     if not content:
-        note(f"{path} is empty")
+        problems.append(f"{path} is empty")
     return as_utf_8(content)
