@@ -1,4 +1,8 @@
-"""``relevo access``: who is let in and who is not."""
+"""``relevo access``: denies or allows clients in the data plane of the running daemon, and shows what is listed.
+
+The daemon checks the prefixes, and keeps the lists. This command only looks for two slips that shut out more clients than were
+meant: bits behind the length of a prefix, and prefixes that together are a whole IP version.
+"""
 
 from __future__ import annotations
 
@@ -14,6 +18,7 @@ from relevo.api.client import ask_daemon
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo, json_of
 from relevo.errors import ControlError
+from relevo.model.access import Listings
 from relevo.model.table import ConnectionFilter
 
 ACTIONS: Final = ("deny", "allow", "forget")
@@ -53,7 +58,8 @@ def access(action: str | None, prefix: tuple[str, ...], limit: int | None, yes: 
     if limit is None:
         limit = 0 if action else SHOWN
     networks = _networks(prefix)
-    slips, versions = _slips(networks), _locked_out(networks.values()) if action == "deny" else []
+    slips = _slips(networks)
+    versions = _locked_out(networks.values()) if action == "deny" else []
     for slip in slips:
         echo(f"relevo: {slip}", err=True)
     if action == "deny" and (slips or versions) and not yes and _has_terminal():
@@ -61,12 +67,18 @@ def access(action: str | None, prefix: tuple[str, ...], limit: int | None, yes: 
     prefixes = {name: list(prefix) if name == action else [] for name in ACTIONS}
     request = schema.Access(deny=prefixes["deny"], allow=prefixes["allow"], forget=prefixes["forget"], limit=limit)
     listings = ask_daemon(run_dir, request)
-    # A daemon of a former release says neither what it has ended, nor whether somebody is left.
-    if locked_out := listings.everybody_denied or (versions if listings.ended is None and not listings.allowed else ()):
+    locked_out = list(listings.everybody_denied)
+    if not locked_out and listings.ended is None and not listings.allowed:
+        locked_out = versions  # a daemon of a former release says neither what it has ended, nor whether somebody is left
+    if locked_out:
         echo(f"relevo: nobody is let in: every {' and '.join(locked_out)} client is denied", err=True)
     if as_json:
         echo(json_of(listings))
-        return
+    else:
+        _show(listings)
+
+
+def _show(listings: Listings) -> None:
     echo(f"{listings.denied} denied, {listings.allowed} always allowed")
     if listings.ended is not None:
         echo(f"clients with open connections: {listings.ended.clients}; connections ended: {listings.ended.connections}")
@@ -76,7 +88,7 @@ def access(action: str | None, prefix: tuple[str, ...], limit: int | None, yes: 
 
 
 def _networks(prefixes: tuple[str, ...]) -> dict[str, Network]:
-    """Return what each prefix means; nothing if one is none, of which the daemon tells."""
+    """Return the network that each prefix means. If one is invalid, return none: the daemon's answer has the error."""
     try:
         return {prefix: ip_network(prefix, strict=False) for prefix in prefixes}
     except ValueError:
@@ -110,10 +122,11 @@ def _has_terminal() -> bool:
 def _ask_first(run_dir: str | None, networks: Collection[Network], versions: list[str]) -> None:
     """End the command unless the user means a denial that looks like a slip."""
     clients = ["0.0.0.0/0" if version == "IPv4" else "::/0" for version in versions] or list(map(str, networks))
-    requests = (schema.Connections(ConnectionFilter(client=client, templates=False), limit=1) for client in clients)
-    connections = (
-        sum(ask_daemon(run_dir, request).total for request in requests) if len(clients) <= MAX_COUNTED else "not counted"
-    )
+    connections = "not counted"
+    if len(clients) <= MAX_COUNTED:
+        # The answer says how many match, however few it lists.
+        requests = (schema.Connections(ConnectionFilter(client=client, templates=False), limit=1) for client in clients)
+        connections = str(sum(ask_daemon(run_dir, request).total for request in requests))
     who = f"every {' and '.join(versions)} client that is not always allowed" if versions else "all of them"
     if not click.confirm(f"Deny {who}? Connections from there, open or just closed: {connections}", err=True):
         raise ControlError("nothing is changed")

@@ -1,4 +1,8 @@
-"""``relevo connections``: list or drop connections of the data plane."""
+"""``relevo connections``: lists or drops connections of the data plane.
+
+The daemon does the filtering, so that a large table is never sent whole. A filter has one virtual address: for a group there
+is a request for each member, and the answers are added up here.
+"""
 
 from __future__ import annotations
 
@@ -61,7 +65,7 @@ def connections(
         )
         for end in virtual_ends(virtual, run_dir)
     ]
-    if drop and not everything and ConnectionFilter() in filters:
+    if drop and not everything and ConnectionFilter() in filters:  # an empty filter matches all
         raise click.UsageError("--drop without a filter would drop every connection: add --all if that is meant")
     # To count them, one is enough: the answer says how many match, and a limit of 0 would list them all.
     limit = 1 if count else max(0, limit)
@@ -93,8 +97,11 @@ def listing(connections: list[Connection]) -> list[str]:
 
 
 def _row(connection: Connection) -> tuple[str, ...]:
-    left = "-" if connection.expires_s is None else f"{int(connection.expires_s) // 60}:{int(connection.expires_s) % 60:02}"
+    expires = "-"
+    if connection.expires_s is not None:
+        minutes, seconds = divmod(int(connection.expires_s), 60)
+        expires = f"{minutes}:{seconds:02}"
     protocol, virtual = connection.protocol.value, str(connection.virtual)
     if connection.mark:  # a template of a firewall mark, which has neither protocol nor address
         protocol, virtual = "-", f"mark {connection.mark}"
-    return (protocol, left, connection.state, str(connection.client), virtual, str(connection.server))
+    return (protocol, expires, connection.state, str(connection.client), virtual, str(connection.server))

@@ -1,4 +1,7 @@
-"""``relevo digest``: the digests of pages, for HTTP_GET and SSL_GET, as genhash prints them."""
+"""``relevo digest``: the MD5 of pages for the keyword ``digest`` of HTTP_GET and SSL_GET, as keepalived's genhash computes it.
+
+A page is fetched by the probe of a real check, and by no other client: so the digest is the one that the check will compare.
+"""
 
 from __future__ import annotations
 
@@ -34,12 +37,13 @@ def digest(url: tuple[str, ...], servers: tuple[str, ...], timeout: float) -> No
     """
     failed = False
     for page in url:
-        for server in servers or ("",):
+        for server in servers or ("",):  # without any, the host of the URL is asked
             md5, problem = _ask(page, server, timeout)
             if problem:
-                echo(f"relevo: {page}{f' of {server}' if server else ''}: {problem}", err=True)
+                subject = f"{page} of {server}" if server else page
+                echo(f"relevo: {subject}: {problem}", err=True)
             if md5:
-                echo(f"{md5}  {page}{f'  {server}' if server else ''}")
+                echo(f"{md5}  {page}  {server}" if server else f"{md5}  {page}")
             failed |= not md5
     if failed:
         sys.exit(1)
@@ -49,16 +53,17 @@ def _ask(url: str, server: str, timeout: float) -> tuple[str, str]:
     """Return the digest of a page, and what is wrong with it: an error page has a digest too."""
     parts = _parts(url)
     path = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
+    port = parts.port or PORTS[parts.scheme]
     try:
-        target = _endpoint(server, parts.port or PORTS[parts.scheme]) if server else _resolved(url)
+        target = _endpoint(server, port) if server else _resolved(parts.hostname, port)
     except (OSError, ValueError) as error:
         return "", str(getattr(error, "strerror", None) or error)
-    # The probe of a real check: what it does to a page before it compares the digest is done here too.
+    _, _, host_header = parts.netloc.rpartition("@")  # with the port, and without an account
     check = HttpCheck(
         timing=NEVER,
         connect=target,
         connect_timeout_s=timeout,
-        urls=(Url(path=path, digest=ANY, virtualhost=parts.netloc.rpartition("@")[2]),),
+        urls=(Url(path=path, digest=ANY, virtualhost=host_header),),
         tls=parts.scheme == "https",
         enable_sni=True,
         sni_name=parts.hostname or "",
@@ -73,23 +78,22 @@ def _ask(url: str, server: str, timeout: float) -> tuple[str, str]:
 
 def _parts(url: str) -> SplitResult:
     """Return the parts of a URL; ``UsageError`` if it is none."""
-    with contextlib.suppress(ValueError):
+    with contextlib.suppress(ValueError):  # ``port`` raises it too, if it is no number
         parts = urlsplit(url)
         if parts.scheme in PORTS and parts.hostname and parts.port != 0:
             return parts
     raise click.UsageError(f"'{url}' is no URL: write http://HOST/PATH or https://HOST/PATH")
 
 
-def _resolved(url: str) -> Endpoint:
-    parts = urlsplit(url)
-    addresses = socket.getaddrinfo(parts.hostname, parts.port or PORTS[parts.scheme], type=socket.SOCK_STREAM)
-    address, port = addresses[0][4][:2]
-    return Endpoint(str(address), int(port))
+def _resolved(host: str | None, port: int, flags: int = 0) -> Endpoint:
+    """Return the first address of a host; ``OSError`` if it has none."""
+    *_, socket_address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=flags)[0]
+    return Endpoint(str(socket_address[0]), port)
 
 
 def _endpoint(text: str, port: int) -> Endpoint:
     """Read ADDRESS, ADDRESS:PORT or [ADDRESS]:PORT; ``OSError`` or ``ValueError`` if it is none of them."""
-    parts = urlsplit(f"//[{text}]" if text.count(":") > 1 and "[" not in text else f"//{text}")
-    # A name would be looked up, and one that has several addresses is no real server.
-    addresses = socket.getaddrinfo(parts.hostname, parts.port or port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
-    return Endpoint(str(addresses[0][4][0]), parts.port or port)
+    is_bare_ipv6 = text.count(":") > 1 and "[" not in text
+    parts = urlsplit(f"//[{text}]" if is_bare_ipv6 else f"//{text}")
+    # Numbers only: a name that has several addresses is no real server.
+    return _resolved(parts.hostname, parts.port or port, socket.AI_NUMERICHOST)

@@ -1,4 +1,11 @@
-"""``relevo doctor``: what works on this machine, tried rather than looked up, and why the rest does not."""
+"""``relevo doctor``: what works on this machine, tried rather than looked up, and why the rest does not.
+
+    ok  plane ipvs       the kernel answers
+    --  IPv4 forwarding  off: ipvs needs it for NAT, not for DR and TUN; ebpf does without (/proc/sys/net/ipv4/ip_forward)
+
+It needs neither a daemon nor a configuration, and tries with the rights of whoever runs it. Each function below makes the lines
+of one subject; what does not work is a line like any other, and never ends the report.
+"""
 
 from __future__ import annotations
 
@@ -39,10 +46,11 @@ def doctor(as_json: bool, load: bool) -> None:
     """Show what works on this machine: data planes, hooks of each interface, isolation, forwarding, namespaces. Exit 1 when
     neither the ipvs nor the ebpf plane works.
     """
+    ipvs_plane, ebpf_plane = _ipvs(), _ebpf(load)
     findings = [
         Finding("system", ok=True, found=f"Linux {platform.release()} on {platform.machine()}, {os.cpu_count()} CPUs"),
-        _ipvs(),
-        _ebpf(load),
+        ipvs_plane,
+        ebpf_plane,
         _proxy(),
         *_lacking(),
         _namespaces(),
@@ -56,18 +64,18 @@ def doctor(as_json: bool, load: bool) -> None:
         width = max(len(finding.name) for finding in findings)
         for finding in findings:
             echo(f"{'ok' if finding.ok else '--'}  {finding.name:{width}}  {finding.found}")
-    sys.exit(0 if any(finding.ok for finding in findings if finding.name in ("plane ipvs", "plane ebpf")) else 1)
+    sys.exit(0 if ipvs_plane.ok or ebpf_plane.ok else 1)  # the proxy plane works everywhere, and so tells nothing
 
 
 def _ipvs() -> Finding:
-    why = ipvs.unavailable_reason()
-    return Finding("plane ipvs", not why, why or "the kernel answers")
+    obstacle = ipvs.unavailable_reason()
+    return Finding("plane ipvs", not obstacle, obstacle or "the kernel answers")
 
 
 def _ebpf(load: bool) -> Finding:
-    why = ebpf.unavailable_reason()
-    if why:
-        return Finding("plane ebpf", ok=False, found=why)
+    obstacle = ebpf.unavailable_reason()
+    if obstacle:
+        return Finding("plane ebpf", ok=False, found=obstacle)
     if not load:
         return Finding(
             "plane ebpf", ok=True, found="BPF is allowed, library and programs are present (--load tries the verifier)"
@@ -96,8 +104,8 @@ def _lacking() -> list[Finding]:
 
 
 def _namespaces() -> Finding:
-    why = namespaces_unavailable()
-    return Finding("network namespaces", not why, why or "relevo lab can use them")
+    obstacle = namespaces_unavailable()
+    return Finding("network namespaces", not obstacle, obstacle or "relevo lab can use them")
 
 
 def _isolation() -> Finding:

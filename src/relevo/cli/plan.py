@@ -1,4 +1,8 @@
-"""``relevo plan`` says what a reload would do."""
+"""``relevo plan`` says what a reload would do.
+
+The daemon makes the plan, as it alone knows the present state; this command prints it. Changes, operations and consequences go
+to standard output; findings and the closing verdict go to standard error.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +38,7 @@ def plan(file: str, former: bool, as_json: bool, run_dir: str | None) -> None:
         raise click.UsageError("give FILE or --former, not both")
     # The daemon has another working directory.
     reload = ask_daemon(run_dir, Plan(os.path.abspath(file) if file else "", former=former, ask_checks=True))
-    if former and reload.consequences is None:  # it has skipped the field, and planned its file
+    if former and reload.consequences is None:  # a daemon of a former release ignores ``former``, and plans its present file
         raise keeps_no_former()
     if as_json:
         echo(json_of(reload))
@@ -54,20 +58,20 @@ def _show(reload: ReloadPlan) -> None:
     if reload.refused:
         echo(f"relevo: the reload would be refused: {reload.refused}", err=True)
         return
-    parts = [[str(change) for change in reload.changes], [line_of(step) for step in reload.steps]]
+    paragraphs = [[str(change) for change in reload.changes], [line_of(step) for step in reload.steps]]
     for certainty, heading in HEADINGS.items():
         consequences = [consequence for consequence in reload.consequences or () if consequence.certainty is certainty]
         if consequences:
-            parts.append([f"{heading}:", *(f"  {subjects_of(consequence)}: {consequence.why}" for consequence in consequences)])
-    if any(parts):
-        echo("\n\n".join("\n".join(lines) for lines in parts if lines))
+            paragraphs.append(
+                [f"{heading}:", *(f"  {subjects_of(consequence)}: {consequence.why}" for consequence in consequences)]
+            )
+    if any(paragraphs):
+        echo("\n\n".join("\n".join(lines) for lines in paragraphs if lines))
     for problem in reload.problems:
         echo(f"relevo: {problem}", err=True)
+    changes, operations = counted(len(reload.changes), "change"), counted(len(reload.steps), "operation")
     findings = f"; the file has {counted(len(reload.findings), 'finding')}" if reload.findings else ""
-    echo(
-        f"{counted(len(reload.changes), 'change')}, {counted(len(reload.steps), 'operation')}{verdict(reload)}{findings}",
-        err=True,
-    )
+    echo(f"{changes}, {operations}{verdict(reload)}{findings}", err=True)
 
 
 def verdict(reload: ReloadPlan) -> str:

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import time
 from datetime import datetime
+from operator import attrgetter
 from typing import Final
 
 import click
@@ -72,8 +73,10 @@ def trace(
     In place of ADDRESS:PORT may stand any name of a virtual server; of a group, each member is traced. Nothing is opened, and
     nobody's turn is taken: the next connection gets what this says. Exit 1 if it would get no server.
     """
-    if virtual is not None and (named := mark_of(virtual)):  # no address matters then
-        virtual, mark = End("::" if ":" in client.address else "0.0.0.0"), named  # noqa: S104 - nothing listens there
+    client_is_ipv6 = ":" in client.address
+    if virtual is not None and (named_mark := mark_of(virtual)):  # "mark 7" chooses the service, whatever the address is
+        mark = named_mark
+        virtual = End("::" if client_is_ipv6 else "0.0.0.0")  # noqa: S104 - nothing listens there
     if watch and mark:
         raise click.UsageError("connections have no mark that --watch could look for")
     if virtual is None and not watch:
@@ -86,7 +89,7 @@ def trace(
         filters = [replace(of_client, protocol=end.protocol, virtual=end.address, virtual_port=end.port) for end in ends]
         _watch(run_dir, filters, as_json=as_json)
         return
-    reachable = [end for end in ends if (":" in end.address) is (":" in client.address)]  # a group may have both versions
+    reachable = [end for end in ends if (":" in end.address) is client_is_ipv6]  # a group may have both versions
     served = [_trace(client, end, mark, run_dir, as_json=as_json) for end in reachable or ends]
     if not all(served):
         raise SystemExit(1)
@@ -109,18 +112,21 @@ def _trace(client: End, virtual: End, mark: int, run_dir: str | None, *, as_json
 
 
 def lines(flow: Flow, report: TraceReport, snapshot: Snapshot) -> list[str]:
-    """Return the answer for people."""
-    rows = [("", f"{flow.protocol.value} {flow.client if flow.client.port else flow.client.address} to {flow.virtual}")]
+    """Return the answer for people. The report has what the plane decides; the snapshot adds what only the daemon knows."""
+    rows = []
+    name = f"{flow.protocol.value} {flow.virtual}"  # one that waits for its checks is in the snapshot, and not in the plane
     if report.service is not None:
         service = report.service.service
+        name = str(service.key)
         persistent = f", persistent {service.persistence_timeout_s} s" if service.persistence_timeout_s else ""
-        rows.append(("virtual server", f"{service.key}, {service.scheduler}{persistent}"))
-    key = str(report.service.service.key) if report.service is not None else f"{flow.protocol.value} {flow.virtual}"
-    virtual = next((known for known in snapshot.balancer.services if is_same(key, explain.title(known))), None)
+        rows.append(("virtual server", f"{name}, {service.scheduler}{persistent}"))
+    virtual = next((service for service in snapshot.balancer.services if is_same(name, explain.title(service))), None)
     rows += [("server", _server(report.trace)), ("why", _why(report, virtual))]
-    rows += [("not used", text) for text in (_unused(virtual, snapshot.taken_at) if virtual else ())]
-    rows += [row for row in (("but", _master_elsewhere(flow.virtual.address, snapshot)), _firewall(report, snapshot)) if row[1]]
-    return [f"  {title:<14}  {text}" if title else text for title, text in rows]
+    if virtual is not None:
+        rows += [("not used", text) for text in _unused(virtual, snapshot.taken_at)]
+    rows += [("but", _master_elsewhere(flow.virtual.address, snapshot)), _firewall(report, snapshot)]
+    client = flow.client if flow.client.port else flow.client.address
+    return [f"{flow.protocol.value} {client} to {flow.virtual}", *(f"  {title:<14}  {text}" for title, text in rows if text)]
 
 
 def _unused(virtual: ServiceSnapshot, now: float) -> list[str]:
@@ -131,7 +137,7 @@ def _unused(virtual: ServiceSnapshot, now: float) -> list[str]:
 
 
 def _firewall(report: TraceReport, snapshot: Snapshot) -> tuple[str, str]:
-    """Return the row of the host's firewall, which decides first. Only late drops speak against the server that is named."""
+    """Return the row of the host's firewall, which decides first. Only recent drops speak against the server that is named."""
     filtered = explain.firewall(snapshot.balancer, snapshot.taken_at)
     if filtered is None or report.service is None or report.trace.by is Traced.CONNECTION:
         return "", ""
@@ -176,17 +182,16 @@ def _why(report: TraceReport, virtual: ServiceSnapshot | None) -> str:
 
 def _why_none(service: ServiceState | None) -> str:
     """Say which servers take no connections; a scheduler that looks at the client may insist on one of them."""
-    servers = service.servers if service else ()
+    if service is None or not service.servers:
+        return "the virtual server has no server"
     out = [
         f"{state.server.endpoint} has {'as many connections as it may' if state.overloaded else 'weight 0'}"
-        for state in servers
+        for state in service.servers
         if state.overloaded or not state.server.weight
     ]
-    if not servers:
-        return "the virtual server has no server"
-    if len(out) == len(servers):
+    if len(out) == len(service.servers):
         return f"no server takes connections: {'; '.join(out)}"
-    return f"{service.service.scheduler if service else ''} finds none for this client: {'; '.join(out) or 'all are full'}"
+    return f"{service.service.scheduler} finds none for this client: {'; '.join(out) or 'all are full'}"
 
 
 def _master_elsewhere(address: str, snapshot: Snapshot) -> str:
@@ -199,19 +204,24 @@ def _master_elsewhere(address: str, snapshot: Snapshot) -> str:
 
 def _watch(run_dir: str | None, filters: list[ConnectionFilter], *, as_json: bool) -> None:
     """Print the connections that there are, then what is new and what has gone, a line each."""
-    before: dict[tuple[Protocol, Endpoint, Endpoint], Connection] | None = None
+    former: dict[tuple[Protocol, Endpoint, Endpoint], Connection] = {}
+    new = "open"  # those of the first look were opened at some time before
     while True:
-        listed = [seen for matching in filters for seen in ask_daemon(run_dir, schema.Connections(matching)).connections]
-        present = {(connection.protocol, connection.client, connection.virtual): connection for connection in listed}
-        former = before or {}
-        changes = [("open" if before is None else "opened", present[key]) for key in present.keys() - former.keys()]
-        changes += [("ended", former[key]) for key in former.keys() - present.keys()]
-        for change, connection in sorted(changes, key=lambda change: (change[0], change[1].client)):
-            if as_json:
-                echo(json_of({"at": time.time(), "what": change, "connection": connection}))
-            else:
-                at = datetime.now().strftime("%H:%M:%S")
-                ends = f"{connection.client} to {connection.virtual}, server {connection.server}"
-                echo(f"{at}  {change:<6}  {connection.protocol.value} {ends}")
-        before = present
+        present = {
+            (connection.protocol, connection.client, connection.virtual): connection
+            for matching in filters
+            for connection in ask_daemon(run_dir, schema.Connections(matching)).connections
+        }
+        for change, having, lacking in (("ended", former, present), (new, present, former)):
+            for connection in sorted((having[key] for key in having.keys() - lacking.keys()), key=attrgetter("client")):
+                _show_change(change, connection, as_json=as_json)
+        former, new = present, "opened"
         time.sleep(EVERY_S)
+
+
+def _show_change(change: str, connection: Connection, *, as_json: bool) -> None:
+    if as_json:
+        echo(json_of({"at": time.time(), "what": change, "connection": connection}))
+    else:
+        ends = f"{connection.client} to {connection.virtual}, server {connection.server}"
+        echo(f"{datetime.now():%H:%M:%S}  {change:<6}  {connection.protocol.value} {ends}")

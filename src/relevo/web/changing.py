@@ -35,8 +35,8 @@ from relevo.web.words import say
 
 REMEMBERED: Final = 256
 """Answers to questions that are kept, for those who press twice."""
-OURS: Final = ("back", "once", "known", "sure", "reason")
-"""Fields of the question itself."""
+OWN_FIELDS: Final = ("back", "once", "known", "sure", "reason")
+"""Fields that the question writes anew; it passes all others on as they came."""
 
 
 class Changing:
@@ -46,7 +46,7 @@ class Changing:
         self._daemon = daemon
         self._feed = feed
         self._frame = frame
-        self._done: dict[str, asyncio.Task[bytes]] = {}
+        self._done: dict[str, asyncio.Task[bytes]] = {}  # by ``once``, the oldest first
 
     def routes(self) -> list[BaseRoute]:
         """Return the routes."""
@@ -56,59 +56,63 @@ class Changing:
         """Ask whether somebody is sure, and say what would remain."""
         if refused := to_login(request):
             return refused
-        asked = parse_qs(request.url.query)
-        back = local(asked.get("back", [request.headers.get("referer", "")])[0])
-        change = order(asked)
+        form = parse_qs(request.url.query)
+        back = _way_back(request, form)
+        change = order(form)
         if change is None:
             return self._frame.problem(request, "Change", HTTPStatus.BAD_REQUEST, "Nothing was selected.", back)
         try:
             # Checks are asked only for somebody who may reload: to look sends nothing to any server.
-            plan = await self._plan(asked, ask_checks=may(request.scope, Right.WRITE))
-            remains = await self._remains(asked, plan)
+            plan = await self._plan(form, ask_checks=may(request.scope, Right.WRITE))
+            remains = await self._remains(form, plan)
         except ControlError as error:
             return self._frame.unreachable(request, error)
-        said = [say(sentence, language_of(request)) for sentence in (change.question, *remains.sentences)]
-        if asked.get("known", [remains.decisive])[0] != remains.decisive:
-            said.insert(0, word(request, "This has changed meanwhile:"))
-        fields = [(name, value) for name, values in asked.items() if name not in OURS for value in values]
+        sentences = [say(sentence, language_of(request)) for sentence in (change.question, *remains.sentences)]
+        if _field(form, "known", remains.decisive) != remains.decisive:  # ``_do`` has sent the browser back here
+            sentences.insert(0, word(request, "This has changed meanwhile:"))
+        fields = [(name, value) for name, values in form.items() if name not in OWN_FIELDS for value in values]
         fields += [("back", back), ("once", secrets.token_urlsafe(9)), ("known", remains.decisive)]
-        why = asked.get("reason", [""])[0] if asked["do"] == ["server"] else None
+        why = _field(form, "reason") if form["do"] == ["server"] else None  # only an order for a server keeps a reason
         planned = {"plan": None} if plan is None else shown(plan, language_of(request))
-        return self._frame.plain(request, "Change", "confirm", said=said, fields=fields, back=back, why=why, **planned)
+        return self._frame.plain(request, "Change", "confirm", said=sentences, fields=fields, back=back, why=why, **planned)
 
     async def _do(self, request: Request) -> Response:
-        """Do what somebody is sure of; if it would now leave something else than he was told, ask again."""
-        asked = parse_qs((await body_of(request)).decode("utf-8", "replace"))
-        back = local(asked.get("back", [request.headers.get("referer", "")])[0])
+        """Make a change that the user has confirmed; ask again if it would now leave something else than the question said."""
+        form = parse_qs((await body_of(request)).decode("utf-8", "replace"))
+        back = _way_back(request, form)
         if not may(request.scope, Right.WRITE):
             return self._frame.problem(request, "Change", HTTPStatus.FORBIDDEN, "This needs the write_token.", "/login")
-        change = order(asked)
+        change = order(form)
         if change is None:
             return self._frame.problem(request, "Change", HTTPStatus.BAD_REQUEST, "Nothing was selected.", back)
-        once = asked.get("once", [""])[0]
+        once = _field(form, "once")
         try:
-            if once not in self._done and not await self._is_agreed(asked):
-                again = [(name, value) for name, values in asked.items() if name not in ("once", "sure") for value in values]
+            # A second press is not asked again, though the first one has changed what remains.
+            if once not in self._done and not await self._is_agreed(form):
+                again = [(name, value) for name, values in form.items() if name not in ("once", "sure") for value in values]
                 return RedirectResponse(f"/change?{urlencode([*again, ('back', back)])}", HTTPStatus.SEE_OTHER)
             await self._once(once, msgspec.structs.replace(change.request, by=who(request)))
         except ControlError as error:
             return self._frame.problem(request, "Change", HTTPStatus.CONFLICT, str(error), back)
         return RedirectResponse(back, HTTPStatus.SEE_OTHER)
 
-    async def _plan(self, asked: Form, *, ask_checks: bool = False) -> schema.ReloadPlan | None:
-        return await ask(self._daemon, schema.Plan(ask_checks=ask_checks)) if asked["do"][0] == "reload" else None
+    async def _plan(self, form: Form, *, ask_checks: bool = False) -> schema.ReloadPlan | None:
+        return await ask(self._daemon, schema.Plan(ask_checks=ask_checks)) if form["do"][0] == "reload" else None
 
-    async def _remains(self, asked: Form, plan: schema.ReloadPlan | None) -> Remains:
+    async def _remains(self, form: Form, plan: schema.ReloadPlan | None) -> Remains:
         """Say what a change would leave; most leave everything."""
         if plan is not None:
             return agreed_to(plan)
-        return what_remains(asked, await self._feed.snapshot()) if asked["do"] == ["server"] else Remains([], "")
+        return what_remains(form, await self._feed.snapshot()) if form["do"] == ["server"] else Remains([], "")
 
-    async def _is_agreed(self, asked: Form) -> bool:
-        """Whether somebody is sure, and what he was told is still true. A form of a former release does not say what that was."""
-        return asked.get("sure") == ["yes"] and (
-            "known" not in asked or asked["known"] == [(await self._remains(asked, await self._plan(asked))).decisive]
-        )
+    async def _is_agreed(self, form: Form) -> bool:
+        """Whether the user has confirmed, and what the question said is still true."""
+        if form.get("sure") != ["yes"]:
+            return False
+        if "known" not in form:  # a page of a former release
+            return True
+        remains = await self._remains(form, await self._plan(form))
+        return form["known"] == [remains.decisive]
 
     async def _once(self, name: str, request: schema.Request) -> None:
         """Send a request, unless the same answer to the same question has sent it: that one's result counts."""
@@ -118,3 +122,12 @@ class Changing:
             if len(self._done) > REMEMBERED:
                 del self._done[next(iter(self._done))]
         await asyncio.shield(doing)  # a browser that has gone does not take the change back
+
+
+def _field(form: Form, name: str, default: str = "") -> str:
+    return form[name][0] if name in form else default
+
+
+def _way_back(request: Request, form: Form) -> str:
+    """Return the page on which the button was. It is always one of this dashboard, whatever the request names."""
+    return local(_field(form, "back", request.headers.get("referer", "")))

@@ -25,7 +25,7 @@ from relevo.observe.verdict import verdict
 from relevo.web.arguments import Counted, Paged, SomeServers, SomeServices
 from relevo.web.seen import Seen, Server, ServerStatus, Service, ServiceStatus, in_order
 
-T = TypeVar("T", Service, Server)
+Row = TypeVar("Row", Service, Server)
 
 
 class Counters(msgspec.Struct, frozen=True, kw_only=True):
@@ -120,48 +120,53 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     """On request."""
 
 
-def services(seen: Seen, asked: SomeServices) -> ServiceList:
+def services(seen: Seen, query: SomeServices) -> ServiceList:
     """Return a page of virtual servers."""
-    matching = _named(asked.name, seen.services, _names_of_service)
-    matching = [service for service in matching if asked.state in (None, service.state)]
-    page, following = _page(matching, asked)
-    return ServiceList(total=len(matching), next=following, services=[_service(service, asked) for service in page])
+    matching = _named(query.name, seen.services, _names_of_service)
+    matching = [service for service in matching if query.state in (None, service.state)]
+    page, following = _page(matching, query)
+    return ServiceList(total=len(matching), next=following, services=[_service(service, query) for service in page])
 
 
-def servers(seen: Seen, asked: SomeServers) -> ServerList:
+def servers(seen: Seen, query: SomeServers) -> ServerList:
     """Return a page of real servers."""
     matching = seen.servers
-    if asked.service:
-        chosen = {service.name for service in _named(asked.service, seen.services, _names_of_service)}
+    if query.service:
+        chosen = {service.name for service in _named(query.service, seen.services, _names_of_service)}
         matching = [server for server in matching if server.service.name in chosen]
-    matching = _named(asked.name, matching, lambda server: names_of_server(server.of, server.service.of))
-    matching = [server for server in matching if asked.state in (None, server.state)]
-    page, following = _page(matching, asked)
-    return ServerList(total=len(matching), next=following, servers=[_server(server, asked) for server in page])
+    matching = _named(query.name, matching, lambda server: names_of_server(server.of, server.service.of))
+    matching = [server for server in matching if query.state in (None, server.state)]
+    page, following = _page(matching, query)
+    return ServerList(total=len(matching), next=following, servers=[_server(server, query) for server in page])
 
 
-def summary(seen: Seen, asked: Counted) -> Summary:
-    """Return the counts of a node. A state that nothing has is there with 0: whoever draws it needs no case for that."""
-    judged, services = verdict(seen.snapshot), seen.snapshot.balancer.services
-    states = dict.fromkeys(("MASTER", "BACKUP", "FAULT"), 0)
+def summary(seen: Seen, query: Counted) -> Summary:
+    """Return the counts of a node."""
+    judged = verdict(seen.snapshot)
+    routers, services = seen.snapshot.director.instances, seen.snapshot.balancer.services
+    servers = (real for service in services for real in service.servers)
     return Summary(
         router_id=seen.snapshot.router_id,
         level=judged.level,
         problems=len(judged.problems),
-        instances=states | Counter(router.state for router in seen.snapshot.director.instances),
-        services=dict.fromkeys(ServiceStatus, 0) | Counter(map(state_of_service, services)),
-        servers=dict.fromkeys(ServerStatus, 0)
-        | Counter(state_of_server(real) for service in services for real in service.servers),
-        counters=_counters(services) if asked.counters else UNSET,
+        instances=_count((router.state for router in routers), always=("MASTER", "BACKUP", "FAULT")),
+        services=_count(map(state_of_service, services), always=ServiceStatus),
+        servers=_count(map(state_of_server, servers), always=ServerStatus),
+        counters=_counters(services) if query.counters else UNSET,
     )
+
+
+def _count(states: Iterable[str], always: Iterable[str]) -> dict[str, int]:
+    """Count states. Those of ``always`` are there with 0 if nothing has them, so that a client needs no case for that."""
+    return dict.fromkeys(always, 0) | Counter(states)
 
 
 def _names_of_service(service: Service) -> Iterable[str]:
     return names_of_service(service.of)
 
 
-def _named(subject: str, rows: list[T], names: Callable[[T], Iterable[str]]) -> list[T]:
-    """Return those that are called so; if there are none, those that have it as a part of a name."""
+def _named(subject: str, rows: list[Row], names: Callable[[Row], Iterable[str]]) -> list[Row]:
+    """Return the rows that are called ``subject``; if there are none, those that have it as a part of a name."""
     if not subject:
         return rows
     for match in is_same, is_part:
@@ -170,20 +175,20 @@ def _named(subject: str, rows: list[T], names: Callable[[T], Iterable[str]]) -> 
     return []
 
 
-def _page(rows: Sequence[T], asked: Paged) -> tuple[Sequence[T], str]:
+def _page(rows: Sequence[Row], query: Paged) -> tuple[Sequence[Row], str]:
     """Return the rows of a page, and the name with which the next one is asked for.
 
     A page begins after a name, even if that is gone: nothing that stays is left out, or told twice, when others come and go.
     """
-    first = bisect_right(rows, in_order(asked.after), key=lambda row: in_order(row.name)) if asked.after else 0
-    last = min(first + asked.limit, len(rows))
+    first = bisect_right(rows, in_order(query.after), key=lambda row: in_order(row.name)) if query.after else 0
+    last = min(first + query.limit, len(rows))
     # A firewall mark of IPv4 and the same of IPv6 have one name. The next page begins after it, so both are on this one.
     while 0 < last < len(rows) and rows[last].name == rows[last - 1].name:
         last += 1
     return rows[first:last], rows[last - 1].name if last < len(rows) else ""
 
 
-def _service(service: Service, asked: Counted) -> ServiceRow:
+def _service(service: Service, query: Counted) -> ServiceRow:
     servers = [real for real in service.of.servers if not real.sorry]
     return ServiceRow(
         name=service.name,
@@ -192,7 +197,7 @@ def _service(service: Service, asked: Counted) -> ServiceRow:
         since_at=service.of.since_at,
         servers=len(servers),
         servers_up=sum(real.gets_connections for real in servers),
-        counters=_counters([service.of]) if asked.counters else UNSET,
+        counters=_counters([service.of]) if query.counters else UNSET,
     )
 
 
@@ -205,7 +210,7 @@ def _counters(services: Sequence[ServiceSnapshot]) -> Counters:
     )
 
 
-def _server(server: Server, asked: Counted) -> ServerRow:
+def _server(server: Server, query: Counted) -> ServerRow:
     real = server.of
     counters = Counters(active=real.active, connections=real.connections, bytes_in=real.bytes_in, bytes_out=real.bytes_out)
     return ServerRow(
@@ -215,7 +220,7 @@ def _server(server: Server, asked: Counted) -> ServerRow:
         since_at=real.since_at,
         weight=real.weight,
         reason=_why(real),
-        counters=counters if asked.counters else UNSET,
+        counters=counters if query.counters else UNSET,
     )
 
 
@@ -223,7 +228,8 @@ def _why(real: ServerSnapshot) -> str:
     """Return who ordered the state of a server, and why, or what a check says: without ages, which would change each answer."""
     if real.order:
         by = f" by {real.ordered_by}" if real.ordered_by else ""
-        return f"{real.order}{by}{f': {real.order_reason}' if real.order_reason else ''}"
+        reason = f": {real.order_reason}" if real.order_reason else ""
+        return f"{real.order}{by}{reason}"
     if real.unused:
         return str(real.unused)
     return "" if all(check.up for check in real.checks) else str(worst_check(real) or "")

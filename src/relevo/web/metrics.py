@@ -30,7 +30,7 @@ MOST_PROBLEMS: Final = 100
 """Subjects of one kind and level that have a series of their own: an outage has one cause, and thousands of victims."""
 
 Rows = Iterable[tuple[str, float]]
-"""Labels in words, and the value."""
+"""The series of one metric: the labels of each as ``labels`` formats them, which are called ``at`` below, and its value."""
 
 
 def exposition(snapshot: Snapshot, *, keepalived: bool) -> bytes:
@@ -62,16 +62,16 @@ class Text:
     def __init__(self) -> None:
         self._lines: list[str] = []
 
-    def gauge(self, name: str, what: str, rows: Rows) -> None:
+    def gauge(self, name: str, description: str, rows: Rows) -> None:
         """Add a value that goes up and down."""
-        self._add(name, what, "gauge", rows)
+        self._add(name, description, "gauge", rows)
 
-    def counter(self, name: str, what: str, rows: Rows) -> None:
+    def counter(self, name: str, description: str, rows: Rows) -> None:
         """Add a value that only grows: the name gets ``_total``."""
-        self._add(f"{name}_total", what, "counter", rows)
+        self._add(f"{name}_total", description, "counter", rows)
 
-    def _add(self, name: str, what: str, kind: str, rows: Rows) -> None:
-        self._lines += (f"# HELP {name} {what}", f"# TYPE {name} {kind}")
+    def _add(self, name: str, description: str, kind: str, rows: Rows) -> None:
+        self._lines += (f"# HELP {name} {description}", f"# TYPE {name} {kind}")
         # True and False are 1 and 0 here.
         self._lines += [f"{name}{{{at}}} {value if type(value) is float else int(value)}" for at, value in rows]
 
@@ -86,9 +86,8 @@ def _one(value: float) -> Rows:
 
 def _problems(text: Text, judged: Verdict) -> None:
     """Add a series for each subject, also where people are told many as one: rules of others select alerts by their subjects."""
-    subjects: dict[
-        tuple[Level, Kind], set[str]
-    ] = {}  # a set: Prometheus counts a series that comes twice as a fault of its target
+    # Sets: Prometheus counts a series that comes twice as a fault of its target.
+    subjects: dict[tuple[Level, Kind], set[str]] = {}
     counted: Counter[Level] = Counter()
     for problem in judged.problems:
         subjects.setdefault((problem.level, problem.kind), set()).update(problem.subjects)
@@ -144,27 +143,38 @@ _INSTANCE_COUNTERS: Final[Columns] = (
 
 
 def _vrrp(text: Text, snapshot: Snapshot) -> None:
-    instances = snapshot.director.instances
-    states = [(labels(vrrp_instance=i.name, state=name), NAMES[_state(i)] == name) for i in instances for name in NAMES]
+    routers = snapshot.director.instances
+    states = [
+        (labels(vrrp_instance=router.name, state=name), NAMES[_state(router)] == name) for router in routers for name in NAMES
+    ]
     text.gauge("relevo_vrrp_state", "1 for the state of an instance, 0 for the others.", states)
     # Two clusters may have instances of one name, but hardly of one address.
-    shared = [(labels(vrrp_instance=i.name, address=i.addresses[0] if i.addresses else ""), i) for i in instances]
-    text.gauge("relevo_vrrp_master", "Whether this node has the addresses.", [(at, i.state == "MASTER") for at, i in shared])
-    hears = "Whether this node is master, or hears one."
-    text.gauge("relevo_vrrp_master_known", hears, [(at, i.state == "MASTER" or _hears_master(i)) for at, i in shared])
-    _table(text, [(labels(vrrp_instance=i.name), i) for i in instances], _INSTANCE_GAUGES, _INSTANCE_COUNTERS)
-    refused = [(labels(vrrp_instance=i.name, reason=reason), count) for i in instances for reason, count in i.refused.items()]
+    by_address = [(labels(vrrp_instance=router.name, address=next(iter(router.addresses), "")), router) for router in routers]
+    masters = [(at, router.state == "MASTER") for at, router in by_address]
+    text.gauge("relevo_vrrp_master", "Whether this node has the addresses.", masters)
+    knowing = [(at, router.state == "MASTER" or _hears_master(router)) for at, router in by_address]
+    text.gauge("relevo_vrrp_master_known", "Whether this node is master, or hears one.", knowing)
+    _table(text, [(labels(vrrp_instance=router.name), router) for router in routers], _INSTANCE_GAUGES, _INSTANCE_COUNTERS)
+    refused = [
+        (labels(vrrp_instance=router.name, reason=reason), count)
+        for router in routers
+        for reason, count in router.refused.items()
+    ]
     text.counter("relevo_vrrp_adverts_dropped", "Adverts that were refused.", refused)
-    tracked = [(labels(vrrp_instance=i.name, kind=t.kind, name=t.name), t.value) for i in instances for t in i.trackers]
-    known = [(at, value) for at, value in tracked if value is not None]
-    text.gauge("relevo_tracker_value", "0 or 1 for down and up, or the number in a file.", known)
+    trackers = [
+        (labels(vrrp_instance=router.name, kind=tracker.kind, name=tracker.name), tracker.value)
+        for router in routers
+        for tracker in router.trackers
+        if tracker.value is not None  # one that is not known has no series: 0 would say "down"
+    ]
+    text.gauge("relevo_tracker_value", "0 or 1 for down and up, or the number in a file.", trackers)
     sessions = [(labels(session=session.name), session.state == "UP") for session in snapshot.director.sessions]
     text.gauge("relevo_bfd_up", "Whether a BFD session is up.", sessions)
 
 
 def _state(router: InstanceSnapshot) -> int:
-    """Return keepalived's number of a state. The reference is made of a snapshot whose texts are no states."""
-    return STATES.get(router.state, 0)
+    """Return keepalived's number of a state."""
+    return STATES.get(router.state, 0)  # the manual's list of metrics is made from a snapshot with placeholders for texts
 
 
 def _hears_master(router: InstanceSnapshot) -> bool:
@@ -172,10 +182,10 @@ def _hears_master(router: InstanceSnapshot) -> bool:
 
 
 def _table(text: Text, things: Sequence[tuple[str, Any]], gauges: Columns, counters: Columns) -> None:
-    for name, what, value in gauges:
-        text.gauge(name, what, [(at, value(thing)) for at, thing in things])
-    for name, what, value in counters:
-        text.counter(name, what, [(at, value(thing)) for at, thing in things])
+    for name, description, value in gauges:
+        text.gauge(name, description, [(at, value(thing)) for at, thing in things])
+    for name, description, value in counters:
+        text.counter(name, description, [(at, value(thing)) for at, thing in things])
 
 
 # -- BGP --------------------------------------------------------------------------------------------------------------
@@ -250,9 +260,10 @@ def _certificates(text: Text, snapshot: Snapshot) -> None:
     shown = [("web", snapshot.web_certificate)] if snapshot.web_certificate is not None else []
     shown += [("checks", certificate) for certificate in snapshot.balancer.certificates]
     shown += [("server", certificate) for certificate, _, _ in of_servers(snapshot)]
+    distinct = {(use, certificate.fingerprint_sha256): certificate for use, certificate in shown}
     rows = [
         (labels(use=use, name=certificate.name, fingerprint_sha256=fingerprint), certificate.ends_at)
-        for (use, fingerprint), certificate in {(use, c.fingerprint_sha256): c for use, c in shown}.items()
+        for (use, fingerprint), certificate in distinct.items()
     ]
     text.gauge("relevo_certificate_expiry_timestamp_seconds", "When a certificate ends.", rows)
 
@@ -285,7 +296,10 @@ _KEEPALIVED: Final[Columns] = (
 
 
 def _keepalived(text: Text, snapshot: Snapshot) -> None:
-    instances = [(labels(iname=i.name, intf=i.interface, vrid=i.virtual_router_id), i) for i in snapshot.director.instances]
+    instances = [
+        (labels(iname=router.name, intf=router.interface, vrid=router.virtual_router_id), router)
+        for router in snapshot.director.instances
+    ]
     text.gauge("keepalived_up", "Status", _one(1))
     addresses = [  # first those that adverts name, then the excluded ones
         (f"{at},{labels(ip_address=address.partition('/')[0])}", number < router.advertised, router)
@@ -296,9 +310,17 @@ def _keepalived(text: Text, snapshot: Snapshot) -> None:
     text.gauge("keepalived_vrrp_state", "State of vrrp", states)
     states = [(at, _state(router)) for at, advertised, router in addresses if not advertised]
     text.gauge("keepalived_vrrp_excluded_state", "State of vrrp with excluded VIP", states)
-    passing = [(at, not any(t.kind == "script" and t.value == 0 for t in router.trackers)) for at, _, router in addresses]
+    passing = [
+        (at, not any(tracker.kind == "script" and tracker.value == 0 for tracker in router.trackers))
+        for at, _, router in addresses
+    ]
     text.gauge("keepalived_exporter_check_script_status", "Check Script status for each VIP", passing)
     _table(text, instances, (), _KEEPALIVED)
-    scripts = {labels(name=t.name): t.value or 0 for _, i in instances for t in i.trackers if t.kind == "script"}
+    scripts = {
+        labels(name=tracker.name): tracker.value or 0
+        for _, router in instances
+        for tracker in router.trackers
+        if tracker.kind == "script"
+    }
     text.gauge("keepalived_script_status", "Tracker Script Status", scripts.items())
     text.gauge("keepalived_script_state", "Tracker Script State", ((name, 0) for name in scripts))  # 0 is idle

@@ -1,4 +1,8 @@
-"""The OpenAPI document, from the rows of ``operations`` and the docstrings of what they take and give."""
+"""The OpenAPI document, from the rows of ``operations`` and the docstrings of what they take and give.
+
+No operation is described by hand: a new row appears by itself, and a better description is a better docstring of the type or its
+field. msgspec makes the schemas; this module adds the texts, the headers, and the failures that all operations share.
+"""
 
 from __future__ import annotations
 
@@ -38,29 +42,31 @@ _FAILURES: Final = {
     "500": "A mistake in the daemon: please report it.",
     "503": "The daemon does not answer, or has too much to do.",
 }
-_EVENT: Final = Event(number=7, at=1_800_000_009.5, kind=EventKind.INSTANCE, name="VI_1", state="MASTER", reason="no adverts")
-_EVENTS: Final = {
+_EXAMPLE_EVENT: Final = Event(
+    number=7, at=1_800_000_009.5, kind=EventKind.INSTANCE, name="VI_1", state="MASTER", reason="no adverts"
+)
+_EVENT_STREAM: Final = {
     "description": "Server-sent events: `data` is an `Event` as JSON, `id` names it. There is a comment every 15 s without one.",
     "content": {
         "text/event-stream": {
             "schema": {"type": "string"},
-            "example": f"id: 1800000000.25:7\ndata: {msgspec.json.encode(_EVENT).decode()}\n\n",
+            "example": f"id: 1800000000.25:7\ndata: {msgspec.json.encode(_EXAMPLE_EVENT).decode()}\n\n",
         }
     },
 }
-_LAST: Final = {
+_LAST_EVENT_ID: Final = {
     "name": "Last-Event-ID",
     "in": "header",
     "description": "The `id` of the last event that the client has: it goes on after that. Browsers send it when they come back.",
     "schema": {"type": "string", "pattern": r"^([0-9]+(\.[0-9]+)?:[0-9]+)?$"},
 }
-_KNOWN: Final = {
+_IF_NONE_MATCH: Final = {
     "name": "If-None-Match",
     "in": "header",
     "description": "The `ETag` of an answer that the client has: if it still holds, the status is 304, and there is no body.",
     "schema": {"type": "string"},
 }
-_TAG: Final = {"ETag": {"description": "Names this answer.", "schema": {"type": "string"}}}
+_ETAG: Final = {"ETag": {"description": "Names this answer.", "schema": {"type": "string"}}}
 
 
 @cache
@@ -71,8 +77,8 @@ def document() -> dict[str, Any]:
     types = sorted({*types}, key=lambda kind: kind.__name__)  # the same document at each start: it has an ``ETag``
     _, components = msgspec.json.schema_components(types, ref_template=_REF)
     described = descriptions(types)
-    for name, shape in components.items():
-        _describe_type(shape, described[name])
+    for name, schema in components.items():
+        _describe_type(schema, described[name])
     # Clients that were generated from this document know a condition by the name that people have for it.
     components = msgspec.json.decode(
         msgspec.json.encode(components).replace(b'"Condition"', b'"Problem"').replace(b'/Condition"', b'/Problem"')
@@ -95,50 +101,50 @@ def document() -> dict[str, Any]:
     }
 
 
-def _describe_type(shape: dict[str, Any], described: Descriptions) -> None:
+def _describe_type(schema: dict[str, Any], described: Descriptions) -> None:
     """Add what docstrings say of a structure, or of an enumeration."""
-    shape["description"] = described.pop("")
-    if "enum" in shape:
-        shape["description"] += "".join(f"\n- `{word}`: {text}" for word, text in described.items() if text)
-    for name, field in shape.get("properties", {}).items():
+    schema["description"] = described.pop("")
+    if "enum" in schema:
+        schema["description"] += "".join(f"\n- `{word}`: {text}" for word, text in described.items() if text)
+    for name, field in schema.get("properties", {}).items():
         if described[name]:  # others refer to a type that says it
             field["description"] = described[name]
         if field.get("minItems") and field.get("default") == []:  # it may be left out, but not be given empty
             del field["default"]
     # A structure that is sent as an array (``array_like``) has no names there.
-    for (name, text), field in zip(described.items(), shape.get("prefixItems", ()), strict=False):
+    for (name, text), field in zip(described.items(), schema.get("prefixItems", ()), strict=False):
         field.update(title=name, description=text)
 
 
 def _describe(operation: Operation, components: dict[str, Any]) -> dict[str, Any]:
     name = operation.takes.__name__
-    described: dict[str, Any] = {
+    entry: dict[str, Any] = {
         "tags": [operation.group],
         "summary": operation.summary,
         "operationId": _name_of(operation),
         "responses": {
-            "200": _EVENTS if operation is STREAM else {"description": "Done.", "content": _json(operation.gives)},
+            "200": _EVENT_STREAM if operation is STREAM else {"description": "Done.", "content": _json(operation.gives)},
             **{status: {"$ref": f"#/components/responses/{status}"} for status in _FAILURES},
         },
     }
     if operation.gives is Verdict:
-        described["responses"]["503"] = {"description": "There is a problem of this level.", "content": _json(operation.gives)}
+        entry["responses"]["503"] = {"description": "There is a problem of this level.", "content": _json(operation.gives)}
     if operation.method == "GET":
         fields, required = components[name]["properties"], components[name].get("required", ())
-        described["parameters"] = [
-            {"name": field, "in": "query", "required": field in required, **_query(shape)} for field, shape in fields.items()
+        entry["parameters"] = [
+            {"name": field, "in": "query", "required": field in required, **_query(schema)} for field, schema in fields.items()
         ]
     else:
         if operation.takes.__struct_fields__:
-            described["requestBody"] = {"required": True, "content": _json(operation.takes)}
-        described["security"] = [{"token": []}]
+            entry["requestBody"] = {"required": True, "content": _json(operation.takes)}
+        entry["security"] = [{"token": []}]
     if operation is STREAM:
-        described["parameters"].append(_LAST)
-    if issubclass(operation.takes, Counted):
-        described["parameters"].append(_KNOWN)
-        described["responses"]["200"]["headers"] = _TAG
-        described["responses"]["304"] = {"description": "The client has this answer already.", "headers": _TAG}
-    return described
+        entry["parameters"].append(_LAST_EVENT_ID)
+    if issubclass(operation.takes, Counted):  # the lists and the summary, which stay the same while nothing happens
+        entry["parameters"].append(_IF_NONE_MATCH)
+        entry["responses"]["200"]["headers"] = _ETAG
+        entry["responses"]["304"] = {"description": "The client has this answer already.", "headers": _ETAG}
+    return entry
 
 
 def _name_of(operation: Operation) -> str:
@@ -148,11 +154,11 @@ def _name_of(operation: Operation) -> str:
     return f"{name}_change" if shares_path and operation.method != "GET" else name
 
 
-def _query(described: dict[str, Any]) -> dict[str, Any]:
+def _query(field: dict[str, Any]) -> dict[str, Any]:
     """Return the description and the schema of a field in a query, where ``null`` is the word left out."""
-    options = [option for option in described.get("anyOf", ()) if option.get("type") != "null"]
-    shape = options[0] if len(options) == 1 else {name: value for name, value in described.items() if name != "description"}
-    return {"description": described.get("description", ""), "schema": shape}
+    options = [option for option in field.get("anyOf", ()) if option.get("type") != "null"]
+    schema = options[0] if len(options) == 1 else {name: value for name, value in field.items() if name != "description"}
+    return {"description": field.get("description", ""), "schema": schema}
 
 
 def _json(kind: type) -> dict[str, Any]:

@@ -1,7 +1,12 @@
-"""What the templates show: lines of tables and plots, made of the snapshot and of the counters of an hour."""
+"""What the templates of the dashboard show: lines of tables and plots, made of the snapshot and of the counters of an hour.
+
+Counting, sorting and paging are done here, so that a template only lays out. A line keeps the snapshot that it was made of as
+``of``, for the fields that are shown as they are. Sentences and reasons stay values: the page puts them into its language.
+"""
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from itertools import islice, pairwise
 from typing import Final
@@ -133,14 +138,14 @@ def directors(snapshot: Snapshot, judged: Verdict) -> list[DirectorLine]:
 
 def others(snapshot: Snapshot) -> dict[str, list[str]]:
     """Return what is known of other nodes: the masters that are heard, and the peers of synchronisation."""
-    known: dict[str, list[str]] = {}
+    peers: dict[str, list[str]] = {}
     for router in snapshot.director.instances:
         if router.state != "MASTER" and router.master_address:
-            known.setdefault(router.master_address, []).append(f"MASTER {router.name} ({router.master_priority})")
+            peers.setdefault(router.master_address, []).append(f"MASTER {router.name} ({router.master_priority})")
     sync = snapshot.balancer.sync
     for peer in sync.directors if sync is not None else ():
-        known.setdefault(peer.address, []).append(f"sync {peer.state}")
-    return known
+        peers.setdefault(peer.address, []).append(f"sync {peer.state}")
+    return peers
 
 
 def services(snapshot: Snapshot, rates: dict[str, list[Sample]]) -> list[ServiceLine]:
@@ -179,7 +184,7 @@ def servers(of: ServiceLine, number: int, text: str, now: float) -> Page:
     lines = [server(real, of, now) for real in of.of.servers]
     lines = [line for line in lines if text.lower() in f"{line.address} {line.state} {line.result}".lower()]
     lines.sort(key=lambda line: line.state == "UP")
-    pages = max(1, -(-len(lines) // PER_PAGE))
+    pages = max(1, math.ceil(len(lines) / PER_PAGE))
     number = min(max(1, number), pages)  # somebody was on the last page, and there are fewer now
     return Page(lines[(number - 1) * PER_PAGE : number * PER_PAGE], number, pages, len(lines))
 
@@ -234,10 +239,17 @@ def plot(samples: Sequence[Sample], field: str) -> Plot:
     rates = _rates(samples, field)
     if not rates:
         return NOTHING
-    peak, end = max(rate for _, rate in rates), rates[-1][0]
-    across, up = WIDTH / max(SHORTEST_S, end - samples[0].at), (HEIGHT - 2) / (peak or 1)  # the line needs one unit at each edge
-    points = (f"{WIDTH - (end - at) * across:.1f},{HEIGHT - 1 - rate * up:.1f}" for at, rate in rates)
-    return Plot("M" + "L".join(points), rates[-1][1], peak)
+    now, last = rates[-1]
+    peak = max(rate for _, rate in rates)
+    units_per_s = WIDTH / max(SHORTEST_S, now - samples[0].at)
+    points = (f"{WIDTH - (now - at) * units_per_s:.1f},{_y(rate, peak):.1f}" for at, rate in rates)
+    return Plot("M" + "L".join(points), last, peak)
+
+
+def _y(rate: float, peak: float) -> float:
+    """Return the height of a rate in a plot. SVG counts from the top, and the line needs one unit at each edge."""
+    scale = (HEIGHT - 2) / (peak or 1)
+    return HEIGHT - 1 - rate * scale
 
 
 def spark(samples: Sequence[Sample]) -> Plot:
@@ -256,6 +268,5 @@ def spark(samples: Sequence[Sample]) -> Plot:
         by_age.setdefault(int(now // step - at // step), []).append(rate)
     means = {age: sum(steps) / len(steps) for age, steps in by_age.items() if 0 < age <= POINTS}
     peak = max(means.values(), default=0.0)
-    up = (HEIGHT - 2) / (peak or 1)
-    points = (f"{WIDTH - (age - 1) * WIDTH // POINTS},{round(HEIGHT - 1 - mean * up)}" for age, mean in means.items())
+    points = (f"{WIDTH - (age - 1) * WIDTH // POINTS},{round(_y(mean, peak))}" for age, mean in means.items())
     return Plot("M" + "L".join(points) if means else "", last, peak)

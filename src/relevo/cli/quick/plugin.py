@@ -53,10 +53,8 @@ def _lines(health: Verdict, snapshot: Snapshot) -> list[str]:
     worst, *others = health.problems or (all_is_well(health),)
     more = f" (and {len(others)} more)" if others else ""
     first = f"RELEVO {health.level.upper()} - {_text(str(worst))}{more} | {_performance(health, snapshot)}"
-    return [
-        first,
-        *(f"{problem.level.upper()} {_text(str(problem))}" for problem in foremost(health.problems, MOST_PROBLEMS)[1:]),
-    ]
+    further = foremost(health.problems, MOST_PROBLEMS)[1:]  # the worst one is in the first line
+    return [first, *(f"{problem.level.upper()} {_text(str(problem))}" for problem in further)]
 
 
 def _performance(health: Verdict, snapshot: Snapshot) -> str:

@@ -1,4 +1,8 @@
-"""The table of a running daemon's plane, shown and changed as if it were the kernel's."""
+"""The table of a running daemon's plane, shown and changed as if it were the kernel's.
+
+``DaemonTable`` is a ``tables.Table``, so that ipvsadm's commands work where the plane is ``ebpf`` or ``proxy``. It speaks the
+kernel's types to its caller and the model's to the daemon, and fails as the kernel would: by ``OSError`` with its number.
+"""
 
 from __future__ import annotations
 
@@ -50,7 +54,7 @@ MEASURE_S: Final = 1.0
 BATCH: Final = 100
 """Operations in a request, whose size is limited."""
 _ROLES: Final = {SyncRole.MASTER: DaemonState.MASTER, SyncRole.BACKUP: DaemonState.BACKUP}
-_NUMBERS: Final[Mapping[str, int]] = {
+_ERRNOS: Final[Mapping[str, int]] = {
     Kind.SERVICE_EXISTS: errno.EEXIST,
     Kind.NO_SERVICE: errno.ESRCH,
     Kind.DESTINATION_EXISTS: errno.EEXIST,
@@ -158,6 +162,7 @@ class DaemonTable:
         return self._former.services.get(identity) if self._former else None
 
     def _counters(self, present: Traffic, former: Traffic | None) -> Counters:
+        """Return the kernel's counters, which have the names of ``Traffic``; after ``measure``, with a rate for each."""
         values = {name: getattr(present, name) for name in Traffic.__struct_fields__}
         if former is not None and self._former is not None:
             passed = self._read().at - self._former.at
@@ -195,20 +200,23 @@ class DaemonTable:
     # -- changing ----------------------------------------------------------------------------------------------
 
     def change(self, changes: Sequence[Change]) -> list[int]:
-        """Make at most ``BATCH`` changes by one request. Reconciling with the configuration leaves services added so alone."""
-        numbers = [0] * len(changes)
-        operations: dict[int, Operation] = {}
-        for place, change in enumerate(changes):
+        """Make at most ``BATCH`` changes by one request; return the error number of each, 0 for success.
+
+        A service that is added here stays, though the configuration does not have it.
+        """
+        errors = [0] * len(changes)
+        operations: dict[int, Operation] = {}  # by index: a change that no plane can make is not sent
+        for index, change in enumerate(changes):
             try:
-                operations[place] = self._operation(change)
+                operations[index] = self._operation(change)
             except OSError as error:
-                numbers[place] = error.errno or errno.EINVAL
+                errors[index] = error.errno or errno.EINVAL
         if operations:
             answer = self._ask(schema.Table(operations=list(operations.values()), show=False))
             kinds = answer.kinds or [""] * len(operations)  # a daemon of a former release sends none
-            for place, reason, kind in zip(operations, answer.refused, kinds, strict=True):
-                numbers[place] = _NUMBERS.get(kind, errno.EINVAL) if reason else 0
-        return numbers
+            for index, reason, kind in zip(operations, answer.refused, kinds, strict=True):
+                errors[index] = _ERRNOS.get(kind, errno.EINVAL) if reason else 0
+        return errors
 
     def _operation(self, change: Change) -> Operation:
         command, service, destination = change
@@ -231,8 +239,8 @@ class DaemonTable:
         return key
 
     def set_timeouts(self, timeouts: Timeouts) -> None:
-        wanted = PlaneTimeouts(timeouts.tcp_s, timeouts.tcp_fin_s, timeouts.udp_s)
-        self._ask(schema.Table(timeouts=wanted, show=False))
+        of_plane = PlaneTimeouts(timeouts.tcp_s, timeouts.tcp_fin_s, timeouts.udp_s)
+        self._ask(schema.Table(timeouts=of_plane, show=False))
 
     def zero(self, identity: Identity | None) -> None:
         if identity is None:

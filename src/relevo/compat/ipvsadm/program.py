@@ -1,4 +1,8 @@
-"""The program: parses a command line, runs it on a table, prints, and returns an exit status."""
+"""``relevo-ipvsadm``: parses a command line, runs it on a table, prints, and returns an exit status.
+
+Scripts that were written for ipvsadm read its messages and statuses, so those are the original's, wording and quirks included.
+The ``Table`` is the kernel's or that of a running daemon. Both refuse with the kernel's error numbers, which ``message`` words.
+"""
 
 from __future__ import annotations
 
@@ -42,8 +46,8 @@ relevo-ipvsadm: the commands, options and layouts of ipvsadm 1.31.
 
   SERVICE is -t ADDRESS:PORT, -u ADDRESS:PORT, --sctp-service ADDRESS:PORT or -f MARK [-6]. With -j first, -L prints JSON.
 """
-_WITHOUT_TABLE = (["-h"], ["--help"], ["-v"], ["--version"])
-"""Command lines that work where there is no IPVS."""
+_WITHOUT_TABLE = ("-h", "--help", "-v", "--version")
+"""First words of the command lines that work where there is no IPVS."""
 _INVALID = "Invalid operation.  Possibly wrong module version, address not unicast, ..."
 _ROOT = "Permission denied (you must be root)"
 _MISSING = "No such service"
@@ -79,9 +83,9 @@ _COMMANDS = {
 class Program:
     """One run. ``table`` opens the table, once."""
 
-    def __init__(self, table: Callable[[], Table], inside: TextIO, out: TextIO, err: TextIO, *, as_json: bool = False) -> None:
+    def __init__(self, table: Callable[[], Table], in_: TextIO, out: TextIO, err: TextIO, *, as_json: bool = False) -> None:
         self._open = cache(table)
-        self._in, self._out, self._err = inside, out, err
+        self._in, self._out, self._err = in_, out, err
         self._json = as_json
         self.changed: set[Identity] = set()
         """The services that it has changed or removed."""
@@ -90,7 +94,7 @@ class Program:
     def run(self, words: Sequence[str]) -> int:
         """Run a command line; return the exit status."""
         try:
-            if [*words[:1]] not in _WITHOUT_TABLE:
+            if not words or words[0] not in _WITHOUT_TABLE:
                 self._open()  # as the original, before parsing the command line
             return self._try(_parse(words))
         except Usage as refused:
@@ -131,9 +135,12 @@ class Program:
             case "set":
                 assert request.timeouts is not None
                 table.set_timeouts(request.timeouts)
-            case "start-daemon" | "stop-daemon":
+            case "start-daemon":
                 assert request.daemon is not None
-                (table.start_daemon if request.command == "start-daemon" else table.stop_daemon)(request.daemon)
+                table.start_daemon(request.daemon)
+            case "stop-daemon":
+                assert request.daemon is not None
+                table.stop_daemon(request.daemon)
             case _:
                 return self._change([request])
         return 0
@@ -146,14 +153,14 @@ class Program:
             service = request.service or Service(identity=request.identity)
             changes.append(Change(_COMMANDS[request.command], service, request.destination))
         try:
-            numbers = self._open().change(changes)
+            errors = self._open().change(changes)
         except OSError as error:
-            numbers = [error.errno or errno.EINVAL] * len(changes)
-        for request, number in zip(requests, numbers, strict=True):
+            errors = [error.errno or errno.EINVAL] * len(changes)
+        for request, number in zip(requests, errors, strict=True):
             if number:
                 self._report(message(request.command, number))
-        self.changed.update(change.service.identity for change, number in zip(changes, numbers, strict=True) if not number)
-        return REFUSED if numbers[-1] else 0
+        self.changed.update(change.service.identity for change, number in zip(changes, errors, strict=True) if not number)
+        return REFUSED if errors[-1] else 0
 
     def _save(self, whole: listing.Table, request: Request) -> None:
         self._out.write(listing.save(whole, request, _naming(request)))
@@ -170,23 +177,23 @@ class Program:
     def _batches(self) -> Iterator[list[Request]]:
         """Yield the commands of the input. Changes that follow each other come together: a daemon answers 50 times a second."""
         changes: list[Request] = []
+        lines = text_lines(self._in.buffer) if isinstance(self._in, TextIOWrapper) else self._in
         try:
-            for line in text_lines(self._in.buffer) if isinstance(self._in, TextIOWrapper) else self._in:
-                words = line.split()
-                words = words[1:] if words[:1] == ["ipvsadm"] else words
-                request = _parse(words) if words else None
-                is_other = request is not None and request.command not in _COMMANDS
-                if request is not None and not is_other:
+            for request in map(_parse_line, lines):
+                stands_alone = request is not None and request.command not in _COMMANDS  # such as -C or --set
+                if request is not None and not stands_alone:
                     changes.append(request)
-                if changes and (is_other or len(changes) == BATCH or self._input_pauses()):
+                if changes and (stands_alone or len(changes) == BATCH or self._input_pauses()):
                     yield changes
                     changes = []
-                if request is not None and is_other:
+                if request is not None and stands_alone:
                     yield [request]
         except Usage:
-            yield from filter(None, [changes])  # the lines before a wrong one count
+            if changes:  # the lines before a wrong one count
+                yield changes
             raise
-        yield from filter(None, [changes])
+        if changes:
+            yield changes
 
     def _input_pauses(self) -> bool:
         """Whether the next line may be long in coming: a program may keep the pipe open, and expects its lines to count."""
@@ -207,13 +214,13 @@ class Program:
         else:
             if request.has("rate"):
                 table.measure()
-            one = request.identity
-            services = _whole(table) if one is None else [(table.service(one), table.destinations(one))]
+            identity = request.identity
+            services = _whole(table) if identity is None else [(table.service(identity), table.destinations(identity))]
             if self._json:
                 items = [{"service": service, "servers": servers} for service, servers in listing.in_order(services, request)]
                 self._out.write(msgspec.json.encode(items).decode() + "\n")
                 return
-            self._out.write(("" if one else listing.header(table.info())) + listing.services(services, request, naming))
+            self._out.write(("" if identity else listing.header(table.info())) + listing.services(services, request, naming))
 
     def _report(self, text: str) -> None:
         self._out.flush()  # what was printed before comes first, also where both go into one file
@@ -222,6 +229,14 @@ class Program:
 
 def _parse(words: Sequence[str]) -> Request:
     return grammar.parse(words, Names(find_host, find_port))
+
+
+def _parse_line(line: str) -> Request | None:
+    """Parse a line of a saved table, which may begin with the name of the program; ``None`` if it is empty."""
+    words = line.split()
+    if words[:1] == ["ipvsadm"]:
+        del words[0]
+    return _parse(words) if words else None
 
 
 def message(command: str, number: int) -> str:
