@@ -23,7 +23,7 @@ from relevo.alerts.message import (
 )
 from relevo.alerts.notify import Notifier
 from relevo.machines.events import QuorumChanged, ServerChanged
-from relevo.model import Configuration, Mail, VirtualServer, VrrpNotify
+from relevo.model import Configuration, Mail, VrrpNotify
 from relevo.model.reason import Reason, Why, in_words
 from relevo.node.balancer.effects import ServerFound
 from relevo.node.director.effects import DirectorChanged, GroupChanged, InstanceChanged, InstanceContested, InstanceNoticed
@@ -55,9 +55,9 @@ class Dispatcher:
         self._record = record
         self._fifos = fifos
         self._notifier = notifier
-        self._states: dict[tuple[str, str], str] = {}
-        self._priorities: dict[str, int] = {}
-        self._quorums: dict[str, bool] = {}
+        self._states: dict[tuple[str, str], str] = {}  # by "INSTANCE" or "GROUP", and name
+        self._priorities: dict[str, int] = {}  # of instances, for ``repeat_states``
+        self._quorums: dict[str, bool] = {}  # whether each service was up when it was last alerted
         self._configuration = Configuration()
         self.configure(Configuration())
 
@@ -68,12 +68,14 @@ class Dispatcher:
         """
         former, self._configuration = self._configuration, configuration
         both = (former, configuration)  # the later one counts
-        self._instances = {i.name: i for each in both for i in each.vrrp_instances}
-        self._groups = {g.name: g for each in both for g in each.sync_groups}
-        self._services = {s.name: s for each in both for s in each.virtual_servers}
+        self._instances = {instance.name: instance for file in both for instance in file.vrrp_instances}
+        self._groups = {group.name: group for file in both for group in file.sync_groups}
+        self._services = {service.name: service for file in both for service in file.virtual_servers}
         self._quorums = {name: up for name, up in self._quorums.items() if name in self._services}
         self._servers = {
-            (s.name, r.endpoint.formatted(s.protocol)): r for each in both for s in each.virtual_servers for r in s.real_servers
+            (service.name, server.endpoint.formatted(service.protocol)): server  # spelled as in events
+            for service in (*former.virtual_servers, *configuration.virtual_servers)
+            for server in service.real_servers
         }
         self._outbox.configure(configuration.global_defs.mail, configuration.global_defs.router_id)
         self._notifier.configure(configuration.global_defs)
@@ -87,28 +89,33 @@ class Dispatcher:
 
     def repeat_states(self) -> None:
         """Write the states of all instances and groups to the pipes again, where a reload shall do so."""
-        if self._fifos.repeats_states:
-            for (kind, name), state in self._states.items():
-                if name in (self._instances if kind == "INSTANCE" else self._groups):
-                    self._fifos.vrrp(kind, name, state, self._priorities.get(name, 0) if kind == "INSTANCE" else 0)
+        if not self._fifos.repeats_states:
+            return
+        for (kind, name), state in self._states.items():
+            if kind == "INSTANCE" and name in self._instances:
+                self._fifos.vrrp(kind, name, state, self._priorities.get(name, 0))
+            elif kind == "GROUP" and name in self._groups:
+                self._fifos.vrrp(kind, name, state, 0)  # a group has no priority
 
     @singledispatchmethod
     def hear(self, news: object) -> None:
-        """Alert an effect of a node, if it is one of those below."""
+        """Alert an effect of a node by the method that is registered for its type; other effects are ignored."""
 
     @hear.register
     def _instance(self, event: InstanceChanged) -> None:
         """Alert a transition of a virtual router."""
         name, state, priority, reason = event.name, event.state, event.priority, event.reason
-        if not self._changed("INSTANCE", name, state):
+        if not self._note_state("INSTANCE", name, state):
             return
         self._record(EventKind.INSTANCE, name, state, reason, "")
         self._priorities[name] = priority
         instance = self._instances.get(name)
         if instance is not None:
             state = "FAULT" if state == "DELETED" and not instance.notify_deleted else state  # as in keepalived
-            self._run(instance.notify, "INSTANCE", name, state, priority)
-            self._outbox.send(vrrp_alert("Instance", name, state, str(reason)), mail=instance.smtp_alert and self._mails(state))
+            self._notify(instance.notify, "INSTANCE", name, state, priority)
+            self._outbox.send(
+                vrrp_alert("Instance", name, state, str(reason)), mail=instance.smtp_alert and self._is_mailed(state)
+            )
 
     @hear.register
     def _notice(self, event: InstanceNoticed) -> None:
@@ -132,53 +139,55 @@ class Dispatcher:
         """Alert a transition of a sync group."""
         name, state = event.name, event.state
         group = self._groups.get(name)
-        if group is not None and self._changed("GROUP", name, state):
+        if group is not None and self._note_state("GROUP", name, state):
             self._record(EventKind.GROUP, name, state, "", "")
-            self._run(group.notify, "GROUP", name, state, 0)
-            self._outbox.send(vrrp_alert("Group", name, state), mail=group.smtp_alert and self._mails(state))
+            self._notify(group.notify, "GROUP", name, state, 0)
+            self._outbox.send(vrrp_alert("Group", name, state), mail=group.smtp_alert and self._is_mailed(state))
 
     @hear.register
     def _server(self, event: ServerChanged) -> None:
         """Alert a change of a check; with a transition the server entered or left service."""
         service, server, up = event.service, event.server, event.up
-        found = self._servers.get((service, server))
-        if found is None:
+        declared = self._servers.get((service, server))
+        if declared is None:
             return
-        state = ("UP" if up else "DOWN") if event.transition else ("check up" if up else "check down")
+        state = "UP" if up else "DOWN"
+        if not event.transition:  # one check has changed, and the server is in or out as before
+            state = f"check {state.lower()}"
         why = event.check if event.reason is None else Reason(Why.OF, (event.check, event.reason))
         self._record(EventKind.SERVER, service, state, why, server)
         if event.transition:
-            self._fifos.services(f"RS {server} {service} {'UP' if up else 'DOWN'}")
+            self._fifos.services(f"RS {server} {service} {state}")
             self._notifier.begin(_server_subject(service, server))
-            self._notifier.run(_server_subject(service, server), found.notify_up if up else found.notify_down)
+            self._notifier.run(_server_subject(service, server), declared.notify_up if up else declared.notify_down)
         if event.in_maintenance:  # its machine is switched off and on again: neither is news, and it stays out
             return
-        wanted = found.smtp_alert and (event.transition or not self._configuration.global_defs.no_checker_emails)
-        self._outbox.send(server_alert(service, server, up, event.check, str(event.reason or "")), mail=wanted)
+        mail = declared.smtp_alert and (event.transition or not self._configuration.global_defs.no_checker_emails)
+        self._outbox.send(server_alert(service, server, up, event.check, str(event.reason or "")), mail=mail)
 
     @hear.register
     def _server_found(self, event: ServerFound) -> None:
         """Run the script of a server that is in service from the start, and tell the pipes; there is no mail."""
-        found = self._servers.get((event.service, event.server))
-        if found is not None:
+        declared = self._servers.get((event.service, event.server))
+        if declared is not None:
             self._fifos.services(f"RS {event.server} {event.service} UP")
-            self._notifier.run(_server_subject(event.service, event.server), found.notify_up)
+            self._notifier.run(_server_subject(event.service, event.server), declared.notify_up)
 
     @hear.register
     def _quorum(self, event: QuorumChanged, *, stopping: bool = False) -> None:
         """Alert a quorum that is gained or lost, or goes with the daemon. What a restarted balancer finds again is no news."""
         service, up, weight = event.service, event.up, event.weight
-        found: VirtualServer | None = self._services.get(service)
-        if found is None or (self._quorums.get(service) is up and not stopping):
+        declared = self._services.get(service)
+        if declared is None or (self._quorums.get(service) is up and not stopping):
             return
         self._quorums[service] = up
-        why = Reason(Why.WEIGHT_OF_QUORUM, (str(weight), str(found.quorum)))
+        why = Reason(Why.WEIGHT_OF_QUORUM, (str(weight), str(declared.quorum)))
         self._record(EventKind.SERVICE, service, "UP" if up else "DOWN", why, "")
         self._fifos.services(f"VS {service} {'UP' if up else 'DOWN'}")
         self._notifier.begin(spelled(service))
-        self._notifier.run(spelled(service), found.quorum_up if up else found.quorum_down)
-        told = quorum_alert(service, up, found.quorum, found.hysteresis, weight)
-        self._outbox.send(stopping_alert(service) if stopping else told, mail=found.smtp_alert)
+        self._notifier.run(spelled(service), declared.quorum_up if up else declared.quorum_down)
+        alert = stopping_alert(service) if stopping else quorum_alert(service, up, declared.quorum, declared.hysteresis, weight)
+        self._outbox.send(alert, mail=declared.smtp_alert)
 
     @hear.register
     def _director(self, event: DirectorChanged) -> None:
@@ -205,15 +214,17 @@ class Dispatcher:
                 self._server(ServerChanged(name, server, up=False, transition=True, check="shutdown", reason=reason))
             self._quorum(QuorumChanged(name, up=False, weight=0), stopping=True)
 
-    def _changed(self, kind: str, name: str, state: str) -> bool:
+    def _note_state(self, kind: str, name: str, state: str) -> bool:
+        """Remember a state, and return whether it differs from the last one."""
         former = self._states.get((kind, name))
         self._states[(kind, name)] = state
         return former != state
 
-    def _mails(self, state: str) -> bool:
+    def _is_mailed(self, state: str) -> bool:
         return not (state == "FAULT" and self._configuration.global_defs.no_email_faults)
 
-    def _run(self, notify: VrrpNotify, kind: str, name: str, state: str, priority: int) -> None:
+    def _notify(self, notify: VrrpNotify, kind: str, name: str, state: str, priority: int) -> None:
+        """Write a transition to the pipes, then run the script of the state, then that of ``notify``."""
         scripts = {"MASTER": notify.master, "BACKUP": notify.backup, "FAULT": notify.fault, "STOP": notify.stop}
         self._fifos.vrrp(kind, name, state, priority)
         subject = name if kind == "INSTANCE" else f"group {name}"

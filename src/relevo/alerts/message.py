@@ -1,4 +1,14 @@
-"""Alerts with keepalived's subjects, on which people filter, and one sentence as the body."""
+"""The texts of alerts, for mails and webhooks.
+
+    Subject: VRRP Instance VI_1 - Entering MASTER state
+
+    => VRRP Instance is now owning VRRP VIPs <=
+
+    Reason: no advert received for 3.6 s
+
+People filter their mail by the subjects, so those that keepalived has too must stay as it writes them. ``StoredAlert.reason``
+finds the reason again by the beginning of its line.
+"""
 
 from __future__ import annotations
 
@@ -50,63 +60,63 @@ class StoredAlert(msgspec.Struct, frozen=True):
         return next((line.removeprefix("Reason: ") for line in self.body.splitlines() if line.startswith("Reason: ")), "")
 
 
+def _body(sentence: str, reason: str = "") -> str:
+    return f"=> {sentence} <=\n\nReason: {reason}" if reason else f"=> {sentence} <="
+
+
 def vrrp_alert(kind: str, name: str, state: str, reason: str = "") -> Alert:
     """Return the alert for a transition of an instance or group; ``kind`` is ``Instance`` or ``Group``."""
-    what = {"STOP": "Stopping", "DELETED": "Deleted"}.get(state, f"Entering {state} state")
-    body = f"=> VRRP {kind} {_BODIES[state]} <="
-    return Alert(f"VRRP {kind} {name} - {what}", f"{body}\n\nReason: {reason}" if reason else body)
+    transition = {"STOP": "Stopping", "DELETED": "Deleted"}.get(state, f"Entering {state} state")
+    return Alert(f"VRRP {kind} {name} - {transition}", _body(f"VRRP {kind} {_BODIES[state]}", reason))
 
 
 def contested_alert(name: str, reason: str) -> Alert:
     """Return the alert for another host that takes the addresses of an instance."""
-    return Alert(f"VRRP Instance {name} - Addresses contested", f"=> Another host takes the VRRP VIPs <=\n\nReason: {reason}")
+    return Alert(f"VRRP Instance {name} - Addresses contested", _body("Another host takes the VRRP VIPs", reason))
 
 
 def server_alert(service: str, server: str, up: bool, check: str, reason: str) -> Alert:
     """Return the alert for a real server."""
-    what = f"{check.replace('_', ' ')} {'succeeded' if up else 'failed'} on service"
-    if check in _DECIDERS:  # nothing has failed
-        what = f"{_DECIDERS[check]} has {'put it into' if up else 'taken it out of'} service"
-    body = f"=> {what} <="
-    state = "UP" if up else "DOWN"
-    return Alert(f"Realserver {server} of virtual server {service} - {state}", f"{body}\n\nReason: {reason}" if reason else body)
+    if check in _DECIDERS:  # no check has failed or succeeded
+        sentence = f"{_DECIDERS[check]} has {'put it into' if up else 'taken it out of'} service"
+    else:
+        sentence = f"{check.replace('_', ' ')} {'succeeded' if up else 'failed'} on service"
+    return Alert(f"Realserver {server} of virtual server {service} - {'UP' if up else 'DOWN'}", _body(sentence, reason))
 
 
 def quorum_alert(service: str, up: bool, quorum: int, hysteresis: int, weight: int) -> Alert:
-    """Return the alert for a virtual server."""
+    """Return the alert for a virtual server, with the sum by which the ``weight`` of its live servers was judged."""
     if up:
-        return Alert(
-            f"Virtualserver {service} - UP",
-            f"=> Gained quorum {quorum}+{hysteresis}={quorum + hysteresis} <= {weight} <=",
-        )
-    return Alert(f"Virtualserver {service} - DOWN", f"=> Lost quorum {quorum}-{hysteresis}={quorum - hysteresis} > {weight} <=")
+        gained = f"Gained quorum {quorum}+{hysteresis}={quorum + hysteresis} <= {weight}"
+        return Alert(f"Virtualserver {service} - UP", _body(gained))
+    lost = f"Lost quorum {quorum}-{hysteresis}={quorum - hysteresis} > {weight}"
+    return Alert(f"Virtualserver {service} - DOWN", _body(lost))
 
 
 def route_alert(prefix: str, announced: bool, reason: str) -> Alert:
     """Return the alert for a route that is announced or withdrawn."""
     if announced:
-        return Alert(f"BGP route {prefix} - ANNOUNCED", "=> Traffic may come here <=")
-    return Alert(f"BGP route {prefix} - WITHDRAWN", f"=> Traffic goes elsewhere <=\n\nReason: {reason}")
+        return Alert(f"BGP route {prefix} - ANNOUNCED", _body("Traffic may come here"))
+    return Alert(f"BGP route {prefix} - WITHDRAWN", _body("Traffic goes elsewhere", reason))
 
 
 def director_alert(name: str, heard: bool, reason: str) -> Alert:
     """Return the alert for another director of the cluster."""
-    why = f"\n\nReason: {reason}" if reason else ""
     if heard:
-        return Alert(f"Director {name} - HEARD", f"=> It can take over again <={why}")
-    return Alert(f"Director {name} - SILENT", f"=> If this node fails, it may not take over <={why}")
+        return Alert(f"Director {name} - HEARD", _body("It can take over again", reason))
+    return Alert(f"Director {name} - SILENT", _body("If this node fails, it may not take over", reason))
 
 
 def condition_alert(condition: Condition, *, begun: bool) -> Alert:
     """Return the alert for a condition that has begun, or is over."""
-    what = f"{condition.subject} {condition.kind.sentence}"
+    problem = f"{condition.subject} {condition.kind.sentence}"
     if not begun:
-        return Alert(f"Problem OVER - {what}", f"=> No longer: {condition} <=")
+        return Alert(f"Problem OVER - {problem}", _body(f"No longer: {condition}"))
     steps = "".join(f"\n{step}" for step in (condition.ask, condition.advice) if step)
     reason = f"Reason: {condition.reason}\n" if condition.reason else ""
-    return Alert(f"Problem {condition.level.upper()} - {what}", f"=> {condition} <=\n\n{reason}{steps}")
+    return Alert(f"Problem {condition.level.upper()} - {problem}", f"=> {condition} <=\n\n{reason}{steps}")
 
 
 def stopping_alert(service: str) -> Alert:
     """Return the alert for a virtual server that goes with the daemon."""
-    return Alert(f"Virtualserver {service} - DOWN", "=> Shutting down <=")
+    return Alert(f"Virtualserver {service} - DOWN", _body("Shutting down"))

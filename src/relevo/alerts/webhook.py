@@ -1,4 +1,8 @@
-"""Alerts as JSON, posted to a URL: to a chat, an on-call service, or a program of one's own."""
+"""Alerts as JSON, posted to a URL: to a chat, an on-call service, or a program of one's own.
+
+``Outbox`` queues, stores and repeats; ``chats`` knows the body that each receiver wants. This module makes one attempt, and says
+whether another one is of use, and when.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +32,7 @@ NEVER_TAKEN: Final = frozenset((400, 413, 415, 422))
 """Statuses of a request that would be refused again (RFC 9110 §15.5). Any other one may be mended at the receiver."""
 LONGEST_PAUSE_S: Final = 900.0
 """Longest pause in seconds that a receiver can ask for (RFC 9110 §10.2.3, ``Retry-After``)."""
-_REFUSAL: Final = re.compile(rb"Microsoft Teams endpoint returned HTTP error ([45]\d\d)")
+_REFUSAL: Final = re.compile(rb"Microsoft Teams endpoint returned HTTP error (?P<status>[45]\d\d)")
 """A connector of Teams answers with the status 200 also when Teams has refused, and says so in the body alone."""
 
 
@@ -57,8 +61,10 @@ class WebhookOutbox(Outbox):
         try:
             async with asyncio.timeout(LIMIT_S):
                 url = await self.credentials.read()
-                if (refused := self.credentials.refused(self.mail, url)) is not None:
-                    return Failed(number, refused[0], wait_s=refused[1])
+                refusal = self.credentials.refused(self.mail, url)
+                if refusal is not None:  # to show a wrong password again and again may get this node banned
+                    reason, wait_s = refusal
+                    return Failed(number, reason, wait_s=wait_s)
                 status, pause_s = await post(url, alerts, self.router_id)
         except TimeoutError:
             return Failed(number, f"no answer within {LIMIT_S:g} s")
@@ -71,7 +77,7 @@ class WebhookOutbox(Outbox):
         if status == HTTPStatus.UNAUTHORIZED and urlsplit(url).username:
             reason += ": the account in the URL is refused; another URL is used at once"
             return Failed(number, reason, wait_s=self.credentials.refuse(self.mail, url, reason))
-        return Failed(number, reason, status in NEVER_TAKEN, pause_s)
+        return Failed(number, reason, permanent=status in NEVER_TAKEN, wait_s=pause_s)
 
 
 async def post(url: str, alerts: Sequence[StoredAlert], router_id: str) -> tuple[int, float]:
@@ -83,5 +89,7 @@ async def post(url: str, alerts: Sequence[StoredAlert], router_id: str) -> tuple
     body = request_body(receiver, alerts, router_id)
     async with request(url, method="POST", headers={"Content-Type": "application/json"}, body=body) as answer:
         refusal = _REFUSAL.search(await answer.read()) if receiver is Receiver.CONNECTOR else None
-        pause = answer.headers.get("retry-after", "")
-        return int(refusal[1]) if refusal else answer.status, min(float(pause), LONGEST_PAUSE_S) if pause.isdecimal() else 0.0
+        status = int(refusal["status"]) if refusal else answer.status
+        retry_after = answer.headers.get("retry-after", "")
+        pause_s = float(retry_after) if retry_after.isdecimal() else 0.0  # for a date, the queue's own back-off has to do
+        return status, min(pause_s, LONGEST_PAUSE_S)

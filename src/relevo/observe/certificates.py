@@ -1,13 +1,14 @@
 """The certificates of a node, and which of them somebody has to replace.
 
-A check verifies none unless the file says so: the end of one takes no server out, but whoever verifies it turns away.
+They are the dashboard's, those of the ``SSL`` block, and those that real servers show to checks. A check verifies none unless the
+file says so. So a server whose certificate has expired stays in service, while clients refuse it: that is why they are watched.
 """
 
 from __future__ import annotations
 
 import time
 from collections.abc import Iterator
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -37,8 +38,21 @@ class Unfit(msgspec.Struct, frozen=True):
     felt: bool = False
 
 
+class Sighting(NamedTuple):
+    """A certificate that a server has shown to one of its checks."""
+
+    certificate: Certificate
+    server: ServerSnapshot
+    check: CheckSnapshot
+
+    @property
+    def reaches_clients(self) -> bool:
+        """Whether clients get it too: the server is in service, and was checked at the port to which they are sent."""
+        return self.server.gets_connections and self.check.target == self.server.endpoint
+
+
 def date(at: float) -> str:
-    """Return a time as the owners of certificates have it."""
+    """Format a time in UTC, in which certificates state theirs."""
     return time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(at))
 
 
@@ -52,13 +66,13 @@ def fault(certificate: Certificate, now: float) -> Why | None:
     return Why.CERTIFICATE_ENDS if now >= certificate.ends_at - notice_s else None
 
 
-def of_servers(snapshot: Snapshot) -> Iterator[tuple[Certificate, ServerSnapshot, CheckSnapshot]]:
+def of_servers(snapshot: Snapshot) -> Iterator[Sighting]:
     """Yield the certificates that checks have met."""
     for service in snapshot.balancer.services:
         for server in service.servers:
             for check in server.checks:
                 if check.certificate is not None:
-                    yield check.certificate, server, check
+                    yield Sighting(check.certificate, server, check)
 
 
 def unfit(snapshot: Snapshot) -> Iterator[Unfit]:
@@ -68,23 +82,19 @@ def unfit(snapshot: Snapshot) -> Iterator[Unfit]:
         if certificate is not None and (why := fault(certificate, now)) is not None:
             yield _unfit(certificate, why, "relevo reload")
     # By the reason too: one server that was forgotten at the last renewal must not hide behind those that end soon.
-    alike: dict[tuple[str, Why], list[tuple[Certificate, ServerSnapshot, CheckSnapshot]]] = {}
-    for certificate, server, check in of_servers(snapshot):
-        if (why := fault(certificate, now)) is not None:
-            alike.setdefault((certificate.name, why), []).append((certificate, server, check))
-    for (_, why), group in alike.items():
-        first = min((certificate for certificate, _, _ in group), key=lambda certificate: certificate.ends_at)
-        names = tuple(dict.fromkeys(server.endpoint for _, server, _ in group))
-        felt = why is not Why.CERTIFICATE_ENDS and any(_is_met(server, check) for _, server, check in group)
-        yield _unfit(first, why, f"relevo explain {names[0]}", names, felt=felt)
+    alike: dict[tuple[str, Why], list[Sighting]] = {}
+    for sighting in of_servers(snapshot):
+        if (why := fault(sighting.certificate, now)) is not None:
+            alike.setdefault((sighting.certificate.name, why), []).append(sighting)
+    for (_, why), sightings in alike.items():
+        soonest = min((sighting.certificate for sighting in sightings), key=lambda certificate: certificate.ends_at)
+        servers = tuple(dict.fromkeys(sighting.server.endpoint for sighting in sightings))
+        is_valid = why is Why.CERTIFICATE_ENDS  # it ends soon, and has not yet
+        felt = not is_valid and any(sighting.reaches_clients for sighting in sightings)
+        yield _unfit(soonest, why, f"relevo explain {servers[0]}", servers, felt=felt)
 
 
 def _unfit(certificate: Certificate, why: Why, ask: str, shown_by: tuple[str, ...] = (), *, felt: bool = False) -> Unfit:
     at = certificate.begins_at if why is Why.CERTIFICATE_EARLY else certificate.ends_at
     since_at = at if why is Why.CERTIFICATE_ENDED else None
     return Unfit(certificate.name, Reason(why, (date(at),)), since_at, ask, shown_by, felt)
-
-
-def _is_met(server: ServerSnapshot, check: CheckSnapshot) -> bool:
-    """Whether clients get the certificate that a check has met: at the same port, of a server that gets connections."""
-    return server.gets_connections and check.target == server.endpoint

@@ -36,7 +36,7 @@ class Difference(msgspec.Struct, frozen=True):
         if self.former is None or self.latter is None:
             sign, value = ("+", self.latter) if self.former is None else ("-", self.former)
             is_its_name = _name(tuple(value) if isinstance(value, list) else value) == self.path[-1]
-            return f"{sign} {place}{'' if is_its_name else _shown(value)}"
+            return f"{sign} {place}" if is_its_name else f"{sign} {place}{_shown(value)}"  # an element of a list is named once
         return f"~ {place}:{_shown(self.former)} →{_shown(self.latter)}"
 
 
@@ -48,6 +48,7 @@ def differences(former: Configuration, latter: Configuration) -> list[Difference
 
 
 def _compare(former: Any, latter: Any, path: tuple[str, ...], differing: list[Difference]) -> None:
+    """Add to ``differing`` the differences of two values at ``path``, down to single fields; ``None`` is an absent one."""
     if former == latter:
         return
     if isinstance(former, msgspec.Struct) and isinstance(latter, msgspec.Struct):
@@ -60,7 +61,7 @@ def _compare(former: Any, latter: Any, path: tuple[str, ...], differing: list[Di
             _compare(before.get(key), after.get(key), (*path, key), differing)
         if before == after:  # the elements are the same: their order differs
             differing.append(Difference(path, list(before), list(after)))
-    elif path[-1] in SECRETS:  # that it differs is said, and no value
+    elif path[-1] in SECRETS:  # a secret is said to differ, and never shown
         differing.append(Difference(path, former and MASK, latter and (f"another {MASK}" if former else MASK)))
     else:
         # Only what differs becomes plain values: the daemon compares at every reload, and may have ten thousand servers.
@@ -68,6 +69,7 @@ def _compare(former: Any, latter: Any, path: tuple[str, ...], differing: list[Di
 
 
 def _fields(value: msgspec.Struct) -> dict[str, Any]:
+    """Return the fields of a structure, and its tag: two kinds of check may have equal fields."""
     tag = value.__struct_config__.tag
     return ({} if tag is None else {"type": tag}) | msgspec.structs.asdict(value)
 
@@ -75,12 +77,13 @@ def _fields(value: msgspec.Struct) -> dict[str, Any]:
 def _by_name(elements: tuple[Any, ...]) -> dict[str, Any]:
     """Return the elements by what identifies them; a second one of a name, and one without, by its number."""
     named: dict[str, Any] = {}
-    for number, element in enumerate(elements):
+    for number, element in enumerate(elements, 1):
         if isinstance(element, msgspec.Struct):
-            key = next((_name(name) for field in NAMES if (name := _fields(element).get(field))), f"#{number + 1}")
+            fields = _fields(element)
+            key = next((_name(fields[field]) for field in NAMES if fields.get(field)), f"#{number}")
         else:
             key = _name(element)
-        named[key if key not in named else f"{key}#{number + 1}"] = element
+        named[key if key not in named else f"{key}#{number}"] = element
     return named
 
 
@@ -91,10 +94,13 @@ def _name(value: Any) -> str:
 
 
 def _shown(value: Any) -> str:
+    """Return a value as words of a line, each with a blank before it."""
     if isinstance(value, dict):
         return ""  # its path says enough
     if isinstance(value, list):
         return "".join(_shown(part) for part in value)
     if isinstance(value, bool):
         return " on" if value else " off"
-    return f" {value:g}" if isinstance(value, float) else f" {value}" if value != "" else ' ""'
+    if isinstance(value, float):
+        return f" {value:g}"
+    return ' ""' if value == "" else f" {value}"

@@ -1,4 +1,8 @@
-"""Snapshots of the VRRP side of a node."""
+"""Snapshots of the VRRP side of a node: copies what its machines know into frozen values that can leave the process.
+
+Nothing is judged here (``verdict`` does that), and nothing of the director is changed. The machines count monotonic seconds,
+and people read a clock: so every point in time gets ``offset`` added, and no duration does.
+"""
 
 from __future__ import annotations
 
@@ -53,7 +57,7 @@ def _instance(router: Router, trackers: tuple[TrackerSnapshot, ...], offset: flo
     return InstanceSnapshot(
         name=instance.name,
         state=machine.state.value,
-        reason=str(machine.reason),
+        reason=str(machine.reason),  # for programs that read a text; ``why`` is the same as a value, which can be translated
         why=machine.reason,
         since_at=machine.since + offset,
         waiting=machine.waiting.value if machine.waiting is not None else "",
@@ -64,7 +68,8 @@ def _instance(router: Router, trackers: tuple[TrackerSnapshot, ...], offset: flo
         base_priority=instance.priority,
         advert_interval_s=instance.advert_interval_s,
         master_down_s=machine.master_down_s(),
-        addresses=tuple(str(a) for a in (*instance.addresses, *instance.excluded_addresses)),
+        # Those that adverts name come first: ``advertised`` says where the excluded ones begin.
+        addresses=tuple(str(address) for address in (*instance.addresses, *instance.excluded_addresses)),
         advertised=len(instance.addresses),
         own_address=machine.own_address,
         master_address=machine.master_address,
@@ -81,12 +86,13 @@ def _instance(router: Router, trackers: tuple[TrackerSnapshot, ...], offset: flo
         address_list_mismatches=counters.address_list_mismatches,
         unanswered=counters.unanswered,
         latest_advert_s=counters.latest_advert_s,
-        refused={str(k): v for k, v in counters.refused.items()},
+        refused={str(reason): count for reason, count in counters.refused.items()},
         dropped=None if dropped is None else DroppedSnapshot(dropped.source, dropped.reason, dropped.at + offset, dropped.pace_s),
     )
 
 
 def _trackers(director: Director, router: Router) -> tuple[TrackerSnapshot, ...]:
+    """Return what an instance tracks. Each share is computed by the function that gives the machine its priority."""
     observed = director.situation.sources.observed(director.world)
     shares = [share_of(tracked, observed(tracked)) for tracked in router.instance.tracked]
     return tuple(

@@ -82,7 +82,8 @@ def _instance(declared: VrrpInstance, state: InstanceSnapshot) -> Iterator[str]:
     yield f"   Priority = {declared.priority}"
     yield f"   Effective priority = {state.priority}"
     seconds = declared.advert_interval_s
-    yield f"   Advert interval = {f'{seconds:.0f} sec' if declared.version == 2 else f'{seconds * 1000:.0f} milli-sec'}"
+    interval = f"{seconds:.0f} sec" if declared.version == 2 else f"{seconds * 1000:.0f} milli-sec"
+    yield f"   Advert interval = {interval}"
     yield f"   Accept = {'enabled' if declared.accept else 'disabled'}"
     yield f"   Preempt = {'enabled' if declared.preempt else 'disabled'}"
     if declared.addresses:
@@ -100,15 +101,22 @@ def _instance(declared: VrrpInstance, state: InstanceSnapshot) -> Iterator[str]:
 
 
 def _address(address: VirtualAddress, declared: VrrpInstance, state: InstanceSnapshot) -> str:
+    """Format a virtual address: ``192.0.2.80/24 dev eth0 scope global set``."""
     ipv6 = ":" in address.address
-    alone = address.prefix_length == (128 if ipv6 else 32)
-    words = [address.address if alone else str(address), "dev", address.device or declared.interface]
-    words += ["scope", address.scope or "global", *(["label", address.label] if address.label else [])]
-    words += [] if not ipv6 else ["deprecated"] if address.deprecated else ["preferred_lft", "forever"]
-    return " ".join([*words, *(["set"] if STATES[state.state] == STATES["MASTER"] else [])])
+    is_host = address.prefix_length == (128 if ipv6 else 32)
+    words = [address.address if is_host else str(address)]
+    words += ["dev", address.device or declared.interface, "scope", address.scope or "global"]
+    if address.label:
+        words += ["label", address.label]
+    if ipv6:
+        words.append("deprecated" if address.deprecated else "preferred_lft forever")
+    if STATES[state.state] == STATES["MASTER"]:  # the address is on its interface
+        words.append("set")
+    return " ".join(words)
 
 
 def _script(script: VrrpScript, instances: Iterable[InstanceSnapshot]) -> Iterator[str]:
+    # A snapshot has the result of a script only with the instances that track it.
     trackers = (tracker for state in instances for tracker in state.trackers if tracker.kind == "script")
     good = any(tracker.value == 1 for tracker in trackers if tracker.name == script.name)
     yield f" VRRP Script = {script.name}"

@@ -22,7 +22,7 @@ from typing import Final
 
 _IN_LOGS: Final = re.compile(r"\[(?P<address>[^]]+)\]:(?P<protocol>tcp|udp|sctp):(?P<port>\d+)")
 _SHORT: Final = re.compile(r"(?P<protocol>tcp|udp|sctp) +(?P<rest>.+)")
-_MARK: Final = re.compile(r"(?:fwm|fwmark|mark) +(\d+)(?: ipv(?P<version>[46]))?")
+_MARK: Final = re.compile(r"(?:fwm|fwmark|mark) +(?P<number>\d+)(?: ipv(?P<version>[46]))?")
 _IN_BRACKETS: Final = re.compile(r"\[(?P<inside>[^]]+)\](?P<port>:\d+)?")
 _WITH_KIND: Final = re.compile(r"(?:vrrp_group)?\((?P<name>.+)\)|(?:vs|rs|group|bfd) +(?P<rest>.+)")
 _SERVER_OF: Final = re.compile(r"(?P<server>[\[\d]\S*[.:]\S+) +(?:of|·) +(?P<service>.+)")
@@ -30,7 +30,7 @@ _SERVER_OF: Final = re.compile(r"(?P<server>[\[\d]\S*[.:]\S+) +(?:of|·) +(?P<se
 
 @lru_cache(maxsize=16)  # one subject is compared with ten thousand names
 def plain(name: str) -> tuple[str, str]:
-    """Return the protocol of a name, empty if it has none, and the rest in one spelling."""
+    """Return the protocol of a name, empty if it has none, and the rest in one spelling: ``("tcp", "192.0.2.1:80")``."""
     name = name.strip().lower()
     if kind := _WITH_KIND.fullmatch(name):
         name = kind["name"] or kind["rest"]
@@ -40,7 +40,7 @@ def plain(name: str) -> tuple[str, str]:
     if short := _SHORT.fullmatch(name):
         return short["protocol"], _unbracketed(short["rest"])
     if mark := _MARK.fullmatch(name):
-        return "", f"mark {mark[1]}"
+        return "", f"mark {mark['number']}"
     return "", _unbracketed(name)
 
 
@@ -48,8 +48,8 @@ def _unbracketed(name: str) -> str:
     """Return an address of IPv6 in its shortest form, in brackets only before a port, and a group without its own."""
     bracketed = _IN_BRACKETS.fullmatch(name)
     inside, port = (bracketed["inside"], bracketed["port"] or "") if bracketed else (name, "")
-    if inside.count(":") > 1:
-        with suppress(ValueError):
+    if inside.count(":") > 1:  # one colon stands before a port, more in an address of IPv6
+        with suppress(ValueError):  # a part of an address is a subject too
             return f"[{IPv6Address(inside)}]{port}" if port else str(IPv6Address(inside))
     is_group = bool(inside.strip("0123456789."))  # whose services have a number in place of a port
     return inside if port in ("", ":0") or is_group else name
@@ -63,28 +63,32 @@ def server_and_service(subject: str) -> tuple[str, str]:
 
 def spelled(name: str, *, server: bool = False) -> str:
     """Return a name of the log as people read it everywhere else: ``TCP 192.0.2.1:80``, or of a real server without protocol."""
-    if not _IN_LOGS.fullmatch(name):
-        mark = _MARK.fullmatch(name.lower())
-        return name if mark is None else f"mark {mark[1]}" + (f" IPv{mark['version']}" if mark["version"] else "")
-    protocol, rest = plain(name)
-    return rest if server else f"{protocol.upper()} {rest}"
+    if _IN_LOGS.fullmatch(name):
+        protocol, endpoint = plain(name)
+        return endpoint if server else f"{protocol.upper()} {endpoint}"
+    if mark := _MARK.fullmatch(name.lower()):
+        version = f" IPv{mark['version']}" if mark["version"] else ""
+        return f"mark {mark['number']}{version}"
+    return name
 
 
 def is_same(subject: str, name: str) -> bool:
-    """Whether ``subject`` is another spelling of ``name``; without a protocol it is that of each."""
-    (protocol, text), (present, rest) = plain(subject), plain(name)
-    return text == rest and protocol in ("", present)
+    """Whether ``subject`` is another spelling of ``name``. A subject without a protocol matches every protocol."""
+    subject_protocol, subject = plain(subject)
+    protocol, name = plain(name)
+    return subject == name and subject_protocol in ("", protocol)
 
 
 def is_part(subject: str, name: str) -> bool:
     """Whether ``subject`` is a part of ``name``, in whatever spelling."""
-    (protocol, text), (present, rest) = plain(subject), plain(name)
-    return text in rest and protocol in ("", present)
+    subject_protocol, subject = plain(subject)
+    protocol, name = plain(name)
+    return subject in name and subject_protocol in ("", protocol)
 
 
 def similar(subject: str, names: Iterable[str]) -> list[str]:
     """Return the names that may have been meant, the likeliest first."""
-    from difflib import get_close_matches  # which a daemon does not need
+    from difflib import get_close_matches  # imported late: a daemon suggests no names
 
     by_spelling = {plain(name)[1]: name for name in names}
     return [by_spelling[spelling] for spelling in get_close_matches(plain(subject)[1], by_spelling, cutoff=0.7)]

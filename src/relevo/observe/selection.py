@@ -13,6 +13,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from relevo.model.condition import Condition
+from relevo.model.endpoint import Endpoint
 from relevo.model.problems import Kind
 from relevo.observe.explain import (
     all_names,
@@ -28,6 +29,9 @@ from relevo.observe.names import is_part, is_same, server_and_service
 from relevo.observe.snapshot import BgpSnapshot, MailSnapshot, ServiceSnapshot, Snapshot
 from relevo.observe.verdict import shown
 
+IsMeant = Callable[..., bool]
+"""Takes the names of one thing, and says whether the subject is one of them."""
+
 OF_SERVERS: Final = (Kind.SERVICE_DOWN, Kind.SERVICE_ON_SORRY_SERVER, Kind.SERVERS_DOWN)
 OF_PLANE: Final = (Kind.PLANE_FAILED, Kind.PLANE_LIMITED)
 
@@ -38,24 +42,31 @@ def select(snapshot: Snapshot, subject: str, *, parts: bool = True) -> Snapshot 
     if of_service:
         service = select(snapshot, of_service, parts=parts)
         return None if service is None else select(service, subject, parts=parts)
-    for match, selection in ((is_same, _select), (is_same, _select_around), (is_part, _select))[: 3 if parts else 2]:
+    attempts = [(is_same, _select), (is_same, _select_around)]
+    if parts:
+        attempts.append((is_part, _select))
+    for match, selection in attempts:
         is_meant = partial(is_named, match, subject)
         selected = selection(snapshot, is_meant)
-        director, balancer = selected.director, selected.balancer
-        others = director.sessions or balancer.directors or balancer.silent_directors or balancer.other_services
-        if balancer.other_services:  # alone, it would look like an empty file
+        if selected.balancer.other_services:  # alone, it would look like an empty file
             selected = replace(selected, workers=tuple(worker for worker in snapshot.workers if worker.answered))
-        if director.instances or balancer.services or selected.bgp.routes or others:
+        if _has_anything(selected):
             return replace(selected, conditions=_conditions(snapshot, selected, is_meant))
     # The subject of a problem is a name too: "mails", a file. Without its workers the rest would look like an empty file.
     selected = replace(selected, workers=snapshot.workers)
     selected = replace(selected, conditions=_conditions(snapshot, selected, is_meant))
     # What a silent worker has is missing in the snapshot: that nothing has this name is not known then.
-    named = any(is_meant(seen.subject) or seen.kind is Kind.PROCESS_SILENT for seen in shown(selected))
+    named = any(is_meant(condition.subject) or condition.kind is Kind.PROCESS_SILENT for condition in shown(selected))
     return selected if selected.conditions or named else None
 
 
-def _conditions(whole: Snapshot, selected: Snapshot, is_meant: Callable[..., bool]) -> tuple[Condition, ...]:
+def _has_anything(snapshot: Snapshot) -> bool:
+    director, balancer = snapshot.director, snapshot.balancer
+    peers = director.sessions or balancer.directors or balancer.silent_directors
+    return bool(director.instances or balancer.services or balancer.other_services or snapshot.bgp.routes or peers)
+
+
+def _conditions(whole: Snapshot, selected: Snapshot, is_meant: IsMeant) -> tuple[Condition, ...]:
     """Return the conditions of what is selected, or named itself, as far as the selected state does not show them."""
     routers, services = selected.director.instances, selected.balancer.services
     names = {
@@ -68,7 +79,11 @@ def _conditions(whole: Snapshot, selected: Snapshot, is_meant: Callable[..., boo
         names |= {check.kind, f"{check.kind} {check.target}"}
     evident = {(condition.kind, condition.subject) for condition in shown(selected)}
     # A service is judged by the servers that are selected; the rest may depend on what the selection has lost.
-    hidden = [seen for seen in shown(whole) if seen.kind not in OF_SERVERS and (seen.kind, seen.subject) not in evident]
+    hidden = [
+        condition
+        for condition in shown(whole)
+        if condition.kind not in OF_SERVERS and (condition.kind, condition.subject) not in evident
+    ]
 
     def concerns(condition: Condition) -> bool:
         if condition.kind in OF_PLANE and selected.balancer.services:
@@ -89,15 +104,16 @@ def names_in_events(snapshot: Snapshot, subject: str) -> list[str]:
         if is_named(is_same, subject, *names_of_service(virtual), *names_of_sorry_server(virtual)):
             names.append(virtual.name)
         else:
-            names += (
-                f"{name.split()[1]} of {virtual.name}" for real in virtual.servers for name in names_of_server(real, virtual)[1:]
-            )
+            for real in virtual.servers:
+                # Events have a server as the file does, which may be without a port.
+                names += [f"{real.endpoint} of {virtual.name}", f"{Endpoint(real.address)} of {virtual.name}"]
     return names
 
 
-def _select_around(snapshot: Snapshot, is_meant: Callable[..., bool]) -> Snapshot:
+def _select_around(snapshot: Snapshot, is_meant: IsMeant) -> Snapshot:
     """Select what has an address or a tracker of that name, a session, or a director."""
-    nothing, director, balancer = _select(snapshot, lambda *_: False), snapshot.director, snapshot.balancer
+    director, balancer = snapshot.director, snapshot.balancer
+    nothing = _select(snapshot, lambda *_: False)
     heard = [peer for peer in balancer.directors if is_meant(*names_of_director(peer.name, peer.address))]
     return replace(
         nothing,
@@ -118,7 +134,8 @@ def _select_around(snapshot: Snapshot, is_meant: Callable[..., bool]) -> Snapsho
     )
 
 
-def _select(snapshot: Snapshot, is_meant: Callable[..., bool]) -> Snapshot:
+def _select(snapshot: Snapshot, is_meant: IsMeant) -> Snapshot:
+    """Select the instances, groups, services and routes of that name. Every other field that ``verdict`` judges is emptied."""
     groups = tuple(group for group in snapshot.director.groups if is_meant(group.name))
     members = {name for group in groups for name in group.members}
     instances = tuple(router for router in snapshot.director.instances if router.name in members or is_meant(router.name))
@@ -153,7 +170,7 @@ def _select(snapshot: Snapshot, is_meant: Callable[..., bool]) -> Snapshot:
     )
 
 
-def _service(virtual: ServiceSnapshot, is_meant: Callable[..., bool]) -> ServiceSnapshot | None:
+def _service(virtual: ServiceSnapshot, is_meant: IsMeant) -> ServiceSnapshot | None:
     """Return a virtual server that is meant, or that has servers which are: then with these alone."""
     if is_meant(*names_of_service(virtual)):
         return virtual

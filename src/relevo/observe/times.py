@@ -48,7 +48,8 @@ def period(since: str, until: str, now: float, zone: tzinfo | None = None) -> Pe
     """Return what two words mean in a zone, by default that of this process; either may be empty. ``ValueError`` says why not."""
     since_at = _meant(since, now, zone).since_at if since else -math.inf
     until_at = _meant(until, now, zone).until_at if until else math.inf
-    if until_at < since_at and re.match(r"\d\d?:", until.strip()):  # from 3:00 to 3:30, asked at 3:15
+    # "From 3:00 until 3:30", asked at 3:15: the last 3:30 was yesterday's, but the coming one is meant.
+    if until_at < since_at and re.match(r"\d\d?:", until.strip()):
         until_at = _meant(f"today {until}", now, zone).until_at
     if until_at < since_at:
         raise ValueError(f"'{until}' is before '{since}'")
@@ -56,16 +57,19 @@ def period(since: str, until: str, now: float, zone: tzinfo | None = None) -> Pe
 
 
 def _meant(word: str, now: float, zone: tzinfo | None) -> Period:
+    """Return the first and the last instant that a word stands for."""
     text = " ".join(word.lower().split())
     if text == "now":
         return Period(now, now)
     if re.fullmatch(r"@?\d{9,11}(\.\d+)?", text):
-        return Period(float(text.lstrip("@")), float(text.lstrip("@")))
+        at = float(text.lstrip("@"))
+        return Period(at, at)
+    ago = text.removesuffix(" ago")
     try:
-        if re.fullmatch(rf"-?(?:{_AMOUNT})+", ago := text.removesuffix(" ago")):
+        if re.fullmatch(rf"-?(?:{_AMOUNT})+", ago):
             at = now - sum(float(number) * _UNITS[unit] for number, unit in re.findall(_AMOUNT, ago))
             return Period(at, at)
-        if (moment := re.fullmatch(_MOMENT, text)) and (moment["day"] or moment["hour"]):
+        if (moment := re.fullmatch(_MOMENT, text)) and (moment["day"] or moment["hour"]):  # each part is optional
             return _moment(moment, now, zone)
     except (KeyError, ValueError, OverflowError, OSError):  # no unit, no day of the calendar, or beyond its end
         pass
@@ -87,8 +91,15 @@ def _moment(moment: re.Match[str], now: float, zone: tzinfo | None) -> Period:
     clock = time(int(moment["hour"]), int(moment["minute"]), int(moment["second"] or 0))
     if not moment["day"] and at(day, clock) > now:
         day -= timedelta(days=1)
-    fraction = moment["fraction"] or ""
-    length_s = 10.0 ** (1 - len(fraction)) if fraction else 1.0 if moment["second"] else 60.0
+    fraction_s = float(moment["fraction"] or 0)
     # Where summer time ends, the clock shows an hour twice: both times are meant.
-    first, last = sorted(at(day, clock.replace(fold=fold)) + float(fraction or 0) for fold in (0, 1))
-    return Period(first, max(first, last + length_s - 1e-6))
+    first, last = sorted(at(day, clock.replace(fold=fold)) + fraction_s for fold in (0, 1))
+    return Period(first, max(first, last + _precision_s(moment) - 1e-6))  # the next minute or second is not included
+
+
+def _precision_s(moment: re.Match[str]) -> float:
+    """Return what the last digit of a time of day is worth: 60 s for 3:12, 1 s for 3:12:07, 0.1 s for 3:12:07.5."""
+    if moment["fraction"]:
+        decimals = len(moment["fraction"]) - 1
+        return 10.0**-decimals
+    return 1.0 if moment["second"] else 60.0

@@ -1,8 +1,15 @@
-"""Health checks that a file adds or changes: which of them are asked once, and what their answers mean."""
+"""What ``relevo plan`` says of health checks that a file adds or changes.
+
+A file does not tell whether a server will pass a new check, so the check is run once before the reload:
+
+    changed_checks   finds the checks whose results so far say nothing
+    to_ask           chooses those that may be run; the caller runs them, as this module does no I/O
+    answered         says what the results mean for each server, and for its service
+"""
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping
 from typing import Final, NamedTuple
 
@@ -28,7 +35,7 @@ class ChangedCheck(NamedTuple):
 
 def changed_checks(former: Configuration, new: Configuration, *, other_tls_files: bool) -> list[ChangedCheck]:
     """Return the checks whose results so far say nothing of those after a reload."""
-    known = {
+    former_checks = {
         (service.name, server.endpoint): server.checks for service in former.virtual_servers for server in service.real_servers
     }
     other_tls = other_tls_files or former.tls != new.tls
@@ -37,14 +44,15 @@ def changed_checks(former: Configuration, new: Configuration, *, other_tls_files
         for service in new.virtual_servers
         for server in service.real_servers
         for check in server.checks
-        if check not in known.get((service.name, server.endpoint), ())
+        if check not in former_checks.get((service.name, server.endpoint), ())
         or (other_tls and isinstance(check, HttpCheck) and check.tls)
     ]
 
 
 def to_ask(changed: list[ChangedCheck]) -> tuple[AskedCheck, ...]:
     """Return the checks to ask. No script is among them: a file that is only planned runs nothing on this node."""
-    return tuple(dict.fromkeys(check for _, _, check in changed if isinstance(check, AskedCheck)))[:MAX_ASKED]
+    harmless = (check for _, _, check in changed if isinstance(check, AskedCheck))
+    return tuple(dict.fromkeys(harmless))[:MAX_ASKED]  # services that share a server may have the same check
 
 
 def answered(
@@ -54,21 +62,22 @@ def answered(
 
     ``down`` are the servers that fail now, each with the name of its service; one without a port has port 0.
     """
-    failing: set[tuple[str, str]] = set()
+    failing: defaultdict[str, set[Endpoint]] = defaultdict(set)  # by service; a server that fails two checks counts once
     for service, server, check in changed:
         certainty, why = _meaning(check, answers)
         if why.kind == Why.CHECK_PASSES and (service.name, server.endpoint) in down:
             certainty, why = Certainty.HAPPENS, Reason(Why.CHECK_PASSES_AGAIN)
         yield Consequence(certainty, (f"{service.name} {server.endpoint} {check.name}",), why)
         if why.kind == Why.CHECK_FAILS:
-            failing.add((service.name, str(server.endpoint)))
-    failed = Counter(name for name, _ in failing)
-    for name, servers in {service.name: len(service.real_servers) for service, _, _ in changed}.items():
-        if failed[name] == servers:
+            failing[service.name].add(server.endpoint)
+    services = {service.name: service for service, _, _ in changed}
+    for name, service in services.items():
+        if len(failing[name]) == len(service.real_servers):
             yield Consequence(Certainty.HAPPENS, (name,), Reason(Why.ALL_FAIL))
 
 
 def _meaning(check: Check, answers: Mapping[Check, Result | None]) -> tuple[Certainty, Reason]:
+    """Return whether the reload takes a server out because of this check, and why."""
     if check not in answers:
         return Certainty.NOT_KNOWN, Reason(Why.SCRIPT_NOT_RUN if isinstance(check, MiscCheck) else Why.NOT_ASKED)
     result = answers[check]
@@ -83,8 +92,8 @@ def _meaning(check: Check, answers: Mapping[Check, Result | None]) -> tuple[Cert
     return Certainty.HAPPENS, Reason(Why.CHECK_FAILS, (result.reason,))
 
 
-def asked(_: Change, __: Situation) -> list[Consequence]:
-    """Say nothing of a setting of a check: the answer of the check does."""
+def asked(_change: Change, _situation: Situation) -> list[Consequence]:
+    """Judge a changed setting of a check: it has no consequence of its own, as ``answered`` speaks for the whole check."""
     return []
 
 
@@ -94,5 +103,5 @@ def comes_or_goes(change: Change, _: Situation) -> list[Consequence]:
 
 
 def by_name(server: RealServer) -> dict[str, Check]:
-    """Return the checks of a server as a reload finds them again."""
+    """Return the checks of a server by the names under which a reload pairs them: ``HTTP_GET``, ``HTTP_GET 2``."""
     return {f"{kind} {number + 1}" if number else kind: check for (kind, number), check in check_names(server)}

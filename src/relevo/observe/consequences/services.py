@@ -1,4 +1,9 @@
-"""What a change of a virtual server means for its clients, and what its real servers need for it."""
+"""What a change of a virtual server means for its clients, and what its real servers need for it, for ``relevo plan``.
+
+Each public function judges one kind of change, and ``rules`` says which field has which judge. A judge answers that clients
+notice it (``HAPPENS``), that they do not (``HARMLESS``), or that this node cannot know (``NOT_KNOWN``). An empty list means that
+another judge speaks for the change.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +28,7 @@ _BY_ADDRESS: Final = HASHING | {"dh"}
 
 
 def rehearsed(change: Change, situation: Situation) -> list[Consequence]:
-    """Judge a setting that does nothing but what the balancer's operations say, if the balancer has said them."""
+    """Judge a setting that only changes the plane's table: harmless, provided that the balancer has rehearsed this service."""
     if change.around(VirtualServer).name not in situation.services:
         return list(not_known(change, situation))
     return change.means(Certainty.HARMLESS, Why.CONNECTIONS_STAY)
@@ -40,12 +45,14 @@ def moves_clients(change: Change, _: Situation) -> list[Consequence]:
 
 
 def weight(change: Change, situation: Situation) -> list[Consequence]:
-    """Judge a weight. With 0 a server had no clients, and a hash goes on sending its share there, to be refused."""
-    if not change.before:
+    """Judge the weight of a real server."""
+    if not change.before:  # with 0 it had no clients: that it can serve them is as open as of a new server
         return forwarding(change, situation)
-    if change.around(VirtualServer).scheduler in _BY_ADDRESS:
-        return moves_clients(change, situation) if change.after else list(not_known(change, situation))
-    return rehearsed(change, situation)
+    if change.around(VirtualServer).scheduler not in _BY_ADDRESS:
+        return rehearsed(change, situation)
+    if not change.after:  # a hash may go on sending its share of the clients there, to be refused
+        return list(not_known(change, situation))
+    return moves_clients(change, situation)
 
 
 def forwarding(change: Change, situation: Situation) -> list[Consequence]:
@@ -81,5 +88,6 @@ def service_comes_or_goes(change: Change, situation: Situation) -> list[Conseque
 
 
 def _needs(change: Change, kind: Forwarding, situation: Situation) -> list[Consequence]:
-    need = NEEDS[Forwarding.FULLNAT if situation.plane == "proxy" else kind]  # it begins connections of its own
+    # The proxy opens connections of its own: servers see the director's address, as with FULLNAT.
+    need = NEEDS[Forwarding.FULLNAT if situation.plane == "proxy" else kind]
     return change.means(Certainty.NOT_KNOWN, Why.SERVERS_NEED, kind.value, Reason(need))
