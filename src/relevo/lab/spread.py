@@ -1,4 +1,8 @@
-"""The drill's steps for directors that work at the same time: one dies, returns, and is drained, under load."""
+"""The drill's steps for directors that all work at once, behind a router that spreads connections over them by BGP.
+
+One dies, returns, and another is drained, while a client sends requests. The steps run in their order, and each begins with the
+cluster as the one before has left it. A step returns what it measured, or raises ``StepFailed``.
+"""
 
 from __future__ import annotations
 
@@ -14,6 +18,7 @@ from relevo.model import Protocol, VirtualServer
 NOTICED_S = 1.0
 """Within so long a router notices a dead neighbour: BFD needs a tenth of a second."""
 REQUESTS = 60
+"""Requests of new clients, none of which may fail when a director is back."""
 HELD = 60
 """Connections that are held open, and that the router spreads over the directors."""
 PROBE_S = 0.005
@@ -44,7 +49,7 @@ class SpreadSteps:
 
     def announced(self) -> str:
         """Wait until the router has a way over every director."""
-        took = self._await_ways(self.context.directors, 10.0 + SLACK_S)
+        took = self._await_next_hops(self.context.directors, 10.0 + SLACK_S)
         return f"{', '.join(director.name for director in self.context.directors)} after {took:.1f} s"
 
     def director_dies(self) -> str:
@@ -52,13 +57,14 @@ class SpreadSteps:
         dying = self.context.directors[0]
         service = self._service().endpoint
         held = self.context.client.hold(service, HELD)
+        # The director may be a real server too. Connections that it answers itself die with it, and are not counted.
         lasting = [sock for sock in held if greet(sock, service, close=False) != dying.name]
         time.sleep(1.5)  # entries of synchronisation are on their way for at most a second
         with Prober(self.context.client, service, PROBE_S).running() as probes:
             time.sleep(0.3)
             self.cluster.crash_director(dying)
             living = [director for director in self.context.directors if director is not dying]
-            noticed = self._await_ways(living, NOTICED_S + SLACK_S)
+            noticed = self._await_next_hops(living, NOTICED_S + SLACK_S)
             time.sleep(0.7)
         lost = sum(not still_alive(sock, service) for sock in lasting)
         for sock in held:
@@ -72,7 +78,7 @@ class SpreadSteps:
         """Start it again; it must be announced only when its checks have run."""
         self.cluster.revive_director(self.context.directors[0])
         self.context.wait_for_first_checks()
-        return f"announced again after {self._await_ways(self.context.directors, 15.0 + SLACK_S):.1f} s"
+        return f"announced again after {self._await_next_hops(self.context.directors, 15.0 + SLACK_S):.1f} s"
 
     def director_leaves(self) -> str:
         """Run ``relevo failover bgp`` on the last director; no request may fail."""
@@ -82,14 +88,14 @@ class SpreadSteps:
             ask(self.cluster.run_dir(leaving), schema.Failover("bgp"))
             took = time.monotonic() - begun
             time.sleep(0.5)
-        if leaving in self._ways() or probes.failed:
+        if leaving in self._next_hops() or probes.failed:
             raise StepFailed(f"{probes.failed} of {probes.sent} requests failed")
         return f"{leaving.name} left within {took:.1f} s; 0 of {probes.sent} requests failed"
 
     def director_comes_back(self) -> str:
         """Run ``relevo failover bgp --back``."""
         ask(self.cluster.run_dir(self.context.directors[-1]), schema.Failover("bgp", back=True))
-        took = self._await_ways(self.context.directors, SLACK_S)
+        took = self._await_next_hops(self.context.directors, SLACK_S)
         answers = self.context.answers(self._service(), REQUESTS)
         if answers[""]:
             raise StepFailed(f"{answers['']} of {REQUESTS} requests failed")
@@ -98,11 +104,12 @@ class SpreadSteps:
     def _service(self) -> VirtualServer:
         return next(service for service in self.context.services() if service.protocol is Protocol.TCP)
 
-    def _ways(self) -> list[Host]:
+    def _next_hops(self) -> list[Host]:
         """Return the directors over which the router has a way to every prefix."""
-        ways = [self.cluster.next_hops(prefix) for prefix in self.cluster.topology.announced()]
-        return [director for director in self.context.directors if all(director in directors for directors in ways)]
+        routes = [self.cluster.next_hops(prefix) for prefix in self.cluster.topology.announced()]
+        return [director for director in self.context.directors if all(director in hops for hops in routes)]
 
-    def _await_ways(self, directors: list[Host], limit_s: float) -> float:
+    def _await_next_hops(self, directors: list[Host], limit_s: float) -> float:
+        """Wait until the router uses these directors and no others; return the seconds that it took."""
         what = f"the router uses {' '.join(director.name for director in directors)}"
-        return self.context.wait(what, lambda: self._ways() == directors, limit_s)
+        return self.context.wait(what, lambda: self._next_hops() == directors, limit_s)

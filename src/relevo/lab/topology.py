@@ -10,7 +10,7 @@ All of them are on one LAN:
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from ipaddress import IPv4Address, IPv4Network, collapse_addresses, ip_address
 from typing import Final
 
@@ -98,7 +98,7 @@ def prepare_for_packets(topology: Topology) -> None:
     for service in (service for configuration in configurations for service in configuration.virtual_servers):
         sorry = [service.sorry_server] if service.sorry_server and service.forwarding is Forwarding.NAT else []
         translated = [server.endpoint for server in service.real_servers if server.forwarding is Forwarding.NAT]
-        for endpoint in [*translated, *sorry]:
+        for endpoint in [*translated, *sorry]:  # their answers must pass the director, which translates them back
             host = topology.server_at(endpoint.address)
             if host not in topology.directors:
                 host.return_gateway = host.return_gateway or service.endpoint.address
@@ -111,7 +111,7 @@ def prepare_for_packets(topology: Topology) -> None:
 
 
 def kind_of(port: int, protocol: Protocol) -> str:
-    """Kind of server on a port, which may be one of the loopback stage: ``udp``, ``smtp`` or ``http``."""
+    """Return what the lab serves on a port of the files, or on one with ``PORT_SHIFT``: ``udp``, ``smtp`` or ``http``."""
     if protocol is Protocol.UDP:
         return "udp"
     return "smtp" if port in SMTP_PORTS or port - PORT_SHIFT in SMTP_PORTS else "http"
@@ -125,7 +125,8 @@ def plan(files: list[tuple[str, Configuration]]) -> Topology:
     servers = _servers(models)
     used = _addresses_on_lan(models) | set(servers)
     lan = _lan(used)
-    spare = (str(address) for address in reversed(list(lan.hosts())[:-3]) if str(address) not in used)
+    candidates = list(lan.hosts())[:-3]
+    spare = (str(address) for address in reversed(candidates) if str(address) not in used)  # for machines that no file names
     directors = [_director(number, file, model, spare) for number, (file, model) in enumerate(files, 1)]
     client = Host("client", next(spare))
     for director in directors:
@@ -141,7 +142,7 @@ def _announced(model: Configuration) -> list[BgpRoute]:
 
 
 def _addresses_on_lan(models: list[Configuration]) -> set[str]:
-    """Return the addresses of directors, and the virtual ones that VRRP or nobody takes care of: a router leads to the others."""
+    """Return the addresses of directors, and the virtual ones. Those that BGP announces lie behind the router instead."""
     instances = [instance for model in models for instance in model.vrrp_instances]
     own = {instance.source_address for instance in instances if instance.source_address}
     own |= {address for model in models if model.bgp is not None for address in model.bgp.directors}
@@ -154,6 +155,7 @@ def _addresses_on_lan(models: list[Configuration]) -> set[str]:
 def _servers(models: list[Configuration]) -> dict[str, Host]:
     """Return the machines of real and sorry servers, by address."""
     hosts: dict[str, Host] = {}
+    sorry_addresses: set[str] = set()
     for service in (service for model in models for service in model.virtual_servers):
         sorry = [service.sorry_server] if service.sorry_server else []
         for endpoint in [*(server.endpoint for server in service.real_servers), *sorry]:
@@ -161,11 +163,12 @@ def _servers(models: list[Configuration]) -> dict[str, Host]:
             host = hosts.setdefault(endpoint.address, Host("", endpoint.address))
             if program not in host.services:  # a server may be one of several virtual servers
                 host.services.append(program)
-            if endpoint in sorry:
-                host.name = f"sorry-{endpoint.address.rpartition('.')[2]}"
-    words = {"http": "web", "smtp": "mail", "udp": "udp"}
+        sorry_addresses.update(endpoint.address for endpoint in sorry)
+    roles = {"http": "web", "smtp": "mail", "udp": "udp"}
     for host in hosts.values():
-        host.name = host.name or f"{words[host.services[0].kind]}-{host.address.rpartition('.')[2]}"
+        role = "sorry" if host.address in sorry_addresses else roles[host.services[0].kind]
+        last_byte = host.address.rpartition(".")[2]
+        host.name = f"{role}-{last_byte}"
     return hosts
 
 
@@ -183,11 +186,16 @@ def _lan(addresses: Iterable[str]) -> IPv4Network:
     raise LabError(f"the lab has one LAN, but the addresses are in {', '.join(map(str, networks))}")
 
 
-def _director(number: int, file: str, model: Configuration, spare: Iterable[str]) -> Host:
+def _director(number: int, file: str, model: Configuration, spare: Iterator[str]) -> Host:
+    """Return the machine of a file. It has the address and the interface that the file names, so that the file runs on it."""
     instance = model.vrrp_instances[0] if model.vrrp_instances else None
-    comparing = model.bgp.directors if model.bgp is not None else ()
-    own = comparing[number - 1] if len(comparing) >= number else ""
-    address = instance.source_address if instance and instance.source_address else own or next(iter(spare))
+    listed = model.bgp.directors if model.bgp is not None else ()
+    if instance and instance.source_address:
+        address = instance.source_address
+    elif number <= len(listed):  # every file lists all directors, and does not say which one it is
+        address = listed[number - 1]
+    else:
+        address = next(spare)
     interface = instance.interface if instance and instance.interface else "eth0"
     return Host(f"director-{number}", address, interface=interface, file=file, configuration=model)
 

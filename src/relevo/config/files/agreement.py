@@ -4,7 +4,9 @@ A finding stands in the second file, and names the value and the line of the fir
 
     backup.conf:7: error: virtual_router_id of 'VI_1' is 52, and 51 at master.conf:7: neither hears the other: both become master
 
-Each node may be master of an address alone, so that an error here is what makes both of them master.
+Each file is valid by itself. A difference is an error if the nodes cannot work together: both become master, or connections are
+not synchronised. It is a warning if clients would notice it after a takeover. A value of an instance that has to be equal on both
+nodes is one more row of ``RULES``.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ from relevo.config.files.own_addresses import own_addresses
 from relevo.config.files.weights import that_move_nothing
 from relevo.config.text.diagnostics import Findings, Severity
 from relevo.config.text.place import Place, Places
-from relevo.model import AuthHmac, Configuration, HmacMode, SyncDaemon, VrrpInstance
+from relevo.model import AuthHmac, Configuration, HmacMode, SyncDaemon, VirtualServer, VrrpInstance
 from relevo.model.vrrp import PRIORITY_OWNER
 
 
@@ -114,6 +116,7 @@ class _Comparison:
         self._look_at_services()
 
     def _add(self, severity: Severity, message: str, hint: str, *path: str, node: Node | None = None) -> None:
+        """Add a finding at the declaration that ``path`` leads to: in the file of ``node``, by default in the second one."""
         self.findings.add(severity, (node or self.other).place(*path), message, hint, path[-1])
 
     # -- instances ---------------------------------------------------------------------------------------------
@@ -147,9 +150,9 @@ class _Comparison:
 
     def _compare(self, first: VrrpInstance, second: VrrpInstance) -> None:
         for rule in RULES:
-            values = rule.value(first), rule.value(second)
-            if values[0] != values[1]:
-                shown = "differs" if rule.secret else f"is {values[1]}, and {values[0]}"
+            in_first, in_second = rule.value(first), rule.value(second)
+            if in_first != in_second:
+                shown = "differs" if rule.secret else f"is {in_second}, and {in_first}"
                 self._differ(rule.severity, rule.keyword, shown, rule.otherwise, first, second, rule.within)
         self._compare_intervals(first, second)
         self._compare_priorities(first, second)
@@ -167,15 +170,15 @@ class _Comparison:
         second: VrrpInstance,
         within: str = "",
     ) -> None:
+        """Report a keyword of an instance, in the form of the module's example: ``shown`` has both values."""
         at = self.one.place("vrrp_instance", first.name, within or keyword)
         message = f"{keyword} of '{second.name}' {shown} at {at.file}:{at.line}: {otherwise}"
         self._add(severity, message, "write the same on both nodes", "vrrp_instance", second.name, within or keyword)
 
     def _compare_intervals(self, first: VrrpInstance, second: VrrpInstance) -> None:
-        values = first.advert_interval_s, second.advert_interval_s
-        if values[0] == values[1]:
+        if first.advert_interval_s == second.advert_interval_s:
             return
-        shown = f"is {values[1]:g} s, and {values[0]:g} s"
+        shown = f"is {second.advert_interval_s:g} s, and {first.advert_interval_s:g} s"
         # An advert of version 3 tells backups how long to wait (RFC 9568 §6.1, "Active_Adver_Interval").
         if second.version == 2:
             self._differ(Severity.ERROR, "advert_int", shown, "adverts are dropped: both become master", first, second)
@@ -202,6 +205,7 @@ class _Comparison:
                 remark.add_to(self.findings, node.places, node.file)
 
     def _compare_destinations(self, first: VrrpInstance, second: VrrpInstance) -> None:
+        """The adverts of each node must reach the other: by one multicast group, or by unicast in both directions."""
         if bool(first.unicast_peers) is not bool(second.unicast_peers):
             shown = "is declared, and not" if second.unicast_peers else "is not declared, and is"
             otherwise = "one sends unicast, one multicast: both become master"
@@ -240,8 +244,8 @@ class _Comparison:
         groups = {group.name: frozenset(group.members) for group in self.one.configuration.sync_groups}
         for group in self.other.configuration.sync_groups:
             if group.name in groups and groups[group.name] != frozenset(group.members):
-                other = f"vrrp_sync_group '{group.name}' has other members than in {self.one.file}"
-                message = f"{other}: they do not fail over together"
+                difference = f"vrrp_sync_group '{group.name}' has other members than in {self.one.file}"
+                message = f"{difference}: they do not fail over together"
                 self._add(Severity.WARNING, message, "list the same on both nodes", "vrrp_sync_group", group.name, "group")
 
     def _look_at_sync(self) -> None:
@@ -266,23 +270,26 @@ class _Comparison:
         return name == "sync_id" and None in (first.sync_id, second.sync_id)
 
     def _look_at_services(self) -> None:
-        first, second = ({s.name: s for s in node.configuration.virtual_servers} for node in (self.one, self.other))
-        for name in [*first, *(name for name in second if name not in first)]:
-            if name not in first or name not in second:
-                node, without = (self.other, self.one) if name not in first else (self.one, self.other)
+        first = {service.name: service for service in self.one.configuration.virtual_servers}
+        second = {service.name: service for service in self.other.configuration.virtual_servers}
+        for name in first | second:
+            if name in first and name in second:
+                self._compare_services(first[name], second[name])
+            else:
+                node, without = (self.one, self.other) if name in first else (self.other, self.one)
                 message = f"virtual server {name} is not in {without.file}: after a takeover nobody serves it"
                 self._add(Severity.WARNING, message, "declare it on both nodes", "virtual_server", name, node=node)
-                continue
-            if {server.endpoint for server in first[name].real_servers} != {
-                server.endpoint for server in second[name].real_servers
-            }:
-                message = f"virtual server {name} has other real servers than in {self.one.file}"
-                self._add(Severity.WARNING, message, "list the same on both nodes", "virtual_server", name)
-            for keyword, field in SERVICE_FIELDS:
-                values = getattr(first[name], field), getattr(second[name], field)
-                if values[0] != values[1]:
-                    message = f"{keyword} of virtual server {name} is {values[1]}, and {values[0]} in {self.one.file}"
-                    self._add(Severity.WARNING, message, "write the same on both nodes", "virtual_server", name, keyword)
+
+    def _compare_services(self, first: VirtualServer, second: VirtualServer) -> None:
+        name = second.name
+        if {server.endpoint for server in first.real_servers} != {server.endpoint for server in second.real_servers}:
+            message = f"virtual server {name} has other real servers than in {self.one.file}"
+            self._add(Severity.WARNING, message, "list the same on both nodes", "virtual_server", name)
+        for keyword, field in SERVICE_FIELDS:
+            in_first, in_second = getattr(first, field), getattr(second, field)
+            if in_first != in_second:
+                message = f"{keyword} of virtual server {name} is {in_second}, and {in_first} in {self.one.file}"
+                self._add(Severity.WARNING, message, "write the same on both nodes", "virtual_server", name, keyword)
 
 
 def _dropped_for(own: AuthHmac | None, peer: AuthHmac | None) -> str:

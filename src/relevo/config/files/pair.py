@@ -83,10 +83,15 @@ def peer_of(text: str, file: str, reader: Reader = lambda pattern, including: []
             maker.instance(statement)
         maker.own_lines(statement)
     peer = Pair(maker.edits.apply(), findings)
-    other = compile_text(peer.text, file, reader, surroundings=surroundings).configuration
-    others = {instance.name: instance for instance in other.vrrp_instances}
-    couples = [(instance, others[instance.name]) for instance in own.vrrp_instances if instance.name in others]
-    remarks = [remark for one, two in couples for remark in (*that_move_nothing(one, two), *that_move_nothing(two, one))]
+    # Only now are both priorities known, and so whether the weight of a tracker can ever move an address.
+    compiled = compile_text(peer.text, file, reader, surroundings=surroundings).configuration
+    at_peer = {instance.name: instance for instance in compiled.vrrp_instances}
+    remarks = [
+        remark
+        for here in own.vrrp_instances
+        if (there := at_peer.get(here.name)) is not None
+        for remark in (*that_move_nothing(here, there), *that_move_nothing(there, here))
+    ]
     for remark in dict.fromkeys(remarks):  # both files have the same lines: each is named once, in this one
         remark.add_to(findings, places, file)
     return peer
@@ -100,11 +105,12 @@ def other_name(name: str) -> str:
     if number := _NUMBER_AT_END.search(name):
         digits = number.group()
         value = int(digits)
-        other = value - 1 if value and value % 2 == 0 else value + 1
-        return name[: number.start()] + str(other).zfill(len(digits) if digits[0] == "0" else 0)
+        partner = value - 1 if value and value % 2 == 0 else value + 1  # 1 and 2 are a pair, 3 and 4 the next
+        width = len(digits) if digits.startswith("0") else 0  # lb01 becomes lb02
+        return name[: number.start()] + str(partner).zfill(width)
     if letter := _LETTER_AT_END.search(name):
         code = ord(letter.group())
-        return name[: letter.start()] + chr(code + 1 if code % 2 else code - 1)
+        return name[: letter.start()] + chr(code + 1 if code % 2 else code - 1)  # a and b are a pair, c and d the next
     for role, other_role in _ROLES.items():
         for old, new in ((role, other_role), (role.lower(), other_role.lower())):
             if old in name:
@@ -121,7 +127,10 @@ def _counterparts(configuration: Configuration) -> dict[str, str]:
         for instance in configuration.vrrp_instances
         if instance.source_address and instance.unicast_peers and instance.source_address != instance.unicast_peers[0]
     ]
-    return {one: other for first, second in couples for one, other in ((first, second), (second, first))}
+    counterparts = {}
+    for first, second in couples:
+        counterparts[first], counterparts[second] = second, first
+    return counterparts
 
 
 class _PeerMaker:
@@ -132,23 +141,23 @@ class _PeerMaker:
         self._counterparts = _counterparts(configuration)
         self._virtual = virtual_addresses(configuration)
         self._name = configuration.global_defs.router_id
-        self._said: set[str] = set()  # a thousand checks may have the same bindto
+        self._warned: set[str] = set()  # a thousand checks may have the same bindto
         self._file = file
         self._findings = findings
 
-    def _say(self, at: Statement, message: str, hint: str) -> None:
+    def _warn(self, at: Statement, message: str, hint: str) -> None:
         self._findings.add(Severity.WARNING, at.place(), message, hint, at.keyword)
 
-    def _say_once(self, at: Statement, message: str, hint: str) -> None:
-        if message not in self._said:
-            self._said.add(message)
-            self._say(at, message, hint)
+    def _warn_once(self, at: Statement, message: str, hint: str) -> None:
+        if message not in self._warned:
+            self._warned.add(message)
+            self._warn(at, message, hint)
 
     def _replace(self, statement: Statement, number: int, text: str) -> None:
-        """Replace a word, if it is written in this file as it is read."""
+        """Replace a word; number 0 is the keyword. A line of an included file or of a definition is named, and not edited."""
         line = statement.source
         if line.chain or line.file != self._file or isinstance(line, ExpandedLine):
-            self._say(statement, f"the peer needs '{text}' here, but the line is included or defined elsewhere", "edit it there")
+            self._warn(statement, f"the peer needs '{text}' here, but the line is included or defined elsewhere", "edit it there")
         elif len(statement.args) >= number:
             self.edits.word(statement, number, text)
 
@@ -178,7 +187,7 @@ class _PeerMaker:
         for inner in statement.block or ():
             self.own_lines(inner, keyword)
 
-    def _exchange(self, statement: Statement, number: int, keyword: str, what: str) -> None:
+    def _exchange(self, statement: Statement, number: int, keyword: str, meaning: str) -> None:
         """Put the other node's address in place of a word that has one of a node; name the line if that is not known."""
         word = (statement.keyword, *statement.args)[number]
         written = _AFTER_ADDRESS.sub("", word)
@@ -188,7 +197,7 @@ class _PeerMaker:
         if address in self._counterparts and not rest.startswith("-"):
             self._replace(statement, number, self._counterparts[address] + rest)
         else:
-            self._say_once(statement, f"{keyword} {word} is {what}: the peer's file needs another one", "write it there")
+            self._warn_once(statement, f"{keyword} {word} is {meaning}: the peer's file needs another one", "write it there")
 
     def _rename(self, statement: Statement) -> None:
         """Put the peer's name where a word has that of this node. A file of that name, or a name in DNS, may not exist."""
@@ -199,7 +208,7 @@ class _PeerMaker:
                 self._replace(statement, number, word[: named.start()] + other_name(named.group()) + word[named.end() :])
             elif named or (statement.keyword == "host_name" and word != "localhost"):
                 message = f"{statement.keyword} {word} may be of this node alone"
-                self._say_once(statement, message, "if so, write the peer's into its file")
+                self._warn_once(statement, message, "if so, write the peer's into its file")
 
     def instance(self, block: Statement) -> None:
         """Exchange the roles of a virtual router, and its addresses."""
@@ -208,22 +217,24 @@ class _PeerMaker:
         self._exchange_addresses(lines)
 
     def _exchange_roles(self, block: Statement, lines: dict[str, Statement]) -> None:
+        """Make the peer the backup if this node is the preferred one, and else the master."""
         state, priority = lines.get("state"), lines.get("priority")
-        leads = state is not None and state.args[:1] == ["MASTER"]
-        number = DEFAULT_PRIORITY
+        says_master = state is not None and state.args[:1] == ["MASTER"]
+        own_priority = DEFAULT_PRIORITY
         if priority is not None and priority.args and is_decimal(priority.args[0], PRIORITY_OWNER):
-            number = int(priority.args[0])
+            own_priority = int(priority.args[0])
         # With nopreempt both nodes say BACKUP, so that the state does not tell which one this is.
-        first = leads or "nopreempt" in lines or number > DEFAULT_PRIORITY
-        other = max(LOWEST, number - STEP) if first else min(HIGHEST, number + STEP)
+        is_preferred = says_master or "nopreempt" in lines or own_priority > DEFAULT_PRIORITY
+        peer_priority = max(LOWEST, own_priority - STEP) if is_preferred else min(HIGHEST, own_priority + STEP)
         if priority is not None:
-            self._replace(priority, 1, str(other))
+            self._replace(priority, 1, str(peer_priority))
         else:
-            self.edits.insert(block, (f"priority {other}",))
+            self.edits.insert(block, (f"priority {peer_priority}",))
         if state is not None and "nopreempt" not in lines:
-            self._replace(state, 1, "BACKUP" if first else "MASTER")
+            self._replace(state, 1, "BACKUP" if is_preferred else "MASTER")
 
     def _exchange_addresses(self, lines: dict[str, Statement]) -> None:
+        """Swap ``unicast_src_ip`` with the first of ``unicast_peer``."""
         source, peers = lines.get("unicast_src_ip"), lines.get("unicast_peer")
         entries = [entry for entry in peers.block or () if entry.keyword] if peers is not None else []
         if not entries:
@@ -232,13 +243,13 @@ class _PeerMaker:
             return
         assert peers is not None
         if source is None or not source.args:
-            self._say(
+            self._warn(
                 peers, "without unicast_src_ip this node's address is not known", "write this node's address into the peer's list"
             )
             return
         first = entries[0]
         if _same_address(first.keyword, source.args[0]):
-            self._say(peers, "the first peer is this node itself", "list the other nodes")
+            self._warn(peers, "the first peer is this node itself", "list the other nodes")
             return
         self._replace(source, 1, first.keyword)
         self._replace(first, 0, source.args[0])

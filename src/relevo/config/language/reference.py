@@ -32,6 +32,8 @@ REPEATED: Final = {
     (Again.JOIN, True): "; several are one",
 }
 """Added to the meaning of a keyword, by what happens when it is repeated and whether it takes a block."""
+HOLE: Final = re.compile(r"\{(?P<row>[a-z_]+\.[a-z_]+)?\}")
+"""Where a default stands in a text: ``{}`` is that of the keyword itself, ``{block.keyword}`` that of another one."""
 
 
 class Entry(msgspec.Struct, frozen=True):
@@ -53,12 +55,12 @@ class Entry(msgspec.Struct, frozen=True):
 
 def blocks() -> Iterator[Block]:
     """Yield every block once, an outer one before the inner ones."""
-    seen: set[str] = set()
+    visited: set[str] = set()
 
     def visit(block: Block) -> Iterator[Block]:
-        if block.name in seen:
+        if block.name in visited:
             return
-        seen.add(block.name)
+        visited.add(block.name)
         yield block
         for keyword in block.keywords:
             if keyword.argument.block is not None:
@@ -105,19 +107,17 @@ def _default(block: Block, keyword: Keyword[Any]) -> str:
 
 
 def _value(block: Block, keyword: Keyword[Any]) -> str:
-    """Return the default in words: the value as a file has it, or the text about it, which heirs may have too."""
+    """Return the default in words: the value as a file would have it, or the row's ``default_text``."""
     value = default_of(block, keyword)
     written = "" if value is None else keyword.argument.written(value)
-    # A global default is what an instance has without its own, so that what is said of that holds here too.
+    # A global keyword without a text of its own borrows that of the keywords which inherit from it, if they all have the same.
     of_heirs = {row.default_text for _, row in heirs(block, keyword)} - {""}
     text = keyword.default_text or (of_heirs.pop() if len(of_heirs) == 1 else "")
     if HOLE.search(text):
-        return HOLE.sub(lambda hole: _value(*_named(hole[1])) if hole[1] else written, text)
-    return text if text and not (value and written) else written
-
-
-HOLE: Final = re.compile(r"\{([a-z_]+\.[a-z_]+)?\}")
-"""Where a default stands in a text."""
+        return HOLE.sub(lambda hole: _value(*_named(hole["row"])) if hole["row"] else written, text)
+    if value and written:
+        return written
+    return text or written  # of 0, "off" or nothing, the text says what that means
 
 
 def _named(name: str) -> tuple[Block, Keyword[Any]]:

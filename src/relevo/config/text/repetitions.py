@@ -8,13 +8,15 @@
     ~LST(IP, 10.0.0.1, 10.0.0.7) …
     ~LST({IP, PORT}, {10.0.0.1, 80}, {10.0.0.7, 8080}) …
 
-A row is what all names stand for in one repetition.
+A row is what all names stand for in one repetition. Rows are made one by one, and their number is given beforehand: ``macros``
+refuses ``~SEQ(N, 1000000000)`` without making any.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from itertools import zip_longest
 from typing import Final
 
 from relevo.strtol import strtol
@@ -30,34 +32,39 @@ Row = list[tuple[str, str]]
 
 def sequence(name: str, limits: str, *, hexadecimal: bool) -> tuple[int, Iterator[Row]] | None:
     """Return how many rows a ``~SEQ`` with these numbers has, and the rows; ``None`` if they make no sequence."""
-    numbers = [_integer(part) for part in limits.split(",")]
-    bounds = _bounds([number for number in numbers if number is not None]) if None not in numbers else None
-    if bounds is None or (hexadecimal and min(bounds[0], bounds[2]) < 0):
+    bounds = _bounds([_integer(limit) for limit in limits.split(",")])
+    if bounds is None:
         return None
     first, step, last = bounds
-    form = "x" if hexadecimal else "d"
-    values = range(first, last + (1 if step > 0 else -1), step)
-    return (last - first) // step + 1, ([(name, format(value, form))] for value in values)
+    if hexadecimal and min(first, last) < 0:
+        return None
+    count = (last - first) // step + 1  # ``len`` of a range fails beyond 2**63
+    values = range(first, first + count * step, step)
+    return count, ([(name, format(value, "x" if hexadecimal else "d"))] for value in values)
 
 
-def _bounds(numbers: list[int]) -> tuple[int, int, int] | None:
+def _bounds(numbers: list[int | None]) -> tuple[int, int, int] | None:
     """Return first, step and last of ``~SEQ``; ``None`` if they make no sequence."""
     match numbers:
-        case [last]:
-            return (-1 if last < 0 else 1, -1 if last < 1 else 1, last)
-        case [first, last]:
-            return (first, 1 if first <= last else -1, last)
-        case [first, step, last] if step and not (first < last and step < 0) and not (first > last and step > 0):
-            return (first, step, last)
+        case [int(last)]:
+            first = -1 if last < 0 else 1
+            return first, 1 if last > 0 else -1, last  # so ~SEQ(N, 0) is 1 and 0
+        case [int(first), int(last)]:
+            return first, 1 if first <= last else -1, last
+        case [int(first), int(step), int(last)] if step and (last - first) * step >= 0:  # the steps must lead to the last
+            return first, step, last
     return None
 
 
 def _integer(text: str) -> int | None:
-    """Return a number; a missing one is 0."""
+    """Return the number that is all of ``text``, else ``None``. A missing one is 0."""
     if len(text.strip()) > MAX_DIGITS:
         return None
-    number = strtol(text if text.strip(" \t+-") else "0")
-    return number[0] if number is not None and not number[1].strip(" \t") else None
+    parsed = strtol(text if text.strip(" \t+-") else "0")
+    if parsed is None:
+        return None
+    number, rest = parsed
+    return None if rest.strip(" \t") else number
 
 
 def listed(text: str) -> tuple[int, Iterator[Row], str] | None:
@@ -67,11 +74,13 @@ def listed(text: str) -> tuple[int, Iterator[Row], str] | None:
     if match is None or end < 0:
         return None
     groups = _groups(text[match.end() : end])
-    if groups is None or len(groups) < 2 or any(len(group) > len(groups[0]) for group in groups):
+    if groups is None:
         return None
-    names = groups[0]
-    rows = ([(name, (group + [""] * len(names))[i]) for i, name in enumerate(names)] for group in groups[1:])
-    return len(groups) - 1, rows, text[end + 1 :].strip()
+    names, *repetitions = groups
+    if not repetitions or any(len(values) > len(names) for values in repetitions):
+        return None
+    rows = (list(zip_longest(names, values, fillvalue="")) for values in repetitions)
+    return len(repetitions), rows, text[end + 1 :].strip()
 
 
 def _groups(text: str) -> list[list[str]] | None:
@@ -83,14 +92,16 @@ def _groups(text: str) -> list[list[str]] | None:
             part = ""
             continue
         depth += (character == "{") - (character == "}")
-        if not 0 <= depth <= 1:
+        if not 0 <= depth <= 1:  # groups do not nest
             return None
         part += character
     if depth:
         return None
     groups = []
-    for group in (each.strip() for each in (*parts, part)):
-        if group.startswith("{") is not group.endswith("}"):
+    for group in map(str.strip, (*parts, part)):
+        in_braces = group.startswith("{")
+        if in_braces is not group.endswith("}"):
             return None
-        groups.append([word.strip() for word in (group[1:-1].split(",") if group.startswith("{") else [group])])
+        words = group[1:-1].split(",") if in_braces else [group]
+        groups.append([word.strip() for word in words])
     return groups

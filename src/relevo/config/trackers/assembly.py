@@ -1,4 +1,9 @@
-"""Blocks of trackers → the model. They are usable in lists above them too, other than in keepalived."""
+"""Turns the blocks that declare trackers into the model: scripts, files, processes and BFD sessions.
+
+``declared`` runs before the instances are assembled, so that their ``track_…`` lists may name a tracker that stands below them,
+which keepalived does not allow. ``used`` runs afterwards, and drops the scripts that no instance tracks. A block with a mistake
+is reported and left out; nothing here raises.
+"""
 
 from __future__ import annotations
 
@@ -63,15 +68,14 @@ def declared(root: Fields) -> Declared:
         TrackerKind.PROCESS: _usable(root, TRACKED_PROCESSES, COMMAND),
         TrackerKind.BFD: _usable(root, BFD_INSTANCES, NEIGHBOUR),
     }
-    scripts, files, processes, sessions = (named.items() for named in blocks.values())
     statements = root.cursor.statement.block or []
     return Declared(
         trackers=Trackers(
-            scripts=tuple(_script(name, fields) for name, fields in scripts),
-            files=tuple(_file(name, fields) for name, fields in files),
-            processes=tuple(_process(name, fields) for name, fields in processes),
+            scripts=tuple(_script(name, fields) for name, fields in blocks[TrackerKind.SCRIPT].items()),
+            files=tuple(_file(name, fields) for name, fields in blocks[TrackerKind.FILE].items()),
+            processes=tuple(_process(name, fields) for name, fields in blocks[TrackerKind.PROCESS].items()),
         ),
-        sessions=tuple(session(name, fields) for name, fields in sessions),
+        sessions=tuple(session(name, fields) for name, fields in blocks[TrackerKind.BFD].items()),
         blocks=blocks,
         weights={
             kind: {name: fields.effective(fields.block.table["weight"]) for name, fields in named.items()}
@@ -82,7 +86,7 @@ def declared(root: Fields) -> Declared:
 
 
 def _usable(root: Fields, row: Keyword[Any], needed: Keyword[Any]) -> dict[str, Fields]:
-    """Return the blocks of one kind, by name, that have what they cannot do without."""
+    """Return the blocks of one kind, by name, that have the keyword ``needed``; report the others."""
     usable: dict[str, Fields] = {}
     for fields in root.given(row, ()):
         name = name_of(fields)
@@ -98,7 +102,7 @@ def _usable(root: Fields, row: Keyword[Any], needed: Keyword[Any]) -> dict[str, 
 
 def _script(name: str, fields: Fields) -> VrrpScript:
     script = fields.given(SCRIPT)
-    assert script is not None
+    assert script is not None  # ``_usable`` has seen to that
     user, group = fields.given(USER, ("", ""))
     tracker = fields.into(VrrpScript, name=name, script=msgspec.structs.replace(script, user=user, group=group))
     return msgspec.structs.replace(tracker, timeout_s=fields.given(TIMEOUT, tracker.interval_s))
@@ -121,9 +125,9 @@ def _process(name: str, fields: Fields) -> TrackProcess:
         message = f"quorum {least} is above quorum_max {most}: quorum_max is left out"
         fields.report(Severity.ERROR, QUORUM_MAX.key, message, "write a range that can be met")
         most = MAX_QUORUM
-    delays = {
-        row.target: fields[DELAY.key] for row in (FORK_DELAY, TERMINATE_DELAY) if row.key not in fields and DELAY.key in fields
-    }
+    delays = {}
+    if DELAY.key in fields:  # it stands for each of the two that has no line of its own
+        delays = {row.target: fields[DELAY.key] for row in (FORK_DELAY, TERMINATE_DELAY) if row.key not in fields}
     return fields.into(
         TrackProcess,
         name=name,
@@ -138,12 +142,12 @@ def _process(name: str, fields: Fields) -> TrackProcess:
     )
 
 
-def used(known: Declared, instances: Iterable[VrrpInstance]) -> Trackers:
+def used(declared: Declared, instances: Iterable[VrrpInstance]) -> Trackers:
     """Return the declared trackers without the scripts that nothing tracks: keepalived does not run them either."""
     tracked = {source.name for instance in instances for source in instance.tracked if source.kind is TrackerKind.SCRIPT}
-    for name, fields in known.blocks[TrackerKind.SCRIPT].items():
+    for name, fields in declared.blocks[TrackerKind.SCRIPT].items():
         if name not in tracked:
             message = f"vrrp_script '{name}' is not used: it does not run"
             fields.report(Severity.WARNING, "name", message, f"write track_script {{ {name} }}, or remove the block")
-    scripts = tuple(script for script in known.trackers.scripts if script.name in tracked)
-    return msgspec.structs.replace(known.trackers, scripts=scripts)
+    scripts = tuple(script for script in declared.trackers.scripts if script.name in tracked)
+    return msgspec.structs.replace(declared.trackers, scripts=scripts)
