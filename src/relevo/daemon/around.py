@@ -1,4 +1,8 @@
-"""What the daemon does around its workers: its own settings, PID files, scripts at start and stop, the rules of ``no_accept``."""
+"""What the daemon does around its workers: its own settings, PID files, scripts at start and stop, the rules of ``no_accept``.
+
+Each class is a small ``Part`` without a process of its own, and knows none of the others. What one cannot do is a condition
+while it lasts, or an incident at the stop: the daemon runs without it. Only ``enter`` can refuse the start.
+"""
 
 from __future__ import annotations
 
@@ -47,8 +51,8 @@ def enter(configuration: Configuration, name: str) -> socket.socket | None:
             finally:
                 os.close(descriptor)
         except OSError as error:
-            what = f"cannot enter the network namespace {processes.net_namespace}: {error.strerror}"
-            raise HostError(what, hint=f"ip netns add {processes.net_namespace}") from error
+            message = f"cannot enter the network namespace {processes.net_namespace}: {error.strerror}"
+            raise HostError(message, hint=f"ip netns add {processes.net_namespace}") from error
     if processes.umask is not None:
         os.umask(processes.umask)
     libc.set_process_name(processes.name or name)
@@ -104,7 +108,7 @@ class Scripts(Part):
 
 
 class LocalReports(Part):
-    """Keeps reports of memberships in 224.0.0.0/24 back, or not: switches need none for these groups (RFC 4541 §2.1.2)."""
+    """Switches off IGMP reports for 224.0.0.0/24 on request: switches flood these groups anyway (RFC 4541 §2.1.2)."""
 
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)
@@ -151,18 +155,22 @@ class Firewall(Part):
         await self._match()
 
     async def _match(self) -> None:
-        async with self._changing:
-            addresses, settings, former = self._to_drop(), self.daemon.configuration.global_defs.firewall, self._settings
-            if addresses == self._dropped and (settings == former or not addresses) and not self._failed:
+        """Make the rules drop the addresses that are here now."""
+        async with self._changing:  # what to drop is read under the lock: a call that has waited applies the latest
+            addresses = self._to_drop()
+            settings, former = self.daemon.configuration.global_defs.firewall, self._settings
+            is_unchanged = addresses == self._dropped and (settings == former or not addresses)
+            if is_unchanged and not self._failed:
                 return
             problems = [await firewall.apply(settings, addresses)]
-            if self._dropped and settings.table != former.table:  # afterwards: no packet passes in between
+            if self._dropped and settings.table != former.table:  # the old table goes afterwards: no packet passes in between
                 problems.append(await firewall.apply(former, frozenset()))
+            problem = "; ".join(filter(None, problems))
             self._dropped, self._settings = addresses, settings
-            self._failed = any(problems) and bool(addresses)  # a reload tries it again
-            self.say(hold_if(Kind.NOT_IN_FORCE, "no_accept", "; ".join(filter(None, problems)) if self._failed else ""))
-            if not addresses and any(problems):
-                self.say(Incident(f"no_accept: {'; '.join(filter(None, problems))}", kind=Mishap.GONE_ON))
+            self._failed = bool(problem and addresses)  # a reload tries it again
+            self.say(hold_if(Kind.NOT_IN_FORCE, "no_accept", problem if self._failed else ""))
+            if problem and not addresses:
+                self.say(Incident(f"no_accept: {problem}", kind=Mishap.GONE_ON))
 
     def _to_drop(self) -> frozenset[str]:
         return frozenset(

@@ -1,4 +1,14 @@
-"""What the data plane must have of a pool: the virtual server, and the real servers that get connections or keep them."""
+"""What the data plane must have of a pool: the virtual server, and the real servers that get connections or keep them.
+
+A server is in the plane with its weight, is there with weight 0 and keeps its connections, or is absent:
+
+                                     as a rule     with inhibit_on_failure
+    up                               its weight    its weight
+    down                             absent        0
+    up, the sorry server answers     absent *      0                          * 0 while it is drained
+
+These are pure functions of what ``pool`` has decided; they keep nothing.
+"""
 
 from __future__ import annotations
 

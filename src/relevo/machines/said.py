@@ -21,7 +21,7 @@ from relevo.severity import Severity
 
 
 class Symptom(Log, frozen=True, tag=True, kw_only=True):
-    """A line about a condition that needs no ``Hold`` here: ``observe.verdict`` reads it from the state, or another holds it."""
+    """A warning in the log about a condition that needs no ``Hold``: the snapshot shows it, or another speaker holds it."""
 
     severity: Severity = Severity.WARNING
     kind: Kind
@@ -35,9 +35,10 @@ class Incident(Log, frozen=True, tag=True, kw_only=True):
 
 
 class Hold(msgspec.Struct, frozen=True, tag=True):
-    """A condition begins, or goes on: until its ``Release``, or until the successor of a dead worker does not say it again.
+    """A condition begins, or goes on. It lasts until its ``Release``; that of a dead worker ends unless the successor repeats it.
 
-    Some are known by signs alone, which simply cease. Such a one ends ``lasts_s`` seconds after it was said last.
+    Of some conditions nobody sees the end: their signs just cease. Such a one ends ``lasts_s`` seconds after its last ``Hold``.
+    ``ask`` is the command that tells an administrator more.
     """
 
     kind: Kind
@@ -66,16 +67,16 @@ def hold_if(kind: Kind, subject: str, why: Reason | str | None, level: Level = L
 
 
 def hold_these(kind: Kind, reasons: Mapping[str, Reason | str], ask: str = "") -> list[Hold | Release]:
-    """Return what to say after a look at all that may have a condition: these subjects have it for these reasons, no others."""
+    """Hold a condition for each subject in ``reasons``, and release it for every other subject."""
     return [*(Hold(kind, subject, why, ask=ask) for subject, why in reasons.items()), Release(kind, but=frozenset(reasons))]
 
 
 def limited(worker: str, lacking: Sequence[str]) -> Hold | Release:
-    """Return what a new worker says of that which the system has refused to give it, or to take from it."""
+    """Return the condition of a new worker if the system refused a priority or a confinement (``lacking``), else its end."""
     return hold_if(Kind.PROCESS_LIMITED, f"process {worker}", "; ".join(lacking), ask="relevo doctor")
 
 
 def own_fault(what: str, error: BaseException | str) -> Incident:
-    """Return what to say of a fault of this program, which it has outlived."""
+    """Return the incident for a bug of Relevo that the daemon has survived; ``what`` names the work that failed."""
     cause = error if isinstance(error, str) else f"{type(error).__name__}: {error}"
     return Incident(f"{what}: {cause}", severity=Severity.ERROR, kind=Mishap.OWN_FAULT)

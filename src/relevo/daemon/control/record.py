@@ -1,4 +1,8 @@
-"""What the supervisor remembers for those who ask, over the deaths of its workers: events, and the counters of an hour."""
+"""What the supervisor remembers for ``relevo events`` and the dashboard: events, and the counters of an hour.
+
+It lives in the supervisor, and so outlasts the death of a worker. A client follows the events by long polling: it asks for those
+after the last number that it has, and the answer waits until there is one. Everything here runs in the event loop, without locks.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +25,6 @@ MAX_WAIT_S: Final = 60.0
 """Seconds that an answer may wait for an event."""
 MAX_EVENTS: Final = 12_000
 """Events in an answer: all that are kept."""
-
 
 SAMPLING_SHARE: Final = 0.01
 """Part of the time that samples may take: that of a snapshot grows with the number of servers."""
@@ -47,7 +50,7 @@ class Record:
         self._note_clock()
         self.keep(self.history.add(time.time(), kind, name, state, reason, server))
         self._next.set()
-        self._next = asyncio.Event()
+        self._next = asyncio.Event()  # for those who wait from now on: so nobody has to clear the old one
 
     def amend(self, instance: str, former: Reason, reason: Reason) -> None:
         """Give the transition of an instance the better reason that is known now."""
@@ -55,9 +58,9 @@ class Record:
             self.keep(event)
 
     def _note_clock(self) -> None:
-        """Say that the clock has been set. Events keep their times, as the lines of the log do; their numbers have the order."""
+        """Add an event if the clock has been set. Former events keep their times, as log lines do; numbers give the order."""
         if step_s := self._clock.offset - self._offset:
-            self._offset = self._clock.offset
+            self._offset = self._clock.offset  # first: ``add`` comes here again
             why = Reason(Why.SET_FORWARD if step_s > 0 else Why.SET_BACK, (span(abs(step_s)),))
             self.add(EventKind.DAEMON, "clock", "set", why)
 
@@ -65,7 +68,7 @@ class Record:
         since_at = -math.inf if request.since_at is None else request.since_at
         until_at = math.inf if request.until_at is None else request.until_at
         events = [event for event in self.history.latest(MAX_EVENTS) if since_at <= event.at <= until_at]
-        if self.files is not None and len(events) < limit:
+        if self.files is not None and len(events) < limit:  # the latest count: the files are read only if there is room
             events = self.files.earlier(since_at, until_at) + events
         return events[-limit:]
 
@@ -77,14 +80,15 @@ class Record:
             return schema.EventList(self.started_at, self._in_period(request, limit))
         if request.after is None:
             return schema.EventList(self.started_at, self.history.latest(limit))
-        known = request.started_at in (None, self.started_at) and request.after <= self.history.last
-        after = request.after if known else 0  # that of another daemon
+        # Each daemon counts from 1. A client that has its number from a former one gets everything.
+        is_our_number = request.started_at in (None, self.started_at) and request.after <= self.history.last
+        after = request.after if is_our_number else 0
         try:
             async with asyncio.timeout(min(request.wait_s, MAX_WAIT_S)):
                 while request.wait_s > 0 and self.history.last <= after:
                     await self._next.wait()
         except TimeoutError:
-            pass
+            pass  # nothing has happened: the answer is an empty list
         return schema.EventList(self.started_at, self.history.after(after, limit))
 
     async def sample(self, snapshot: Callable[[], Awaitable[Snapshot]]) -> None:
@@ -93,4 +97,5 @@ class Record:
         while True:
             begun = time.monotonic()
             self.rates.add(await snapshot())
-            await asyncio.sleep(min(max(EVERY_S, (time.monotonic() - begun) / SAMPLING_SHARE), RAREST_S))
+            affordable_s = (time.monotonic() - begun) / SAMPLING_SHARE
+            await asyncio.sleep(min(max(EVERY_S, affordable_s), RAREST_S))

@@ -1,4 +1,8 @@
-"""Requests of clients, one function each. Those of the web worker come here too."""
+"""Answers the requests of the control socket and of the web worker, in the supervisor.
+
+A new request is a type in ``api.schema``, and a function here with ``@answer.register``, which is found by the annotation of
+its first argument. It returns the answer or raises ``ControlError``; ``handle`` does the logging.
+"""
 
 from __future__ import annotations
 
@@ -41,15 +45,15 @@ async def handle(daemon: Daemon, request: Request) -> Any:
     """Answer a request; ``ControlError`` on failure. One that changes something is logged, with who asked."""
     if not schema.changes(request):
         return await answer(request, daemon)
-    what = _describe(request)
+    action = _describe(request)
     try:
-        found = await answer(request, daemon)
+        result = await answer(request, daemon)
     except RelevoError as error:
-        _account(daemon, what, "refused", f"{request.by}: {error}")
+        _log_request(daemon, action, "refused", f"{request.by}: {error}")
         raise
     why = in_one_line(request.reason) if isinstance(request, schema.Server) else ""
-    _account(daemon, what, "done", f"{request.by}: {why}" if why else request.by)
-    return found
+    _log_request(daemon, action, "done", f"{request.by}: {why}" if why else request.by)
+    return result
 
 
 async def reload_for(daemon: Daemon, who: str) -> None:
@@ -65,11 +69,11 @@ def take_signal(daemon: Daemon, number: signal.Signals) -> None:
         daemon.begin(reload_for(daemon, str(who)), "reload")
     else:
         _stop_for(daemon, who)
-        _account(daemon, "stop", "done", str(who))
+        _log_request(daemon, "stop", "done", str(who))
 
 
 def _stop_for(daemon: Daemon, who: Reason | str, at_stop: PlaneAtStop | None = None) -> None:
-    if not daemon.stopping:
+    if not daemon.stopping:  # the first to ask is the cause
         daemon.find(DirectorPart).causes.end(who)
     daemon.stop(at_stop)
 
@@ -84,16 +88,17 @@ async def answer(request: Request, daemon: Daemon) -> Any:
     raise ControlError(f"no answer to {type(request).__name__}")
 
 
-def _account(daemon: Daemon, what: str, state: str, reason: str) -> None:
-    daemon.log(f"request: {what}: {state}, by {reason}", Severity.NOTICE)
-    daemon.record.add(EventKind.REQUEST, what, state, reason)
+def _log_request(daemon: Daemon, action: str, state: str, reason: str) -> None:
+    daemon.log(f"request: {action}: {state}, by {reason}", Severity.NOTICE)
+    daemon.record.add(EventKind.REQUEST, action, state, reason)
 
 
 def _describe(request: Request) -> str:
     """Return what a request that changes something asks for, as a line of the log has it."""
     match request:
         case schema.Server(service=service, server=server, mode=mode, weight=weight):
-            return f"server {server} of {service} {mode}{f' {weight}' if mode is ServerMode.WEIGHT else ''}"
+            order = f"{mode} {weight}" if mode is ServerMode.WEIGHT else mode
+            return f"server {server} of {service} {order}"
         case schema.Failover(instance=instance, back=back):
             return f"failover {instance}{' back' if back else ''}"
         case schema.ReloadFormer():
@@ -101,8 +106,8 @@ def _describe(request: Request) -> str:
         case schema.Connections():
             return "drop connections"
         case schema.Access(deny=deny, allow=allow, forget=forget):
-            wanted = {"deny": deny, "allow": allow, "forget": forget}
-            return f"access: {', '.join(_few(what, prefixes) for what, prefixes in wanted.items() if prefixes)}"
+            lists = {"deny": deny, "allow": allow, "forget": forget}
+            return f"access: {', '.join(_some_prefixes(verb, prefixes) for verb, prefixes in lists.items() if prefixes)}"
         case schema.Table():
             return f"table: {_of_table(request)}"
         case _:
@@ -110,14 +115,14 @@ def _describe(request: Request) -> str:
 
 
 def _of_table(request: schema.Table) -> str:
-    asked = [_operation(operation) for operation in request.operations[:MAX_NAMED]]
+    actions = [_operation(operation) for operation in request.operations[:MAX_NAMED]]
     if len(request.operations) > MAX_NAMED:
-        asked.append(f"{len(request.operations) - MAX_NAMED} more")
+        actions.append(f"{len(request.operations) - MAX_NAMED} more")
     if request.timeouts != PlaneTimeouts():
-        asked.append("set timeouts")
+        actions.append("set timeouts")
     if request.zero or request.zero_all:
-        asked.append(f"zero the counters of {request.zero or 'all'}")
-    return in_one_line("; ".join(asked))
+        actions.append(f"zero the counters of {request.zero or 'all'}")
+    return in_one_line("; ".join(actions))
 
 
 def _operation(operation: table.Operation) -> str:
@@ -133,9 +138,10 @@ def _operation(operation: table.Operation) -> str:
             return f"delete server {endpoint} of {key}"
 
 
-def _few(what: str, prefixes: list[str]) -> str:
+def _some_prefixes(verb: str, prefixes: list[str]) -> str:
+    named = in_one_line(" ".join(prefixes[:MAX_NAMED]))  # a client's text must not forge a line of the log
     more = len(prefixes) - MAX_NAMED
-    return f"{what} {in_one_line(' '.join(prefixes[:MAX_NAMED]))}{f' and {more} others' if more > 0 else ''}"
+    return f"{verb} {named} and {more} others" if more > 0 else f"{verb} {named}"
 
 
 # -- the daemon ---------------------------------------------------------------------------------------------------------
@@ -167,10 +173,10 @@ async def _rates(_: schema.Rates, daemon: Daemon) -> schema.RateHistory:
 
 @answer.register
 async def _reload(request: schema.Reload | schema.ReloadFormer, daemon: Daemon) -> schema.Reloaded:
-    done = await daemon.reload(former=isinstance(request, schema.ReloadFormer))
-    if isinstance(done, str):
-        raise ControlError(done)
-    return done
+    outcome = await daemon.reload(former=isinstance(request, schema.ReloadFormer))
+    if isinstance(outcome, str):  # why the file is refused
+        raise ControlError(outcome)
+    return outcome
 
 
 @answer.register
@@ -231,8 +237,8 @@ async def _table(request: schema.Table, daemon: Daemon) -> schema.TableAnswer | 
 
 @answer.register
 async def _sync(request: schema.Sync, daemon: Daemon) -> schema.SyncReport:
-    answer = await daemon.find(BalancerPart).call(request, schema.CALL_S)
-    return schema.SyncReport(daemon.plane.name, time.time(), answer.sync)
+    reply = await daemon.find(BalancerPart).call(request, schema.CALL_S)
+    return schema.SyncReport(daemon.plane.name, time.time(), reply.sync)
 
 
 # -- planned hand-over --------------------------------------------------------------------------------------------------
@@ -247,15 +253,16 @@ def _instance_named(name: str, configuration: Configuration) -> str:
 
 @answer.register
 async def _failover(request: schema.Failover, daemon: Daemon) -> schema.HandedOver:
+    """Hand an instance over to another node, or withdraw the routes; with ``back``, end that."""
     instance = _instance_named(request.instance, daemon.configuration)
     director, balancer = daemon.find(DirectorPart), daemon.find(BalancerPart)
-    known = [each.name for each in daemon.configuration.vrrp_instances]
-    if instance == BGP and BGP not in known and daemon.configuration.bgp is not None:
+    names = [declared.name for declared in daemon.configuration.vrrp_instances]
+    if instance == BGP and BGP not in names and daemon.configuration.bgp is not None:  # an instance may be called so
         if problem := await balancer.withdraw(back=request.back):
             raise ControlError(f"the routes may still be announced: {problem}")
         return schema.HandedOver(not request.back)
-    if instance not in known:
-        raise UnknownName(f"there is no vrrp_instance '{instance}'; there is {' '.join(known) or 'none'}")
+    if instance not in names:
+        raise UnknownName(f"there is no vrrp_instance '{instance}'; there is {' '.join(names) or 'none'}")
     if director.process is None:
         raise NoAnswer("the director is not running: the log says why")
     if request.back:
@@ -263,6 +270,6 @@ async def _failover(request: schema.Failover, daemon: Daemon) -> schema.HandedOv
         return schema.HandedOver(False)
     if instance not in director.masters:
         raise ControlError(f"{instance} is not master here: ask the node that is")
-    await balancer.complete_sync()
+    await balancer.complete_sync()  # first: the successor must know the connections when their packets reach it
     await director.hand_over(instance, _who(request))
     return schema.HandedOver(True)

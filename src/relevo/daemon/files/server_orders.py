@@ -1,4 +1,4 @@
-"""What administrators say of real servers: it counts over reloads, and if they ask for it over restarts.
+"""The orders of ``relevo server`` (drain, maint, weight). They outlast reloads, and with ``--keep`` restarts too.
 
     $ relevo server 192.0.2.1:80 10.0.0.3 drain --keep --reason "disk swap"
 
@@ -53,8 +53,8 @@ class ServerOrders:
         self._say = say
         self._later = later
         self._written: tuple[ServerOrder, ...] = ()  # what a restart would find
-        self._refusal = ""  # why that is not what it should find
-        self._tries_again = False
+        self._refusal = ""  # why the last write failed; empty after a success
+        self._tries_again = False  # a timer runs: one is enough, however many writes fail
         self._unknown: list[msgspec.Raw] = []  # entries of a later release, which may run here again: they stay in the file
 
     def recover(self, configuration: Configuration) -> None:
@@ -73,7 +73,7 @@ class ServerOrders:
             self._say(Hold(Kind.ORDERS_LOST, str(self._file), f"{error}; what it has is in {aside}"))
             return
         kept = tuple(order for entry in entries if (order := self._read(entry)) is not None)
-        self.present = _of(configuration, kept)
+        self.present = _still_valid(configuration, kept)
         self._written = kept if configuration.virtual_servers else ()  # a daemon for VRRP alone leaves the file as it is
         self.save()
         for order in self.present:
@@ -94,25 +94,24 @@ class ServerOrders:
 
     def configure(self, configuration: Configuration) -> None:
         """Forget what was said of servers that a reload removed."""
-        self._use(_of(configuration, self.present))
+        self._use(_still_valid(configuration, self.present))
 
     def give(self, request: schema.Server, configuration: Configuration, by: str) -> list[ServerOrder]:
-        """Let an administrator, ``by``, say what servers do; return that. ``UnknownName`` if there are none of that name."""
+        """Give the order of administrator ``by`` to each server of a request, and return those orders.
+
+        ``UnknownName`` if a name matches no server; then no server gets it.
+        """
         reason = request.reason.strip()
         if len(reason) > schema.MAX_REASON:
             raise ControlError(f"a reason has at most {schema.MAX_REASON} characters, not {len(reason)}")
-        by_whom = by, time.time(), in_one_line(reason)
-        before = {(order.service, order.server): order for order in self.present}
-        given = [
-            _after(
-                before.get((service.name, str(endpoint))),
-                ServerOrder(
-                    service.name, str(endpoint), request.mode, request.weight, request.keep, *by_whom, _identity(service)
-                ),
-            )
-            for service, endpoint in _servers_of(request, configuration)
-        ]
-        orders = before | {(order.service, order.server): order for order in given}
+        template = ServerOrder("", "", request.mode, request.weight, request.keep, by, time.time(), in_one_line(reason))
+        orders = {(order.service, order.server): order for order in self.present}
+        given = []
+        for service, endpoint in _servers_of(request, configuration):
+            order = replace(template, service=service.name, server=str(endpoint), identity=_identity(service))
+            given.append(_after(orders.get((order.service, order.server)), order))
+        orders |= {(order.service, order.server): order for order in given}
+        # "ready" is the end of an order, and is not kept as one.
         self._use(tuple(order for order in orders.values() if order.mode is not ServerMode.READY))
         for order in given:
             self._log(order)
@@ -162,7 +161,7 @@ class ServerOrders:
 
 
 def _after(before: ServerOrder | None, order: ServerOrder) -> ServerOrder:
-    """Return what counts after ``order``: the one before if it says the same. Without a reason, that of before goes on."""
+    """Return the order that counts. A mere repetition keeps author and time; one without a reason keeps the former reason."""
     if before is None or str(before) != str(order):
         return order
     order = replace(order, reason=order.reason or before.reason)
@@ -183,13 +182,20 @@ def _servers_of(request: schema.Server, configuration: Configuration) -> list[tu
         for service in services
         for server in service.real_servers
     ]
-    requested = {plain(server_and_service(name)[0])[1] for name in request.server.split(",")}
+    requested = {_bare(name) for name in request.server.split(",")}
     # All or none: a misprint in the middle would leave half of a rack in service.
     if missing := requested.difference(*(names for _, _, names in servers)):
         unchanged = "nothing is changed: " if missing != requested else ""
         others = " ".join(str(endpoint) for _, endpoint, _ in servers[:NAMED]) or "none"
         raise UnknownName(f"{unchanged}{request.service} has no server {_some(missing)}; it has {others}")
     return [(service, endpoint) for service, endpoint, names in servers if names & requested]
+
+
+def _bare(name: str) -> str:
+    """Return a server without protocol and service, which it may have if its name was copied from a log."""
+    server, _service = server_and_service(name)
+    _protocol, endpoint = plain(server)
+    return endpoint
 
 
 def _is_meant(service: VirtualServer, name: str) -> bool:
@@ -214,16 +220,16 @@ def _identity(service: VirtualServer) -> str:
     return "" if service.identity == service.name else service.identity
 
 
-def _of(configuration: Configuration, orders: tuple[ServerOrder, ...]) -> tuple[ServerOrder, ...]:
+def _still_valid(configuration: Configuration, orders: tuple[ServerOrder, ...]) -> tuple[ServerOrder, ...]:
     """Return the orders for servers that the configuration has, or that may be discovered again, with today's names."""
     if not orders:
         return ()
     # An order without an identity goes by the name: that of an address, or one from the state of a release without identities.
     services = {known: service for service in configuration.virtual_servers for known in (service.name, service.identity)}
-    present = {(s.name, str(server.endpoint)) for s in configuration.virtual_servers for server in s.real_servers}
-    return tuple(
-        replace(order, service=service.name, identity=_identity(service))
-        for order in orders
-        if (service := services.get(order.identity or order.service)) is not None
-        and (service.discovery is not None or (service.name, order.server) in present)
-    )
+    present = {(service.name, str(real.endpoint)) for service in configuration.virtual_servers for real in service.real_servers}
+    valid = []
+    for order in orders:
+        service = services.get(order.identity or order.service)
+        if service is not None and (service.discovery is not None or (service.name, order.server) in present):
+            valid.append(replace(order, service=service.name, identity=_identity(service)))
+    return tuple(valid)

@@ -1,4 +1,8 @@
-"""A socket to one generic netlink family: requests, dumps, and batches of changes with one acknowledgement."""
+"""A socket to one generic netlink family, such as IPVS: requests, dumps, and batches of changes with one acknowledgement.
+
+Every call blocks until the kernel has answered, or its time limit is over. The bytes are made and read in ``wire.netlink``; what
+the attributes mean is the caller's business.
+"""
 
 from __future__ import annotations
 
@@ -45,11 +49,11 @@ class GenericNetlink:
             answers = self._ask(command, body, netlink.ACK)
         finally:
             self._socket.set_limit(TIMEOUT_S)
-        return netlink.generic(answers[-1])[1] if answers else None
+        return _attributes(answers[-1]) if answers else None
 
     def dump(self, command: int, body: bytes = b"") -> list[memoryview]:
         """Send a request for a list; return the attributes of each item."""
-        return [netlink.generic(message)[1] for message in self._ask(command, body, netlink.DUMP)]
+        return [_attributes(message) for message in self._ask(command, body, netlink.DUMP)]
 
     def change(self, changes: Sequence[tuple[int, bytes]]) -> list[int]:
         """Send changes, in order; return the error number of each, 0 for success."""
@@ -73,9 +77,10 @@ class GenericNetlink:
             self._request(command, body, number, netlink.ACK if number == last else 0)
             for number, (command, body) in zip(numbers, batch, strict=True)
         )
-        errors = [0] * len(batch)
+        errors = [0] * len(batch)  # a change of which the kernel says nothing has succeeded
         self._socket.send(requests)
         for message in self._socket.until(lambda message: message.type == netlink.ERROR and message.sequence == last):
+            # An acknowledgement is an error with the number 0. The late answer to a former request has an older sequence.
             if message.type == netlink.ERROR and first <= message.sequence <= last:
                 errors[message.sequence - first] = netlink.error_number(message)
         return errors
@@ -88,6 +93,7 @@ class GenericNetlink:
         return netlink.request(self._family, flags, number, command, self._version, body)
 
     def _resolve(self, name: str) -> int:
+        """Ask for the number of a family: the kernel gives it one when its module is loaded."""
         number = self._socket.next_sequence()
         answers = self._socket.converse(netlink.ask_family(name, number), number)
         if not answers:
@@ -95,7 +101,13 @@ class GenericNetlink:
         return netlink.family_of(answers[-1])
 
 
+def _attributes(message: netlink.Message) -> memoryview:
+    _command, attributes = netlink.generic(message)
+    return attributes
+
+
 def _batches(changes: Sequence[tuple[int, bytes]]) -> Iterable[Sequence[tuple[int, bytes]]]:
+    """Cut changes into batches within ``BATCH`` and ``BATCH_BYTES``, in their order."""
     start, size = 0, 0
     for number, (_, body) in enumerate(changes):
         if number - start >= BATCH or size + len(body) > BATCH_BYTES:

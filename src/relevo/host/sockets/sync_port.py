@@ -1,4 +1,8 @@
-"""Sockets of connection synchronisation: UDP on one interface, to and from a multicast group or peers by address."""
+"""Sockets of connection synchronisation: UDP on one interface, to and from a multicast group or peers by address.
+
+No call waits. They carry bytes and nothing more: the messages are made and read in ``wire``. A socket belongs to the interface
+as it was when it was opened; whoever uses one compares ``interface_index`` to see that it has to be opened anew.
+"""
 
 from __future__ import annotations
 
@@ -30,8 +34,14 @@ def interface_index(name: str) -> int:
 
 
 def _open(address: str) -> tuple[socket.socket, bool]:
-    six = ip_address(address).version == 6
-    return socket.socket(socket.AF_INET6 if six else socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC), six
+    """Return a socket of the IP version of ``address``, and whether that is 6."""
+    ipv6 = ip_address(address).version == 6
+    return socket.socket(socket.AF_INET6 if ipv6 else socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC), ipv6
+
+
+def _ip_mreqn(group: bytes, index: int) -> bytes:
+    """Return a ``struct ip_mreqn`` (ip(7)). It names the interface by its index, so its own address is left empty."""
+    return struct.pack("=4s4si", group, b"", index)
 
 
 def _enlarge_buffer(sock: socket.socket, forced: int, usual: int) -> None:
@@ -47,20 +57,20 @@ class SyncSender:
     def __init__(self, interface: str, group: str, port: int, ttl: int, peers: Sequence[str] = ()) -> None:
         self._to = [(address, port) for address in peers or (group,)]
         index = socket.if_nametoindex(interface)
-        self._socket, six = _open(self._to[0][0])
-        level = socket.IPPROTO_IPV6 if six else socket.IPPROTO_IP
+        self._socket, ipv6 = _open(peers[0] if peers else group)
+        level = socket.IPPROTO_IPV6 if ipv6 else socket.IPPROTO_IP
         with contextlib.ExitStack() as undo:
-            undo.callback(self._socket.close)
+            undo.callback(self._socket.close)  # unless every option is taken, and ``pop_all`` reached
             self._socket.setblocking(False)  # to wait for a slow wire would hold up the health checks of this process
             _enlarge_buffer(self._socket, _SEND_BUFFER_FORCE, socket.SO_SNDBUF)
             if peers:
                 self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, interface.encode())
-            elif six:
+            elif ipv6:
                 self._socket.setsockopt(level, socket.IPV6_MULTICAST_IF, index)
                 self._socket.setsockopt(level, socket.IPV6_MULTICAST_HOPS, ttl)
-                self._socket.setsockopt(level, socket.IPV6_MULTICAST_LOOP, 0)
+                self._socket.setsockopt(level, socket.IPV6_MULTICAST_LOOP, 0)  # this node's receiver must not hear its own
             else:
-                self._socket.setsockopt(level, socket.IP_MULTICAST_IF, struct.pack("=4s4si", b"", b"", index))
+                self._socket.setsockopt(level, socket.IP_MULTICAST_IF, _ip_mreqn(b"", index))
                 self._socket.setsockopt(level, socket.IP_MULTICAST_TTL, ttl)
                 self._socket.setsockopt(level, socket.IP_MULTICAST_LOOP, 0)
             undo.pop_all()
@@ -93,8 +103,8 @@ class SyncReceiver:
     def __init__(self, interface: str, group: str, port: int, peers: Sequence[str] = ()) -> None:
         index = socket.if_nametoindex(interface)
         self._peers = frozenset(peers)
-        self._socket, six = _open(peers[0] if peers else group)
-        level = socket.IPPROTO_IPV6 if six else socket.IPPROTO_IP
+        self._socket, ipv6 = _open(peers[0] if peers else group)
+        level = socket.IPPROTO_IPV6 if ipv6 else socket.IPPROTO_IP
         with contextlib.ExitStack() as undo:
             undo.callback(self._socket.close)
             self._socket.setblocking(False)
@@ -102,16 +112,15 @@ class SyncReceiver:
             self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, interface.encode())
             _enlarge_buffer(self._socket, _RECEIVE_BUFFER_FORCE, socket.SO_RCVBUF)
             if peers:
-                self._socket.bind(("::" if six else "0.0.0.0", port))  # noqa: S104 - on this interface, from peers only
-            elif six:
+                self._socket.bind(("::" if ipv6 else "0.0.0.0", port))  # noqa: S104 - on this interface, from peers only
+            elif ipv6:
                 self._socket.setsockopt(level, _MULTICAST_ALL_6, 0)
                 self._socket.bind((group, port, 0, index))
                 self._socket.setsockopt(level, socket.IPV6_JOIN_GROUP, ip_address(group).packed + struct.pack("=i", index))
             else:
                 self._socket.setsockopt(level, _MULTICAST_ALL, 0)
                 self._socket.bind((group, port))
-                member = struct.pack("=4s4si", ip_address(group).packed, b"", index)
-                self._socket.setsockopt(level, socket.IP_ADD_MEMBERSHIP, member)
+                self._socket.setsockopt(level, socket.IP_ADD_MEMBERSHIP, _ip_mreqn(ip_address(group).packed, index))
             undo.pop_all()
 
     def fileno(self) -> int:
@@ -129,11 +138,14 @@ class SyncReceiver:
                 yield message, source
 
     def limit(self, senders: Sequence[str] | None, sample: int) -> None:
-        """Receive from ``senders`` and one in ``sample`` messages of others; ``None``: from everybody. ``OSError`` on failure."""
+        """Have the kernel drop all but one in ``sample`` messages that are not from ``senders``; ``None`` ends that.
+
+        A flood then costs this process next to nothing. ``OSError`` on failure.
+        """
         if senders is not None:
             ipv6 = self._socket.family is socket.AF_INET6
-            ours = [sender for sender in senders if (":" in sender) is ipv6]
-            attach_filter(self._socket, accept_senders(ours, sample, ipv6=ipv6))
+            of_this_version = [sender for sender in senders if (":" in sender) is ipv6]
+            attach_filter(self._socket, accept_senders(of_this_version, sample, ipv6=ipv6))
             return
         with contextlib.suppress(FileNotFoundError):  # there was no filter
             self._socket.setsockopt(socket.SOL_SOCKET, SO_DETACH_FILTER, 0)

@@ -1,4 +1,9 @@
-"""The present values of trackers, as the director knows them."""
+"""The present values of trackers, as the director knows them.
+
+A source is something that instances can track: a script, a file, a process, a BFD session or a virtual server. Its value comes
+as an ``Observation``: 0 or 1 for down and up, or the number in a file. Interfaces are tracked too, but read from the ``World``.
+What a value does to a priority is decided in ``machines.tracker``.
+"""
 
 from __future__ import annotations
 
@@ -55,6 +60,7 @@ class Sources:
         """
         for tracked in instance.tracked:
             key = (tracked.kind, tracked.name)
+            # A tracker with a weight only changes the priority. One without is a fault when it is down.
             if tracked.weight == 0 and tracked.kind in _AWAITED and key not in self._values:
                 return f"{_NAMES[tracked.kind]} {tracked.name}"
         return ""
