@@ -8,6 +8,7 @@ import gc
 import os
 import resource
 import signal
+import sys
 from pathlib import Path
 from typing import Final
 
@@ -101,6 +102,15 @@ def fill_heap_gaps() -> None:
     """
     for _ in range(_GAP_FILLERS):
         _libc.malloc(1)  # the smallest chunk fits every gap, and comes from the smallest one
+
+
+def empty_method_cache() -> None:
+    """Have Python forget which attributes it has looked up. For a process that is about to fork children that last.
+
+    The cache holds the names of 4096 lookups, most of them made once, by an import. Whoever displaces one counts its references
+    down, and so copies the page that it lies on.
+    """
+    (getattr(sys, "_clear_internal_caches", None) or sys._clear_type_cache)()  # the first is its name from Python 3.13 on
 
 
 class _CapHeader(ctypes.Structure):

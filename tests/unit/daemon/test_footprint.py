@@ -10,6 +10,7 @@ import tracemalloc
 
 import pytest
 
+from relevo.host import libc
 from relevo.planes.ebpf import syscall
 
 NOT_IN_THE_SUPERVISOR = (
@@ -70,3 +71,11 @@ def test_after_the_gaps_are_filled_small_allocations_lie_side_by_side():
     (without,) = printed_by(PAGES_OF_ALLOCATIONS.replace("libc.fill_heap_gaps()", ""))
     (pages,) = printed_by(PAGES_OF_ALLOCATIONS)
     assert int(pages) < 0.75 * int(without)
+
+
+def test_an_emptied_cache_of_methods_holds_no_name():
+    name = sys.intern("looked_up_" + "once")
+    hasattr(type("Thing", (), {}), name)
+    references = sys.getrefcount(name)
+    libc.empty_method_cache()
+    assert sys.getrefcount(name) < references or references >= 2**30  # Python 3.12 counts no references to names
