@@ -5,6 +5,8 @@ Blocks stand in any order in a file. Here each comes after those that it needs, 
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from relevo.config.bgp.keywords import BGP
 from relevo.config.global_defs.assembly import global_defs, look_at_scripts
 from relevo.config.global_defs.data_plane import SYNC_DAEMON
@@ -21,7 +23,7 @@ from relevo.config.services.keywords import SERVICES
 from relevo.config.services.tls import SSL, tls_client
 from relevo.config.text.diagnostics import Severity
 from relevo.config.text.macros import NOWHERE, Surroundings
-from relevo.config.text.place import Places
+from relevo.config.text.place import Places, Position
 from relevo.config.trackers.assembly import declared, used
 from relevo.config.trackers.keywords import SCRIPTS
 from relevo.config.trackers.tracked import track
@@ -38,7 +40,7 @@ from relevo.model.web import Web
 def configuration(root: Fields, places: Places, surroundings: Surroundings = NOWHERE) -> Configuration:
     """Assemble the evaluated blocks of ``root``."""
     defaults: Fields = root.given(GLOBALS) or Fields(root.cursor, GLOBAL_DEFS)
-    _record(root, places)
+    places.record(_positions(root))
     route_names = RouteNames(surroundings.tables)
     instances = Instances(defaults, root.given(GARP_GROUPS, []), places, route_names)
     built = instances.build(root.given(INSTANCES, []))
@@ -107,21 +109,19 @@ def _nothing_to_run(root: Fields) -> None:
         refused.report(Severity.FATAL, "", message, "see the findings about them")
 
 
-def _record(root: Fields, places: Places) -> None:
-    """Record where the lines are of blocks that record nothing themselves."""
-    if not places.wanted:
-        return
+def _positions(root: Fields) -> Iterator[Position]:
+    """Yield where the lines are of blocks that record nothing themselves."""
     if SSL.key in root.origin:
-        places.record(root.origin[SSL.key], 0, SSL.key)
+        yield (SSL.key,), root.origin[SSL.key], 0
     for row in (GLOBALS, BGP):
         for keyword, statement in root.given(row, root).origin.items():
-            places.record(statement, 1 if statement.args else 0, row.key, keyword)
+            yield (row.key, keyword), statement, 1 if statement.args else 0
     for block in root.cursor.statement.block or ():
         if block.keyword in (WEB.key, "bfd_instance"):
             for line in block.block or ():  # a keyword may stand there several times: its first word tells which
                 for path in (line.args[:1], ()):
-                    places.record(line, 1 if line.args else 0, block.keyword, *block.args[:1], line.keyword, *path)
+                    yield (block.keyword, *block.args[:1], line.keyword, *path), line, 1 if line.args else 0
     blocks: list[Fields] = [fields for row in (SCRIPTS, SYNC_GROUPS) for fields in root.given(row, [])]
     for fields in blocks:
         for keyword in fields.origin:
-            places.record(*fields.located(keyword), fields.block.name, name_of(fields), keyword)
+            yield (fields.block.name, name_of(fields), keyword), *fields.located(keyword)

@@ -66,7 +66,7 @@ def compile_text(
         top.block = tree.statements
         root = Fields(Cursor(top, findings), ROOT)
         evaluate(tree.statements, root)
-        model = configuration(root, places or Places(wanted=False), surroundings)
+        model = configuration(root, places or Places(), surroundings)
         findings.count_the_rest()
         findings.hide_secrets()
     return Compiled(model, findings, root)

@@ -18,6 +18,7 @@ from relevo.cli.commands import relevo
 ROUTER = "vrrp_instance A {\ninterface lo\nvirtual_router_id 1\nvirtual_ipaddress {\n192.0.2.1\n}\n}\n"
 SERVICE = "virtual_server 192.0.2.1 80 {\nprotocol TCP\nreal_server 10.0.0.1 80 {\nTCP_CHECK {\n}\n}\n}\n"
 HEAVY = {"asyncio", "click", "dataclasses", "email", "hashlib", "http", "inspect", "logging", "shutil", "ssl", "subprocess"}
+HEAVY |= {"platform"}
 """Modules that take milliseconds to load."""
 
 

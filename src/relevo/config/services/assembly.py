@@ -11,7 +11,7 @@ the same keys are one service. An invalid service is left out with a finding, an
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 import msgspec
 
@@ -39,7 +39,7 @@ from relevo.config.services.keywords import (
 from relevo.config.services.servers import KEEPS_PORT, discovered, inherited_port, real_servers
 from relevo.config.services.shield import shield
 from relevo.config.text.diagnostics import Severity
-from relevo.config.text.place import Places
+from relevo.config.text.place import Places, Position
 from relevo.model import Endpoint, Forwarding, Protocol, RealServer, ServiceKey, Tunnel, VirtualServer
 from relevo.model.discovery import Discovery, Source, SourceKind
 
@@ -69,7 +69,7 @@ def services(
             heads[head] += 1
             taken.update(dict.fromkeys(service.keys, service.name))
         usable[keys] = service
-        _record(fields, service, places)
+        places.record(_positions(fields, service))
     return tuple(usable.values())
 
 
@@ -99,16 +99,14 @@ def _without_taken(service: VirtualServer, taken: Mapping[ServiceKey, str], fiel
     return msgspec.structs.replace(service, endpoint=free[0].endpoint, members=free) if free else None
 
 
-def _record(fields: Fields, service: VirtualServer, places: Places) -> None:
-    """Record where the service's settings are written, for findings that later checks make."""
-    if not places.wanted:
-        return
-    name = service.name
+def _positions(fields: Fields, service: VirtualServer) -> Iterator[Position]:
+    """Yield where the service's settings are written, for findings that later checks make."""
+    block = ("virtual_server", service.name)
     for keyword in (*fields.origin, ""):
-        places.record(*fields.located(keyword), "virtual_server", name, keyword)
+        yield (*block, keyword), *fields.located(keyword)
     servers: list[Fields] = fields.given(REAL_SERVERS, [])
     for server in servers:
-        places.record(server.cursor.statement, 1, "virtual_server", name, "real_server", endpoint_of(server).address)
+        yield (*block, "real_server", endpoint_of(server).address), server.cursor.statement, 1
 
 
 def _service(fields: Fields, groups: Mapping[str, Group], pools: Mapping[str, Group]) -> VirtualServer | None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import enum
+from collections.abc import Iterable
 from typing import Protocol
 
 import msgspec
@@ -51,30 +52,41 @@ class Placed(Protocol):
         """Place of word ``word``."""
 
 
+Position = tuple[tuple[str, ...], Placed, int]
+"""Where something is declared: its path, its statement, and the number of its word there."""
+
+
 class Places:
     """Source positions of declarations, for findings about the model, which has no positions.
 
     A path begins with the outermost block: ``("vrrp_instance", "VI_1", "interface")``; empty parts are ignored.
     """
 
-    def __init__(self, *, wanted: bool = True) -> None:
-        self.wanted = wanted
-        self._found: dict[tuple[str, ...], tuple[Placed, int]] = {}
+    def __init__(self) -> None:
+        self._unread: list[Iterable[Position]] = []
+        self._by_path: dict[tuple[str, ...], tuple[Placed, int]] = {}
 
-    def record(self, at: Placed, word: int, *path: str) -> None:
-        """Record the position of ``path``: word ``word`` of a statement. The first declaration counts."""
-        self._found.setdefault(tuple(filter(None, path)), (at, word))
+    def record(self, positions: Iterable[Position]) -> None:
+        """Take positions. They are read at the first question: about most files nobody has one, and a generator costs nothing."""
+        self._unread.append(positions)
+
+    def _known(self) -> dict[tuple[str, ...], tuple[Placed, int]]:
+        for positions in self._unread:
+            for path, statement, word in positions:
+                self._by_path.setdefault(tuple(filter(None, path)), (statement, word))  # the first declaration counts
+        self._unread.clear()
+        return self._by_path
 
     def has(self, *path: str) -> bool:
         """Whether ``path`` itself is declared."""
-        return path in self._found
+        return path in self._known()
 
     def of(self, *path: str) -> Place | None:
         """Return the position of ``path``, or of the innermost enclosing path that has one."""
-        path = tuple(filter(None, path))
+        known, path = self._known(), tuple(filter(None, path))
         while path:
-            if path in self._found:
-                statement, word = self._found[path]
+            if path in known:
+                statement, word = known[path]
                 return statement.place(word)
             path = path[:-1]
         return None

@@ -27,7 +27,7 @@ import msgspec
 from relevo.config.language.arguments import Located
 from relevo.config.language.inheritance import Fields, default_of
 from relevo.config.text.diagnostics import Severity
-from relevo.config.text.place import Places
+from relevo.config.text.place import Places, Position
 from relevo.config.text.tree import Statement
 from relevo.config.trackers.assembly import Declared
 from relevo.config.trackers.keywords import FILE_WEIGHT, TRACK_FILE, Weight
@@ -59,7 +59,7 @@ def track(
     without_weights: set[str] = set()
     for group, fields in groups:
         lines = _of_group([by_name[name] for name in group.members], lists.lines(fields), fields)
-        _record(lines, places, "vrrp_sync_group", group.name)
+        places.record(_positions(lines, "vrrp_sync_group", group.name))
         grouped.update(dict.fromkeys(group.members, lines))
         if not fields.effective(TRACKING_WEIGHT):
             without_weights.update(group.members)
@@ -69,7 +69,7 @@ def track(
         lines = _without_own_interface(instance, lists.lines(fields), fields)
         if instance.priority == PRIORITY_OWNER or name in without_weights:
             lines = _without_weights(instance, lines, fields, in_group=name in without_weights)
-        _record(lines, places, "vrrp_instance", name)
+        places.record(_positions(lines, "vrrp_instance", name))
         own, of_group = (_needed_anyway(instance, listed, fields) for listed in (lines, grouped.get(name, [])))
         tracking.append(msgspec.structs.replace(instance, tracked=_joined(own, of_group)))
     return tuple(tracking)
@@ -235,7 +235,5 @@ def _joined(own: Iterable[Line], of_group: Iterable[Line]) -> tuple[Tracked, ...
     return tuple(sources.values())
 
 
-def _record(lines: Iterable[Line], places: Places, *path: str) -> None:
-    if places.wanted:
-        for line in lines:
-            places.record(line.at, 1, *path, line.keyword, line.tracked.name)
+def _positions(lines: Iterable[Line], *block: str) -> list[Position]:
+    return [((*block, line.keyword, line.tracked.name), line.at, 1) for line in lines]

@@ -6,7 +6,7 @@ that the second is left out. ``adverts`` has what goes over the wire, and this p
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from relevo.config.global_defs.data_plane import SYNC_DAEMON
 from relevo.config.language.cursor import Rejected
@@ -15,7 +15,7 @@ from relevo.config.language.reading import name_of
 from relevo.config.routes.assembly import RouteNames
 from relevo.config.routes.keywords import VIRTUAL_ROUTES, VIRTUAL_RULES
 from relevo.config.text.diagnostics import Severity
-from relevo.config.text.place import Places
+from relevo.config.text.place import Places, Position
 from relevo.config.vrrp import adverts
 from relevo.config.vrrp.accept import accepts
 from relevo.config.vrrp.advert_keywords import TRANSPORT
@@ -81,19 +81,17 @@ class Instances:
             heard.update(dict.fromkeys(destinations, (len(instances), name)))  # with its rank, so that a finding names the first
             instances[name] = with_links(instance, fields, self._names)
             self.blocks[name] = fields
-            self._record(fields, name)
+            self._places.record(self._positions(fields, name))
         return tuple(instances.values())
 
-    def _record(self, fields: Fields, name: str) -> None:
-        if not self._places.wanted:
-            return
+    @staticmethod
+    def _positions(fields: Fields, name: str) -> Iterator[Position]:
         for keyword in (*fields.origin, ""):
-            self._places.record(*fields.located(keyword), "vrrp_instance", name, keyword)
+            yield ("vrrp_instance", name, keyword), *fields.located(keyword)
         for row in (ADDRESSES, EXCLUDED):
             for address in fields.given(row, ()):
                 word = address.at.args.index("dev") + 2 if "dev" in address.at.args[:-1] else 1
-                path = (row.key, str(address.value), address.value.device)
-                self._places.record(address.at, word, "vrrp_instance", name, *path)
+                yield ("vrrp_instance", name, row.key, str(address.value), address.value.device), address.at, word
 
     def _instance(self, fields: Fields) -> VrrpInstance:
         advertised, excluded = adverts.addresses(fields)  # first, as they decide the IP version of all the rest

@@ -323,7 +323,7 @@ def _compile(reader: socket.socket, file: str, config_id: str | None, strict: bo
         reading = Reading(error=main.error, hint=main.hint)
     else:
         try:
-            places = Places(wanted=inspected)
+            places = Places()
             compiled = compile_text(main.text, file, read, places=places, surroundings=around)
             reading = _describe(compiled, blocking_problem(compiled, strict=strict), refused)
             if inspected and not reading.blocking:
