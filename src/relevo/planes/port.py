@@ -45,6 +45,10 @@ class PickRefusal(enum.StrEnum):
     """The service has no server, or all have weight 0 or are overloaded."""
     NO_SERVICE = "no_service"
     TOO_MANY = "too_many_connections"
+    """This node has no descriptor for it."""
+    NO_PORT = "no_port"
+    NO_MEMORY = "no_memory"
+    NO_ROUTE = "no_route"
     CONNECT_FAILED = "connect_failed"
     """Every server that was tried refused, or did not answer."""
 

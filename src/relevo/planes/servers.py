@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from functools import lru_cache
 from ipaddress import ip_address
 
@@ -17,6 +18,7 @@ class Server:
         "bytes_in",
         "bytes_out",
         "connections",
+        "ended_at",
         "entry",
         "inactive",
         "overloaded",
@@ -35,6 +37,7 @@ class Server:
         self.total = 0
         self.bytes_in = 0
         self.bytes_out = 0
+        self.ended_at = -math.inf  # when the last of its connections has ended
         self.connections: set[object] = set()  # of the plane, to reset when the server is removed
 
     @property

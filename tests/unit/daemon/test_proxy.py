@@ -1,9 +1,12 @@
 """The supervisor's side of the proxy plane."""
 
+import asyncio
 import platform
 
-from relevo.daemon.proxy.part import ProxyPart
-from relevo.model import Configuration
+import pytest
+
+from relevo.daemon.proxy.part import PORT_REUSE, ProxyPart
+from relevo.model import Configuration, Endpoint, Protocol, RealServer, VirtualServer
 from tests.unit.daemon.house import House
 
 
@@ -15,3 +18,15 @@ def test_the_log_says_once_that_python_relays_and_why(tmp_path, monkeypatch):
         part.match(Configuration())
     why = "there is none for riscv64"
     assert house.lines == [f"data plane proxy: it relays in Python, at a lower rate, without its compiled relay: {why}"]
+
+
+@pytest.mark.parametrize(("server", "before", "meanwhile"), [("10.0.0.1", 2, 1), ("10.0.0.1", 0, 0), ("127.0.0.2", 2, 2)])
+def test_ports_of_closed_connections_are_used_again_until_the_stop(lone_host, tmp_path, server, before, meanwhile):
+    PORT_REUSE.write_text(str(before))
+    servers = (RealServer(endpoint=Endpoint(server, 80)),)
+    service = VirtualServer(endpoint=Endpoint("192.0.2.1", 80), protocol=Protocol.TCP, real_servers=servers)
+    part = ProxyPart(House(tmp_path))
+    part.match(Configuration(virtual_servers=(service,)))
+    assert int(PORT_REUSE.read_text()) == meanwhile
+    asyncio.run(part.end())
+    assert int(PORT_REUSE.read_text()) == before

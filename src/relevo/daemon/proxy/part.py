@@ -6,6 +6,9 @@ import socket
 from collections.abc import Callable
 from ctypes import CDLL
 from functools import partial
+from ipaddress import ip_address
+from pathlib import Path
+from typing import Final
 
 from relevo.daemon import confinement
 from relevo.daemon.balancer import ROLES
@@ -13,12 +16,16 @@ from relevo.daemon.channel import pack
 from relevo.daemon.part import Daemon
 from relevo.daemon.processes import WorkerPart
 from relevo.daemon.proxy import ENTRY, ROLE
+from relevo.host.network.kernel_setting import KernelSetting
 from relevo.host.sockets.unix_socket import private_listener
 from relevo.machines.said import Said, limited
 from relevo.model import Configuration
 from relevo.planes import catalogue
 from relevo.planes.proxy import compiled, worker
 from relevo.severity import Severity
+
+PORT_REUSE: Final = Path("/proc/sys/net/ipv4/tcp_tw_reuse")
+"""With 1 a port is free a second after its connection, not a minute. The default, 2, does so for loopback alone. For IPv6 too."""
 
 
 class ProxyPart(WorkerPart[object]):
@@ -31,6 +38,7 @@ class ProxyPart(WorkerPart[object]):
         self._path = catalogue.proxy_socket(daemon.options.runtime)
         self._listener: socket.socket | None = None
         self._library: CDLL | None = None
+        self._port_reuse = KernelSetting(PORT_REUSE)
 
     def match(self, configuration: Configuration) -> None:
         """Open the socket, to which only the balancer can connect, and load the compiled relay, which the process inherits."""
@@ -43,6 +51,20 @@ class ProxyPart(WorkerPart[object]):
             except OSError as error:
                 text = f"data plane proxy: it relays in Python, at a lower rate, without its compiled relay: {error}"
                 self.daemon.log(text, Severity.NOTICE)
+        servers = (server for service in configuration.virtual_servers for server in service.possible_servers)
+        if not all(ip_address(server.endpoint.address).is_loopback for server in servers):
+            self._reuse_ports()
+
+    def _reuse_ports(self) -> None:
+        """Without this a server gets 470 connections a second at most that their clients end. An administrator's 0 stays."""
+        try:
+            if self._port_reuse.read() != "2":
+                return
+            self._port_reuse.change("1")
+            text = "was 2, and is 1 until the stop"
+        except OSError as error:
+            text = f"cannot be set to 1 ({error.strerror}): a closed connection may keep its port for a minute"
+        self.daemon.log(f"data plane proxy: {PORT_REUSE} {text}", Severity.NOTICE)
 
     def inherits(self) -> list[int]:
         return [] if self._listener is None else [self._listener.fileno()]
@@ -52,11 +74,12 @@ class ProxyPart(WorkerPart[object]):
         return partial(_serve, self._listener, self._library)
 
     async def end(self) -> None:
-        """End the process, and remove the socket."""
+        """End the process, remove the socket, and put the kernel's setting back."""
         try:
             await super().end()
         finally:
             self._path.unlink(missing_ok=True)
+            self._port_reuse.restore()
 
 
 def _serve(listener: socket.socket, library: CDLL | None, alive: socket.socket) -> None:

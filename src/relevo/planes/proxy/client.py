@@ -38,6 +38,7 @@ class ProxyPlane(UserSpace):
         self._timeouts = _all(timeouts, IDLE)
         self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
         self._lock = asyncio.Lock()
+        self._events: list[PlaneEvent] = []
 
     def prepare(self, owner: tuple[int, int]) -> None:
         """Find the socket also when the folders above its own cannot be entered any more; ``PlaneError`` if there is none."""
@@ -52,7 +53,9 @@ class ProxyPlane(UserSpace):
         return capabilities_of_user_space("proxy")
 
     async def observe(self) -> list[ServiceState]:
-        return (await self._ask(Observe())).services
+        reply = await self._ask(Observe())
+        self._events += reply.events
+        return reply.services
 
     async def apply(self, operations: Sequence[Operation]) -> list[Refused]:
         answer = await self._ask(Apply(tuple(operations)))
@@ -88,8 +91,9 @@ class ProxyPlane(UserSpace):
         return ""
 
     def events(self) -> list[PlaneEvent]:
-        """Return nothing: the process has no events."""
-        return []
+        """Return what the process has lacked for new connections, as far as ``observe`` has heard of it."""
+        events, self._events = self._events, []
+        return events
 
     async def close(self) -> None:
         """Close the connection; the process goes on."""

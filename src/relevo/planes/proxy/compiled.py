@@ -28,7 +28,8 @@ _CLIENTS: Final = 64
 _ORDER: Final = struct.Struct("@iHH28s108s")
 _ORDERS: Final = 512
 # Above the events of epoll_wait(2), which come in the same field.
-_OPEN, _CONNECTED, _HALF_CLOSED, _FAILED, _NO_ROOM, _ENDED = (1 << bit for bit in range(16, 22))
+_OPEN, _CONNECTED, _HALF_CLOSED, _FAILED, _ENDED = (1 << bit for bit in range(16, 21))
+_ERROR_SHIFT: Final = 24
 
 _POINTER, _INT, _DOUBLE = ctypes.c_void_p, ctypes.c_int, ctypes.c_double
 _FUNCTIONS: Final = {
@@ -37,6 +38,7 @@ _FUNCTIONS: Final = {
     "relevo_review": (_INT, _POINTER, _POINTER),
     "relevo_accept": (_INT, _POINTER, _INT, _INT),
     "relevo_connect": (_INT, _POINTER, _INT),
+    "relevo_server": (_INT, _POINTER, _INT),
     "relevo_disconnect": (None, _POINTER, _INT),
     "relevo_reset": (_INT, _POINTER, _INT),
     "relevo_close": (None, _POINTER),
@@ -103,6 +105,10 @@ class CompiledRelay:
         if not self.closed:
             self.mover.take(self.mover.library.relevo_reset(self.mover.loop, self.client))
 
+    def descriptors(self) -> tuple[int, int]:
+        """Return the sockets of the client and of the server."""
+        return self.client, self.mover.library.relevo_server(self.mover.loop, self.client)
+
 
 class CompiledMover:
     """The relays of one epoll set."""
@@ -156,15 +162,14 @@ class CompiledMover:
             server = relay.assignment.server
             server.bytes_in += up
             server.bytes_out += down
-            relay.seen = min(seen, now)  # the library has a clock of its own
+            if seen:  # else the library has had no event of it yet
+                relay.seen = min(seen, now)  # the library has a clock of its own
             if what & _ENDED:
                 del relays[client]
                 relay.closed = True
                 owner.forget(relay)
             elif what & _FAILED:
-                owner.connect_failed(relay)
-            elif what & _NO_ROOM:
-                owner.no_room(relay)
+                owner.connect_failed(relay, what >> _ERROR_SHIFT)
             else:
                 relay.connected = relay.connected or bool(what & _CONNECTED)  # a report has what is new
                 if what & _HALF_CLOSED:

@@ -5,7 +5,7 @@ The event loop is in ``loop``; ``relay`` and ``udp`` move the bytes. A TCP conne
     accepted ─▶ _connect ─▶ half_closed ─▶ forget
                   ▲   │
                   │   ▼
-               _retry ◀─ connect_failed          after MAX_TRIES: _turn_away
+               _retry ◀─ connect_failed          after MAX_TRIES it is refused; without a port it may wait in ``ports`` first
 """
 
 from __future__ import annotations
@@ -24,11 +24,14 @@ from relevo.model import Endpoint, PlaneTimeouts, Protocol, ServiceKey
 from relevo.model.table import Connection, ConnectionFilter, Flow, Operation, ServiceState, Trace
 from relevo.planes.port import PickRefusal, Refused
 from relevo.planes.proxy.compiled import CompiledMover
+from relevo.planes.proxy.keepalive import Keepalives
 from relevo.planes.proxy.listener import REBIND_S, TcpListener
 from relevo.planes.proxy.loop import Loop
 from relevo.planes.proxy.mover import Mover, Relay
 from relevo.planes.proxy.pipes import PipePool
+from relevo.planes.proxy.ports import PortQueue
 from relevo.planes.proxy.relay import PythonMover
+from relevo.planes.proxy.shortages import Shortages, reason_of
 from relevo.planes.proxy.udp import Session, UdpListener
 from relevo.planes.servers import Server
 from relevo.planes.table import Assignment, Service, ServiceTable
@@ -60,6 +63,9 @@ class Engine(Loop):
         super().__init__(clock)
         self.table = ServiceTable(self._reset_server)
         self.pipes = PipePool()
+        self.shortages = Shortages()
+        self._ports = PortQueue()
+        self._keepalives = Keepalives()
         self.local: frozenset[str] | None = None
         self._elsewhere: frozenset[str] = frozenset()
         self.timeouts = IDLE
@@ -97,6 +103,7 @@ class Engine(Loop):
     def set_timeouts(self, timeouts: PlaneTimeouts) -> None:
         """Set the idle timeouts, also for the present connections and sessions."""
         self.timeouts = timeouts
+        self._next_sweep = self.now
         for listener in self._listeners.values():
             if isinstance(listener, UdpListener):
                 listener.idle_s = timeouts.udp_s
@@ -162,10 +169,15 @@ class Engine(Loop):
             due.append(self._connecting[0][0])
         if self._next_bind is not None:
             due.append(self._next_bind)
+        if self._ports.retry_at is not None:
+            due.append(self._ports.retry_at)
         wait = max(0.0, min(due) - self.clock())
         return wait if limit_s is None else min(wait, limit_s)
 
     def _timers(self) -> None:
+        if self._ports.retry_at is not None and self._ports.retry_at <= self.now:
+            for relay in self._ports.due():
+                self._resume(relay)
         self.mover.flush()  # starts the connections that this round of events has requested
         while self._connecting:
             due, relay = self._connecting[0]
@@ -175,15 +187,17 @@ class Engine(Loop):
                 break
             self._connecting.popleft()
             if is_pending:
+                relay.disconnect()
                 self.connect_failed(relay)
         if self._next_bind is not None and self._next_bind <= self.now:
             self._match_listeners()
         if self._next_sweep <= self.now:
-            self._next_sweep = self.now + SWEEP_S
+            self._next_sweep = self.now + min(SWEEP_S, self.timeouts.tcp_s / 4)  # ``keepalive`` needs a look before the last one
             self._sweep()
 
     def _sweep(self) -> None:
         self.mover.count()
+        self._keepalives.review(self._relays, (self.timeouts.tcp_s, self.timeouts.tcp_fin_s), self.now)
         for relay in [relay for relay in self._relays if self._ends_at(relay) <= self.now]:
             relay.abort()  # this removes it from ``_relays``, hence the copy
         for listener in self._listeners.values():
@@ -194,7 +208,8 @@ class Engine(Loop):
     def _ends_at(self, relay: Relay) -> float:
         """Return when a connection is reset if it stays idle."""
         left_at = self._away.get(relay.assignment.service.entry.key.endpoint.address)
-        ends_at = relay.seen + (self.timeouts.tcp_fin_s if relay.assignment.inactive else self.timeouts.tcp_s)
+        limit_s = self.timeouts.tcp_fin_s if relay.assignment.inactive else self.timeouts.tcp_s
+        ends_at = self._keepalives.heard_at(relay) + limit_s
         return ends_at if left_at is None else min(ends_at, max(relay.seen, left_at) + AWAY_TCP_S)
 
     def close(self) -> None:
@@ -203,6 +218,8 @@ class Engine(Loop):
             listener.close()
         for relay in list(self._relays):
             relay.abort()
+        for relay in self._ports.due():
+            relay.turn_away()
         self.mover.close()
         super().close()
 
@@ -259,8 +276,8 @@ class Engine(Loop):
     # -- connections -------------------------------------------------------------------------------------------
 
     def room(self) -> int:
-        """Return how many more connections can be accepted. Clients beyond that wait in the accept queue."""
-        return self.max_connections - len(self._relays)
+        """Return how many more connections can be accepted."""
+        return self.max_connections - len(self._relays) - len(self._ports.waiting)
 
     def accepted(self, listener: TcpListener, relay: Relay) -> None:
         """Connect a new client to a server, or reset it."""
@@ -275,6 +292,9 @@ class Engine(Loop):
         """Connect to the assigned server."""
         assignment = relay.assignment
         entry = assignment.server.entry
+        if self._ports.used_up and entry.endpoint in self._ports.used_up:
+            self._leave_server(relay, PickRefusal.NO_PORT)
+            return
         preface = b""
         if entry.proxy_protocol:
             preface = header(entry.proxy_protocol, Endpoint(*relay.client_address), assignment.service.entry.key.endpoint)
@@ -284,34 +304,53 @@ class Engine(Loop):
         self._connecting.append((relay.connect_by, relay))
         relay.connect(entry.endpoint, preface)
 
-    def connect_failed(self, relay: Relay) -> None:
-        """Try another server; none of the client's data has been sent yet."""
-        relay.disconnect()
-        self.forget(relay)
-        relay.tried = (*relay.tried, relay.assignment.server)
+    def connect_failed(self, relay: Relay, error: int = 0) -> None:
+        """Take a relay back whose attempt is over; none of the client's data has been sent yet."""
+        relay.assignment.server.connections.discard(relay)
+        self._relays.discard(relay)
         relay.connect_by = 0.0  # invalidates its entry in ``_connecting``, which would fail the same attempt again
-        self.later(lambda: self._retry(relay))
+        self._leave_server(relay, reason_of(error))
 
-    def no_room(self, relay: Relay) -> None:
-        """Reset a client because no descriptor is left for the connection to its server."""
-        self.forget(relay)
-        self._turn_away(relay, PickRefusal.TOO_MANY)
+    def _leave_server(self, relay: Relay, reason: PickRefusal) -> None:
+        """Have a client that has not got its server wait for a port, or else try another one."""
+        server = relay.assignment.server
+        self.shortages.note(reason, server.entry.endpoint, refused=False)
+        if reason is not PickRefusal.NO_PORT or not self._ports.keep(relay, self.now):
+            self.table.close(relay.assignment)
+            relay.tried = (*relay.tried, server)
+            self.later(lambda: self._retry(relay, reason))
 
-    def _retry(self, relay: Relay) -> None:
-        service = relay.assignment.service
-        assignment: Assignment | PickRefusal = PickRefusal.NO_DESTINATION
-        if len(relay.tried) < MAX_TRIES:
-            assignment = self.table.open(service, *relay.client_address, self.clock(), tried=relay.tried)
+    def _resume(self, relay: Relay) -> None:
+        """Connect a client that has waited for a port, unless its server has left meanwhile."""
+        service, server = relay.assignment.service, relay.assignment.server
+        if self._serves(service) and service.find(server.entry.endpoint) is server:
+            self._connect(relay)
+        else:
+            self._leave_server(relay, PickRefusal.CONNECT_FAILED)
+
+    def _retry(self, relay: Relay, reason: PickRefusal) -> None:
+        former = relay.assignment
+        # Ports are for each server, but a persistent client does not lose its own for what this node lacks.
+        may_move = reason in (PickRefusal.CONNECT_FAILED, PickRefusal.NO_ROUTE) or (
+            reason is PickRefusal.NO_PORT and former.template is None
+        )
+        assignment: Assignment | PickRefusal = reason
+        if may_move and len(relay.tried) < MAX_TRIES and self._serves(former.service):
+            assignment = self.table.open(former.service, *relay.client_address, self.clock(), tried=relay.tried)
         if isinstance(assignment, PickRefusal):
-            self._turn_away(relay, PickRefusal.CONNECT_FAILED)
+            self.refuse(former.service, reason, former.server.entry.endpoint)
+            relay.turn_away()
             return
         relay.assignment = assignment
         self._connect(relay)
 
-    def _turn_away(self, relay: Relay, reason: PickRefusal) -> None:
-        """Reset a client that has no connection to a server, and count it."""
-        relay.assignment.service.refused[reason] += 1
-        relay.turn_away()
+    def _serves(self, service: Service) -> bool:
+        return self.table.services.get(service.entry.key) is service
+
+    def refuse(self, service: Service, reason: PickRefusal, at: Endpoint) -> None:
+        """Count a client that gets no server, for a reason that was met ``at`` a server or the service."""
+        service.refused[reason] += 1
+        self.shortages.note(reason, at, refused=True)
 
     def half_closed(self, relay: Relay) -> None:
         """Count a relay as inactive: one direction has ended."""
@@ -322,6 +361,7 @@ class Engine(Loop):
         relay.assignment.server.connections.discard(relay)
         self._relays.discard(relay)
         self.table.close(relay.assignment)
+        relay.assignment.server.ended_at = self.now
 
     def _reset_server(self, server: Server) -> None:
         """Reset every connection to a removed server."""

@@ -8,10 +8,12 @@ import socket
 from typing import Final
 from typing import Protocol as Protocol_
 
-from relevo.model import Protocol, ServiceKey
+from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.planes.port import PickRefusal
+from relevo.planes.proxy import keepalive
 from relevo.planes.proxy.loop import Loop
 from relevo.planes.proxy.mover import Mover, Relay
+from relevo.planes.proxy.shortages import Shortages, reason_of
 from relevo.planes.table import Service
 
 ACCEPTS: Final = 64
@@ -20,6 +22,8 @@ BACKLOG: Final = 4096
 """Length of the accept queue; net.core.somaxconn caps it."""
 ROOM_PAUSE_S: Final = 0.01
 """A full proxy leaves new connections in the accept queue and tries again after this long."""
+QUEUED_S: Final = 1.0
+"""When no connection has ended for this long, a full proxy is no burst: its new clients are refused."""
 _IP_FREEBIND: Final = 15  # the socket module has no names for these two
 _IPV6_FREEBIND: Final = 78
 _TRANSIENT: Final = (errno.EAGAIN, errno.ECONNABORTED, errno.EPROTO, errno.EINTR)
@@ -32,6 +36,7 @@ class Acceptor(Protocol_):
     """What a listener needs of the engine that made it."""
 
     mover: Mover
+    shortages: Shortages
 
     def room(self) -> int:
         """Return how many further connections can be accepted now."""
@@ -39,6 +44,10 @@ class Acceptor(Protocol_):
 
     def pause(self, listener: TcpListener, pause_s: float) -> None:
         """Stop watching the listener for a while."""
+        ...
+
+    def refuse(self, service: Service, reason: PickRefusal, at: Endpoint) -> None:
+        """Count a client that gets no server."""
         ...
 
     def accepted(self, listener: TcpListener, relay: Relay) -> None:
@@ -54,6 +63,7 @@ class TcpListener:
         self.acceptor = acceptor
         self.service = service
         self.socket: socket.socket | None = None
+        self._full_since: float | None = None
 
     def open(self) -> None:
         """Listen; ``OSError`` when the address cannot be bound."""
@@ -77,29 +87,29 @@ class TcpListener:
         """Accept a bounded number of connections."""
         if self.socket is None:
             return  # closed later in the batch than the event
-        limit = min(ACCEPTS, self.acceptor.room())
-        if limit <= 0:  # the accept queue holds them meanwhile
-            self.acceptor.pause(self, ROOM_PAUSE_S)
+        room = self.acceptor.room()
+        self._full_since = None if room > 0 else self._full_since or self.loop.now
+        if self._full_since is not None and self.loop.now - self._full_since < QUEUED_S:
+            self._lack(PickRefusal.TOO_MANY, ROOM_PAUSE_S)
             return
         try:
-            relays = self.acceptor.mover.accept(self.socket, limit)
+            relays = self.acceptor.mover.accept(self.socket, room if 0 < room < ACCEPTS else ACCEPTS)
         except OSError as error:
             if error.errno not in _TRANSIENT:
-                self.service.refused[PickRefusal.TOO_MANY] += 1
-                self.acceptor.pause(self, REBIND_S)
+                self.service.refused[reason_of(error.errno)] += 1
+                self._lack(reason_of(error.errno), REBIND_S)
             return
         for relay in relays:
-            self.acceptor.accepted(self, relay)
+            if room > 0:
+                self.acceptor.accepted(self, relay)
+            else:
+                self.acceptor.refuse(self.service, PickRefusal.TOO_MANY, self.service.entry.key.endpoint)
+                relay.turn_away()
 
-
-def _probe_clients(listener: socket.socket) -> None:
-    """Have the kernel probe idle clients; accepted sockets inherit it.
-
-    The connection of a client that has ended while another node had the address then ends within two minutes.
-    """
-    listener.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    for option, value in ((socket.TCP_KEEPIDLE, 60), (socket.TCP_KEEPINTVL, 10), (socket.TCP_KEEPCNT, 6)):
-        listener.setsockopt(socket.IPPROTO_TCP, option, value)
+    def _lack(self, reason: PickRefusal, pause_s: float) -> None:
+        """Leave the clients in the accept queue for a while."""
+        self.acceptor.shortages.note(reason, self.service.entry.key.endpoint, refused=False)
+        self.acceptor.pause(self, pause_s)
 
 
 def bound_socket(key: ServiceKey) -> socket.socket:
@@ -111,7 +121,7 @@ def bound_socket(key: ServiceKey) -> socket.socket:
         if kind == socket.SOCK_STREAM:
             # Connections of a former process are in TIME_WAIT for a minute, and would keep the address taken.
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            _probe_clients(sock)
+            keepalive.probe(sock)  # a client may have ended its connection while another node had the address
         if family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)  # [::]:80 and 0.0.0.0:80 are two services
             sock.setsockopt(socket.IPPROTO_IPV6, _IPV6_FREEBIND, 1)

@@ -6,6 +6,7 @@ import msgspec
 
 from relevo.model import PlaneTimeouts
 from relevo.model.table import Connection, ConnectionFilter, Flow, Operation, ServiceState, Trace
+from relevo.planes.port import PlaneEvent
 from relevo.planes.refusals import Refusal
 from relevo.wire.framing import decoder, frame
 
@@ -17,7 +18,7 @@ class Apply(msgspec.Struct, frozen=True, tag=True):
 
 
 class Observe(msgspec.Struct, frozen=True, tag=True):
-    """Return the table."""
+    """Return the table, and what was lacking since the last time."""
 
 
 class ListConnections(msgspec.Struct, frozen=True, tag=True):
@@ -55,6 +56,7 @@ class Reply(msgspec.Struct, frozen=True):
     refused: dict[int, Refusal] = {}
     """Why an operation was refused, by its place among those to apply: a table may have two that are equal."""
     services: list[ServiceState] = []
+    events: list[PlaneEvent] = []
     connections: list[Connection] = []
     dropped: int = 0
     trace: Trace | None = None

@@ -38,6 +38,10 @@ class Relay(Protocol):
         """Reset both sides."""
         ...
 
+    def descriptors(self) -> tuple[int, int]:
+        """Return the sockets of the client and of the server, which must be connected."""
+        ...
+
 
 class Owner(Protocol):
     """What a relay reports to."""
@@ -48,12 +52,8 @@ class Owner(Protocol):
         """Return the present time; ``now`` is that of the current batch."""
         ...
 
-    def connect_failed(self, relay: Relay) -> None:
-        """The connection to the server was refused; the relay may get another server."""
-        ...
-
-    def no_room(self, relay: Relay) -> None:
-        """No descriptor is left for a connection to the server."""
+    def connect_failed(self, relay: Relay, error: int = 0) -> None:
+        """The attempt to connect is over, and its socket closed. ``error`` is the errno if it could not even begin."""
         ...
 
     def half_closed(self, relay: Relay) -> None:

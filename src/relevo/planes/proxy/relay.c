@@ -28,12 +28,17 @@
 #define REPORTS 1024
 #define CLIENTS 64
 
+#ifndef IP_LOCAL_PORT_RANGE
+#define IP_LOCAL_PORT_RANGE 51
+#endif
+
 #define EDGES (EPOLLIN | EPOLLOUT | EPOLLRDHUP | EPOLLPRI | EPOLLET)
 #define READABLE (EPOLLIN | EPOLLRDHUP | EPOLLPRI | EPOLLHUP | EPOLLERR)
 #define UNCERTAIN (EPOLLPRI | EPOLLHUP | EPOLLERR) /* a short read may not be the last one */
 
 /* What has become of a pair, in a report. Events of other descriptors have their mask alone, which is below these. */
-enum { OPEN = 1 << 16, CONNECTED = 1 << 17, HALF_CLOSED = 1 << 18, FAILED = 1 << 19, NO_ROOM = 1 << 20, ENDED = 1 << 21 };
+enum { OPEN = 1 << 16, CONNECTED = 1 << 17, HALF_CLOSED = 1 << 18, FAILED = 1 << 19, ENDED = 1 << 20 };
+#define FAILED_BY(error) (FAILED | (uint32_t)(error) << 24)
 
 struct report {
 	int32_t descriptor; /* of the client */
@@ -51,7 +56,7 @@ struct client {
 /* A client to be connected, and what its server gets before the first byte. */
 struct order {
 	int32_t client;
-	uint16_t size, length;
+	uint16_t size, length; /* of the address, 0 if no port is free towards it; of the preface */
 	union {
 		struct sockaddr any;
 		uint8_t bytes[28];
@@ -411,27 +416,30 @@ int relevo_accept(struct loop *loop, int listener, int limit)
 	return count;
 }
 
-/* Begin to connect a client to a server; return 0, or what to report. */
-static uint32_t begin(struct loop *loop, struct pair *pair, const struct order *order)
+/* Begin to connect a client to a server; return 0, or the number of the error. */
+static int begin(struct loop *loop, struct pair *pair, const struct order *order)
 {
 	int client = order->client, server = socket(order->address.any.sa_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
 	if (server < 0)
-		return NO_ROOM;
+		return errno;
 	if (remember(loop, server, pair)) {
 		close(server);
-		return NO_ROOM;
+		return ENOMEM;
 	}
 	pair->up.sink = pair->down.source = server;
 	if (order->length && keep(&pair->up, order->preface, order->length))
-		return NO_ROOM;
+		return ENOMEM;
+	/* The kernel tries all even ports before an odd one, for milliseconds once half are used; from Linux 6.8 on not for a socket
+	 * with a range of its own (__inet_hash_connect()). This one is cut down to the host's. */
+	setsockopt(server, IPPROTO_IP, IP_LOCAL_PORT_RANGE, &(uint32_t){ 65535u << 16 }, sizeof(uint32_t));
 	if (connect(server, &order->address.any, order->size) && errno != EINPROGRESS)
-		return FAILED;
+		return errno;
 	struct epoll_event event = { .events = EDGES, .data.fd = server };
 	if (epoll_ctl(loop->epoll, EPOLL_CTL_ADD, server, &event))
-		return FAILED;
+		return errno;
 	event.data.fd = client;
 	if (!pair->watched && epoll_ctl(loop->epoll, EPOLL_CTL_ADD, client, &event))
-		return FAILED;
+		return errno;
 	pair->watched = 1;
 	return 0;
 }
@@ -447,19 +455,29 @@ int relevo_connect(struct loop *loop, int orders)
 			pair = calloc(1, sizeof *pair);
 			if (!pair || remember(loop, order->client, pair)) {
 				free(pair);
-				loop->reports[loop->count++] = (struct report){ .descriptor = order->client, .what = NO_ROOM };
+				loop->reports[loop->count++] = (struct report){ .descriptor = order->client, .what = FAILED_BY(ENOMEM) };
 				continue;
 			}
 			pair->up.source = pair->down.sink = order->client;
 			pair->up.sink = pair->down.source = pair->up.pipe[0] = pair->down.pipe[0] = -1;
 		}
-		uint32_t failure = begin(loop, pair, order);
-		if (failure) {
-			leave_server(loop, pair);
-			report(loop, pair, failure);
-		}
+		int error = order->size ? begin(loop, pair, order) : EADDRNOTAVAIL;
+		if (!error)
+			continue;
+		leave_server(loop, pair);
+		report(loop, pair, FAILED_BY(error));
+		if (error == EADDRNOTAVAIL && order->size) /* it takes the kernel milliseconds to find that out */
+			for (struct order *next = order + 1; next < loop->orders + orders; next++)
+				if (!memcmp(&next->address, &order->address, sizeof order->address))
+					next->size = 0;
 	}
 	return loop->count;
+}
+
+/* Return the descriptor of a connected client's server. */
+int relevo_server(struct loop *loop, int client)
+{
+	return loop->pairs[client]->up.sink;
 }
 
 /* Give up the attempt to connect a client. */

@@ -12,7 +12,7 @@ event is only a hint to try. ``relay.c`` does the same where it can be loaded: a
 
 from __future__ import annotations
 
-import errno
+import contextlib
 import os
 import socket
 import struct
@@ -39,6 +39,7 @@ ENDED: Final = EPOLLPRI | EPOLLRDHUP | EPOLLHUP | EPOLLERR
 READABLE: Final = EPOLLIN | ENDED
 _SPLICE_FLAGS: Final = os.SPLICE_F_MOVE | os.SPLICE_F_NONBLOCK
 _RESET: Final = struct.pack("ii", 1, 0)  # SO_LINGER on, 0 s: close sends RST
+_IP_LOCAL_PORT_RANGE, _ALL_PORTS = 51, struct.pack("I", 65_535 << 16)  # ``begin`` in relay.c says why
 
 _read, _write, _splice = os.read, os.write, os.splice
 
@@ -50,10 +51,6 @@ class Owner(mover.Owner, Protocol):
 
     def watch(self, descriptor: int, mask: int, handler: Callable[[int], None]) -> None:
         """Call ``handler`` with the mask of each event."""
-        ...
-
-    def unwatch(self, descriptor: int) -> None:
-        """Stop watching a descriptor that is about to be closed."""
         ...
 
     def closing(self, *descriptors: int) -> None:
@@ -255,22 +252,31 @@ class Relay:
         family = socket.AF_INET6 if ":" in endpoint.address else socket.AF_INET
         try:
             server = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
-        except OSError:
-            self.owner.no_room(self)
+        except OSError as error:
+            self.owner.connect_failed(self, error.errno or 0)
             return
         self.attach(server, preface)
-        if server.connect_ex((endpoint.address, endpoint.port)) not in (0, errno.EINPROGRESS):
-            self.owner.connect_failed(self)
-            return
-        self.owner.watch(server.fileno(), EDGES, self.on_server)
-        if not self.watched:  # else this is another server, after one that refused
-            self.owner.watch(self.client.fileno(), EDGES, self.on_client)
-            self.watched = True
+        with contextlib.suppress(OSError):  # before Linux 6.3
+            server.setsockopt(socket.IPPROTO_IP, _IP_LOCAL_PORT_RANGE, _ALL_PORTS)
+        try:
+            with contextlib.suppress(BlockingIOError):
+                server.connect((endpoint.address, endpoint.port))
+            self.owner.watch(server.fileno(), EDGES, self.on_server)
+            if not self.watched:  # else this is another server, after one that refused
+                self.owner.watch(self.client.fileno(), EDGES, self.on_client)
+                self.watched = True
+        except OSError as error:
+            self.disconnect()
+            self.owner.connect_failed(self, error.errno or 0)
 
     def disconnect(self) -> None:
         """Give up an attempt to connect."""
-        self.owner.unwatch(self.server.fileno())
+        self.owner.closing(self.server.fileno())
         self.server.close()
+
+    def descriptors(self) -> tuple[int, int]:
+        """Return the sockets of the client and of the server."""
+        return self.client.fileno(), self.server.fileno()
 
     def turn_away(self) -> None:
         """Reset a client that has no server."""
@@ -294,6 +300,7 @@ class Relay:
         self.seen = self.owner.now
         if not self.connected:
             if mask & (EPOLLERR | EPOLLHUP):
+                self.disconnect()
                 self.owner.connect_failed(self)
                 return
             if not mask & EPOLLOUT:

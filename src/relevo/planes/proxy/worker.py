@@ -63,7 +63,7 @@ class Commander:
                 refused = {id(each.operation): each.reason for each in self.engine.apply(operations)}
                 return Reply(refused={at: refused[id(each)] for at, each in enumerate(operations) if id(each) in refused})
             case Observe():
-                return Reply(services=self.engine.observe())
+                return Reply(services=self.engine.observe(), events=self.engine.shortages.take())
             case ListConnections():
                 return Reply(connections=self.engine.connections())
             case DropConnections(wanted=wanted):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import select
 import socket
+import struct
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -14,6 +15,7 @@ import pytest
 from relevo.model import Endpoint, PlaneTimeouts, Protocol, ServiceKey
 from relevo.model.table import AddServer, AddService, DeleteService, ServerEntry, ServiceEntry, ServiceState
 from relevo.planes.proxy.engine import AWAY_TCP_S, CONNECT_TIMEOUT_S, Engine
+from relevo.planes.proxy.keepalive import SILENT_S
 from relevo.planes.user_space import IDLE
 from tests.unit.planes.proxy.rig import (
     CLIENT,
@@ -175,6 +177,32 @@ def test_an_idle_connection_is_reset_and_a_busy_one_is_not(bench: Bench, backend
         with pytest.raises(ConnectionResetError):
             idle.recv(1)
     assert counts(bench.service()) == [(1, 0)]
+
+
+def test_keepalive_probes_of_either_end_keep_a_connection_alive(bench: Bench, backend: Make) -> None:
+    ends: list[socket.socket] = []
+
+    def note(sock: socket.socket) -> None:
+        ends.append(sock)
+        echo("A")(sock)
+
+    def answers_got(sock: socket.socket) -> int:
+        return int(struct.unpack("=140xI", sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 144))[0])
+
+    key = bench.serve(backend(note).entry)
+    with bench.dial(key) as probing, bench.dial(key) as probed, bench.dial(key) as silent:
+        assert [bench.read(client, 9) for client in (probing, probed, silent)] == [b"A\n"] * 3
+        bench.clock.now += SILENT_S
+        bench.turn()
+        before = {sock: answers_got(sock) for sock in (probing, ends[1])}
+        for sock in before:
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 1)
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        bench.turn(lambda: all(answers_got(sock) > count for sock, count in before.items()))
+        bench.clock.now += IDLE.tcp_s
+        with pytest.raises(ConnectionResetError):
+            bench.read(silent, 1)
+        assert [connection.expires_s for connection in bench.engine.connections()] == [IDLE.tcp_s] * 2
 
 
 def test_time_outs_can_be_set_while_connections_are_open(bench: Bench, backend: Make) -> None:
