@@ -5,11 +5,13 @@ from __future__ import annotations
 import errno
 import socket
 import subprocess
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 
+from relevo.config.language.keepalived_keywords import KEEPALIVED_KEYWORDS
+from relevo.config.language.registry import BLOCKS, Block
 from relevo.config.services import servers
 from relevo.config.trackers import tracked
 from relevo.config.vrrp import instances
@@ -27,6 +29,13 @@ pytestmark = pytest.mark.namespaces
 DIFFERENCES = Path(__file__).parents[2] / "docs" / "reference" / "differences.md"
 RELEASE = "v2.2.7"
 """The dump is no interface: other releases have other lines in it, and other mistakes."""
+HEADS = {
+    "vrrp_instance": "VI {; interface eth0; virtual_router_id 1",
+    "virtual_server": "10.0.0.1 80 {; protocol TCP",
+    "real_server": "10.0.1.1 80 {",
+    "url": "{; path /",
+}
+"""How blocks begin that keepalived does not take empty."""
 
 
 @pytest.fixture
@@ -62,6 +71,28 @@ def test_what_is_known_still_differs_and_for_its_own_reason(library: Path) -> No
 
     reasons = [(verdict.rows, verdict.differences) for verdict in beside_keepalived(library, verdicts)]
     assert reasons == [([known.row], []) for known in KNOWN]
+
+
+def without_values(block: Block, around: str = "{}") -> Iterator[str]:
+    """Yield a file for each keyword of ``RELEASE`` in a block and below, in which it has no value."""
+    for keyword in block.keywords:
+        release = KEEPALIVED_KEYWORDS.get(block.name, {}).get(keyword.name, "after")
+        if release.startswith("after") or [*map(int, release.split("."))] > [*map(int, RELEASE[1:].split("."))]:
+            continue
+        if inner := keyword.argument.block:
+            head = HEADS.get(keyword.name, f"{'name' if inner.header else ''} {{")
+            yield from without_values(inner, around.replace("{}", f"{keyword.name} {head}; {{}}; }}"))
+        elif not keyword.argument.takes_block:
+            yield around.replace("{}", keyword.name)
+
+
+def test_a_missing_value_that_keepalived_forgives_does_not_cost_the_file(library: Path) -> None:
+    def verdicts(keepalived: Keepalived) -> list[Verdict]:
+        service = "virtual_server 10.0.0.2 80 {; protocol TCP; real_server 10.0.1.2 80 {; }; }"
+        return [judge(keepalived, text.split("; ")) for text in without_values(BLOCKS[""], f"{service}; {{}}")]
+
+    differences = [difference for verdict in beside_keepalived(library, verdicts) for difference in verdict.differences]
+    assert [difference.ours for difference in differences if difference.label == "refused"] == []
 
 
 def test_what_is_known_has_its_row_in_the_manual() -> None:

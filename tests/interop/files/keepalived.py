@@ -40,7 +40,7 @@ _END: Final = b"======< Status >======\n"
 _STOPS: Final = re.compile(
     "virtual router id must be set|Unknown interface|Non-existent interface|both use VRID|duplicate VRID"
     "|No VIP specified; at least one is required"
-    "|Unicast peers are not supported in strict mode|Unicast instances must have|Non link-local address required"
+    "|Unicast instances must have|Non link-local address required"
 )
 """After these messages the daemon ends (vrrp_complete_init), though -t has the status of any other mistake."""
 

@@ -74,6 +74,10 @@ _MISSING_SCRIPT: Final = (
     r"^\s*\"?(script|notify(?!_fifo|_priority)\w*|misc_path|quorum_(up|down))\"? +"
     rf"(?![\"']?({FOLDER}/(check|notify|scripts/[\w.-]+)|/bin/(true|echo|sleep)|sleep)([\s\"']|$))"
 )
+NOT_FORGIVEN: Final = (
+    *("script_user", "user", "net_namespace", "instance", "ca", "certificate", "key", "password"),
+    *("vrrp_instance", "vrrp_sync_group", "track_group", "script", "misc_path", "file", "name", "weight"),
+)
 
 KNOWN: Final = (
     Known("a `}` too few", "vrrp_script s {; " + _server(""), "", finding="block .* is never closed", whole=True),
@@ -106,12 +110,6 @@ KNOWN: Final = (
         _server("HTTP_GET {; url {; regex a; }; url {; path /; }; }"),
         "url|check",
         finding="'url' without a path",
-    ),
-    Known(
-        "`vrrp_strict` with unicast peers, or without an address",
-        _instance("strict_mode; unicast_peer {; 10.0.0.2; }"),
-        "declared|refused",
-        finding="unicast peers in strict mode",
     ),
     Known(
         "`state BACKUP` with `priority 255`", _instance("state BACKUP; priority 255"), "Wantstate|Preempt", line=r"priority 255"
@@ -161,7 +159,12 @@ KNOWN: Final = (
         r"virtual_server [^:]*\S*: declared: keepalived has False",
         line="sorry_server ",
     ),
-    Known("`vrrp_min_garp`", "global_defs {; vrrp_min_garp; }; " + _instance(""), "Gratuitous ARP", line="vrrp_min_garp"),
+    Known(
+        "`vrrp_min_garp`",
+        "global_defs {; vrrp_min_garp; }; " + _instance("garp_master_refresh 60"),
+        r"refresh repeat: keepalived has 0.0, we have 1$|ARP .*: keepalived has [01].0, we have 5(.0)?$",
+        line="vrrp_min_garp",
+    ),
     Known(
         "a weight for an interface that a virtual route leaves by",
         _instance("virtual_routes {; 10.1.0.0/16 dev eth1; }; track_interface {; eth1 weight 5; }"),
@@ -178,8 +181,14 @@ KNOWN: Final = (
     Known(
         "SMTP_CHECK: `connect_timeout` of its server or service, written below it",
         _server("SMTP_CHECK {; }; connect_timeout 2"),
-        "Timeout",
+        "check .*Timeout: keepalived has 5.0",
         line="SMTP_CHECK",
+    ),
+    Known(
+        "SMTP_CHECK: a `host` block without `connect_timeout`",
+        _server("SMTP_CHECK {; host {; connect_port 25; }; }"),
+        "check .*Timeout: keepalived has 0.0",
+        finding="'host' is deprecated",
     ),
     Known(
         "`interval` or `timeout` of a script with a fraction",
@@ -208,10 +217,10 @@ KNOWN: Final = (
     ),
     Known("`vrrp_instance NAME more`", _instance("").replace("VI", "VI 1"), "declared", finding="behind the name is ignored"),
     Known(
-        "a missing name or value that keepalived forgives, as of `file` or `status_code`",
+        "no value behind " + ", ".join(f"`{keyword}`" for keyword in NOT_FORGIVEN),
         "track_file f {; file; }; " + _server(""),
         "refused",
-        finding=r"^'\w+' needs an? ",
+        finding=f"^'({'|'.join(NOT_FORGIVEN)})' needs an? ",
     ),
     Known(
         "`quorum` of a process above its `quorum_max`",
@@ -282,5 +291,30 @@ KNOWN: Final = (
         _instance("", "10.0.0.1/24 brd x"),
         "Virtual IP|Addresses",
         finding="keepalived leaves the address out",
+    ),
+    Known("`lvs_id`", "global_defs {; lvs_id a; }", "Router ID: keepalived has None", line=r"^\s*lvs_id "),
+    Known(
+        "`lvs_sync_daemon_inteface` (a misprint copied everywhere)",
+        _instance("lvs_sync_daemon_inteface eth0"),
+        "LVS syncd interface: keepalived has None",
+        finding="is a misprint that keepalived ignores",
+    ),
+    Known(
+        "`track_script`, `track_file`, `track_process`: a name that is declared further below",
+        _instance("track_script {; s; }") + "; vrrp_script s {; script /bin/true; }",
+        "Tracked",
+        finding="is declared further below",
+    ),
+    Known(
+        "`smtp_server` with a name",
+        "global_defs {; smtp_server localhost; }",
+        r"Smtp server: .*we have '[\w.-]*[A-Za-z]'",
+        line=r"^\s*smtp_server ",
+    ),
+    Known(
+        "a sender or recipient that is no mail address",
+        "global_defs {; smtp_server 10.0.0.25; notification_email_from [a@b]; }",
+        "Email notification",
+        finding="is not a mail address",
     ),
 )

@@ -28,6 +28,7 @@ from relevo.model.script import DEFAULT_USER, Script
 from relevo.model.services import Forwarding, Tunnel, TunnelKind
 from relevo.model.trackers import MAX_QUORUM, TrackerKind
 from relevo.model.vrrp import PeerLimits, VirtualAddress, VrrpNotify
+from relevo.octets import bytes_of
 from tests.interop.files.keepalived import USERS
 from tests.interop.files.theirs import FLAGS, Things, Values
 
@@ -125,7 +126,7 @@ def _instance(instance: VrrpInstance, defs: GlobalDefs) -> Values:
         "Gratuitous ARP delay": garp.delay_s,
         "Gratuitous ARP repeat": garp.repeat,
         "Gratuitous ARP refresh": garp.refresh_s,
-        "Gratuitous ARP refresh repeat": garp.refresh_repeat,
+        **({"Gratuitous ARP refresh repeat": garp.refresh_repeat} if garp.refresh_s else {}),
         "Gratuitous ARP lower priority delay": garp.lower_prio_delay_s,
         "Gratuitous ARP lower priority repeat": garp.lower_prio_repeat,
         "Virtual IP": sorted(_address(address, instance.interface) for address in instance.addresses),
@@ -157,11 +158,15 @@ def _adverts(instance: VrrpInstance) -> Values:
         "Multicast address": None if limits else instance.multicast_group,
         "Unicast Peer": sorted(f"{peer.address} min_ttl {peer.min_ttl} max_ttl {peer.max_ttl}" for peer in limits.values()),
         "Authentication type": kind if instance.version == 2 else None,
-        "Password": authentication.password[:8] if authentication and not instance.has_ah else None,
+        "Password": _password(authentication.password) if authentication and not instance.has_ah else None,
         "Skip checking advert IP addresses": instance.skip_check_adv_addr,
         "Send advert after receive lower priority advert": not instance.lower_prio_no_advert,
         "Send advert after receive higher priority advert": instance.higher_prio_send_advert,
     }
+
+
+def _password(text: str) -> str:
+    return bytes_of(text)[:8].decode("utf-8", "surrogateescape")
 
 
 def _weighted(name: str, weight: int, reverse: bool, comma: str = "") -> str:

@@ -80,18 +80,24 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
         return str(self.statement.args[self.position]) if self.more() else ""
 
     def word(self, what: str = "a value") -> str:
-        """Return the next argument. A missing one is fatal in keepalived: exit status 2."""
+        """Return the next argument. For most keywords a missing one is fatal in keepalived: exit status 2."""
         args = self.statement.args
         if self.position >= len(args):
-            message = f"'{self.statement.keyword}' needs {what}"
-            self.report(Severity.MISSING, message, f"write: {self.statement.keyword} <{_bare(what)}>", word=0)
-            raise Rejected
+            raise self._lack(what)
         self.position += 1
         word = args[self.position - 1]
         if type(word) is Quoted and '"' in word:  # keepalived knows escapes in commands alone, and peers must have one password
             self.warn("a backslash does not escape a quote here: the value ends at it, as in keepalived", "leave the quote out")
             return word.partition('"')[0]
         return str(word)
+
+    def _lack(self, what: str) -> Rejected:
+        from relevo.config.language.keepalived_keywords import FORGIVEN  # imported late: most files lack nothing
+
+        keyword = self.statement.keyword
+        severity = Severity.ERROR if keyword in FORGIVEN else Severity.MISSING
+        self.report(severity, f"'{keyword}' needs {what}", f"write: {keyword} <{_bare(what)}>", word=0)
+        return Rejected()
 
     def need(self, option: str, what: str) -> None:
         """Reject the statement unless a value follows ``option``, which has just been read."""

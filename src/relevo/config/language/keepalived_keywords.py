@@ -306,6 +306,23 @@ REMOVED: Final = {
 }
 """Keywords that old files still carry → why they do nothing."""
 
+_FORGIVEN: Final = """
+    router_id default_interface notification_email_from smtp_helo_name lvs_sync_daemon lvs_timeouts reload_time_file
+    vrrp_garp_extra_if vrrp_vmac_garp_intvl garp_extra_if vmac_garp_intvl tmp_config_directory snmp_socket snmp_name
+    startup_script startup_script_timeout shutdown_script shutdown_script_timeout dbus_service_name
+    notify_fifo vrrp_notify_fifo lvs_notify_fifo notify_fifo_script vrrp_notify_fifo_script lvs_notify_fifo_script
+    vrrp_priority checker_priority bfd_priority vrrp_rt_priority checker_rt_priority bfd_rt_priority min_auto_priority_delay
+    vrrp_cpu_affinity checker_cpu_affinity bfd_cpu_affinity vrrp_rx_bufs_policy vrrp_rx_bufs_multiplier kernel_rx_buf_size
+    vrrp_netlink_cmd_rcv_bufs vrrp_netlink_monitor_rcv_bufs lvs_netlink_cmd_rcv_bufs lvs_netlink_monitor_rcv_bufs
+    process_monitor_rcv_bufs virtualhost status_code regex regex_options regex_min_offset regex_max_offset regex_stack
+    helo_name payload
+"""
+FORGIVEN: Final = frozenset(_FORGIVEN.split())
+"""Keywords whose line keepalived ignores if its value is missing, as a template with an empty variable writes it.
+
+It forgives some more, without which a script would run as root, a daemon in the wrong namespace, or a block be lost.
+"""
+
 
 def known(block: str, word: str) -> str:
     """Return the release in which keepalived got ``word`` in ``block``; empty if it has no such keyword there."""

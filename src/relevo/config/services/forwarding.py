@@ -50,8 +50,10 @@ def _tunnel(cursor: Cursor) -> Tunnel:
     while cursor.more():
         word = cursor.choice(("type", "port", *TunnelChecksum), "an option of a tunnel")
         if word == "type":
+            cursor.need(word, "a kind of tunnel")
             kind = TunnelKind(cursor.choice(tuple(TunnelKind), "a kind of tunnel"))
         elif word == "port":
+            cursor.need(word, "a port number")
             port = cursor.integer(1, 65535, "a port number", lenient=False)
         else:
             checksum = TunnelChecksum(word)

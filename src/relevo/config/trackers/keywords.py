@@ -72,7 +72,10 @@ def _interval(what: str) -> Argument[float]:
     """A time that keepalived before 2.3 reads as whole seconds; 0 means 1."""
 
     def read(cursor: Cursor) -> float:
-        value = cursor.seconds(0, LONGEST_INTERVAL_S, what)
+        if cursor.peek()[:1].isdecimal() and cursor.peek()[-1].isalpha():  # a unit: keepalived takes `10s` for 10
+            value = float(cursor.integer(0, int(LONGEST_INTERVAL_S), what))
+        else:
+            value = cursor.seconds(0, LONGEST_INTERVAL_S, what)
         if value == 0:
             cursor.warn(f"{what} of 0: 1 s is used, as in keepalived", f"write {cursor.statement.keyword} 1")
             return 1.0

@@ -28,7 +28,7 @@ DOWN_TIMER_ADVERTS: Final = 3
 """RFC 9568 §6.1: the master-down interval is three advert intervals and the skew time."""
 
 VRRP_STRICT: Final = Keyword(
-    "vrrp_strict", flag(), "keep to the RFC: no unicast, no authentication, no preempt_delay, no_accept; MASTER only with 255"
+    "vrrp_strict", flag(), "keep to the RFC: no authentication, no preempt_delay, no_accept; MASTER only with 255"
 )
 STRICT: Final = Keyword(
     "strict_mode", boolean(), "keep to the RFC; also: no packets for the addresses", inherits=("global_defs.vrrp_strict",)
@@ -47,6 +47,9 @@ def keep_to_the_rfc(instance: VrrpInstance, fields: Fields) -> VrrpInstance:
     if instance.authentication is not None:
         changes["authentication"] = None
         _warn(fields, "authentication", "strict mode has no authentication: adverts have none", "remove the block or vrrp_strict")
+    if instance.unicast_peers:  # Debian 12 and 13 run them: vrrp_complete_instance looks at a flag before it sets it
+        message = "the RFC has no unicast peers: used as by keepalived 2.2.7 to 2.3, other releases stop VRRP"
+        _warn(fields, "unicast_peer", message, "remove vrrp_strict or the peers")
     if instance.preempt_delay_s:
         changes["preempt_delay_s"] = 0.0
         _warn(fields, "preempt_delay", "strict mode has no preempt_delay: ignored", "remove the line")
@@ -70,10 +73,6 @@ def keep_to_the_rfc(instance: VrrpInstance, fields: Fields) -> VrrpInstance:
 
 def _refuse(instance: VrrpInstance, fields: Fields) -> None:
     """Raise ``Rejected`` for an instance that strict mode does not have at all."""
-    if instance.unicast_peers:
-        message = f"vrrp_instance '{instance.name}' has unicast peers in strict mode: left out; keepalived stops VRRP"
-        fields.report(Severity.ERROR, "unicast_peer", message, "remove vrrp_strict or the peers")
-        raise Rejected
     if not instance.addresses:
         message = f"vrrp_instance '{instance.name}' has no address in strict mode: left out; keepalived stops VRRP"
         fields.report(Severity.ERROR, "name", message, "add a virtual_ipaddress block")

@@ -200,8 +200,8 @@ def test_what_is_no_status_code_is_left_out_and_the_others_stand(code):
     assert url(body)[0] == Url(path="/", status_codes=((204, 204),))
 
 
-def test_a_missing_status_code_is_reported_as_missing():
-    assert messages(with_server("HTTP_GET {\nurl {\npath /\nstatus_code\n}\n}")) == ["missing: 'status_code' needs a status code"]
+def test_a_missing_status_code_costs_its_line_alone():
+    assert messages(with_server("HTTP_GET {\nurl {\npath /\nstatus_code\n}\n}")) == ["error: 'status_code' needs a status code"]
 
 
 @pytest.mark.parametrize("digest", ["9b3a", "9b3a0c85a887a256d6939da88aabd8cg", "9b3a0c85a887a256d6939da88aabd8cd0"])

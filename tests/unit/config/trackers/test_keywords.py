@@ -48,6 +48,7 @@ PLAIN = VrrpScript(name="chk", script=Script(("/bin/chk", "-x", "1")))
         ("interval 5", {"interval_s": 5.0, "timeout_s": 5.0}),
         ("interval 5\ntimeout 2", {"interval_s": 5.0, "timeout_s": 2.0}),
         ("interval 0.25", {"interval_s": 0.25, "timeout_s": 0.25}),
+        ("interval 10s\ntimeout 2sec", {"interval_s": 10.0, "timeout_s": 2.0}),
         ("interval 0", {"interval_s": 1.0, "timeout_s": 1.0}),
         ("rise 3\nfall 4", {"rise": 3, "fall": 4}),
         ("rise x\nfall 0", {"rise": 1, "fall": 1}),

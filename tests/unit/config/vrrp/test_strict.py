@@ -79,8 +79,11 @@ def test_an_instance_may_have_its_own_mode():
     assert instance("strict_mode\nstate MASTER\npriority 5", "").starts_as_master is False
 
 
-def test_unicast_peers_and_no_address_are_refused():
-    found = result("unicast_peer {\n192.0.2.7\n}")
-    assert found.configuration.vrrp_instances == ()
-    assert messages(found)[-1].startswith("error: vrrp_instance 'V' has unicast peers in strict mode: left out")
+def test_unicast_peers_are_used_with_a_warning():
+    peers = "unicast_peer {\n192.0.2.7\n}"
+    assert instance(peers).unicast_peers == ("192.0.2.7",)
+    assert any(message.startswith("warning: the RFC has no unicast peers") for message in messages(result(peers)))
+
+
+def test_an_instance_without_an_address_is_refused():
     assert result("no_virtual_ipaddress", addresses="").configuration.vrrp_instances == ()
