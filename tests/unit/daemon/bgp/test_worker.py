@@ -12,7 +12,7 @@ from relevo.daemon.messages import Stop
 from relevo.errors import SpeakerRefusal
 from relevo.machines.events import Log
 from relevo.model.bgp import BgpRoute
-from relevo.speakers.memory import MemorySpeaker
+from tests.unit.daemon.bgp.memory_speaker import MemorySpeaker
 
 ONE, OTHER = BgpRoute("192.0.2.1/32"), BgpRoute("192.0.2.2/32")
 

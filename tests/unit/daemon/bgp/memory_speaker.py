@@ -1,4 +1,4 @@
-"""A speaker without a network: for tests, and for what is to be tried before there is a router."""
+"""A speaker without a network."""
 
 from __future__ import annotations
 
