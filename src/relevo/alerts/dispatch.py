@@ -36,11 +36,9 @@ class Outbox(Protocol):
 
     def configure(self, mail: Mail, router_id: str) -> None:
         """Use these recipients and this server from now on."""
-        ...
 
     def send(self, alert: Alert, *, mail: bool = True) -> None:
         """Queue an alert for the webhook, and for the recipients of mails if the configuration wants that."""
-        ...
 
 
 Record = Callable[[EventKind, str, str, str | Reason, str], None]

@@ -1,10 +1,4 @@
-"""The texts of alerts, for mails and webhooks.
-
-    Subject: VRRP Instance VI_1 - Entering MASTER state
-
-    => VRRP Instance is now owning VRRP VIPs <=
-
-    Reason: no advert received for 3.6 s
+"""The texts of alerts, for mails and webhooks: a subject, one sentence between ``=>`` and ``<=``, and the reason.
 
 People filter their mail by the subjects, so those that keepalived has too must stay as it writes them. ``StoredAlert.reason``
 finds the reason again by the beginning of its line.

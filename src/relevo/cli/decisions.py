@@ -1,6 +1,5 @@
 """Turns the moments of a replay into events, so that ``relevo replay`` prints them as ``relevo events`` does of a running node.
 
-A moment is a decision of the node, an operation on the table of the data plane, a gap in the recording, or the end of a process.
 A new type in ``Decision`` needs a case in ``_decided``.
 """
 

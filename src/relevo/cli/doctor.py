@@ -1,8 +1,5 @@
 """``relevo doctor``: what works on this machine, tried rather than looked up, and why the rest does not.
 
-    ok  plane ipvs       the kernel answers
-    --  IPv4 forwarding  off: ipvs needs it for NAT, not for DR and TUN; ebpf does without (/proc/sys/net/ipv4/ip_forward)
-
 It needs neither a daemon nor a configuration, and tries with the rights of whoever runs it. Each function below makes the lines
 of one subject; what does not work is a line like any other, and never ends the report.
 """
@@ -77,9 +74,8 @@ def _ebpf(load: bool) -> Finding:
     if obstacle:
         return Finding("plane ebpf", ok=False, found=obstacle)
     if not load:
-        return Finding(
-            "plane ebpf", ok=True, found="BPF is allowed, library and programs are present (--load tries the verifier)"
-        )
+        present = "BPF is allowed, library and programs are present (--load tries the verifier)"
+        return Finding("plane ebpf", ok=True, found=present)
     try:
         seconds = try_load()
     except PlaneError as error:

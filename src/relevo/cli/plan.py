@@ -1,8 +1,4 @@
-"""``relevo plan`` says what a reload would do.
-
-The daemon makes the plan, as it alone knows the present state; this command prints it. Changes, operations and consequences go
-to standard output; findings and the closing verdict go to standard error.
-"""
+"""``relevo plan`` says what a reload would do. The daemon makes the plan, as it alone knows the present state; this prints it."""
 
 from __future__ import annotations
 

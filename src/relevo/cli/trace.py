@@ -59,15 +59,7 @@ HOW: Final = {
 @click.option("-w", "--watch", is_flag=True, help="Show CLIENT's connections as they come and go, until Ctrl-C.")
 @click.option("-j", "--json", "as_json", is_flag=True, help="As JSON.")
 @run_dir_option
-def trace(
-    client: End,
-    virtual: End | str | None,
-    udp: bool,
-    mark: int,
-    watch: bool,
-    as_json: bool,
-    run_dir: str | None,
-) -> None:
+def trace(client: End, virtual: End | str | None, udp: bool, mark: int, watch: bool, as_json: bool, run_dir: str | None) -> None:
     """Say which server a connection from CLIENT to ADDRESS:PORT would get now, and why.
 
     In place of ADDRESS:PORT may stand any name of a virtual server; of a group, each member is traced. Nothing is opened, and

@@ -97,7 +97,7 @@ class Context:
         return {"http": "web", "smtp": "mail"}.get(kind_of(service.endpoint.port, service.protocol), str(service.endpoint))
 
     def here(self, endpoint: Endpoint) -> Endpoint:
-        """Translate an endpoint of the files to this stage."""
+        """Return where an endpoint of the files is in the lab: a stage may move addresses and ports."""
         changes = self.cluster.stage.changes(self.cluster.topology, self.directors[0])
         return Endpoint(changes.address(endpoint.address), changes.port(endpoint.port))
 
@@ -151,7 +151,7 @@ class Context:
         """Snapshots of the directors that run, by name."""
         snapshots = {}
         for director in self.directors:
-            with contextlib.suppress(ControlError):
+            with contextlib.suppress(ControlError):  # a step has stopped or crashed it
                 snapshots[director.name] = self.cluster.snapshot(director)
         return snapshots
 
@@ -159,7 +159,7 @@ class Context:
         """Return the director that is master of every instance; without instances, the first director."""
         names = {instance.name for instance in self.instances()}
         for director in self.directors:
-            with contextlib.suppress(ControlError):
+            with contextlib.suppress(ControlError):  # a step has stopped or crashed it
                 states = {instance.name: instance.state for instance in self.cluster.snapshot(director).director.instances}
                 if names and all(states.get(name) == "MASTER" for name in names):
                     return director

@@ -1,4 +1,8 @@
-"""The drill's steps for directors: crash, graceful stop, planned hand-over, and return of the preferred master."""
+"""The drill's steps for a pair with VRRP: crash, graceful stop, planned hand-over, and return of the preferred master.
+
+Each step begins with the cluster as the one before has left it, and causes a takeover while a client probes. It returns what it
+measured or raises ``StepFailed``, and notes the mails that each director must have sent: the drill looks for them later.
+"""
 
 from __future__ import annotations
 
@@ -59,6 +63,7 @@ class FailoverSteps:
         ]
 
     def _decisive_script(self) -> VrrpScript | None:
+        """Return the first script whose failure alone moves every instance: by a fault, or by a priority below the rival's."""
         preferred = self.context.preferred_master()
         assert preferred.configuration is not None
         others = [director.configuration for director in self.context.directors if director is not preferred]
@@ -76,37 +81,39 @@ class FailoverSteps:
     def master_crashes(self) -> str:
         """Crash the master's machine, with the real servers that it may be."""
         master = self.context.require_master()
-        text = self._measure_takeover(master, lambda: self.cluster.crash_director(master), self.context.takeover_bound_s())
+        measured = self._measure_takeover(master, lambda: self.cluster.crash_director(master), self.context.takeover_bound_s())
         self._lost = self.context.servers_on(master)
         self._await_lost(up=False)
-        self._expect(self.context.require_master(), "MASTER", self._lost, "DOWN")
-        return text
+        self._expect_mails(self.context.require_master(), "MASTER", self._lost, "DOWN")
+        return measured
 
     def master_stops(self) -> str:
         """Stop the master gracefully: it sends priority 0, so that the backup need not wait for its timer."""
         master = self.context.require_master()
-        text = self._measure_takeover(master, lambda: self.cluster.stop_director(master), self.context.shutdown_bound_s())
+        measured = self._measure_takeover(master, lambda: self.cluster.stop_director(master), self.context.shutdown_bound_s())
         self.context.expect_vrrp_mails(master, "STOP")
-        self._expect(self.context.require_master(), "MASTER")
-        return text
+        self._expect_mails(self.context.require_master(), "MASTER")
+        return measured
 
     def master_hands_over(self) -> str:
         """Run ``relevo failover`` on the master; it must go on as backup."""
         master = self.context.require_master()
-        text = self._measure_takeover(master, lambda: self._failover(master), self.context.shutdown_bound_s())
+        measured = self._measure_takeover(master, lambda: self._failover(master), self.context.shutdown_bound_s())
         self.context.expect_vrrp_mails(master, "BACKUP")
-        self._expect(self.context.require_master(), "MASTER")
-        return text
+        self._expect_mails(self.context.require_master(), "MASTER")
+        return measured
 
     def master_takes_back(self) -> str:
         """Run ``relevo failover --back`` on the preferred master; it must become master again."""
         preferred, present = self.context.preferred_master(), self.context.require_master()
         bound = self._preemption_bound_s()
-        text = self._measure_takeover(present, partial(self._bring_back, partial(self._failover, preferred, back=True)), bound)
+        measured = self._measure_takeover(
+            present, partial(self._bring_back, partial(self._failover, preferred, back=True)), bound
+        )
         self.context.expect_vrrp_mails(preferred, "MASTER")
-        self._expect(present, "BACKUP")
+        self._expect_mails(present, "BACKUP")
         self.context.wait_for_first_checks()
-        return text
+        return measured
 
     def master_returns(self) -> str:
         """Start the preferred master again; it must become master."""
@@ -121,7 +128,7 @@ class FailoverSteps:
         self.context.wait_for_first_checks()
         self._await_lost(up=True)
         back, self._lost = self._lost, []
-        self._expect(present, "BACKUP", back, "UP", but=preferred)
+        self._expect_mails(present, "BACKUP", back, "UP", but=preferred)
         return f"{preferred.name} is master after {took:.1f} s; gap {probes.longest_gap_s() * 1000:.0f} ms"
 
     def script_fails(self, script: VrrpScript) -> str:
@@ -129,11 +136,11 @@ class FailoverSteps:
         master = self.context.require_master()
         noticed_s = script.interval_s * (script.fall + 1) + script.timeout_s
         bound = noticed_s + self._preemption_bound_s()
-        text = self._measure_takeover(master, lambda: self.cluster.set_script(master, script.name, passes=False), bound)
+        measured = self._measure_takeover(master, lambda: self.cluster.set_script(master, script.name, passes=False), bound)
         at_fault = any(instance.faults for instance in self.cluster.snapshot(master).director.instances)
         self.context.expect_vrrp_mails(master, "FAULT" if at_fault else "BACKUP")
-        self._expect(self.context.require_master(), "MASTER")
-        return text
+        self._expect_mails(self.context.require_master(), "MASTER")
+        return measured
 
     def script_succeeds(self, script: VrrpScript) -> str:
         """Have the script succeed again; the preferred master must become master again."""
@@ -141,14 +148,14 @@ class FailoverSteps:
         was_at_fault = any(instance.faults for instance in self.cluster.snapshot(preferred).director.instances)
         noticed_s = script.interval_s * (script.rise + 1)
         present, succeed = self.context.require_master(), partial(self.cluster.set_script, preferred, script.name, passes=True)
-        text = self._measure_takeover(
+        measured = self._measure_takeover(
             present, lambda: self._bring_back(succeed, noticed_s), noticed_s + self._preemption_bound_s()
         )
         for state in ("BACKUP", "MASTER") if was_at_fault else ("MASTER",):
             self.context.expect_vrrp_mails(preferred, state)
-        self._expect(present, "BACKUP")
+        self._expect_mails(present, "BACKUP")
         self.context.wait_for_first_checks()
-        return text
+        return measured
 
     def _preempts(self) -> bool:
         """Whether the preferred master takes over by its priority."""
@@ -227,7 +234,7 @@ class FailoverSteps:
             here = self.context.here(server.endpoint)
             self.context.await_servers(f"{here} is {'back' if up else 'removed'}", service, [server], up=up)
 
-    def _expect(
+    def _expect_mails(
         self,
         changed: Host,
         state: str,

@@ -15,12 +15,9 @@ class Part(Protocol[Effect_co]):
 
     def receive(self, observed: Any, now: float) -> Sequence[Effect_co]:
         """Process an input of one of ``INPUTS``."""
-        ...
 
     def deadline(self) -> float | None:
         """Return when ``expire`` must be called next."""
-        ...
 
     def expire(self, now: float) -> Sequence[Effect_co]:
         """Process every timer that is due; none may be."""
-        ...

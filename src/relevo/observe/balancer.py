@@ -1,4 +1,8 @@
-"""Snapshots of the service side of a node: what its balancer knows of each server, beside what the data plane has of it."""
+"""Snapshots of the service side of a node: what its balancer knows of each server, beside what the data plane has of it.
+
+Health, orders and checks come from the pools; weights and counters from the plane's table. What the plane lacks has weight 0
+and no traffic. Nothing here changes the balancer, or asks the plane.
+"""
 
 from __future__ import annotations
 
@@ -65,28 +69,29 @@ class ServiceView(msgspec.Struct, frozen=True):
 
     def _servers(self, pool: PoolMachine, key: ServiceKey, state: ServiceState | None) -> list[ServerSnapshot]:
         service, port = pool.service, key.endpoint.port
-        observed = {entry.server.endpoint: entry for entry in state.servers} if state else {}
+        in_plane = {entry.server.endpoint: entry for entry in state.servers} if state else {}
         # A server without a port has that of its service; in a group each member has another one.
-        pooled = {Endpoint(at.address, at.port or port): health for at, health in pool.servers.items()}
-        preferred = preferred_server(service.scheduler, observed)
+        in_pool = {Endpoint(declared.address, declared.port or port): health for declared, health in pool.servers.items()}
+        preferred = preferred_server(service.scheduler, in_plane)
         waits = service.name in self.balancer.services.first_round.awaited
         servers = []
-        for at, health in pooled.items():
-            entry = observed.get(at)
-            servers.append(self._server(service, at, health, entry, why_unused(pool, health, entry, preferred, waits=waits)))
+        for endpoint, health in in_pool.items():
+            entry = in_plane.get(endpoint)
+            unused = why_unused(pool, health, entry, preferred, waits=waits)
+            servers.append(self._server(service, endpoint, health, entry, unused))
         if (sorry := service.sorry_server) is None:
             return servers
-        at = Endpoint(sorry.address, sorry.port or port)
-        if at in observed and at not in pooled:  # a real server can be the sorry server too
-            stand_in = ServerHealth(RealServer(endpoint=at, forwarding=service.forwarding), since=pool.since)
+        endpoint = Endpoint(sorry.address, sorry.port or port)
+        if endpoint in in_plane and endpoint not in in_pool:  # a real server can be the sorry server too
+            stand_in = ServerHealth(RealServer(endpoint=endpoint, forwarding=service.forwarding), since=pool.since)
             unused = None if pool.uses_sorry else Reason(Why.STANDS_BY)  # ``sorry_server_inhibit`` keeps it in the plane
-            servers.append(self._server(service, at, stand_in, observed[at], unused, sorry=True))
+            servers.append(self._server(service, endpoint, stand_in, in_plane[endpoint], unused, sorry=True))
         return servers
 
     def _server(
         self,
         service: VirtualServer,
-        at: Endpoint,
+        endpoint: Endpoint,
         health: ServerHealth,
         observed: ServerState | None,
         unused: Reason | None,
@@ -99,8 +104,8 @@ class ServiceView(msgspec.Struct, frozen=True):
         runners = [self.balancer.services.checks.runners.get(name) for name in names]
         traffic = observed.traffic if observed else Traffic()
         return ServerSnapshot(
-            address=at.address,
-            port=at.port,
+            address=endpoint.address,
+            port=endpoint.port,
             up=health.up,
             in_plane=observed is not None,
             weight=observed.server.weight if observed else 0,

@@ -88,8 +88,8 @@ def explain(snapshot: Snapshot, subject: str) -> list[tuple[str, list[Sentence]]
         for real in virtual.servers:
             if is_meant(*names_of_server(real, virtual)):
                 explained.append((f"{real.endpoint} of {title(virtual)}", [*server(real, now), *elsewhere(snapshot, virtual)]))
-    for name in () if of_service else snapshot.balancer.other_services:
-        if is_meant(*names_of_other(name)):
+    for name in snapshot.balancer.other_services:
+        if not of_service and is_meant(*names_of_other(name)):
             explained.append((name, [*other_service(snapshot.balancer)]))
     return explained or [*_around(snapshot, is_meant)]
 
@@ -117,8 +117,8 @@ def _around(snapshot: Snapshot, is_meant: Callable[..., bool]) -> Iterator[tuple
     for director in snapshot.balancer.directors:
         if director.address not in silent and is_meant(*names_of_director(director.name, director.address)):
             state = Reason(Why.OF, (director.level, director.why or director.worst)) if director.worst else director.level or "-"
-            said = Sentence("It said {time} ago how it is: {state}.", time=span(now - director.heard_at), state=state)
-            yield f"director {director.name}", [said]
+            sentence = Sentence("It said {time} ago how it is: {state}.", time=span(now - director.heard_at), state=state)
+            yield f"director {director.name}", [sentence]
 
 
 # -- names and states in a word ---------------------------------------------------------------------------------------
@@ -136,7 +136,8 @@ def names_of_service(virtual: ServiceSnapshot) -> tuple[str, ...]:
 
 def names_of_other(name: str) -> tuple[str, ...]:
     """Return what a service that is not in the file can be called: its name, and its address if it has one."""
-    return name, name.partition(" ")[2].rpartition(":")[0].strip("[]")
+    _protocol, _, endpoint = name.partition(" ")
+    return name, endpoint.rpartition(":")[0].strip("[]")
 
 
 def names_of_server(real: ServerSnapshot, virtual: ServiceSnapshot) -> tuple[str, ...]:
@@ -152,7 +153,7 @@ def names_of_sorry_server(virtual: ServiceSnapshot) -> tuple[str, ...]:
 
 def names_in_router(router: InstanceSnapshot) -> tuple[str, ...]:
     """Return the names that a virtual router has in it: its addresses, its masters, its interface and what it tracks."""
-    former = router.took_over.values[:1] if router.took_over else ()
+    former = router.took_over.values[:1] if router.took_over else ()  # the master from which it took over
     addresses = (*router.addresses, *(address.partition("/")[0] for address in router.addresses))
     trackers = (tracker.name for tracker in router.trackers)
     return (*addresses, router.own_address, router.master_address, *map(str, former), router.interface, *trackers)
@@ -160,8 +161,8 @@ def names_in_router(router: InstanceSnapshot) -> tuple[str, ...]:
 
 def names_of_director(name: str, address: str) -> tuple[str, ...]:
     """Return what a director is called in logs, events and problems."""
-    names = [known for known in (name, address, name and address and f"{name} ({address})") if known]
-    return (*names, *(f"director {known}" for known in names))
+    names = [spelling for spelling in (name, address, name and address and f"{name} ({address})") if spelling]
+    return (*names, *(f"director {spelling}" for spelling in names))
 
 
 def all_names(snapshot: Snapshot) -> Iterator[str]:
@@ -192,7 +193,9 @@ def state_of_server(real: ServerSnapshot) -> str:
     """Return the state of a real server in a word: what an administrator said comes before its checks."""
     if real.order in ("drain", "maint"):  # a weight is an order too, and no state
         return real.order.upper()
-    return "SORRY" if real.sorry else "KEPT" if real.kept else "UP" if real.up else "DOWN"
+    if real.sorry or real.kept:
+        return "SORRY" if real.sorry else "KEPT"
+    return "UP" if real.up else "DOWN"
 
 
 def worst_check(real: ServerSnapshot) -> Reason | None:
@@ -217,8 +220,8 @@ def is_ordered_out(real: ServerSnapshot) -> bool:
 
 def remarks(real: ServerSnapshot, now: float) -> list[Reason | str]:
     """Return what a table says of a server besides its checks: who gave an order, and why it is not used."""
-    said = (ordered(real, now), "" if is_ordered_out(real) else real.unused)
-    return [remark for remark in said if remark]
+    candidates = (ordered(real, now), "" if is_ordered_out(real) else real.unused)
+    return [remark for remark in candidates if remark]
 
 
 def moved_elsewhere(snapshot: Snapshot, address: str) -> InstanceSnapshot | None:
@@ -254,12 +257,12 @@ def instance(router: InstanceSnapshot, now: float) -> Iterator[Sentence]:
         yield Sentence("Its priority is {priority} = {sum}.", priority=router.priority, sum=total)
     else:
         yield Sentence("Its priority is {priority}.", priority=router.priority)
-    yield from _next(router)
+    yield from _what_next(router)
     yield from _dropped(router, now)
     yield from (_tracked(tracker) for tracker in router.trackers if tracker.fault or tracker.value is None)
 
 
-def _next(router: InstanceSnapshot) -> Iterator[Sentence]:
+def _what_next(router: InstanceSnapshot) -> Iterator[Sentence]:
     """Say what an instance waits for."""
     down = f"{router.master_down_s:.3g} s"
     match router.state:
@@ -447,9 +450,11 @@ def server(real: ServerSnapshot, now: float) -> Iterator[Sentence]:
         yield Sentence("It is not in the data plane, and gets no connections.")
     yield from (_check(check, now) for check in real.checks)
     # Several checks of a server meet the same certificate.
-    for shown in dict.fromkeys(check.certificate for check in real.checks if check.certificate is not None):
-        begins, ends = date(shown.begins_at), date(shown.ends_at)
-        yield Sentence("Its certificate for {name} is valid from {begins} to {ends}.", name=shown.name, begins=begins, ends=ends)
+    for certificate in dict.fromkeys(check.certificate for check in real.checks if check.certificate is not None):
+        begins, ends = date(certificate.begins_at), date(certificate.ends_at)
+        yield Sentence(
+            "Its certificate for {name} is valid from {begins} to {ends}.", name=certificate.name, begins=begins, ends=ends
+        )
 
 
 def _order(real: ServerSnapshot, now: float) -> Sentence:

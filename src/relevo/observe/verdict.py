@@ -62,14 +62,14 @@ def shown(snapshot: Snapshot) -> Iterator[Condition]:
         yield from area(snapshot)
 
 
-def _completed(seen: Condition, held: Condition | None, snapshot: Snapshot) -> Condition:
+def _completed(condition: Condition, held: Condition | None, snapshot: Snapshot) -> Condition:
     """Add to a condition what the daemon knows of it besides: since when it lasts, and the reason of whoever holds it too."""
     if held is not None:
-        why = several(reason for reason in (seen.why, held.why) if reason)
-        seen = replace(seen, why=why, reason=str(why), since_at=held.since_at)
-    if seen.since_at is None:
-        return replace(seen, since_at=snapshot.noticed_at.get(f"{seen.kind} {seen.subject}"))
-    return seen
+        why = several(reason for reason in (condition.why, held.why) if reason)
+        condition = replace(condition, why=why, reason=str(why), since_at=held.since_at)
+    if condition.since_at is None:
+        return replace(condition, since_at=snapshot.noticed_at.get(f"{condition.kind} {condition.subject}"))
+    return condition
 
 
 # -- the node itself --------------------------------------------------------------------------------------------------
@@ -110,7 +110,8 @@ def _starting(snapshot: Snapshot) -> Iterator[Condition]:
         cause = router.why.kind if router.why else ""
         unheard = router.state == "BACKUP" and cause == Why.STARTED and not router.master_address
         if unheard or (router.state == "INIT" and cause != Why.STOPPED):
-            why, ask = Reason(Why.NO_MASTER_HEARD) if unheard else router.why or router.reason, f"relevo explain {router.name}"
+            why = Reason(Why.NO_MASTER_HEARD) if unheard else router.why or router.reason
+            ask = f"relevo explain {router.name}"
             yield Condition.of(Level.WARNING, Kind.STARTING, router.name, why, since_at=router.since_at, ask=ask)
     for service in snapshot.balancer.services:
         if service.waits:
@@ -118,10 +119,10 @@ def _starting(snapshot: Snapshot) -> Iterator[Condition]:
             yield Condition.of(Level.WARNING, Kind.STARTING, title(service), why, since_at=service.since_at, ask=_ask(service))
 
 
-def _alerts(what: str, queue: MailSnapshot) -> Iterator[Condition]:
+def _alerts(subject: str, queue: MailSnapshot) -> Iterator[Condition]:
     if queue.waiting and queue.last_error:  # without an error it is on its way
         why = Reason(Why.OF, (Reason(Why.ALERTS_WAIT, (str(queue.waiting),)), queue.last_error))
-        yield Condition.of(Level.WARNING, Kind.ALERTS_STUCK, what, why, ask="relevo alert test")
+        yield Condition.of(Level.WARNING, Kind.ALERTS_STUCK, subject, why, ask="relevo alert test")
 
 
 # -- what a takeover would find: who is there for it, and with what ---------------------------------------------------
@@ -148,7 +149,7 @@ def _synchronisation(sync: SyncState) -> Iterator[Condition]:
         yield Condition.of(Level.WARNING, Kind.SYNC_FAILS, "synchronisation", sync.problem, ask=ask)
     elif sync.in_sync is False and SyncRole.MASTER not in sync.roles:  # None: the plane cannot know
         behind = [director.address for director in sync.directors if director.missing_here]
-        why = Reason(Why.CONNECTIONS_MISSING, (_some(behind),)) if behind else Reason(Why.NO_MASTER_HEARD)
+        why = Reason(Why.CONNECTIONS_MISSING, (_first_names(behind),)) if behind else Reason(Why.NO_MASTER_HEARD)
         yield Condition.of(Level.WARNING, Kind.SYNC_INCOMPLETE, "synchronisation", why, ask=ask)
 
 
@@ -160,11 +161,11 @@ def _instances(snapshot: Snapshot) -> Iterator[Condition]:
         ask = f"relevo explain {router.name}"
         if router.state == "FAULT":
             # Clients feel nothing as long as another node has the addresses.
-            level = Level.WARNING if router.master_address or _others_with(router, snapshot) else Level.CRITICAL
+            level = Level.WARNING if router.master_address or _other_masters(router, snapshot) else Level.CRITICAL
             why = router.why or "; ".join(router.faults) or router.reason
             yield Condition.of(level, Kind.INSTANCE_FAULT, router.name, why, since_at=router.since_at, ask=ask)
-        if other := _other_master(router, snapshot.taken_at) or _says_so_too(router, snapshot):
-            yield Condition.of(Level.CRITICAL, Kind.TWO_MASTERS, router.name, other, ask=ask)
+        if rival := _rival_by_adverts(router, snapshot.taken_at) or _rival_by_hellos(router, snapshot):
+            yield Condition.of(Level.CRITICAL, Kind.TWO_MASTERS, router.name, rival, ask=ask)
         # A tracker with a weight moves the address only if another node outranks this one then, and may preempt.
         failing = [
             tracker for tracker in router.trackers if tracker.value == 0 and not tracker.reverse and tracker.kind in _FAILS
@@ -174,7 +175,7 @@ def _instances(snapshot: Snapshot) -> Iterator[Condition]:
             yield Condition.of(Level.WARNING, Kind.TRACKER_FAILS, router.name, why, ask=ask)
 
 
-def _other_master(router: InstanceSnapshot, now: float) -> Reason | None:
+def _rival_by_adverts(router: InstanceSnapshot, now: float) -> Reason | None:
     """Return who else sends adverts while this node is master, and why they are dropped; ``None`` if nobody does."""
     last = router.dropped
     # A master sends at its own pace, which may be the very thing that differs. One stray packet counts for seconds.
@@ -183,21 +184,21 @@ def _other_master(router: InstanceSnapshot, now: float) -> Reason | None:
     return Reason(Why.OF, (Reason(Why.ADVERTS_DROPPED, (last.source,)), last.reason))
 
 
-def _others_with(router: InstanceSnapshot, snapshot: Snapshot) -> list[str]:
+def _other_masters(router: InstanceSnapshot, snapshot: Snapshot) -> list[str]:
     """Return the other directors that say that they are master of an instance."""
     name = shortened(router.name, MAX_NAME)  # as a hello has it
     return [director.name for director in snapshot.balancer.directors[1:] if name in director.masters]
 
 
-def _says_so_too(router: InstanceSnapshot, snapshot: Snapshot) -> Reason | None:
+def _rival_by_hellos(router: InstanceSnapshot, snapshot: Snapshot) -> Reason | None:
     """Return the directors that say that they are master too, though neither hears the other's adverts.
 
     For a moment both may be right: who has taken over is heard before the former master has said that it is none.
     """
     if router.state != "MASTER" or snapshot.taken_at - router.since_at < HANDED_OVER_S:
         return None
-    names = _others_with(router, snapshot)
-    return Reason(Why.MASTER_TOO, (_some(names),)) if names else None
+    names = _other_masters(router, snapshot)
+    return Reason(Why.MASTER_TOO, (_first_names(names),)) if names else None
 
 
 # -- virtual servers --------------------------------------------------------------------------------------------------
@@ -205,17 +206,17 @@ def _says_so_too(router: InstanceSnapshot, snapshot: Snapshot) -> Reason | None:
 
 def _services(snapshot: Snapshot) -> Iterator[Condition]:
     """Yield the services that lack servers. Many that lack those of the same hosts get one reason, and so become one problem."""
-    victims: dict[tuple[Kind, tuple[str, ...]], list[tuple[Condition, ServerSnapshot | None]]] = {}
+    victims: dict[tuple[Kind, tuple[str, ...]], list[tuple[Condition, list[ServerSnapshot]]]] = {}
     for condition, out in _lacking(snapshot):
         hosts = tuple(sorted({server.address for server in out}))
-        victims.setdefault((condition.kind, hosts), []).append((condition, out[0] if out else None))
+        victims.setdefault((condition.kind, hosts), []).append((condition, out))
     for (_, hosts), group in victims.items():
-        server = group[0][1]
-        if server is None or len(group) < MANY:
+        if not hosts or len(group) < MANY:
             yield from (condition for condition, _ in group)
             continue
-        why = Reason(Why.HOSTS_FAIL, (_some(hosts),))
-        if check := worst_check(server):
+        why = Reason(Why.HOSTS_FAIL, (_first_names(hosts),))
+        _, out = group[0]
+        if check := worst_check(out[0]):  # one failed check stands for all
             why = Reason(Why.OF, (why, check))
         yield from (replace(condition, why=why, reason=str(why)) for condition, _ in group)
 
@@ -226,7 +227,8 @@ def _lacking(snapshot: Snapshot) -> Iterator[tuple[Condition, list[ServerSnapsho
         if service.waits:  # its servers are down because they have not been asked yet
             continue
         out = [server for server in service.servers if not server.sorry and not server.up and server.order not in ORDERED_OUT]
-        if service.listening or not (service.up or service.uses_sorry_server):
+        cannot_listen = service.listening  # the plane's reason; empty while it listens
+        if cannot_listen or not (service.up or service.uses_sorry_server):
             kind = Kind.SERVICE_DOWN
         elif not service.up:
             kind = Kind.SERVICE_ON_SORRY_SERVER
@@ -236,12 +238,10 @@ def _lacking(snapshot: Snapshot) -> Iterator[tuple[Condition, list[ServerSnapsho
             continue
         level = Level.WARNING if kind is Kind.SERVERS_DOWN else Level.CRITICAL
         # Servers that fail explain a service that is down; one that is up and lacks clients has its reason in the plane.
-        why = service.listening if service.listening and (service.up or not out) else _who_is_out(service, out)
+        why = cannot_listen if cannot_listen and (service.up or not out) else _who_is_out(service, out)
         since_at = max((server.since_at for server in out), default=None) if service.up else service.since_at
-        yield (
-            Condition.of(level, kind, title(service), why, since_at=since_at, ask=_ask(service)),
-            [] if service.listening else out,
-        )
+        condition = Condition.of(level, kind, title(service), why, since_at=since_at, ask=_ask(service))
+        yield condition, [] if cannot_listen else out
 
 
 def _who_is_out(service: ServiceSnapshot, out: list[ServerSnapshot]) -> Reason:
@@ -252,14 +252,15 @@ def _who_is_out(service: ServiceSnapshot, out: list[ServerSnapshot]) -> Reason:
     ordered = sum(server.order in ORDERED_OUT for server in servers)
     counts = [Reason(Why.SERVERS_FAIL, (str(len(out)), str(len(servers))))] if out else []
     counts += [Reason(Why.SERVERS_ORDERED_OUT, (str(ordered),))] if ordered else []
-    head = Reason(Why.AND, tuple(counts)) if len(counts) > 1 else next(iter(counts), Reason(Why.TOO_LITTLE_WEIGHT))
+    counts = counts or [Reason(Why.TOO_LITTLE_WEIGHT)]  # all servers are in, and still miss the quorum
+    head = Reason(Why.AND, tuple(counts)) if len(counts) > 1 else counts[0]
     alike: dict[Reason | None, list[str]] = {}  # a rack that fails has one reason, and not hundreds
     for server in out:
         alike.setdefault(worst_check(server), []).append(server.endpoint)
     if len(out) == len(servers) > 1 and len(alike) == 1:  # where all fail in the same way, their names say nothing more
         details = [why for why in alike if why is not None]
     else:
-        named = [(_some(names), why) for why, names in list(alike.items())[:MAX_NAMED]]
+        named = [(_first_names(names), why) for why, names in list(alike.items())[:MAX_NAMED]]
         details = [in_words(names) if why is None else Reason(Why.WHO, (names, why)) for names, why in named]
     return Reason(Why.OF, (head, several(details))) if details else head
 
@@ -289,13 +290,13 @@ def _attacked(snapshot: Snapshot) -> Iterator[Condition]:
             since_at = shield.since_at
             yield Condition.of(Level.WARNING, Kind.UNDER_ATTACK, title(service), why, since_at=since_at, ask=_ask(service))
         if shield.offenders:
-            why = _some([f"{offender.source} {offender.refused} times" for offender in shield.offenders])
+            why = _first_names([f"{offender.source} {offender.refused} times" for offender in shield.offenders])
             yield Condition.of(Level.WARNING, Kind.SOURCES_LIMITED, title(service), why, ask=_ask(service))
 
 
 def _certificates(snapshot: Snapshot) -> Iterator[Condition]:
     for certificate in unfit(snapshot):
-        why, shown_by = certificate.why, _some(certificate.shown_by)
+        why, shown_by = certificate.why, _first_names(certificate.shown_by)
         yield Condition.of(
             Level.CRITICAL if certificate.felt else Level.WARNING,
             Kind.CERTIFICATE_ENDS,
@@ -311,5 +312,5 @@ def _ask(service: ServiceSnapshot) -> str:
     return f"relevo explain {service.name if service.mark else service.endpoint}"
 
 
-def _some(names: Sequence[str]) -> str:
+def _first_names(names: Sequence[str]) -> str:
     return ", ".join(names[:MAX_NAMED]) + (", …" if len(names) > MAX_NAMED else "")

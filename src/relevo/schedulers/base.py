@@ -25,7 +25,6 @@ class Candidate(Protocol):
     @property
     def place(self) -> tuple[int, int]:
         """Its address folded to 32 bits, and its port: its identity in consistent hashing."""
-        ...
 
 
 def fold(address: int) -> int:

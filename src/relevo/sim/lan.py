@@ -40,23 +40,18 @@ class Member(Protocol):
 
     def deadline(self) -> float | None:
         """When ``expire`` must be called."""
-        ...
 
     def expire(self) -> None:
         """Act on what is due."""
-        ...
 
     def hear(self, segment: str, sender: str, address: str, *, announced: bool = True) -> None:
         """Hear that a host has announced an address, or has answered for it."""
-        ...
 
     def has(self, address: str) -> bool:
         """Whether it answers for an address."""
-        ...
 
     def deliver(self, segment: str, source: str, destination: str, payload: bytes) -> None:
         """Take a packet in."""
-        ...
 
 
 class Simulation:

@@ -27,27 +27,21 @@ class Speaker(Protocol):
 
     def expect(self, routes: Collection[BgpRoute]) -> None:
         """Take the routes that may have to be announced: one that must be prepared need not wait for it."""
-        ...
 
     async def announce(self, routes: Collection[BgpRoute]) -> None:
         """Have it announce these routes for us, and no others. Routes of its administrator stay as they are.
 
         One that does not answer finds them when it is started, if it can.
         """
-        ...
 
     async def routes(self) -> frozenset[BgpRoute]:
         """Ask which routes it has for us."""
-        ...
 
     async def told(self, routes: Collection[BgpRoute]) -> tuple[dict[str, bool], dict[str, tuple[str, ...]]]:
         """Ask for its neighbours and whether each is connected, and for who is told the prefix of each of these routes."""
-        ...
 
     async def changed(self) -> None:
         """Return when somebody else may have changed what is announced: it is time to look, not to wait for the next look."""
-        ...
 
     async def close(self) -> None:
         """End the connection; the routes stay."""
-        ...

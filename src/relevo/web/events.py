@@ -6,7 +6,7 @@
     GET /api/v1/events/stream                     id: 1800000000.25:8
                                                   data: {"number":8,"kind":"instance","name":"VI_1","state":"MASTER",…}
 
-A number counts for one daemon alone, so clients give back with it when that began.
+Each run of the daemon numbers its events from 1. So a client sends, with its last number, the time at which that run began.
 """
 
 from __future__ import annotations
@@ -35,67 +35,65 @@ STREAM_WAIT_S: Final = 15.0
 
 
 class Events:
-    """What happened, and what happens."""
+    """Answers the requests for events. Those who wait do so on ``news``, and hold no request to the daemon open."""
 
     def __init__(self, daemon: Daemon, news: News, feed: Feed) -> None:
         self._feed = feed
         self._daemon = daemon
         self._news = news
 
-    async def listed(self, asked: After) -> bytes:
+    async def listed(self, query: After) -> bytes:
         """Return a list as JSON."""
-        if not (asked.is_choosy or asked.since or asked.until):
-            if asked.after is not None and asked.wait_s:
-                await self._news.after(asked.after, asked.started_at, asked.wait_s)
-            return await self._daemon.ask(schema.Events(after=asked.after, started_at=asked.started_at, limit=asked.limit))
-        is_meant = await self._choice(asked)
-        chosen = await self._chosen(asked, is_meant)
-        after, started_at, ends = asked.after, asked.started_at, time.monotonic() + asked.wait_s
+        if not (query.is_choosy or query.since or query.until):
+            if query.after is not None and query.wait_s:
+                await self._news.after(query.after, query.started_at, query.wait_s)
+            return await self._daemon.ask(schema.Events(after=query.after, started_at=query.started_at, limit=query.limit))
+        is_meant = await self._filter_of(query)
+        chosen = await self._matching(query, is_meant)
+        after, started_at, ends = query.after, query.started_at, time.monotonic() + query.wait_s
         while after is not None and not chosen.events and (left := ends - time.monotonic()) > 0:
             began, news = await self._news.after(after, started_at, left)
             if any(map(is_meant, news)):
-                chosen = await self._chosen(asked, is_meant)
+                chosen = await self._matching(query, is_meant)
             if news:  # they concern somebody else: wait for the ones after them
                 after, started_at = news[-1].number, began
         return msgspec.json.encode(chosen)
 
-    async def _choice(self, asked: SomeEvents) -> Callable[[Event], bool]:
-        """Return whether an event is meant, by whichever name it has: a member of a group goes by its group."""
+    async def _filter_of(self, query: SomeEvents) -> Callable[[Event], bool]:
+        """Return the test for the events of a query. Those of a member of a group have the group's name, which counts too."""
         other_names: list[str] = []
-        if asked.name:
+        if query.name:
             with suppress(ControlError):  # a worker hangs, and the events may say why
-                other_names = names_in_events(await self._feed.snapshot(), asked.name)
-        return partial(asked.concerns, other_names=other_names)
+                other_names = names_in_events(await self._feed.snapshot(), query.name)
+        return partial(query.concerns, other_names=other_names)
 
-    async def _chosen(self, asked: After, is_meant: Callable[[Event], bool]) -> schema.EventList:
-        """Choose among all events that the daemon has: they are looked through here, where nothing else waits for that."""
-        period = asked.period()
-        since_at, until_at = period.since_at if asked.since else None, period.until_at if asked.until else None
-        request = schema.Events(asked.after, asked.started_at, MAX_EVENTS, since_at=since_at, until_at=until_at)
+    async def _matching(self, query: After, is_meant: Callable[[Event], bool]) -> schema.EventList:
+        """Fetch all events of the daemon, and filter them here: in the supervisor that would hold up other work."""
+        period = query.period()
+        since_at = period.since_at if query.since else None
+        until_at = period.until_at if query.until else None
+        request = schema.Events(query.after, query.started_at, MAX_EVENTS, since_at=since_at, until_at=until_at)
         known = await ask(self._daemon, request)
         chosen = [event for event in known.events if is_meant(event) and period.has(event.at)]
-        return schema.EventList(known.started_at, chosen[-asked.limit :] if asked.after is None else chosen[: asked.limit])
+        return schema.EventList(known.started_at, chosen[-query.limit :] if query.after is None else chosen[: query.limit])
 
-    def stream(self, request: Request, asked: SomeEvents) -> Response:
+    def stream(self, request: Request, query: SomeEvents) -> Response:
         """Send events as they happen (server-sent events); a browser that comes back goes on where it was."""
         began, _, number = request.headers.get("last-event-id", "").partition(":")
         try:
             after, started_at = (int(number), float(began)) if number else (None, None)
         except ValueError:
             return failure(HTTPStatus.BAD_REQUEST, "Last-Event-ID is none of ours")
-        return StreamingResponse(self.happening(asked, after, started_at), media_type="text/event-stream", headers=NO_BUFFER)
+        return StreamingResponse(self.happening(query, after, started_at), media_type="text/event-stream", headers=NO_BUFFER)
 
-    async def happening(self, asked: SomeEvents, after: int | None, started_at: float | None) -> AsyncIterator[bytes]:
+    async def happening(self, query: SomeEvents, after: int | None, started_at: float | None) -> AsyncIterator[bytes]:
         """Yield what is sent, without end."""
-        is_meant = await self._choice(asked)
+        is_meant = await self._filter_of(query)
         while True:
             began, news = await self._news.after(after, started_at, STREAM_WAIT_S)
+            matching = filter(is_meant, news)
             # %r keeps every digit of the time: a rounded one would be that of another daemon.
-            lines = [
-                b"id: %r:%d\ndata: %s\n\n" % (began, event.number, msgspec.json.encode(event))
-                for event in news
-                if is_meant(event)
-            ]
+            lines = [b"id: %r:%d\ndata: %s\n\n" % (began, event.number, msgspec.json.encode(event)) for event in matching]
             yield b"".join(lines) or b":\n\n"  # a comment
             if news:
                 after, started_at = news[-1].number, began

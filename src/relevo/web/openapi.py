@@ -80,9 +80,8 @@ def document() -> dict[str, Any]:
     for name, schema in components.items():
         _describe_type(schema, described[name])
     # Clients that were generated from this document know a condition by the name that people have for it.
-    components = msgspec.json.decode(
-        msgspec.json.encode(components).replace(b'"Condition"', b'"Problem"').replace(b'/Condition"', b'/Problem"')
-    )
+    renamed = msgspec.json.encode(components).replace(b'"Condition"', b'"Problem"').replace(b'/Condition"', b'/Problem"')
+    components = msgspec.json.decode(renamed)
     paths: dict[str, Any] = {}
     for row in rows:
         components[row.takes.__name__].update(row.takes.rule)

@@ -38,7 +38,6 @@ class Daemon(Protocol):
 
     async def ask(self, request: Request) -> bytes:
         """Return the answer as JSON; ``ControlError`` with the reason if it refuses, or does not answer."""
-        ...
 
 
 async def ask(daemon: Daemon, request: _Request[A]) -> A:

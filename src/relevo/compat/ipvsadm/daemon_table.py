@@ -34,17 +34,7 @@ from relevo.model.table import (
 )
 from relevo.planes.ipvs import convert
 from relevo.planes.refusals import Kind
-from relevo.wire.ipvs_netlink import (
-    Command,
-    Counters,
-    Daemon,
-    DaemonState,
-    Destination,
-    Identity,
-    Info,
-    Service,
-    Timeouts,
-)
+from relevo.wire.ipvs_netlink import Command, Counters, Daemon, DaemonState, Destination, Identity, Info, Service, Timeouts
 from relevo.wire.ipvs_proc import ConnectionLine
 
 IPVS_VERSION: Final = 0x010201

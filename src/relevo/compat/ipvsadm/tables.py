@@ -31,59 +31,45 @@ class Table(Protocol):
 
     def info(self) -> Info:
         """Return version and table size."""
-        ...
 
     def services(self) -> list[Service]:
         """Return every service."""
-        ...
 
     def service(self, identity: Identity) -> Service:
         """Return a service; ``OSError`` ESRCH when there is none."""
-        ...
 
     def destinations(self, identity: Identity) -> list[Destination]:
         """Return a service's servers, newest first."""
-        ...
 
     def change(self, changes: Sequence[Change]) -> list[int]:
         """Make changes in this order; return the error number of each, 0 if it is made."""
-        ...
 
     def connections(self) -> Iterable[ConnectionLine]:
         """Return connections and templates."""
-        ...
 
     def timeouts(self) -> Timeouts:
         """Return the three time-outs."""
-        ...
 
     def set_timeouts(self, timeouts: Timeouts) -> None:
         """Change time-outs; 0 leaves one as it is."""
-        ...
 
     def daemons(self) -> list[Daemon]:
         """Return the synchronisation daemons that run."""
-        ...
 
     def start_daemon(self, daemon: Daemon) -> None:
         """Start a synchronisation daemon."""
-        ...
 
     def stop_daemon(self, daemon: Daemon) -> None:
         """Stop the synchronisation daemon of the same role."""
-        ...
 
     def zero(self, identity: Identity | None) -> None:
         """Zero the counters of a service, or of all."""
-        ...
 
     def flush(self) -> None:
         """Remove every service."""
-        ...
 
     def measure(self) -> None:
         """Make the counters returned from now on include rates."""
-        ...
 
 
 class KernelTable:

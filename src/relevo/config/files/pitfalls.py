@@ -1,4 +1,4 @@
-"""What is written right, does what keepalived does, and is hardly what its writer wants.
+"""Pitfalls: lines that are valid and work as in keepalived, but are hardly what their author wants.
 
 ``relevo check`` adds these to the compiler's findings. The compiler itself is silent about them: ``keepalived -t`` passes such a
 file, and so must ours, and a daemon with ``--strict`` that has run with it starts again.
@@ -26,7 +26,7 @@ NAMED: Final = 3
 
 
 def pitfalls(configuration: Configuration, places: Places, plane: str) -> Iterator[Remark]:
-    """Yield them all; ``plane`` is the data plane, as far as it is known."""
+    """Yield the pitfalls of a configuration; ``plane`` is the data plane, as far as it is known."""
     for instance in configuration.vrrp_instances:
         yield from beside_nopreempt(instance)
         if not instance.accept:
@@ -50,10 +50,11 @@ def unsynchronised(configuration: Configuration, plane: str) -> Iterator[Remark]
 
 
 def _unanswered(instance: VrrpInstance, configuration: Configuration, places: Places, plane: str) -> Iterator[Remark]:
-    """Yield the addresses that strict mode makes deaf. The rules spare what a data plane in the kernel takes before them."""
+    """Warn of virtual addresses for which strict mode drops every packet."""
     block = ("vrrp_instance", instance.name)
-    if places.has(*block, "accept"):  # no_accept is meant; of an accept without effect the compiler tells
+    if places.has(*block, "accept"):  # no_accept was written on purpose; the compiler reports an accept without effect
         return
+    # A data plane in the kernel takes the packets of its virtual servers before the rules that drop; the proxy does not.
     keys = [key for service in configuration.virtual_servers for key in service.keys] if plane != "proxy" else []
     if any(key.mark for key in keys):  # only the firewall knows their addresses
         return
@@ -62,7 +63,7 @@ def _unanswered(instance: VrrpInstance, configuration: Configuration, places: Pl
     if not deaf:
         return
     path = (*block, "strict_mode") if places.has(*block, "strict_mode") else ("global_defs", "vrrp_strict")
-    addresses = " ".join(deaf[:NAMED]) + " …" * (len(deaf) > NAMED)
+    addresses = " ".join(deaf[:NAMED]) + (" …" if len(deaf) > NAMED else "")
     message = f"{path[-1]} drops every packet for {addresses} of '{instance.name}': nobody reaches a service of the master there"
     hint = f"remove {path[-1]}; for an address that is only a gateway, write no_accept into the instance"
     yield Remark(Severity.WARNING, message, hint, path)
@@ -75,15 +76,13 @@ def _hidden_clients(configuration: Configuration, plane: str) -> Iterator[Remark
         harm = next((BY_ADDRESS[port] for port in ports if port in BY_ADDRESS), None)
         if harm is None:
             continue
-        hiding = (
-            not server.proxy_protocol if plane == "proxy" else server.forwarding is Forwarding.FULLNAT
-            for server in service.possible_servers
-        )
-        if any(hiding):
-            message = (
-                f"{service.name}: with {'the proxy plane' if plane == 'proxy' else 'FULLNAT'} every client has the director's "
-                f"address: {harm}"
-            )
-            keeps = "proxy_protocol tells it the client's" if plane == "proxy" else "lb_kind NAT and DR keep the client's"
-            hint = f"have it neither trust nor ban the directors' addresses; {keeps}"
+        if plane == "proxy":
+            hides = any(not server.proxy_protocol for server in service.possible_servers)
+            cause, remedy = "the proxy plane", "proxy_protocol tells it the client's"
+        else:
+            hides = any(server.forwarding is Forwarding.FULLNAT for server in service.possible_servers)
+            cause, remedy = "FULLNAT", "lb_kind NAT and DR keep the client's"
+        if hides:
+            message = f"{service.name}: with {cause} every client has the director's address: {harm}"
+            hint = f"have it neither trust nor ban the directors' addresses; {remedy}"
             yield Remark(Severity.NOTE, message, hint, ("virtual_server", service.name, "lb_kind"))

@@ -7,12 +7,7 @@ from collections.abc import Sequence
 import msgspec
 
 from relevo.config.global_defs.data_plane import SYNC_KEY
-from relevo.config.global_defs.keywords import (
-    DIRECTORS,
-    DIRECTORS_KEY,
-    ENABLE_SCRIPT_SECURITY,
-    SCRIPT_USER,
-)
+from relevo.config.global_defs.keywords import DIRECTORS, DIRECTORS_KEY, ENABLE_SCRIPT_SECURITY, SCRIPT_USER
 from relevo.config.global_defs.process import fifos, processes
 from relevo.config.language.inheritance import Fields
 from relevo.config.services.keywords import REAL_SERVERS, SERVICES

@@ -30,15 +30,7 @@ from relevo.config.language.registry import Keyword
 from relevo.config.text.diagnostics import Severity
 from relevo.config.vrrp.advert_keywords import GROUP4, GROUP6, TRANSPORT, VERSION
 from relevo.config.vrrp.behaviour import NATIVE_IPV6, NO_ADDRESSES
-from relevo.config.vrrp.keywords import (
-    ADDRESSES,
-    ADVERT_INT,
-    EXCLUDED,
-    GROUP_ADDRESS,
-    INTERFACE,
-    PEERS,
-    SOURCE,
-)
+from relevo.config.vrrp.keywords import ADDRESSES, ADVERT_INT, EXCLUDED, GROUP_ADDRESS, INTERFACE, PEERS, SOURCE
 from relevo.model import VirtualAddress, VrrpInstance
 from relevo.model.vrrp import PeerLimits, is_link_local
 

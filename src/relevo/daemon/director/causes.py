@@ -43,8 +43,7 @@ class _Reasons(NamedTuple):
 
 
 class _Takeover(NamedTuple):
-    at: float
-    """In Unix seconds."""
+    at: float  # in Unix seconds
     reason: Reason
 
 

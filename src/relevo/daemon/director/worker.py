@@ -63,14 +63,14 @@ class Port(msgspec.Struct):
     socket: RawPort | UdpPort
     routers: set[str] = msgspec.field(default_factory=set)
     names: frozenset[str] = frozenset()
-    """The same for the node, made when a packet comes."""
+    """``routers`` for the node. A change empties it, and the next packet makes it anew: once for a thousand changes."""
 
 
 _RANDOM: Final = random.SystemRandom()
 
 
 def _draw() -> float:
-    """Return a random number: a function, because a rehearsal copies the director, and no generator of the system."""
+    """Return a random number. A rehearsal copies the director: a function can be copied with it, a ``SystemRandom`` cannot."""
     return _RANDOM.random()
 
 
@@ -101,7 +101,7 @@ class DirectorWorker:
         self._hear_at: float | None = None  # when these two are read again
         self._clock = Clock()
         self._executed: list[do.Effect] | None = None  # during a reload
-        self._acts = self._table()
+        self._executor_of = self._executors()
         state = DirectorStart(
             configuration=configuration,
             world=self._look(configuration, World()),
@@ -154,8 +154,8 @@ class DirectorWorker:
                 self._read_packets(self._by_descriptor[descriptor])
         self._hear(ready)
 
-    def _give(self, given: observation.Input) -> None:
-        self._execute(self._recorder.receive(given, time.monotonic()))
+    def _give(self, observed: observation.Input) -> None:
+        self._execute(self._recorder.receive(observed, time.monotonic()))
 
     # -- observations ------------------------------------------------------------------------------------------
 
@@ -198,38 +198,37 @@ class DirectorWorker:
                 error, hint = f"{file}: a key has {MIN_KEY} to {MAX_KEY} bytes", "write hex: and twice as many digits"
             if error:
                 goes_on = "; the former key is used" if file in former else ""
-                error += f"{goes_on}{f' ({hint})' if hint else ''}"
-                unusable[f"key {file}"] = error
+                unusable[f"key {file}"] = f"{error}{goes_on} ({hint})" if hint else f"{error}{goes_on}"
                 content = former.get(file, b"")
             if content:
                 self._keys[file] = content
         for said in hold_these(Kind.NOT_IN_FORCE, unusable):
             self.channel.send(said)
 
-    def _rehearse(self, asked: Rehearse) -> StepsTaken:
-        keys = {**self._keys, **{file: key.key for file, key in asked.keys.items() if not key.error}}
+    def _rehearse(self, request: Rehearse) -> StepsTaken:
+        keys = {**self._keys, **{file: key.key for file, key in request.keys.items() if not key.error}}
         try:
-            steps = rehearse_director(self.director, self._configure(asked.configuration, keys), time.monotonic())
+            steps = rehearse_director(self.director, self._configure(request.configuration, keys), time.monotonic())
         except Exception as error:  # a question must not end a master
-            return StepsTaken(asked.number, error=f"the director cannot say what it would do: {error!r}")
-        return StepsTaken(asked.number, tuple(steps))
+            return StepsTaken(request.number, error=f"the director cannot say what it would do: {error!r}")
+        return StepsTaken(request.number, tuple(steps))
 
-    def _reload(self, asked: Reload) -> None:
+    def _reload(self, request: Reload) -> None:
         before, self._executed = DirectorBefore(self.director), []
-        self._give(self._configure(asked.configuration, self._keys))
+        self._give(self._configure(request.configuration, self._keys))
         steps = director_steps(before, self._executed, self.director)
         self._executed = None
-        self.channel.send(StepsTaken(asked.number, tuple(steps)))
+        self.channel.send(StepsTaken(request.number, tuple(steps)))
 
     def _observe(self) -> None:
         world = self._look(self.director.configuration, self.director.world)
         self._give(observation.NetworkObserved(world))
 
     def _look(self, configuration: Configuration, known: World) -> World:
-        """Return the network as far as a configuration names it; of ``known`` what cannot be listed."""
+        """Return the network as far as a configuration names it. What cannot be listed now is taken from ``known``."""
         names = links_to_observe(configuration, known)
-        found = (self._interfaces.find(name, virtual=virtual) for name, virtual in names.items())
-        links = {link.name: link for link in found if link is not None}
+        looked_up = (self._interfaces.find(name, virtual=virtual) for name, virtual in names.items())
+        links = {link.name: link for link in looked_up if link is not None}
         try:
             addresses = self._addresses.addresses({link.index: link.name for link in links.values()})
         except HostError as error:
@@ -272,8 +271,8 @@ class DirectorWorker:
 
     # -- effects -----------------------------------------------------------------------------------------------
 
-    def _table(self) -> dict[type, Callable[[Any], observation.Input | None]]:
-        """Return what executes each kind of effect, and says what went wrong. The others are messages."""
+    def _executors(self) -> dict[type, Callable[[Any], observation.Input | None]]:
+        """Return the function for each type of effect; it may answer with an input. Other effects go to the supervisor."""
         return {
             do.SendPacket: self._send,
             do.Confirm: lambda _: observation.Confirmed(),
@@ -286,8 +285,8 @@ class DirectorWorker:
             do.ProbePeer: lambda effect: self._hosts.probe(effect.link, effect.address),
             **dict.fromkeys((do.SendBfd, do.UseBfd), self._speak_bfd),
             **dict.fromkeys((do.AddLink, do.RaiseLink, do.LowerLink, do.RemoveLink), self._change_link),
-            **dict.fromkeys((do.AddAddress, do.TryAddress, do.RemoveAddress), self._operate),
-            **dict.fromkeys((do.AddRoute, do.RemoveRoute), self._route),
+            **dict.fromkeys((do.AddAddress, do.TryAddress, do.RemoveAddress), self._change_address),
+            **dict.fromkeys((do.AddRoute, do.RemoveRoute), self._change_route),
         }
 
     def _execute(self, effects: list[do.Effect]) -> None:
@@ -296,8 +295,8 @@ class DirectorWorker:
             self._executed += effects
         answers = []
         for effect in effects:
-            act = self._acts.get(type(effect), self.channel.send)
-            if (answer := act(effect)) is not None:
+            execute = self._executor_of.get(type(effect), self.channel.send)
+            if (answer := execute(effect)) is not None:
                 answers.append(answer)
         if answers:
             self._execute(self._recorder.receive_all(answers, time.monotonic()))
@@ -339,13 +338,13 @@ class DirectorWorker:
     def _hear_claims(self, effect: do.HearClaims) -> None:
         problem = ""
         for ipv6 in (False, True):
-            wanted = [address for address in effect.addresses if (":" in address) is ipv6]
+            addresses = [address for address in effect.addresses if (":" in address) is ipv6]
             try:
-                if ipv6 not in self._claims and wanted:
+                if ipv6 not in self._claims and addresses:
                     self._claims[ipv6] = ClaimListener(ipv6=ipv6)
                     self._epoll.register(self._claims[ipv6].fileno(), _ONCE)
                 if ipv6 in self._claims:
-                    self._claims[ipv6].listen_for(wanted)
+                    self._claims[ipv6].listen_for(addresses)
             except HostError as error:
                 problem = str(error)
         self.channel.send(hold_if(Kind.PROCESS_LIMITED, "the watch for rivals", problem))
@@ -372,8 +371,8 @@ class DirectorWorker:
         reason = self._neighbours.send(link, address, router=forwards)
         return observation.AnnouncementFailed(address, link.name, reason) if reason else None
 
-    def _operate(self, effect: do.AddAddress | do.TryAddress | do.RemoveAddress) -> observation.Input | None:
-        adding = not isinstance(effect, do.RemoveAddress)
+    def _change_address(self, effect: do.AddAddress | do.TryAddress | do.RemoveAddress) -> observation.Input | None:
+        adding = not isinstance(effect, do.RemoveAddress)  # ``TryAddress`` does both: it adds, and removes again
         try:
             if adding:
                 self._addresses.add(effect.address)
@@ -383,7 +382,7 @@ class DirectorWorker:
             return observation.OperationFailed(effect.address, adding, f"{error} ({error.hint})" if error.hint else str(error))
         return None
 
-    def _route(self, effect: do.AddRoute | do.RemoveRoute) -> observation.Input | None:
+    def _change_route(self, effect: do.AddRoute | do.RemoveRoute) -> observation.Input | None:
         try:
             self._route_table().execute(effect)
         except HostError as error:
@@ -429,10 +428,10 @@ def serve(start: Start, recording: Memory, sock: socket.socket) -> None:
     """Run the director worker. The supervisor reads its ``recording``."""
     channel: DirectorChannel[ToWorker] = DirectorChannel(sock, ToWorker)
     settings = start.configuration.global_defs.processes.director
-    wanted = settings.realtime_priority
+    priority = settings.realtime_priority
     lacking = privileges.apply_settings(settings)
     keys = keys_in(start.configuration.advert_key_files())
-    refused = privileges.enable_realtime(DEFAULT_REALTIME_PRIORITY if wanted is None else wanted)
+    refused = privileges.enable_realtime(DEFAULT_REALTIME_PRIORITY if priority is None else priority)
     lacking += confinement.confine(ROLE)
     worker = DirectorWorker(start, channel, keys, recording)
     worker.realtime = refused or "real-time scheduling"
@@ -440,5 +439,5 @@ def serve(start: Start, recording: Memory, sock: socket.socket) -> None:
     channel.send(limited("director", lacking))
     channel.send(Ready())
     worker.run()
-    sock.setblocking(True)
+    sock.setblocking(True)  # no advert is due any more, and the last messages must arrive
     channel.flush()

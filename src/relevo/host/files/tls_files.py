@@ -1,11 +1,5 @@
 """Reads the files of the ``SSL`` block, for the process that runs the checks and has no right to read them.
 
-    SSL {
-        ca          /etc/ssl/authorities.pem      whom checks trust
-        certificate /etc/ssl/director.pem         what checks show to a server that asks for one
-        key         /etc/ssl/director.key
-    }
-
 Nothing here raises: a file that cannot be read is empty in the result, and ``TlsFiles.problems`` says why.
 """
 

@@ -11,11 +11,9 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from relevo.errors import HostError
-from relevo.host.network.netlink import GENERIC, TIMEOUT_S, NetlinkError, NetlinkSocket
+from relevo.host.network.netlink import GENERIC, TIMEOUT_S, NetlinkSocket
 from relevo.wire import netlink
 from relevo.wire.netlink import Malformed
-
-__all__ = ["TIMEOUT_S", "GenericNetlink", "NetlinkError"]
 
 BATCH: Final = 128
 """Changes in one batch: the errors of all of them fit into the smallest receive buffer."""

@@ -64,11 +64,13 @@ def unpacked(data: bytes) -> Iterator[Note]:
     """Yield the notes in the memory of a worker, up to one that is not complete."""
     at = 0
     while at < len(data):
-        long = data[at] == SHORT
-        begins = at + 5 if long else at + 1
-        at = begins + (int.from_bytes(data[at + 1 : begins], "little") if long else data[at])
+        length, at = data[at], at + 1
+        is_long = length == SHORT  # its length follows in four bytes, and it is compressed
+        if is_long:
+            length, at = int.from_bytes(data[at : at + 4], "little"), at + 4
+        note, at = data[at : at + length], at + length
         try:
-            kind, *fields = msgspec.msgpack.decode(zlib.decompress(data[begins:at]) if long else data[begins:at])
+            kind, *fields = msgspec.msgpack.decode(zlib.decompress(note) if is_long else note)
         except (zlib.error, msgspec.DecodeError):
             return
         yield KINDS[kind](*fields)
@@ -77,7 +79,7 @@ def unpacked(data: bytes) -> Iterator[Note]:
 def calls(notes: Iterable[Note]) -> Iterator[Call]:
     """Yield the calls of a segment; ``Unreadable`` if its notes do not fit together."""
     values: dict[int, Any] = {}
-    last: Call | None = None
+    last: Call | None = None  # is yielded when the next one begins: until then notes may add to it
     try:
         for note in notes:
             match note:

@@ -8,15 +8,7 @@ from typing import Final
 
 from relevo.model.bfd import BfdSession
 from relevo.node.director.effects import Confirm, Effect, OpenPort
-from relevo.node.director.observation import (
-    BfdReceived,
-    Confirmed,
-    Input,
-    OperationFailed,
-    PortFailed,
-    PortOpened,
-    SendFailed,
-)
+from relevo.node.director.observation import BfdReceived, Confirmed, Input, OperationFailed, PortFailed, PortOpened, SendFailed
 from relevo.node.recorder.director import DirectorStart
 from relevo.wire.bfd import ControlPacket, SessionState, encode
 
