@@ -9,6 +9,7 @@ from typing import Final
 
 from relevo.discovery.listing import read_listing
 from relevo.discovery.port import Token, reason_of
+from relevo.host.files.regular_file import open_regular
 from relevo.model.discovery import Answer, Source
 
 LOOK_S: Final = 0.5
@@ -35,13 +36,8 @@ async def watch(source: Source, _token: Token) -> AsyncIterator[Answer]:
 
 def _read(path: str) -> Answer:
     try:
-        with open(path, "rb", opener=_without_waiting) as file:
+        with open_regular(path) as file:
             data = file.read(MAX_SIZE + 1)
         return read_listing(data) if len(data) <= MAX_SIZE else f"it is longer than {MAX_SIZE >> 20} MB"
     except (OSError, ValueError) as error:
         return reason_of(error)
-
-
-def _without_waiting(path: str, flags: int) -> int:
-    """Open a file; a pipe without a writer does not keep this process."""
-    return os.open(path, flags | os.O_NONBLOCK | os.O_CLOEXEC)

@@ -143,6 +143,15 @@ def test_a_file_is_read_again_when_its_rights_are_others(watched, tmp_path):
     assert heard == [(FoundServer("10.0.0.1"),)] * 2
 
 
+def test_a_pipe_in_place_of_a_list_is_said_to_be_no_file(watched, tmp_path):
+    path = tmp_path / "servers"
+    os.mkfifo(path)
+    heard = []
+    with open(path, "r+b", buffering=0):  # a writer that has written nothing yet
+        watched(file, Source(kind=SourceKind.FILE, at=os.fspath(path)), lambda answer: heard.append(answer) or True)
+    assert heard == ["it is no file"]
+
+
 def entry(name, server="", **more):
     return {
         "key": b64encode(name.encode()).decode(),
