@@ -28,6 +28,8 @@ _FACILITIES: Final = {
     **{f"local{number}": 16 + number for number in range(8)},
     **{str(number): 16 + number for number in range(8)},
 }
+_KEEPALIVED_TAGS: Final = {"director": "Keepalived_vrrp", "balancer": "Keepalived_healthcheckers"}
+"""The names under which keepalived's children log (its vrrp_daemon.c and check_daemon.c); its first process is "Keepalived"."""
 MAX_LINE: Final = 4000
 """Bytes of a line: a pipe takes so many at once or not at all (pipe(7), PIPE_BUF)."""
 MAX_WAITING: Final = 1000
@@ -45,24 +47,26 @@ class _Line(msgspec.Struct, frozen=True):
 class Journal:
     """A log destination. ``console`` forces standard error; ``facility`` is syslog's: local0 to local7, user or daemon.
 
-    ``file`` gets every line besides; ``file_error`` says why it has not got the last one.
+    ``file`` gets every line besides; ``file_error`` says why it has not got the last one. ``as_keepalived``, lines have
+    that program's tags and go its way, by syslog: rules of rsyslog and ``journalctl -t`` select by them.
     """
 
-    def __init__(self, *, console: bool, facility: str = "", file: str = "") -> None:
+    def __init__(self, *, console: bool, facility: str = "", file: str = "", as_keepalived: bool = False) -> None:
         self.file_error = ""
         self._file = file
+        self._as_keepalived = as_keepalived
         self._facility = _FACILITIES.get(facility, _FACILITY_DAEMON)
         self._socket: socket.socket | None = None
         self._in_journal = _stderr_is_journal()
-        # The journal behind standard error takes no facility (sd-daemon(3)); its socket for syslog does.
-        self._by_stderr = console or (self._in_journal and not facility)
+        # The journal behind standard error takes no facility and no tag (sd-daemon(3)); its socket for syslog does.
+        self._by_stderr = (console or not facility) and not as_keepalived if self._in_journal else console
         self._waiting: deque[_Line] = deque()
         self._lost = 0
 
     def write(self, text: str, severity: int = Severity.INFO, process: str = "") -> bool:
         """Write one line, or let it wait; return whether none waits. Nobody can forge lines: control characters are escaped."""
         clean = "".join(c if c.isprintable() else written_out(c) for c in text)
-        line = _Line(time.time(), severity, f"Relevo_{process}" if process else "Relevo", clean)
+        line = _Line(time.time(), severity, self._tag(process), clean)
         if self._file:
             self.file_error = _append(self._file, _for_people(line))
         if len(self._waiting) < MAX_WAITING and not self._lost:  # one gap, at the place of the line that counts it
@@ -82,9 +86,14 @@ class Journal:
             self._waiting.popleft()
             if self._lost and not self._waiting:
                 text = f"{self._lost} log lines are lost: nobody took them"
-                self._waiting.append(_Line(time.time(), Severity.WARNING, "Relevo", text))
+                self._waiting.append(_Line(time.time(), Severity.WARNING, self._tag(""), text))
                 self._lost = 0
         return not self._waiting
+
+    def _tag(self, process: str) -> str:
+        if self._as_keepalived:
+            return _KEEPALIVED_TAGS.get(process, "Keepalived")
+        return f"Relevo_{process}" if process else "Relevo"
 
     def _put(self, line: _Line) -> bool:
         if self._by_stderr:

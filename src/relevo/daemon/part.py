@@ -136,7 +136,12 @@ class Daemon:
         self.starting, self.stopping = True, False
         self.at_stop = options.at_stop
         self.parts: dict[Entry, Part] = {}
-        self._journal = Journal(console=options.console, facility=options.facility, file=options.log_file)
+        self._journal = Journal(
+            console=options.console,
+            facility=options.facility,
+            file=options.log_file,
+            as_keepalived=options.in_place_of_keepalived,
+        )
         self._log_timer: asyncio.TimerHandle | None = None
         self._tasks: set[asyncio.Task[Any]] = set()
 

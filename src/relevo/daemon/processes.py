@@ -100,6 +100,8 @@ class WorkerPart(Part, Generic[To]):
 
     def title(self) -> str:
         """Return the name of the process."""
+        if self.daemon.options.in_place_of_keepalived and self.name in ("director", "balancer"):
+            return "keepalived"  # as its two children are called: monitoring systems count the processes of that name
         return f"relevo-{self.name}"
 
     def inherits(self) -> list[int]:

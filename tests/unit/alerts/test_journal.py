@@ -115,6 +115,19 @@ def test_the_journal_is_known_by_its_stream_and_not_by_an_inherited_variable(
     assert os.read(pipe[0], 4096) == b"<5>Relevo: to the journal\n"
 
 
+def test_in_place_of_keepalived_lines_have_its_tags_also_under_systemd(
+    syslog: Syslog, pipe: tuple[int, int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    syslog.start()
+    stream = os.fstat(pipe[1])
+    monkeypatch.setenv("JOURNAL_STREAM", f"{stream.st_dev}:{stream.st_ino}")
+    log = Journal(console=True, as_keepalived=True)
+    for process in "director", "balancer", "web", "":
+        log.write("hello", process=process)
+    tags = [line.partition("[")[0].split()[-1] for line in syslog.lines()]
+    assert tags == ["Keepalived_vrrp", "Keepalived_healthcheckers", "Keepalived", "Keepalived"]
+
+
 def test_a_full_pipe_stops_nobody_and_what_is_lost_is_counted(pipe: tuple[int, int], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(journal, "MAX_WAITING", 3)
     log = Journal(console=True)
