@@ -130,8 +130,11 @@ def test_keepalived_relevo_an_upgrade_and_keepalived_again(pair: Pair) -> None:
     pair.begin()
 
     assert step("Relevo is installed", "dpkg -i /root/relevo.deb") == 0
+    assert "keepalived runs with this file" in run("relevo check")
     assert step("the backup is replaced", "systemctl stop peer", f"{PEER} {RELEVO}") == 0
     step("the master is replaced", "systemctl disable --now keepalived", "systemctl enable --now relevo-keepalived")
+    assert run("pgrep -xc keepalived --ns 1 --nslist net").strip() == "2", "monitoring systems count them"
+    assert "Entering MASTER STATE" in run("journalctl -u keepalived -t Keepalived_vrrp _PID=$(cat /run/keepalived.pid)")
     assert step("the package keepalived is upgraded", "dpkg -i /var/cache/apt/archives/keepalived_*.deb") == 0
     assert step("the package keepalived is removed", "dpkg -r keepalived") == 0
     assert step("the package keepalived is installed", "dpkg -i /var/cache/apt/archives/keepalived_*.deb") == 0

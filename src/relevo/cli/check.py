@@ -22,14 +22,15 @@ from relevo.observe.former_names import with_former_names
 @click.argument("file", type=PATH, default=DEFAULT_CONFIGURATION)
 @click.option("-j", "--json", "as_json", is_flag=True, help="Findings as JSON.")
 @click.option("--sarif", "as_sarif", is_flag=True, help="Findings as a SARIF 2.1.0 log, for code forges and editors.")
-@click.option("--strict", is_flag=True, help="Fail on notes too, except the one that advises lvs_sync_daemon.")
+@click.option("--strict", is_flag=True, help="Fail on notes too, except those on lvs_sync_daemon and a running keepalived.")
 @click.option("--offline", is_flag=True, help="Skip what depends on this machine: interfaces, addresses, files, the data plane.")
 @click.option("-q", "--quiet", is_flag=True, help="Print nothing; only return the exit status.")
 @config_id_option
 def check(file: str, **options: Any) -> None:
     """Check FILE. Exit 0 without warnings, 5 with warnings or errors, 2, 4 or 6 with more severe ones.
 
-    Findings concern the file and, unless --offline is given, this machine and its data plane.
+    Findings concern the file and, unless --offline is given, this machine, its data plane, and how a keepalived that runs
+    with the file is started.
     """
     print_findings(file, **options)
 

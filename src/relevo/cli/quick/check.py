@@ -32,17 +32,22 @@ def check(
     places = Places()  # the positions that findings about the model point at: it has none
     compiled = compiled_or_exit(file, config_id, places)
     plane = compiled.configuration.global_defs.plane
+    of_keepalived = []
     if not offline:
+        from relevo.compat.keepalived.changeover import changeover
         from relevo.daemon.files.preflight import Preflight  # it loads sockets and netlink, which --offline does without
 
         preflight = Preflight(compiled, places, file)
         preflight.look()
         plane = preflight.plane
-    for remark in pitfalls(compiled.configuration, places, plane):
+        of_keepalived = list(changeover(compiled.configuration, file))
+    obstacles = [remark for remark in of_keepalived if remark.severity is not Severity.NOTE]
+    notices = [remark for remark in of_keepalived if remark.severity is Severity.NOTE]
+    for remark in *pitfalls(compiled.configuration, places, plane), *obstacles:
         remark.add_to(compiled.findings, places, file)
     findings = compiled.findings.in_order()
     status = exit_status(findings) or (STATUS_FINDINGS if strict and findings else 0)  # without --strict, notes are no failure
-    for remark in unsynchronised(compiled.configuration, plane):  # after the status: not even --strict fails for it
+    for remark in *unsynchronised(compiled.configuration, plane), *notices:  # after the status: not even --strict fails for them
         remark.add_to(compiled.findings, places, file)
         findings = compiled.findings.in_order()
     if as_json or as_sarif:

@@ -67,7 +67,6 @@ HELP: Final = f"""Usage: keepalived [OPTION...]     (Relevo {__version__} in pla
   -c, --checkers_pid=FILE      PID file of the checkers process
   -s, --namespace=NAME         Run in network namespace NAME (overrides config)
   -m, --core-dump              Produce core dump if terminate abnormally
-  -e, --all-config             Error if any configuration file is missing
   -i, --config-id=ID           Skip lines beginning '@' that don't match ID
       --signum=SIGFUNC         Return signal number for {", ".join(SIGNALS)}
   -t, --config-test[=LOG_FILE] Check the configuration

@@ -39,6 +39,8 @@ UNNEEDED: Final = {
     "b": "there is no BFD process",
     "all": "processes run where they have something to do",
     "X": "addresses are always removed",
+    "V": "addresses and routes are removed at every stop",
+    "e": "a file that cannot be included is reported, and the others are used",
     "x": "there is no SNMP agent",
     "A": "there is no SNMP agent",
     "M": "the pattern of core dumps is the system's",

@@ -1,0 +1,118 @@
+"""What ``relevo check`` says where keepalived runs with the file: how it is started is in no configuration, and matters too.
+
+Its options are taken from the process, since every build and role has its own place for them.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+from relevo.compat.keepalived.options import UNNEEDED, Arguments, BadOption, read
+from relevo.config import Severity
+from relevo.config.files.remark import Remark
+from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION
+from relevo.model import Configuration
+
+PID_FILE: Final = Path("/run/keepalived.pid")
+OWN_UNIT: Final = Path("/etc/systemd/system/keepalived.service")
+"""Where ``systemctl enable relevo-keepalived`` puts its link. What is in the folder ``.d`` beside it then counts for Relevo."""
+DEFAULTS: Final = Path("/etc/default/keepalived")
+"""Where ``relevo-keepalived.service`` has its options."""
+LOCAL_CONFIGURATION: Final = f"/usr/local{DEFAULT_CONFIGURATION}"
+"""The other file that a keepalived built from source reads without ``-f`` (its core/main.c, OLD_DEFAULT_CONFIG_FILE)."""
+ALWAYS: Final = frozenset("nD")
+"""Options that hold whether they are given or not: the unit has the one, and the log always has its details."""
+MONITORED: Final = (
+    "keepalived runs with this file. With Relevo in its place, workers have users of their own, keepalived.data has fewer lines, "
+    "and systemctl is-enabled keepalived prints 'alias'"
+)
+MAILED: Final = (
+    "mails will have keepalived's sender and subjects, with other bodies; further ones tell of a stop, and of problems such as a "
+    "notify script whose status is not 0"
+)
+
+
+def changeover(configuration: Configuration, file: str) -> Iterator[Remark]:
+    """Yield warnings of what would keep Relevo from taking keepalived's place, and notes of what others would notice."""
+    words = _options_of_keepalived()
+    if words is None or (running := _read(words)) is None:
+        return
+    if "f" not in running.values and _same(file, LOCAL_CONFIGURATION) and not os.path.exists(DEFAULT_CONFIGURATION):
+        words += ["-f", LOCAL_CONFIGURATION]
+        running.values["f"] = LOCAL_CONFIGURATION
+    if not _same(file, running.values.get("f", DEFAULT_CONFIGURATION)):
+        return
+    yield from _units()
+    if _effective(running) != _effective(_read(_daemon_args()) or Arguments()):
+        options = " ".join(word for word in words if word not in ("-n", "--dont-fork"))
+        message = f"keepalived runs with other options than relevo-keepalived.service would get from {DEFAULTS}"
+        yield _remark(Severity.WARNING, message, f'write DAEMON_ARGS="{options}" there')
+    for name in sorted(UNNEEDED.keys() & (running.flags | running.values.keys())):
+        yield _remark(Severity.NOTE, f"keepalived runs with the option '{name}', which has no effect here: {UNNEEDED[name]}")
+    yield _remark(Severity.NOTE, MONITORED)
+    if configuration.global_defs.mail.server is not None:
+        yield _remark(Severity.NOTE, MAILED)
+
+
+def _remark(severity: Severity, message: str, hint: str = "") -> Remark:
+    return Remark(severity, message, hint, ("global_defs",), public=True)
+
+
+def _options_of_keepalived() -> list[str] | None:
+    """Return the words behind the name of the running keepalived; ``None`` if none is seen, as when it is Relevo already."""
+    try:
+        process = Path("/proc", str(int(PID_FILE.read_text())))
+        if not (process / "exe").readlink().name.startswith("keepalived"):  # after an upgrade " (deleted)" follows
+            return None
+        return os.fsdecode((process / "cmdline").read_bytes()).split("\0")[1:-1]
+    except (OSError, ValueError):
+        return None
+
+
+def _units() -> Iterator[Remark]:
+    """Yield the files of systemd's that would go on starting keepalived."""
+    if OWN_UNIT.is_file() and not OWN_UNIT.is_symlink():
+        message = f"{OWN_UNIT} has the name that relevo-keepalived.service needs: it cannot be enabled"
+        yield _remark(Severity.WARNING, message, "move that file to /usr/local/lib/systemd/system")
+    for addition in sorted(Path(f"{OWN_UNIT}.d").glob("*.conf")):
+        if re.search(r"^\s*ExecStart\s*=(?!.*relevo).*\S", _text(addition), re.MULTILINE):
+            message = f"{addition} counts for relevo-keepalived.service too: its ExecStart would start keepalived again"
+            yield _remark(Severity.WARNING, message, f"remove ExecStart there, and have the options in {DEFAULTS}")
+
+
+def _daemon_args() -> list[str]:
+    """Return the options that the unit would pass. systemd removes the quotes, and splits what was in them at blanks."""
+    values = re.findall(r"^\s*DAEMON_ARGS\s*=(.*)", _text(DEFAULTS), re.MULTILINE)
+    try:
+        return " ".join(shlex.split(values[-1])).split() if values else []
+    except ValueError:  # a quote that is not closed
+        return []
+
+
+def _effective(arguments: Arguments) -> dict[str, str]:
+    """Return the options that change what Relevo does."""
+    options = {"f": DEFAULT_CONFIGURATION} | dict.fromkeys(arguments.flags, "") | arguments.values
+    return {name: value for name, value in options.items() if name not in ALWAYS and name not in UNNEEDED}
+
+
+def _read(words: list[str]) -> Arguments | None:
+    try:
+        return read(words)
+    except BadOption:
+        return None
+
+
+def _text(file: Path) -> str:
+    try:
+        return file.read_text(errors="replace")
+    except OSError:
+        return ""
+
+
+def _same(one: str, other: str) -> bool:
+    return os.path.realpath(one) == os.path.realpath(other)

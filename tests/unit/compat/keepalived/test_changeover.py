@@ -1,0 +1,69 @@
+"""``relevo check`` on a machine where keepalived runs: what it says of the way in which that is started."""
+
+from __future__ import annotations
+
+import contextlib
+import shutil
+import subprocess
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from relevo.cli.quick.check import check
+from relevo.compat.keepalived import changeover
+from tests.unit.compat.keepalived.test_program import SERVICE
+
+MAILS = "global_defs {\ndata_plane proxy\nsmtp_server 127.0.0.1\nnotification_email {\na@example.com\n}\n}\n"
+Checked = Callable[..., tuple[object, str]]
+
+
+@pytest.fixture
+def checked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> Iterator[Checked]:
+    """Checks ``usual.conf`` strictly, beside a program that has been started with some options, and some files."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(changeover, "DEFAULT_CONFIGURATION", "usual.conf")
+    for name, file in ("PID_FILE", "pid"), ("OWN_UNIT", "unit"), ("DEFAULTS", "defaults"):
+        monkeypatch.setattr(changeover, name, Path(file))
+    Path("unit.d").mkdir()
+
+    def run(options: str, files: dict[str, str], program: str = "keepalived", file: str = "usual.conf") -> tuple[object, str]:
+        shutil.copy("/bin/sh", program)
+        started = stack.enter_context(subprocess.Popen([f"./{program}", "/dev/stdin", *options.split()], stdin=subprocess.PIPE))
+        for name, text in {"pid": f"{started.pid}\n", file: "global_defs {\ndata_plane proxy\n}\n" + SERVICE, **files}.items():
+            Path(name).write_text(text)
+        with pytest.raises(SystemExit) as end:
+            check(file, strict=True)
+        return end.value.code, capfd.readouterr().err
+
+    with contextlib.ExitStack() as stack:
+        yield run
+
+
+@pytest.mark.parametrize(
+    ("options", "files", "status", "said"),
+    [
+        ("--dont-fork -D", {}, 0, "prints 'alias'"),
+        ("-n --log-facility=3", {"defaults": '#DAEMON_ARGS=\nDAEMON_ARGS="-S 3"\n'}, 0, "prints 'alias'"),
+        ("-n", {"usual.conf": MAILS + SERVICE}, 0, "further ones tell of a stop"),
+        ("-n --snmp", {}, 0, "option 'x', which has no effect here: there is no SNMP agent"),
+        ("-n -V", {}, 0, "option 'V', which has no effect here"),
+        ("-n -i high", {"defaults": 'DAEMON_ARGS=""\n'}, 5, '-i high" there'),
+        ("-n", {"defaults": "DAEMON_ARGS=--vrrp\n"}, 5, "other options"),
+        ("-n", {"unit": "[Service]\n"}, 5, "cannot be enabled"),
+        ("-n", {"unit.d/a.conf": "[Service]\nExecStart=\nExecStart=/usr/sbin/keepalived -n\n"}, 5, "start keepalived again"),
+        ("-n", {"unit.d/a.conf": "[Service]\nExecStartPre=/bin/true\nRestart=always\n"}, 0, "prints 'alias'"),
+    ],
+)
+def test_what_would_differ_is_said(checked: Checked, options: str, files: dict[str, str], status: int, said: str) -> None:
+    ended, findings = checked(options, files)
+    assert (ended, said in findings) == (status, True), findings
+
+
+def test_the_file_of_a_build_from_source_must_be_named(checked: Checked, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(changeover, "LOCAL_CONFIGURATION", "local.conf")
+    assert '-f local.conf" there' in checked("-n", {}, file="local.conf")[1]
+
+
+def test_nothing_is_said_of_another_file_or_where_relevo_runs_already(checked: Checked) -> None:
+    assert checked("-f other.conf -x", {}) == checked("-x", {}, program="python3") == (0, "")
