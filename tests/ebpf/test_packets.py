@@ -581,12 +581,12 @@ def test_xdp_leaves_it_to_tc_to_refuse_and_to_schedule_single_packets(fast: Dire
 
 @pytest.mark.parametrize("flag", [SettingFlag.FILTERS, SettingFlag.MARKS], ids=lambda flag: flag.name)
 def test_xdp_opens_nothing_where_the_host_has_a_say(fast: Director, flag: SettingFlag) -> None:
-    fast.serve(4, Protocol.UDP)
-    fast.run(datagram())
-    fast.run(datagram())
+    fast.serve(4, Protocol.TCP)
+    fast.run(syn())
+    fast.run(syn())
     fast.settings.flags |= flag
-    assert fast.xdp(datagram()).verdict == XDP_REDIRECT
-    assert fast.xdp(datagram(port=50_000)).verdict == XDP_PASS
+    assert fast.xdp(syn(flags="A")).verdict == XDP_REDIRECT
+    assert fast.xdp(syn(port=50_000)).verdict == XDP_PASS
     assert len(fast.connections()) == 1
 
 

@@ -173,13 +173,18 @@ def test_a_shield_goes_up_above_its_rate_and_down_a_minute_after_the_last_such_s
     assert len(director.connections()) == 6
 
 
+ADMITTED_COPY = b"\2\0\0\0\0\0" + b"\2\4relv"
+"""The hardware addresses of a copy that the filters have let pass (``bpf/loopback.h``)."""
+
+
 def test_a_packet_that_the_filters_see_is_counted_once(director: Director) -> None:
     key = director.serve(shield=Shield(syn_proof=5))
     director.settings.flags |= SettingFlag.FILTERS
     director.settings.hz *= 1000
     for port in range(5):
         assert director.tc(syn(port=1000 + port)).reasons == {Reason.PASS_FILTERS: 1}
-        assert director.tc(syn(port=1000 + port), LOOPBACK).reasons == {Reason.DROP_FILTERED: 1}
+        director.run(ADMITTED_COPY + bytes(syn(port=1000 + port))[12:], LOOPBACK)
+    assert len(director.connections()) == 5
     assert not state_of(director, key).up
     asked(director.tc(syn()))
 

@@ -14,7 +14,7 @@ from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.table import AddServer, AddService, DeleteServer, ServerEntry, ServiceEntry
 from relevo.planes.ebpf import sync_import
 from relevo.planes.ebpf.layout import ConnectionFlag, SettingFlag, TcpState, port_from
-from relevo.planes.ebpf.sync_export import Ring
+from relevo.planes.ebpf.ring import Ring
 from relevo.planes.ebpf.sync_import import NO_ROOM, NO_SERVER, SUPERSEDED, UNSUITABLE, SyncImport
 from relevo.wire import ipvs_sync
 from relevo.wire.ipvs_sync import INACTIVE, TEMPLATE, Entry

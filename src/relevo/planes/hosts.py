@@ -85,6 +85,8 @@ def lacking(plane: str, rules: PacketRules, configuration: Configuration | None 
         servers = {each.endpoint.address for each in declared if each.forwarding not in (Forwarding.DR, Forwarding.TUN)}
         if own := sorted(servers & rules.alone_at):
             yield f"the server at {own[0]}, on this node, must not share its port with others (SO_REUSEPORT) before Linux 6.6"
+    if plane == "ebpf":
+        yield from _past_the_kernel(rules, configuration)
     if plane == "proxy" and configuration is None:
         yield "no firewall marks, DR or TUN: it terminates connections"
     if problem:
@@ -93,6 +95,16 @@ def lacking(plane: str, rules: PacketRules, configuration: Configuration | None 
         yield "rules of the firewall's forward hook do not apply to answers of servers: the balancer sends them itself"
     if rules.routes_by_mark:
         yield "ip rules for firewall marks (fwmark) do not apply to answers of servers"
+
+
+def _past_the_kernel(rules: PacketRules, configuration: Configuration | None) -> Iterator[str]:
+    """Return what follows from the eBPF plane sending packets itself, and giving others to the kernel by ``lo``."""
+    if rules.translates_sources and (configuration is None or _translates(configuration)):
+        yield "the host's source NAT (MASQUERADE, SNAT) does not apply to lb_kind NAT: servers that need it need lb_kind FULLNAT"
+    if rules.encrypts and rules.filters_forwarded:
+        yield "what IPsec encrypts passes the firewall's forward hook as coming in by lo: its rules must accept that"
+    if rules.encrypts_by_mark:
+        yield "IPsec policies for a mark apply to what is routed by their interface (VTI), not to what the firewall marks"
 
 
 def _translates(configuration: Configuration) -> bool:

@@ -38,6 +38,9 @@ from relevo.wire.rtnetlink import INET, INET6
 
 NEW_ROUTE, DELETE_ROUTE, GET_ROUTE = 24, 25, 26
 NEW_RULE, DELETE_RULE, GET_RULE = 32, 33, 34
+IPV4_CHANGES: Final = 0x40 | 0x80
+"""The multicast groups that tell of IPv4 routes and rules (RTNLGRP_IPV4_ROUTE and _RULE), as bits of a socket's address."""
+REFUSING: Final = ("blackhole", "unreachable", "prohibit")
 
 _ROUTE = struct.Struct("=BBBBBBBBI")
 """``rtmsg``: family, lengths of destination and source, tos, table, protocol, scope, type, flags."""
@@ -77,6 +80,11 @@ class UnknownInterface(Exception):
 def list_routes(sequence: int, *, ipv6: bool) -> bytes:
     """Return the request that lists our routes. Older kernels ignore the filter, and send all routes."""
     return message(GET_ROUTE, LIST, sequence, _ROUTE.pack(INET6 if ipv6 else INET, 0, 0, 0, 0, PROTOCOL, 0, 0, 0))
+
+
+def list_refusing_routes(sequence: int, *, kind: str) -> bytes:
+    """Return the request that lists the IPv4 routes of one of the kinds in ``REFUSING``, whoever has made them."""
+    return message(GET_ROUTE, LIST, sequence, _ROUTE.pack(INET, 0, 0, 0, 0, 0, 0, _TYPES[kind], 0))
 
 
 def add_route(sequence: int, route: Route, indices: Indices) -> bytes:
@@ -287,6 +295,11 @@ def list_rules(sequence: int, *, ipv6: bool) -> bytes:
 def asks_for_mark(answer: Message) -> bool:
     """Whether a rule in the answer to ``list_rules`` looks at firewall marks."""
     return _FRA_FWMARK in attributes(answer.payload[_RULE.size :])
+
+
+def refuses(answer: Message) -> bool:
+    """Whether a listed route or rule is one that leads nowhere. Both have their kind in the same byte, by the same numbers."""
+    return len(answer.payload) >= _ROUTE.size and _TYPE_NAMES.get(_ROUTE.unpack_from(answer.payload)[7]) in REFUSING
 
 
 def add_rule(sequence: int, rule: Rule) -> bytes:

@@ -7,16 +7,19 @@ from collections.abc import Iterable, Iterator
 from ipaddress import IPv4Network, IPv6Network, ip_network
 from typing import Final
 
-from relevo.wire.netlink import LIST, Fault, Malformed, Message, message
+from relevo.wire.netlink import LIST, Fault, Malformed, Message, attributes, message
 
 NEW_POLICY: Final = 19
 GET_POLICY: Final = 21
 POLICY_CHANGES: Final = 1 << 3
 """The multicast group that tells of changes (XFRMNLGRP_POLICY), as a bit of a socket's address."""
 _IPV4, _IPV6 = 2, 10
-_OUT: Final = 1
+_OUT, _ALLOW = 1, 0
+_XFRMA_TMPL, _XFRMA_MARK, _XFRMA_IF_ID = 5, 21, 31
+_PROTOCOLS: Final = frozenset((0, 1, 4, 6, 17, 41, 58))
+"""Any, and those that a plane sends: ICMP, TCP, UDP, and the tunnels of ``lb_kind TUN``."""
 
-_POLICY = struct.Struct("=16s16s8xHBBB3xiI64x32xIIBBBB")
+_POLICY = struct.Struct("=16s16s8xHBBB3xiI64x32xIIBBBB4x")
 """``xfrm_userpolicy_info``: selector (destination, source, ports, family, lengths of the prefixes, protocol, interface, user),
 life times, priority, index, direction, action, flags, share."""
 _POLICY_ID: Final = 64
@@ -28,17 +31,25 @@ def list_policies(sequence: int) -> bytes:
     return message(GET_POLICY, LIST, sequence, bytes(_POLICY_ID))
 
 
-def guarded_networks(answers: Iterable[Message]) -> Iterator[IPv4Network | IPv6Network]:
-    """Return the destinations of policies for what leaves this node, from the answers to ``list_policies``."""
+def guarded_networks(answers: Iterable[Message], *, by_mark: bool = False) -> Iterator[IPv4Network | IPv6Network]:
+    """Return the destinations of policies that may encrypt or block what a plane sends, from the answers to ``list_policies``.
+
+    A VPN by routes has a policy for every address, which holds only for what its interface sends: by ``if_id``, or by a mark
+    (VTI). ``by_mark`` asks for the latter alone, since a firewall can set the mark too.
+    """
     for answer in answers:
         if answer.type != NEW_POLICY:
             continue
         if len(answer.payload) < _POLICY.size:
             raise Malformed(Fault.TRUNCATED, "policy")
-        destination, _, family, length, *_, direction, _, _, _ = _POLICY.unpack_from(answer.payload)
-        if direction != _OUT or family not in (_IPV4, _IPV6):
+        destination, _, family, length, _, protocol, *_, direction, action, _, _ = _POLICY.unpack_from(answer.payload)
+        if direction != _OUT or family not in (_IPV4, _IPV6) or protocol not in _PROTOCOLS:
             continue
         if length > (32 if family == _IPV4 else 128):
             raise Malformed(Fault.VALUE, "the prefix of a policy")
-        # The field has room for an IPv6 address; one of IPv4 is in its first four bytes.
-        yield ip_network((destination[:4] if family == _IPV4 else destination, length), strict=False)
+        details = attributes(answer.payload[_POLICY.size :])
+        if any(details.get(_XFRMA_IF_ID, b"")) or (action == _ALLOW and _XFRMA_TMPL not in details):  # the latter is a bypass
+            continue
+        if by_mark is (not length and any(details.get(_XFRMA_MARK, b"")[:4])):
+            # The field has room for an IPv6 address; one of IPv4 is in its first four bytes.
+            yield ip_network((destination[:4] if family == _IPV4 else destination, length), strict=False)

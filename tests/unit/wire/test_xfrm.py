@@ -11,8 +11,8 @@ OUT = bytes.fromhex(
     "0a48003200000000000000000000000000000000000000000000000000000000000000000000000002002000000000000000000000000000"
     "ffffffffffffffffffffffffffffffffffffffffffffffffffffffffffffffff000000000000000000000000000000000000000000000000"
     "0000000000000000000000000000000000000000000000009e4a296b00000000000000000000000000000000010000000100000000000000"
-)
-"""What Linux 6.18 lists for `ip xfrm policy add dir out dst 10.72.0.50 tmpl …`."""
+) + attribute(5, bytes(64))
+"""What Linux 6.18 lists for `ip xfrm policy add dir out dst 10.72.0.50 tmpl …`, with zeros for the template."""
 
 
 def listed(body, kind=xfrm.NEW_POLICY):
@@ -36,14 +36,23 @@ def test_a_policy_that_is_cut_off_is_refused():
     assert refused.value.fault is Fault.TRUNCATED
 
 
-def chain(hook, *, used=0, policy=1):
+def chain(hook, *, used=0, policy=1, family=2):
     number = attribute(1, hook.to_bytes(4, "big"))
     body = attribute(4 | 0x8000, number) + attribute(5, policy.to_bytes(4, "big")) + attribute(6, used.to_bytes(4, "big"))
-    return listed(bytes(4) + body, 10 << 8 | 3)
+    return listed(bytes((family, 0, 0, 0)) + body, 10 << 8 | 3)
 
 
 def test_a_hook_is_in_use_if_its_chain_has_rules_or_drops():
     assert list(nftables.hooks_in_use([*chain(2, used=3), *chain(1), *chain(3, policy=0)])) == [2, 3]
+
+
+@pytest.mark.parametrize(
+    ("family", "hook", "meant"),
+    [(1, 5, [nftables.PREROUTING]), (5, 0, [nftables.PREROUTING]), (5, 1, []), (3, 0, []), (7, 2, []), (2, 4, [])],
+    ids=["ingress of inet", "ingress of netdev", "egress", "ARP", "bridge", "no NAT"],
+)
+def test_each_family_numbers_its_hooks_itself(family, hook, meant):
+    assert list(nftables.hooks_in_use(chain(hook, used=1, family=family))) == meant
 
 
 def test_a_chain_without_a_hook_is_none():

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -14,27 +14,31 @@ import msgspec
 
 from relevo.errors import HostError
 from relevo.host.network.addresses import local_addresses
+from relevo.host.network.iptables import Tables
 from relevo.host.network.netlink import NETFILTER, ROUTE, XFRM, NetlinkSocket
 from relevo.wire import nftables, routes, xfrm
 from relevo.wire.netlink import Message
 
-_FAMILIES: Final = ("ip", "ip6")
-_TABLES: Final = ("filter", "mangle", "nat", "raw")
 SHARED_SOCKETS: Final = (6, 6)
 """The first kernel whose ``bpf_sk_assign`` takes sockets that share their port."""
-_SOURCES: Final = Path("/proc/sys/net/ipv4/conf/all/rp_filter")
-"""1: packets are dropped that do not come in by the interface that leads back to their source."""
+_INTERFACES: Final = Path("/proc/sys/net/ipv4/conf")
+STRICT, LOOSE = "1", "2"
+"""Of ``rp_filter`` (RFC 3704): a source is accepted if the way back leads by the same interface, or if there is one at all."""
 
 
 class PacketRules(msgspec.Struct, frozen=True, kw_only=True):
     """Whether there are rules of each kind. What this process may not read counts as absent."""
 
     filters_forwarded: bool = False
-    """nftables has rules for packets that this host forwards."""
+    """The firewall has rules for packets that this host forwards."""
+    translates_sources: bool = False
+    """It has rules for source NAT, such as MASQUERADE."""
     routes_by_mark: bool = False
     """Policy routing asks for firewall marks."""
     encrypts: bool = False
     """IPsec policies demand encryption for some destinations."""
+    encrypts_by_mark: bool = False
+    """One demands it for every packet with a mark, and the firewall has rules that might set it."""
     forwards: bool = True
     """This host forwards IPv4."""
     alone_at: frozenset[str] = frozenset()
@@ -43,7 +47,10 @@ class PacketRules(msgspec.Struct, frozen=True, kw_only=True):
 
 def packet_rules() -> PacketRules:
     """Return those of this network namespace."""
-    hooks = _hooks()
+    hooks, policies = _hooks(), _listed(XFRM, xfrm.list_policies)
+    with contextlib.closing(Tables()) as tables:
+        hooks |= tables.hooks_in_use("filter") | tables.hooks_in_use("mangle") - {nftables.POSTROUTING}
+        hooks |= tables.hooks_in_use("nat") & {nftables.POSTROUTING}
     rules = (rule for ipv6 in (False, True) for rule in _listed(ROUTE, partial(routes.list_rules, ipv6=ipv6)))
     forwards = True
     with contextlib.suppress(OSError):
@@ -51,7 +58,10 @@ def packet_rules() -> PacketRules:
     return PacketRules(
         filters_forwarded=nftables.FORWARD in hooks,
         routes_by_mark=any(map(routes.asks_for_mark, rules)),
-        encrypts=any(True for _ in xfrm.guarded_networks(_listed(XFRM, xfrm.list_policies))),
+        translates_sources=nftables.POSTROUTING in hooks,
+        encrypts=any(xfrm.guarded_networks(policies)),
+        encrypts_by_mark=bool(hooks & {nftables.PREROUTING, nftables.FORWARD})
+        and any(xfrm.guarded_networks(policies, by_mark=True)),
         forwards=forwards,
         alone_at=frozenset() if kernel_version() >= SHARED_SOCKETS else _addresses(),
     )
@@ -70,43 +80,57 @@ def _addresses() -> frozenset[str]:
 
 
 class Filters:
-    """Whether this host may drop packets that come in: by nftables, iptables, or a strict check of their sources.
+    """Whether this host may drop packets that come in: by nftables, iptables, or a check of their sources.
 
-    Only root may open the list of iptables' tables, so it is opened when this is made.
+    Chains and routes can be many. They are listed again only after the owner has said that they have changed.
     """
 
     def __init__(self) -> None:
-        self._lists: dict[str, int] = {}
-        for family in _FAMILIES:
-            with contextlib.suppress(OSError):  # no such tables yet, or no right
-                # Of this thread, which may be in another network namespace than the process (/proc/self/net).
-                self._lists[family] = os.open(f"/proc/thread-self/net/{family}_tables_names", os.O_RDONLY | os.O_CLOEXEC)
+        self.chains_changed = self._routes_changed = True
+        self._has_chains = self._has_bans = False
+        self._tables = Tables()
+
+    def forget_routes(self) -> None:
+        """Note that routes or their rules have changed."""
+        self._routes_changed = True
 
     def present(self) -> bool:
         """Return whether there are any now."""
-        if _hooks() & {nftables.PREROUTING, nftables.INPUT} or any(map(self._has_tables, _FAMILIES)):
+        if self.chains_changed:
+            self.chains_changed = False  # first: a change during the listing counts
+            self._has_chains = bool(_hooks() & {nftables.PREROUTING, nftables.INPUT})
+        if self._has_chains or self._tables.present():
             return True
-        with contextlib.suppress(OSError):
-            return _SOURCES.read_text(encoding="ascii").strip() == "1"
-        return False
-
-    def _has_tables(self, family: str) -> bool:
-        names = self._lists.get(family)
-        if names is None:  # the modules of the tables are a hint: they may be in use in another network namespace alone
-            return any(Path(f"/sys/module/{family}table_{name}").exists() for name in _TABLES)
-        return bool(os.pread(names, 64, 0))  # from the beginning: the kernel makes the list anew for it
+        checks = _source_checks()
+        if LOOSE in checks and self._routes_changed:  # systemd's default: it counts only where a route bans somebody
+            self._routes_changed = False
+            self._has_bans = _bans_by_route()
+        return STRICT in checks or (LOOSE in checks and self._has_bans)
 
     def close(self) -> None:
-        """Close the lists."""
-        while self._lists:
-            os.close(self._lists.popitem()[1])
+        """Close what was opened."""
+        self._tables.close()
+
+
+def _source_checks() -> set[str]:
+    """Return the ``rp_filter`` in force at the interfaces: the larger of an interface's own and that of all (ip-sysctl.rst)."""
+    own = {}
+    for file in _INTERFACES.glob("*/rp_filter"):
+        with contextlib.suppress(OSError):  # the interface has just gone
+            own[file.parent.name] = file.read_text(encoding="ascii").strip()
+    return {max(value, own.get("all", "0")) for name, value in own.items() if name not in ("all", "default", "lo")}
+
+
+def _bans_by_route() -> bool:
+    requests = (partial(routes.list_rules, ipv6=False), *(partial(routes.list_refusing_routes, kind=k) for k in routes.REFUSING))
+    return any(routes.refuses(answer) for request in requests for answer in _listed(ROUTE, request))
 
 
 def _hooks() -> set[int]:
     return set(nftables.hooks_in_use(_listed(NETFILTER, nftables.list_chains)))
 
 
-def _listed(protocol: int, encode: Callable[[int], bytes]) -> Iterable[Message]:
+def _listed(protocol: int, encode: Callable[[int], bytes]) -> Sequence[Message]:
     try:
         with contextlib.closing(NetlinkSocket(protocol)) as sock:
             number = sock.next_sequence()

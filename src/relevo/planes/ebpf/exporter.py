@@ -12,7 +12,7 @@ from typing import Final
 from relevo.planes.ebpf.instance import Instance
 from relevo.planes.ebpf.layout import SettingFlag
 from relevo.planes.ebpf.requests import SyncExport
-from relevo.planes.ebpf.sync_export import Ring
+from relevo.planes.ebpf.ring import Ring
 from relevo.planes.threads import in_thread
 
 BATCH_S: Final = 0.02

@@ -39,6 +39,7 @@ RENAMED: Final[dict[int, dict[str, str]]] = {
     8: {},
     9: {},
     10: {},
+    11: {},
 }
 """Former names of kept maps, by the layout version that had them."""
 

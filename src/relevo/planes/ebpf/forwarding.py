@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from relevo.host.network.kernel_setting import KernelSetting
+from relevo.host.network.packet_rules import LOOSE, STRICT
 from relevo.planes.port import PlaneEvent
 
 _SWITCHES: Final = Path("/proc/sys/net")
@@ -23,8 +24,6 @@ RTF_ADDRCONF: Final = 0x40000
 """Flags of routes that a router has advertised (linux/ipv6_route.h)."""
 ACCEPT_ALWAYS: Final = "2"
 """Of ``accept_ra``: also while the interface forwards."""
-STRICT, LOOSE = "1", "2"
-"""Of ``rp_filter`` (RFC 3704): a source is accepted if the way back leads by the same interface, or if there is one at all."""
 
 
 def _switch(family: int, interface: str, name: str) -> Path:

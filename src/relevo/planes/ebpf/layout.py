@@ -15,7 +15,7 @@ from typing import Final
 from relevo.schedulers.base import fold
 from relevo.schedulers.source_hash import hash32
 
-LAYOUT_VERSION: Final = 11
+LAYOUT_VERSION: Final = 12
 BUCKET_SLOTS: Final = 8
 FILTER_BITS: Final = 15
 TIMEOUTS: Final = 16
@@ -53,6 +53,8 @@ class ConnectionFlag(enum.IntFlag):
     KEEP_PORT = 64
     OWN_ADDRESS = 128
     FROM_HERE = 256
+    ODD = 1 << 14
+    DOUBTED = 1 << 15
 
 
 class Connection(_Value):

@@ -25,7 +25,7 @@ from typing import Final
 import msgspec
 
 from relevo.errors import PlaneError
-from relevo.planes.ebpf import former, local_ports, syscall
+from relevo.planes.ebpf import filters, former, local_ports, syscall
 from relevo.planes.ebpf.instance import LINKS, Instance, Sizes
 from relevo.planes.ebpf.layout import LAYOUT_VERSION, Settings
 from relevo.planes.ebpf.libbpf import Object, require_programs
@@ -57,6 +57,7 @@ def open_instance(path: Path, sizes: Sizes) -> Instance:
         for pinned in maps.values():
             pinned.close()
         maps, programs = _opened_maps(path / "maps"), _pinned_programs(path / build)
+        filters.renew(path / LINKS, programs.get(filters.PROGRAM))  # before TC's: that shows packets to it
     instance = Instance(path, maps, programs, adopted)
     if not adopted:
         _initialise(instance)

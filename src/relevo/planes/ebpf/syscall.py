@@ -302,9 +302,9 @@ def link_create(program: int, interface: int, attach_type: int, flags: int = 0) 
     return _call(_LINK_CREATE, _u32(program, interface, attach_type, flags), "link")
 
 
-def netfilter_link(program: int, family: int, hook: int, priority: int) -> int:
+def netfilter_link(program: int, family: int, hook: int, priority: int, flags: int = 0) -> int:
     """Attach a program to a hook of netfilter in this network namespace."""
-    return _call(_LINK_CREATE, _u32(program, 0, NETFILTER_ATTACH, 0, family, hook, priority, 0), "netfilter link")
+    return _call(_LINK_CREATE, _u32(program, 0, NETFILTER_ATTACH, 0, family, hook, priority, flags), "netfilter link")
 
 
 def link_update(link: int, program: int) -> None:
@@ -317,11 +317,6 @@ def _info(descriptor: int, field: int, what: str) -> int:
     info = ctypes.create_string_buffer(64)
     _call(_INFO, _OBJECT_INFO.pack(descriptor, len(info), ctypes.addressof(info)), f"{what} info")
     return int(Struct("<3I").unpack_from(info)[field])
-
-
-def link_program(link: int) -> int:
-    """Return the number of a link's program."""
-    return _info(link, 2, "link")
 
 
 def program_number(program: int) -> int:

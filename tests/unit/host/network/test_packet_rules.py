@@ -41,6 +41,16 @@ def set_up(line: str) -> None:
         ("ip -6 rule add fwmark 7 table 5", {"routes_by_mark": True}),
         ("ip rule add from 10.0.0.0/8 table 5", {}),
         ("ip xfrm policy add dst 10.1.0.0/16 dir out tmpl proto esp", {"encrypts": True}),
+        ("ip xfrm policy add dst 10.1.0.0/16 dir out action block", {"encrypts": True}),
+        ("ip xfrm policy add dst 10.1.0.0/16 dir out mark 7 tmpl proto esp", {"encrypts": True}),
+        ("ip xfrm policy add dst 10.1.0.0/16 dir out", {}),
+        ("ip xfrm policy add dst 10.1.0.0/16 proto gre dir out tmpl proto esp", {}),
+        ("ip xfrm policy add dst 0.0.0.0/0 dir out if_id 7 tmpl proto esp", {}),
+        ("ip xfrm policy add dst 0.0.0.0/0 dir out mark 7 tmpl proto esp", {}),
+        ("iptables-legacy -A FORWARD -s 203.0.113.9 -j DROP", {"filters_forwarded": True}),
+        ("iptables-legacy -t nat -A POSTROUTING -j MASQUERADE", {"translates_sources": True}),
+        ("iptables-legacy -t nat -A OUTPUT -j ACCEPT", {}),
+        (chain("postrouting", "masquerade;").replace("filter", "nat"), {"translates_sources": True}),
     ],
 )
 def test_rules_for_packets_that_pass(line: str, noticed: dict[str, bool]) -> None:
@@ -65,16 +75,20 @@ def test_what_the_kernel_does_by_itself(
         ("iptables-legacy -A INPUT -s 203.0.113.9 -j DROP", "iptables-legacy -F INPUT"),
         (chain("input", "policy drop;"), "nft delete table ip t"),
         (chain("prerouting", "drop;"), "nft delete table ip t"),
-        ("sysctl -qw net.ipv4.conf.all.rp_filter=1", "sysctl -qw net.ipv4.conf.all.rp_filter=2"),
+        ("sysctl -qw net.ipv4.conf.all.rp_filter=0 net.ipv4.conf.far.rp_filter=1", "sysctl -qw net.ipv4.conf.all.rp_filter=2"),
+        ("ip route add blackhole 203.0.113.9", "ip route del 203.0.113.9"),
+        ("ip rule add to 203.0.113.9 prohibit", "ip rule del to 203.0.113.9"),
     ],
-    ids=["iptables", "input", "prerouting", "sources"],
+    ids=["iptables", "input", "prerouting", "sources", "route", "rule"],
 )
 def test_what_may_drop_packets_is_noticed(begin: str, end: str) -> None:
     """A table of iptables stays when its rules go."""
-    SOURCES.write_text("0")  # a new namespace has that of the machine
+    SOURCES.write_text("2")
+    set_up("ip link add name near type veth peer name far")
     with closing(Filters()) as filters:
         assert not filters.present()
-        set_up(begin)
-        assert filters.present()
-        shell(end)
-        assert filters.present() is begin.startswith("iptables")
+        for line, expected in ((begin, True), (end, begin.startswith("iptables"))):
+            set_up(line)
+            filters.chains_changed = True
+            filters.forget_routes()
+            assert filters.present() is expected

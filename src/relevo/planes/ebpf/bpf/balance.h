@@ -7,6 +7,7 @@
  * return value.
  */
 #pragma once
+#include "admit.h"
 #include "encapsulate.h"
 #include "limit.h"
 #include "open.h"
@@ -20,7 +21,6 @@
 #define RARE NOINLINE /* the way of known connections is shorter without it */
 #else
 #define RARE INLINE /* TC has no stack left for one more call */
-#include "admit.h"
 #include "fragment.h"
 #include "rewrite_icmp.h"
 #endif
@@ -374,24 +374,19 @@ NOINLINE enum reason admit(frame_t *frame, struct job *job, __u32 number)
 	struct packet *p = job->packet;
 	enum reason reason;
 
-	if (p->origin == HERE)
-		return GO_ON; /* filters for what this node sends have seen it */
-	if (p->origin == COPY)
-		return was_admitted() ? GO_ON : DROP_FILTERED;
-	if (p->fragment == FIRST_FRAGMENT && was_admitted())
-		return GO_ON;
 	if (p->fragment == LATER_FRAGMENT)
-		return service ? PASS_FILTERS : PASS_NOT_OURS;
+		return service && !p->scheduled ? PASS_FILTERS : GO_ON; /* another CPU is about to show them the first one */
 	if (service) {
 		reason = may_open(p, service);
 		if (reason != GO_ON)
 			return reason;
-	} else if (!(p->flags & SETTING_LATE_MARKS) || (p->protocol == IPPROTO_TCP && !(p->tcp_flags & TCP_SYN))) {
+	} else if (!(p->flags & SETTING_LATE_MARKS) || (p->protocol == IPPROTO_TCP && !(p->tcp_flags & TCP_SYN)) ||
+		   place_of_server() != NOWHERE) {
 		return PASS_NOT_OURS;
 	}
 	if (!is_for_here(frame, p))
-		return service ? GO_ON : PASS_NOT_OURS; /* the filters of input are for this node's addresses */
-	return ask_filters(frame, job->settings, p, !service);
+		return GO_ON; /* the filters of input are for this node's addresses */
+	return ask_filters(frame, p, service ? COPY : UNSEEN_COPY);
 }
 
 #endif
@@ -407,7 +402,7 @@ NOINLINE int meet_shield(frame_t *frame, struct packet *p, __u32 service)
 	if (service == NOWHERE || p->allowed)
 		return GO_ON;
 	if (p->flags & SETTING_LISTINGS) {
-		int access = access_of_source(p->origin == OUTSIDE);
+		int access = access_of_source(p->origin != COPY);
 
 		p->allowed = access == ACCESS_ALLOWED;
 		if (access != ACCESS_UNLISTED)
@@ -449,15 +444,17 @@ INLINE enum reason may_enter(frame_t *frame, struct job *job, __u32 *service)
 	return is_addressed_here(frame) ? meet_early(*service) : PASS_SLOW;
 #else
 	struct packet *p = job->packet;
+	int asks = unlikely(p->flags & SETTING_FILTERS) && p->origin == OUTSIDE; /* what this node sends, they have seen */
 	enum reason reason = GO_ON;
 
+	if (asks && p->fragment != LATER_FRAGMENT && has_pass()) {
+		*service = find_service();
+		asks = 0;
+	}
 	if (unlikely(p->flags & (SETTING_SHIELD | SETTING_LISTINGS | SETTING_LIMITS)))
 		reason = meet_shield(frame, p, *service);
-	if (reason == GO_ON && unlikely(p->flags & (SETTING_FILTERS | SETTING_LATE_MARKS))) {
+	if (reason == GO_ON && asks)
 		reason = admit(frame, job, *service);
-		if (reason == GO_ON)
-			*service = find_service(); /* the filters may have set a firewall mark */
-	}
 	return reason == GO_ON && *service == NOWHERE ? PASS_NOT_OURS : reason;
 #endif
 }
@@ -484,9 +481,17 @@ INLINE void take_opened(struct job *job)
 /* Opens a connection if there is a service for the packet. */
 RARE enum reason begin_connection(frame_t *frame, struct job *job)
 {
-	__u32 service = find_service();
-	enum reason reason = may_enter(frame, job, &service);
+	enum reason reason;
+	__u32 service;
 
+#ifdef RELEVO_XDP
+	job->packet->origin = OUTSIDE;
+	job->packet->mark = 0;
+#else
+	job->packet->mark = job->packet->flags & SETTING_MARKS ? frame->mark : 0;
+#endif
+	service = find_service();
+	reason = may_enter(frame, job, &service);
 	if (reason != GO_ON)
 		return reason;
 	if (unlikely(job->packet->fragment == LATER_FRAGMENT && job->packet->scheduled)) {
@@ -503,6 +508,25 @@ RARE enum reason begin_connection(frame_t *frame, struct job *job)
 	if (reason == GO_ON)
 		take_opened(job);
 	return reason;
+}
+
+/* GO_ON for a packet of a connection, unless it is time for the host's filters to see one. */
+INLINE enum reason review(frame_t *frame, struct job *job)
+{
+	struct packet *p = job->packet;
+
+	if (!job->entry || !is_due(job->settings, p, job->entry))
+		return GO_ON;
+#ifdef RELEVO_XDP
+	return PASS_SLOW;
+#else
+	if (frame->ifindex == LOOPBACK || !is_for_here(frame, p)) {
+		clear_doubt(job->settings, p, job->entry);
+		return GO_ON;
+	}
+	job->entry->flags |= CONNECTION_DOUBTED;
+	return ask_filters(frame, p, COPY);
+#endif
 }
 
 /* Whether the packet may be to a virtual address or from a server. */
@@ -543,6 +567,8 @@ INLINE enum reason balance(frame_t *frame, struct job *job)
 		opened = unlikely(reason == PASS_NO_CONNECTION);
 		if (opened)
 			reason = begin_connection(frame, job);
+		else if (unlikely(p->flags & SETTING_FILTERS) && reason == GO_ON)
+			reason = review(frame, job);
 		if (likely(reason == GO_ON)) {
 			reason = to_server(frame, job);
 #ifdef RELEVO_XDP

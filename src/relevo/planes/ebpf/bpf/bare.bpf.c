@@ -6,10 +6,8 @@
 #define ETHERNET 0
 #define RELEVO_BARE
 #include "admit.h"
-#include "connection.h"
-#include "loopback.h"
-#include "parse.h"
-#include "service.h"
+#include "open.h"
+#include "route.h"
 
 #define HEADER 14
 
@@ -25,8 +23,8 @@ INLINE int add_header(frame_t *frame, int signs)
 	if ((void *)(ethernet + 1) > frame_end(frame))
 		return 0;
 	ethernet->h_proto = protocol;
-	ethernet->h_dest[0] = 2;
-	return !signs || sign(ethernet, frame_end(frame), SIGNED_BROUGHT);
+	ethernet->h_dest[0] = LOCAL_MAC;
+	return !signs || sign(frame, OUTSIDE);
 }
 
 INLINE int bring(frame_t *frame)
@@ -34,21 +32,60 @@ INLINE int bring(frame_t *frame)
 	return add_header(frame, 1) ? bpf_redirect(LOOPBACK, BPF_F_INGRESS) : TC_ACT_SHOT;
 }
 
-enum concern { NONE, KNOWN, NEW };
+/* Where a packet goes. The filters see it from here: by lo, their rules for this interface would not apply. */
+enum way { TO_STACK, TO_LO, TO_FILTERS };
 
-INLINE enum concern concern_of(frame_t *frame, const struct settings *s, const struct packet *p)
+INLINE enum way way_of_later(const struct packet *p)
+{
+	struct fragment_ports *first;
+	struct fragment_key key;
+
+	describe_fragment(p, &key);
+	first = find_first(p, &key);
+	return first && first->filtered ? TO_STACK : TO_LO;
+}
+
+INLINE enum way way_of_known(frame_t *frame, const struct settings *s, const struct packet *p, struct connection *e)
+{
+	int reopens = p->tcp_flags & TCP_SYN && is_over(e);
+
+	if (!(p->flags & SETTING_FILTERS) || !(reopens || is_due(s, p, e)) || !is_for_here(frame, p))
+		return TO_LO;
+	if (!reopens)
+		e->flags |= CONNECTION_DOUBTED;
+	return TO_FILTERS;
+}
+
+INLINE enum way way_of_new(frame_t *frame, const struct packet *p)
+{
+	struct service *service = service_at(find_service());
+
+	if (service)
+		return p->flags & SETTING_FILTERS && may_open(p, service) == GO_ON && is_for_here(frame, p) ? TO_FILTERS : TO_LO;
+	if (p->flags & SETTING_LATE_MARKS && (p->protocol == IPPROTO_UDP || p->tcp_flags & TCP_SYN) && is_for_here(frame, p))
+		return TO_FILTERS;
+	return p->fragment || (p->tcp_flags & TCP_RST && p->flags & SETTING_LATE_MARKS && has_pass()) ? TO_LO : TO_STACK;
+}
+
+INLINE enum way way_of(frame_t *frame, const struct settings *s, const struct packet *p)
 {
 	int to_virtual = maybe_virtual(s, &p->destination), from_server = maybe_server(s, &p->source);
+	struct connection *e;
 
 	if (!to_virtual && !from_server)
-		return NONE;
-	if (p->quoted || p->fragment != WHOLE)
-		return KNOWN;
-	if (to_virtual && find_forward(s, p, 0) != NOWHERE)
-		return KNOWN;
+		return TO_STACK;
+	if (p->quoted)
+		return TO_LO;
+	if (p->fragment == LATER_FRAGMENT)
+		return way_of_later(p);
+	e = to_virtual ? at_place(find_forward(s, p, 0)) : 0;
+	if (e)
+		return way_of_known(frame, s, p, e);
 	if (from_server && (find_reverse(s, p, 0) != NOWHERE || find_translation(p) != NOWHERE))
-		return KNOWN;
-	return to_virtual && find_service() != NOWHERE ? NEW : NONE;
+		return TO_LO;
+	if (to_virtual)
+		return way_of_new(frame, p);
+	return p->fragment ? TO_LO : TO_STACK; /* the later fragments wait there for the first one */
 }
 
 SEC("tc")
@@ -56,20 +93,18 @@ int relevo_bare(struct __sk_buff *frame)
 {
 	struct settings *s = the_settings();
 	struct packet *p = the_packet();
-	enum concern concern;
+	enum way way;
 
 	if (!s || !p || parse(frame, s, p) != GO_ON)
 		return TC_ACT_UNSPEC;
-	p->origin = OUTSIDE;
 	p->mark = s->flags & SETTING_MARKS ? frame->mark : 0;
-	concern = concern_of(frame, s, p);
-	if (concern == NONE)
-		return TC_ACT_UNSPEC;
-	if (concern == KNOWN || !(s->flags & SETTING_FILTERS) || (p->protocol == IPPROTO_TCP && !(p->tcp_flags & TCP_SYN)))
-		return bring(frame);
+	way = way_of(frame, s, p);
+	if (way != TO_FILTERS)
+		return way == TO_LO ? bring(frame) : TC_ACT_UNSPEC;
 	/* The header stays on the packet that the filters see: the stack begins after it. */
-	if (!add_header(frame, 0) || ask_filters(frame, s, p, 0) != PASS_FILTERS)
+	if (!add_header(frame, 0))
 		return TC_ACT_SHOT;
+	count(ask_filters(frame, p, UNSEEN_COPY));
 	return TC_ACT_UNSPEC;
 }
 

@@ -1,92 +1,239 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * The program behind the host's filters, at netfilter's hook for packets to this node, where IPVS has its own. admit.h says what for. It
- * needs Linux 6.4 and the type information of the running kernel.
+ * The program behind the host's filters, at netfilter's hooks for packets to this node and through it, where IPVS has its own. It keeps
+ * from the stack what is the balancer's: packets that TC has shown to the filters (admit.h), and those of an interface that is too new
+ * to have a program. It needs Linux 6.4 and the type information of the running kernel.
+ *
+ * After a queue to user space it runs in that process, where a packet may interrupt it: it uses no map of the CPU for its work.
  */
 #define RELEVO_FILTERS
-#include "packet.h"
+#include "admit.h"
+#include "open.h"
 
+#pragma clang attribute push(__attribute__((preserve_access_index)), apply_to = record)
 struct sk_buff {
-	__u32 mark;
-} __attribute__((preserve_access_index));
+	char cb[48];
+	unsigned int len;
+	__u8 pkt_type : 3;
+	int skb_iif;
+	__u32 hash, mark;
+};
+
+struct nf_hook_state {
+	__u8 hook;
+};
+
+struct inet_skb_parm {
+	__u16 frag_max_size;
+};
+
+struct inet6_skb_parm {
+	__u16 frag_max_size;
+};
+#pragma clang attribute pop
 
 struct bpf_nf_ctx {
-	const void *state;
+	const struct nf_hook_state *state;
 	struct sk_buff *skb;
 };
 
 #define NF_DROP 0
 #define NF_ACCEPT 1
+#define NF_INET_LOCAL_IN 1
+#define FIELD_OFFSET(field) __builtin_preserve_field_info(field, 0)
 
 extern int bpf_dynptr_from_skb(struct sk_buff *skb, __u64 flags, struct bpf_dynptr *pointer) __attribute__((section(".ksyms")));
 static long HELPER(bpf_dynptr_read)(void *to, __u32 length, const struct bpf_dynptr *from, __u32 offset, __u64 flags) = (void *)BPF_FUNC_dynptr_read;
+static long HELPER(bpf_dynptr_write)(const struct bpf_dynptr *to, __u32 offset, void *from, __u32 length, __u64 flags) = (void *)BPF_FUNC_dynptr_write;
+static long HELPER(bpf_ringbuf_reserve_dynptr)(void *ring, __u32 size, __u64 flags, struct bpf_dynptr *record) = (void *)BPF_FUNC_ringbuf_reserve_dynptr;
+static void HELPER(bpf_ringbuf_submit_dynptr)(struct bpf_dynptr *record, __u64 flags) = (void *)BPF_FUNC_ringbuf_submit_dynptr;
 
-struct ends {
-	__be16 source, destination;
-};
-
-/* Fills in the key of the packet's connection. Returns false for what has no ports, or not where they usually are. */
-INLINE int read_key(const struct bpf_dynptr *packet, struct admission_key *key)
+/* Returns the offset of the transport header, or 0 for what has none. */
+INLINE __u32 read_network(const struct bpf_dynptr *bytes, struct packet *p)
 {
+	struct extension extension = {};
 	struct ipv6hdr six = {};
 	struct iphdr four = {};
-	struct ends ends = {};
+	__u32 at = sizeof(six), i;
+
+	if (bpf_dynptr_read(&four, sizeof(four), bytes, 0, 0))
+		return 0;
+	p->family = four.version;
+	if (four.version == 4) {
+		set_v4(&p->source, four.saddr);
+		set_v4(&p->destination, four.daddr);
+		p->protocol = four.protocol;
+		return four.frag_off & be16(0x1fff) ? 0 : four.ihl * 4;
+	}
+	if (bpf_dynptr_read(&six, sizeof(six), bytes, 0, 0))
+		return 0;
+	set_v6(&p->source, &six.saddr);
+	set_v6(&p->destination, &six.daddr);
+	p->protocol = six.nexthdr;
+	for (i = 0; i < IPV6_EXTENSIONS; i++) {
+		if (p->protocol != IPPROTO_HOPOPTS && p->protocol != IPPROTO_ROUTING && p->protocol != IPPROTO_DSTOPTS)
+			break;
+		if (bpf_dynptr_read(&extension, sizeof(extension), bytes, at, 0))
+			return 0;
+		at += (extension.length + 1) * 8;
+		p->protocol = extension.next;
+	}
+	return at;
+}
+
+/* Fills in addresses, ports and flags. Returns false for what is neither TCP nor UDP. */
+NOINLINE int read_packet(struct sk_buff *skb, struct packet *p)
+{
+	struct bpf_dynptr bytes;
 	__u32 at;
 
-	if (bpf_dynptr_read(&four, sizeof(four), packet, 0, 0))
+	if (bpf_dynptr_from_skb(skb, 0, &bytes))
 		return 0;
-	if (four.version == 4) {
-		set_v4(&key->client, four.saddr);
-		set_v4(&key->virtual, four.daddr);
-		key->protocol = four.protocol;
-		at = four.ihl * 4;
+	at = read_network(&bytes, p);
+	if (!at || bpf_dynptr_read(&p->source_port, sizeof(struct ports), &bytes, at, 0))
+		return 0;
+	return p->protocol == IPPROTO_UDP || (p->protocol == IPPROTO_TCP && !bpf_dynptr_read(&p->tcp_flags, 1, &bytes, at + 13, 0));
+}
+
+/* Whether the frame was addressed to this host alone. `pkt_type` is the lowest three bits of its byte. */
+INLINE int is_unicast(const struct sk_buff *skb)
+{
+	return !(*((const __u8 *)skb + FIELD_OFFSET(skb->pkt_type)) & 7);
+}
+
+/* Bytes of the largest fragment that the kernel has put the packet together from, or 0. */
+INLINE __u16 largest_fragment(const struct sk_buff *skb, const struct packet *p)
+{
+	const char *notes = skb->cb;
+
+	if (p->family == 4)
+		return *(const __u16 *)(notes + FIELD_OFFSET(((struct inet_skb_parm *)0)->frag_max_size));
+	barrier(); /* one load for both would be at an offset that the verifier does not know */
+	return *(const __u16 *)(notes + FIELD_OFFSET(((struct inet6_skb_parm *)0)->frag_max_size));
+}
+
+#define CHUNK 256
+
+/* Writes the packet into the ring `late`. */
+NOINLINE void send_late(struct sk_buff *skb, const struct packet *p, enum origin origin)
+{
+	struct late_packet header = {.mark = p->mark, .admitted = p->now, .origin = origin, .largest = largest_fragment(skb, p)};
+	__u32 length = skb->len, at, size;
+	struct bpf_dynptr bytes, record;
+	__u8 chunk[CHUNK] = {};
+
+	header.protocol = p->family == 4 ? be16(ETH_P_IP) : be16(ETH_P_IPV6);
+	if (length > 0xffff || bpf_dynptr_from_skb(skb, 0, &bytes))
+		return;
+	if (bpf_ringbuf_reserve_dynptr(&late, sizeof(header) + length, 0, &record)) {
+		count(DROP_LATE);
 	} else {
-		if (bpf_dynptr_read(&six, sizeof(six), packet, 0, 0))
-			return 0;
-		set_v6(&key->client, &six.saddr);
-		set_v6(&key->virtual, &six.daddr);
-		key->protocol = six.nexthdr;
-		at = sizeof(six);
+		bpf_dynptr_write(&record, 0, &header, sizeof(header), 0);
+		for (at = 0; at < 0xffff && at < length; at += CHUNK) {
+			size = length - at < CHUNK ? length - at : CHUNK;
+			bpf_dynptr_read(chunk, LENGTH(size, CHUNK - 1), &bytes, at, 0);
+			bpf_dynptr_write(&record, sizeof(header) + at, chunk, LENGTH(size, CHUNK - 1), 0);
+		}
 	}
-	if (key->protocol != IPPROTO_TCP && key->protocol != IPPROTO_UDP)
+	bpf_ringbuf_submit_dynptr(&record, 0); /* also without room: the verifier asks for it */
+}
+
+NOINLINE void issue_pass(const struct packet *p, int personal)
+{
+	struct pass pass = {.mark = p->mark, .issued = p->now};
+	struct pass_key key;
+
+	describe_pass(p, &key, personal);
+	bpf_map_update_elem(&passes, &key, &pass, BPF_ANY);
+}
+
+/* Takes a packet from the stack, for TC to send it on. Returns whether it is too late for a copy. */
+INLINE int take_back(struct sk_buff *skb, const struct packet *p, struct admission *admission)
+{
+	if (admission && !admission->copy_dropped) {
+		admission->mark = p->mark;
+		barrier(); /* the copy may come in on another CPU */
+		admission->admitted = 1;
 		return 0;
-	if (bpf_dynptr_read(&ends, sizeof(ends), packet, at, 0))
-		return 0;
-	key->client_port = ends.source;
-	key->virtual_port = ends.destination;
+	}
+	if (admission)
+		count(AGAIN_LATE);
+	send_late(skb, p, admission ? admission->origin : UNSEEN_COPY);
 	return 1;
 }
 
-INLINE int has_service(__u32 mark, __u8 family)
+/* Whether the connection's server is on this node: its packets are meant to be in the stack. */
+INLINE int ends_here(const struct connection *e)
 {
-	struct service_key key = {};
+	__u32 number = e->server;
+	struct server *s = bpf_map_lookup_elem(&servers, &number);
 
-	if (!mark)
-		return 0;
-	key.address.half[0] = mark;
-	key.family = family;
-	return !!bpf_map_lookup_elem(&service_index, &key);
+	return s && s->is_local;
+}
+
+/* The verdict on a client's packet without connection. */
+INLINE int judge_first(struct sk_buff *skb, const struct packet *p, struct admission *admission)
+{
+	struct service *service = service_at(service_of(p));
+	int single;
+
+	if (!service || may_open(p, service) != GO_ON) {
+		if (admission)
+			admission->origin = FINISHED; /* the host's own, which the filters have not dropped: TC ignores the copy */
+		return NF_ACCEPT;
+	}
+	single = service->flags & SERVICE_ONE_PACKET && p->protocol == IPPROTO_UDP;
+	if (single && !(p->flags & SETTING_FILTERS))
+		return NF_ACCEPT; /* TC has scheduled it to this node, and made no entry */
+	if (service->family && service->flags & SERVICE_SYN_PROOF)
+		issue_pass(p, 0);
+	if (take_back(skb, p, admission) && !single)
+		issue_pass(p, 1);
+	return NF_DROP;
+}
+
+NOINLINE __u32 place_of_client(const struct settings *s, const struct packet *p)
+{
+	return maybe_virtual(s, &p->destination) ? find_forward(s, p, 0) : NOWHERE;
+}
+
+NOINLINE int is_answer(const struct settings *s, const struct packet *p)
+{
+	return maybe_server(s, &p->source) && (find_reverse(s, p, 0) != NOWHERE || find_translation(p) != NOWHERE);
 }
 
 SEC("netfilter")
 int relevo_filters(struct bpf_nf_ctx *context)
 {
 	struct sk_buff *skb = context->skb;
-	struct admission_key key = {};
-	struct admission *found;
-	struct bpf_dynptr packet;
-	__u32 mark;
+	struct settings *s = the_settings();
+	struct admission *admission = 0;
+	__u32 ticket = skb->hash;
+	struct packet p = {};
+	struct connection *e;
 
-	if (bpf_dynptr_from_skb(skb, 0, &packet) || !read_key(&packet, &key))
+	if (!s || !is_unicast(skb) || !read_packet(skb, &p))
 		return NF_ACCEPT;
-	found = bpf_map_lookup_elem(&admissions, &key);
-	if (!found)
+	p.flags = s->flags;
+	p.now = (__u32)bpf_jiffies64();
+	p.mark = s->flags & SETTING_MARKS ? skb->mark : 0;
+	if (maybe_virtual(s, &p.destination))
+		admission = bpf_map_lookup_elem(&admissions, &ticket);
+	if (!admission && skb->skb_iif == LOOPBACK)
+		return NF_ACCEPT; /* TC has had the last word */
+	if (is_answer(s, &p))
+		return NF_DROP; /* it would leave with the server's own address, or be reset; its sender repeats it */
+	e = at_place(place_of_client(s, &p));
+	if (e && !admission && ends_here(e))
 		return NF_ACCEPT;
-	mark = skb->mark;
-	if (found->by_mark && !has_service(mark, is_v4(&key.virtual) ? 4 : 6))
-		return NF_ACCEPT;
-	found->mark = mark;
-	found->admitted = 1;
+	if (context->state->hook != NF_INET_LOCAL_IN)
+		return e ? NF_DROP : NF_ACCEPT;
+	if (!e)
+		return maybe_virtual(s, &p.destination) ? judge_first(skb, &p, admission) : NF_ACCEPT;
+	if (p.protocol == IPPROTO_UDP)
+		clear_doubt(s, &p, e);
+	if (p.protocol == IPPROTO_UDP || admission)
+		take_back(skb, &p, admission);
 	return NF_DROP;
 }
 

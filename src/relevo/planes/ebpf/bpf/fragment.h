@@ -159,6 +159,8 @@ INLINE enum reason later_fragment(frame_t *frame, struct packet *p)
 		if (!found)
 			return DROP_FRAGMENT;
 	}
+	if (found->filtered) /* also if the flow has a connection by now: the kernel waits for the rest */
+		return PASS_FILTERS;
 	p->source_port = found->source;
 	p->destination_port = found->destination;
 	p->protocol = found->protocol;
@@ -190,6 +192,21 @@ GLOBAL int record_scheduled(__u32 server)
 	found->server = server;
 	found->generation = s->generation;
 	return 0;
+}
+
+/* The first fragment goes to the host's filters: stores that the later ones follow it. */
+GLOBAL int record_filtered(void)
+{
+	struct fragment_ports ports = {.filtered = 1};
+	struct settings *s = the_settings();
+	struct packet *p = the_packet();
+	struct fragment_key key;
+
+	if (!s || !p)
+		return 0;
+	ports.expires = p->now + FRAGMENT_LIFE * s->hz;
+	describe_fragment(p, &key);
+	return bpf_map_update_elem(&fragments, &key, &ports, BPF_ANY);
 }
 
 INLINE __sum16 header_checksum(const struct iphdr *ip)

@@ -61,6 +61,8 @@ static long HELPER(bpf_skb_store_bytes)(struct __sk_buff *skb, __u32 offset, con
 static struct bpf_sock *HELPER(bpf_sk_lookup_tcp)(void *ctx, struct bpf_sock_tuple *tuple, __u32 size, __u64 netns, __u64 flags) = (void *)BPF_FUNC_sk_lookup_tcp;
 static struct bpf_sock *HELPER(bpf_skc_lookup_tcp)(void *ctx, struct bpf_sock_tuple *tuple, __u32 size, __u64 netns, __u64 flags) = (void *)BPF_FUNC_skc_lookup_tcp;
 static long HELPER(bpf_skb_change_type)(struct __sk_buff *skb, __u32 type) = (void *)BPF_FUNC_skb_change_type;
+static long HELPER(bpf_set_hash)(struct __sk_buff *skb, __u32 hash) = (void *)BPF_FUNC_set_hash;
+static void HELPER(bpf_set_hash_invalid)(struct __sk_buff *skb) = (void *)BPF_FUNC_set_hash_invalid;
 static long HELPER(bpf_skb_change_head)(struct __sk_buff *skb, __u32 length, __u64 flags) = (void *)BPF_FUNC_skb_change_head;
 static long HELPER(bpf_skb_vlan_pop)(struct __sk_buff *skb) = (void *)BPF_FUNC_skb_vlan_pop;
 static long HELPER(bpf_sk_assign)(void *ctx, struct bpf_sock *socket, __u64 flags) = (void *)BPF_FUNC_sk_assign;

@@ -10,7 +10,7 @@
 #pragma once
 #include <linux/bpf.h>
 
-#define LAYOUT_VERSION 11
+#define LAYOUT_VERSION 12
 
 struct address {
 	__u64 half[2];
@@ -31,6 +31,8 @@ enum connection_flag {
 	CONNECTION_KEEP_PORT = 1 << 6, /* packets go to the virtual port, whatever port the server has */
 	CONNECTION_OWN_ADDRESS = 1 << 7, /* with FULLNAT: only the client's port is replaced, its address stays */
 	CONNECTION_FROM_HERE = 1 << 8, /* the client is a program of this node */
+	CONNECTION_ODD = 1 << 14,      /* UDP: the host's filters have last let a datagram pass in an odd period (admit.h) */
+	CONNECTION_DOUBTED = 1 << 15,  /* UDP: they were shown one since */
 };
 
 struct connection {
@@ -184,7 +186,8 @@ struct fragment_ports {      /* of a first fragment, used for the later ones */
 	__u32 expires;
 	__u32 server, generation; /* one-packet scheduling: server of the first fragment; else 0: the connection has it */
 	__u8 protocol;
-	__u8 reserved[3];
+	__u8 filtered;           /* it went to the host's filters */
+	__u8 reserved[2];
 };
 
 struct held_key {
@@ -209,18 +212,32 @@ struct path_mtu {
 
 /* -- the host's own say --------------------------------------------------------------------------------------------- */
 
-struct admission_key {       /* of the first packet of a connection */
+struct admission {           /* of a packet that was shown to the host's filters, by its ticket */
+	__u32 mark;              /* the firewall mark that it had behind them */
+	__u8 admitted;
+	__u8 copy_dropped;       /* its copy came before their verdict */
+	__u8 origin;             /* of its copy */
+	__u8 reserved;
+};
+
+struct late_packet {         /* in the ring `late`, before the packet: as long as an Ethernet header, whose place it takes */
+	__u32 mark;
+	__u32 admitted;          /* jiffies */
+	__u16 origin;
+	__u16 largest;           /* bytes of the largest fragment that it came in, or 0 */
+	__be16 protocol;
+} __attribute__((packed));
+
+struct pass_key {
 	struct address client, virtual;
 	__be16 client_port, virtual_port;
 	__u8 protocol;
 	__u8 reserved[3];
 };
 
-struct admission {
-	__u32 admitted;          /* the packet has passed the host's filters */
-	__u32 mark;              /* and had this firewall mark */
-	__u32 by_mark;           /* only a service with that mark would have it */
-	__u32 expires;
+struct pass {
+	__u32 mark;
+	__u32 issued;            /* jiffies */
 };
 
 struct policy_key {

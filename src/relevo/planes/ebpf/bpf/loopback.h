@@ -1,43 +1,41 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
  * lo is where the programs and the kernel's stack hand packets to each other. What comes in there is told apart by its Ethernet header,
- * which nothing else uses on lo.
+ * which nothing else uses on lo. A copy (admit.h) is not addressed to lo: the stack drops it before any filter or route sees it, so
+ * that a program can leave it to that of another daemon.
  */
 #pragma once
 #include "packet.h"
 
 #define SIGNATURE 0x766c6572 /* "relv": the end of a source MAC that only the programs write */
-#define SIGNED_FINISHED 0x0002
-#define SIGNED_BROUGHT 0x0102
+#define LOCAL_MAC 0x02       /* the first byte of an address that no card has from its maker */
+#define PACKET_HOST 0
+#define PACKET_OTHERHOST 3
 
-/* Addresses the frame to lo, and signs it. */
-INLINE int sign(void *header, void *end, __u16 kind)
+/* Writes into the frame's header what it is when it comes in by lo. */
+INLINE int sign(frame_t *frame, enum origin origin)
 {
-	struct ethhdr *ethernet = header;
-	__u16 *words = header;
+	__u16 *words = frame_begin(frame);
 
-	if ((void *)(ethernet + 1) > end)
+	if ((void *)words + sizeof(struct ethhdr) > frame_end(frame))
 		return 0;
-	words[0] = words[1] = words[2] = 0;
-	words[3] = kind;
+	words[0] = origin >= COPY ? LOCAL_MAC : 0;
+	words[1] = words[2] = 0;
+	words[3] = origin << 8 | LOCAL_MAC;
 	words[4] = (__u16)SIGNATURE;
 	words[5] = SIGNATURE >> 16;
 	return 1;
 }
 
-/* Where a frame comes from. On lo, the copy of a first packet is still addressed to the interface that it came in by. */
-INLINE enum origin origin_of(frame_t *frame)
+/* Where a frame on lo comes from. The copy of a first packet is still addressed to the interface that it came in by. */
+INLINE enum origin origin_on_lo(frame_t *frame)
 {
-	struct ethhdr *ethernet = frame_begin(frame);
-	__u16 *words = (void *)ethernet;
+	__u16 *words = frame_begin(frame);
 
-	if (likely(frame->ifindex != LOOPBACK))
-		return OUTSIDE;
-	if (frame->pkt_type)
-		return COPY;
-	if ((void *)(ethernet + 1) > frame_end(frame) || (words[4] | (__u32)words[5] << 16) != SIGNATURE)
-		return HERE;
-	return words[3] == SIGNED_BROUGHT ? OUTSIDE : FINISHED;
+	if ((void *)words + sizeof(struct ethhdr) <= frame_end(frame) && (words[4] | (__u32)words[5] << 16) == SIGNATURE &&
+	    words[0] == (frame->pkt_type ? LOCAL_MAC : 0))
+		return words[3] >> 8;
+	return frame->pkt_type ? UNDECIDED : HERE;
 }
 
 /*
@@ -46,11 +44,5 @@ INLINE enum origin origin_of(frame_t *frame)
  */
 INLINE int hand_over(frame_t *frame)
 {
-	return sign(frame_begin(frame), frame_end(frame), SIGNED_FINISHED) ? bpf_redirect(LOOPBACK, BPF_F_INGRESS) : TC_ACT_SHOT;
-}
-
-/* Sends a reply of the balancer to where the packet came from. */
-INLINE int send_back(frame_t *frame)
-{
-	return frame->ifindex == LOOPBACK ? hand_over(frame) : bpf_redirect(frame->ifindex, 0);
+	return sign(frame, FINISHED) ? bpf_redirect(LOOPBACK, BPF_F_INGRESS) : TC_ACT_SHOT;
 }

@@ -101,13 +101,25 @@ struct {
 	TYPE(value, __u32);
 } devices SEC(".maps");
 
-/* First packets that are with the host's filters. */
+/* Packets that are with the host's filters (admit.h). */
 struct {
 	NUMBER(type, BPF_MAP_TYPE_LRU_HASH);
 	NUMBER(max_entries, 16384);
-	TYPE(key, struct admission_key);
+	TYPE(key, __u32);
 	TYPE(value, struct admission);
 } admissions SEC(".maps");
+
+struct {
+	NUMBER(type, BPF_MAP_TYPE_RINGBUF);
+	NUMBER(max_entries, 1 << 21); /* bytes: 25 000 SYNs, or 700 datagrams of 3 000 bytes */
+} late SEC(".maps");
+
+struct {
+	NUMBER(type, BPF_MAP_TYPE_LRU_HASH);
+	NUMBER(max_entries, 16384);
+	TYPE(key, struct pass_key);
+	TYPE(value, struct pass);
+} passes SEC(".maps");
 
 /* Networks that only the kernel's stack may send to: those of IPsec policies. */
 struct {

@@ -24,8 +24,10 @@ enum fragment_kind { WHOLE, FIRST_FRAGMENT, LATER_FRAGMENT };
 enum origin {
 	OUTSIDE,
 	HERE,     /* a program of this node */
-	COPY,     /* of a first packet that the host's filters see: admit.h */
 	FINISHED, /* rewritten, and handed to the kernel's stack */
+	UNDECIDED, /* the copy of a packet that the host's filters see: admit.h */
+	COPY,     /* … which they have admitted */
+	UNSEEN_COPY, /* … and which no shield has seen before them */
 };
 
 struct packet {

@@ -39,17 +39,19 @@ enum reason {
 	DROP_ORPHAN,             /* the connection's server was removed and orphans are kept */
 	DROP_REPLY_LIMIT,        /* a reply was due, but the limit of this second is reached */
 	DROP_TOO_BIG,            /* exceeds the MTU, and no error may be sent about it */
-	DROP_FILTERED,           /* the copy of a first packet that did not pass the host's filters */
+	DROP_FILTERED,           /* the copy of a packet that has not passed the host's filters */
 	DROP_NOT_YET,            /* this node has just got the service's address, and the loader has not opened the service yet */
 	DROP_PROOF,              /* the reset by which a client has proven that it has its address */
 	DROP_DENIED,             /* a packet without connection, whose source is denied */
 	DROP_SOURCE_RATE,        /* a new connection of a source that opens too many a second */
 	DROP_SOURCE_OPEN,        /* a new connection of a source that has too many */
+	DROP_LATE,               /* admitted late by the filters, and the daemon has not sent it on in time */
 
 	/* Dropped; the frame or its fragments are sent to the ingress again. */
 	AGAIN_HELD,              /* a later fragment before its first one: held until that arrives, two seconds at most */
 	AGAIN_RELEASED,          /* a first fragment, with the ones that were held for it */
 	AGAIN_CUT,               /* exceeds the MTU and may be fragmented: its fragments */
+	AGAIN_LATE,              /* admitted by the filters after its copy was dropped: the daemon sends it on */
 
 	/* Not about one packet. */
 	COUNT_EVICTED,           /* a new connection took the slot of a closed or half-open one */

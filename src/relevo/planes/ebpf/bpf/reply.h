@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * Replies of the balancer itself: ICMP errors and TCP resets, built from the packet that caused them and sent back out of
- * its interface. TC only: XDP passes such packets on to TC. Each CPU sends a limited number per second, as the kernel does,
+ * Replies of the balancer itself: ICMP errors and TCP resets, built in place of the packet that caused them.
+ * TC only: XDP passes such packets on to TC. Each CPU sends a limited number per second, as the kernel does,
  * so that forged packets cannot turn the balancer into a flood source.
  *
  * A packet from a neighbour on the same machine may carry a partial checksum (offload); the kernel completes it after this
@@ -10,9 +10,10 @@
  */
 #pragma once
 #include "count.h"
-#include "loopback.h"
 #include "parse.h"
 #include "question.h"
+
+#define REPLY_READY TC_ACT_REDIRECT /* the frame is the reply now; else the functions return TC_ACT_SHOT */
 
 INLINE int may_reply(const struct settings *s, const struct packet *p)
 {
@@ -46,7 +47,7 @@ INLINE void write_reset(struct tcphdr *tcp, const struct packet *p)
 	tcp->ack_seq = p->tcp_flags & TCP_ACK ? 0 : be32(sequence + sent);
 }
 
-/* Turns a TCP segment into a reset or, for a stranger's SYN, into a question, and sends it back. */
+/* Turns a TCP segment into a reset or, for a stranger's SYN, into a question. */
 NOINLINE int reply_segment(frame_t *frame)
 {
 	struct packet *p = the_packet();
@@ -75,7 +76,7 @@ NOINLINE int reply_segment(frame_t *frame)
 	tcp->check = 0;
 	sum = sum_pseudo(&p->source, &p->destination, IPPROTO_TCP, sizeof(*tcp));
 	tcp->check = begun ? fold_16(sum) : (__sum16)~fold_16(sum + sum_words((void *)tcp, 10));
-	return send_back(frame);
+	return REPLY_READY;
 }
 
 #define ERROR_MOST_V4 576  /* largest ICMP error in bytes (RFC 1812 §4.3.2.3) */
@@ -137,7 +138,7 @@ INLINE int copy_quoted(frame_t *frame, __u32 length)
 }
 
 /*
- * Turns the packet into an ICMP error about itself, from the packet's destination address, and sends it back. The error
+ * Turns the packet into an ICMP error about itself, from the packet's destination address. The error
  * quotes as much of the packet as its size limit allows.
  */
 NOINLINE int reply_icmp(frame_t *frame)
@@ -172,10 +173,10 @@ NOINLINE int reply_icmp(frame_t *frame)
 		return TC_ACT_SHOT;
 	if (!write_ip(frame, p, &p->destination, &p->source, p->family == 4 ? IPPROTO_ICMP : IPPROTO_ICMPV6, ICMP_ERROR_HEADER + quoted))
 		return TC_ACT_SHOT;
-	return send_back(frame);
+	return REPLY_READY;
 }
 
-/* Sends the reply that belongs to the packet's `reason`. Returns the program's return value. */
+/* Builds the reply that belongs to the packet's `reason`. */
 NOINLINE int reply(frame_t *frame)
 {
 	struct settings *s = the_settings();

@@ -38,15 +38,12 @@ INLINE struct service *service_by_key(const struct service_key *key, __u32 *numb
 #define FTP_LEAST_PORT 1024
 
 /* The index of the packet's service, or NOWHERE. */
-GLOBAL __u32 find_service(void)
+INLINE __u32 service_of(const struct packet *p)
 {
-	struct packet *p = the_packet();
 	struct service_key key;
 	struct service *s = 0;
 	__u32 number = NOWHERE;
 
-	if (!p)
-		return NOWHERE;
 	__builtin_memset(&key, 0, sizeof(key));
 	if (p->mark) {
 		key.address.half[0] = p->mark;
@@ -73,4 +70,11 @@ GLOBAL __u32 find_service(void)
 	if (!s || !(s->flags & SERVICE_USED))
 		return NOWHERE;
 	return number;
+}
+
+GLOBAL __u32 find_service(void)
+{
+	struct packet *p = the_packet();
+
+	return p ? service_of(p) : NOWHERE;
 }

@@ -4,7 +4,6 @@
 #include "reply.h"
 
 #define TCP_LISTEN 10 /* the kernel's number of the state */
-#define PACKET_HOST 0
 
 /* Fills in `tuple` for a socket look-up. Returns its length. */
 INLINE __u32 describe_ends(struct bpf_sock_tuple *tuple, const struct packet *p, const struct address *to, __be16 port)
@@ -68,8 +67,6 @@ NOINLINE void deliver(frame_t *frame, struct job *job)
 	struct bpf_sock *socket;
 	__u32 length;
 
-	if (p->origin == COPY)
-		bpf_skb_change_type(frame, PACKET_HOST);
 	if (!s || p->protocol != IPPROTO_TCP || s->forwarding == FORWARDING_DR || s->forwarding == FORWARDING_TUN)
 		return;
 	if (!(p->tcp_flags & TCP_SYN) && is_expected(frame, p))
@@ -82,7 +79,7 @@ NOINLINE void deliver(frame_t *frame, struct job *job)
 	bpf_sk_release(socket);
 }
 
-/* Fragments, refuses with a reply, or drops the packet, by its `reason`. */
+/* Fragments or drops the packet, or turns it into a reply, by its `reason`. */
 NOINLINE int refuse(frame_t *frame)
 {
 	struct packet *p = the_packet();
@@ -93,6 +90,19 @@ NOINLINE int refuse(frame_t *frame)
 		p->reason = p->fragment == LATER_FRAGMENT ? DROP_TOO_BIG : REFUSED_TOO_BIG;
 	count(p->reason);
 	return p->reason < DROP_TABLE_FULL ? reply(frame) : TC_ACT_SHOT;
+}
+
+/*
+ * Sends a reply to where the packet came from. For a packet that came by lo, that is by the route: given to the kernel, the reply would
+ * count as forwarded, which many firewalls forbid.
+ */
+NOINLINE int send_back(frame_t *frame, struct job *job)
+{
+	struct packet *p = job->packet;
+
+	if (frame->ifindex != LOOPBACK && !has_policy(&p->source))
+		return bpf_redirect(frame->ifindex, 0);
+	return find_route(frame, p, &p->destination, &p->source, &job->route) == GO_ON ? leave(frame, &job->route) : hand_over(frame);
 }
 
 /* Packets that are not ours continue to the next program (TC_ACT_UNSPEC, which equals TCX_NEXT). */
@@ -106,13 +116,14 @@ INLINE int finish(frame_t *frame, struct job *job, enum reason reason)
 		deliver(frame, job);
 	if (reason < REFUSED_NO_DESTINATION) {
 		count(reason);
-		/* The original of a copy is with the filters, or gone. lo takes the copy for a server of this node only. */
-		return job->packet->origin == COPY && reason != PASS_LOCAL ? TC_ACT_SHOT : TC_ACT_UNSPEC;
+		if (job->packet->origin >= COPY && reason != PASS_LOCAL) /* it may be another daemon's, and is not the stack's */
+			bpf_skb_change_type(frame, PACKET_OTHERHOST);
+		return TC_ACT_UNSPEC;
 	}
 	/* In the map, not as arguments: the verifier then checks the rest once, not once for every path that leads here. */
 	job->packet->reason = reason;
 	job->packet->mtu = job->route.mtu;
-	return refuse(frame);
+	return refuse(frame) == REPLY_READY ? send_back(frame, job) : TC_ACT_SHOT;
 }
 
 #define VLAN_NUMBER 0xfff
@@ -123,10 +134,46 @@ INLINE int drop_priority_tag(frame_t *frame)
 	return !(frame->vlan_tci & VLAN_NUMBER) && !bpf_skb_vlan_pop(frame);
 }
 
-/* Whether to leave a frame to the stack at once: one for another host, and one of a VLAN, which comes again by the VLAN's interface. */
-INLINE int is_foreign(frame_t *frame, enum origin origin)
+/*
+ * The origin of a copy whose original the filters have admitted; FINISHED for any other, also for that of another daemon. The copy is
+ * signed, and gets the firewall mark: so do the fragments that may be cut from it.
+ */
+INLINE enum origin redeem(frame_t *frame)
 {
-	return origin == FINISHED || (frame->pkt_type && origin != COPY) || (frame->vlan_present && !drop_priority_tag(frame));
+	__u32 ticket = frame->hash;
+	struct admission *admission = bpf_map_lookup_elem(&admissions, &ticket);
+	enum origin origin;
+
+	if (!admission)
+		return FINISHED;
+	origin = admission->origin;
+	if (origin != FINISHED && !admission->admitted) {
+		admission->copy_dropped = 1;
+		count(DROP_FILTERED);
+		return FINISHED;
+	}
+	frame->mark = admission->mark;
+	bpf_map_delete_elem(&admissions, &ticket);
+	bpf_set_hash_invalid(frame);
+	return origin != FINISHED && sign(frame, origin) ? origin : FINISHED;
+}
+
+/* The origin of a frame on lo; FINISHED for one to leave alone. */
+NOINLINE enum origin receive(frame_t *frame)
+{
+	enum origin origin = origin_on_lo(frame);
+
+	if (origin == UNDECIDED)
+		origin = redeem(frame);
+	if (origin >= COPY)
+		bpf_skb_change_type(frame, PACKET_HOST);
+	return origin;
+}
+
+/* Whether to leave a frame to the stack at once: one for another host, and one of a VLAN, which comes again by the VLAN's interface. */
+INLINE int is_foreign(frame_t *frame)
+{
+	return frame->pkt_type || (frame->vlan_present && !drop_priority_tag(frame));
 }
 
 SEC("tc")
@@ -138,11 +185,28 @@ int relevo_tc(struct __sk_buff *frame)
 	job.settings = the_settings();
 	if (!job.packet || !job.settings)
 		return TC_ACT_UNSPEC;
-	job.packet->origin = origin_of(frame);
-	if (is_foreign(frame, job.packet->origin))
+	job.packet->origin = likely(frame->ifindex != LOOPBACK) ? OUTSIDE : receive(frame);
+	if (job.packet->origin == FINISHED || is_foreign(frame))
 		return TC_ACT_UNSPEC;
-	job.packet->mark = job.settings->flags & SETTING_MARKS ? frame->mark : 0;
 	return finish(frame, &job, balance(frame, &job));
+}
+
+#define LATE_LIFE 30 /* seconds: after an older packet nobody asks any more */
+
+/* The daemon runs this on a record of the ring `late`, or on a fragment of it: it comes in by lo as an admitted copy (admit.h). */
+SEC("tc")
+int relevo_resume(struct __sk_buff *frame)
+{
+	struct late_packet *header = frame_begin(frame);
+	struct settings *settings = the_settings();
+
+	if (!settings || (void *)(header + 1) > frame_end(frame))
+		return TC_ACT_SHOT;
+	frame->mark = header->mark;
+	if ((__u32)bpf_jiffies64() - header->admitted > LATE_LIFE * settings->hz || !sign(frame, header->origin) ||
+	    bpf_clone_redirect(frame, LOOPBACK, BPF_F_INGRESS))
+		count(DROP_LATE);
+	return TC_ACT_OK;
 }
 
 /* Never called. The compiler lists the types that __sk_buff only points to in the order of their places in its own memory, which is

@@ -24,8 +24,6 @@ int relevo_xdp(struct xdp_md *frame)
 	job.settings = the_settings();
 	if (!job.packet || !job.settings)
 		return XDP_PASS;
-	job.packet->origin = OUTSIDE;
-	job.packet->mark = 0;
 	reason = balance(frame, &job);
 	if (likely(reason == GO_ON))
 		return leave(frame, &job.route);

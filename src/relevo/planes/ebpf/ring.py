@@ -1,4 +1,4 @@
-"""The sync ring: a BPF ring buffer (Linux 5.8) into which the programs write the entries to send to the other directors.
+"""A BPF ring buffer (Linux 5.8), into which the programs write: entries for the other directors, or packets to send on.
 
 Its descriptor maps as the kernel's user interface has it:
 
@@ -7,7 +7,7 @@ Its descriptor maps as the kernel's user interface has it:
     page 2 …   the data, and once more the same data     so that a record across the end is in one piece
 
 Both positions are bytes since the ring was made, and never wrap. A record is a word, with its length and a flag, four bytes that
-only the kernel uses, and an entry of IPVS's protocol (``wire.ipvs_sync``).
+only the kernel uses, and its content.
 """
 
 from __future__ import annotations
@@ -21,18 +21,18 @@ from relevo.planes.ebpf.syscall import Map
 BUSY: Final = 1 << 31
 """The record is still being written."""
 HEADER: Final = 8
-LONGEST: Final = 72
-"""Bytes of an IPv6 entry."""
+SYNC_ENTRY: Final = 72
+"""Bytes of the longest entry of IPVS's protocol (``wire.ipvs_sync``), that of IPv6."""
 WINDOW: Final = 64 << 10
 """Bytes of the data that are mapped at a time, whole pages. Each counts as memory of the process, also if nobody reads it."""
 _WORD: Final = Struct("<I")
 
 
 class Ring:
-    """The sync ring of one instance, which has a single reader. The programs count the entries for which the ring has no room."""
+    """A ring with a single reader, and records of at most ``longest`` bytes. The programs count those that find no room."""
 
-    def __init__(self, ring: Map) -> None:
-        self._size = ring.max_entries
+    def __init__(self, ring: Map, longest: int = SYNC_ENTRY) -> None:
+        self._size, self._longest = ring.max_entries, HEADER + longest
         self.descriptor = ring.descriptor
         self._consumer_page = mmap.mmap(self.descriptor, mmap.PAGESIZE, mmap.MAP_SHARED, mmap.PROT_READ | mmap.PROT_WRITE)
         self._producer_page = self._mapped(mmap.PAGESIZE, mmap.PAGESIZE)
@@ -44,7 +44,7 @@ class Ring:
     @property
     def room(self) -> int:
         """How many of the largest records fit into an empty ring."""
-        return self._size // (HEADER + LONGEST)
+        return self._size // self._longest
 
     def read(self, limit: int) -> list[bytes]:
         """Return up to ``limit`` records, oldest first, without waiting. The descriptor becomes readable with new ones."""
@@ -67,7 +67,7 @@ class Ring:
             if self._first >= 0:
                 self._data.close()
             self._first = place - begin
-            self._data = self._mapped(2 * mmap.PAGESIZE + self._first, self._window + mmap.PAGESIZE)
+            self._data = self._mapped(2 * mmap.PAGESIZE + self._first, self._window + self._longest)
         return self._data, begin
 
     def _mapped(self, offset: int, length: int) -> mmap.mmap:
