@@ -22,6 +22,7 @@ class Server:
         "entry",
         "inactive",
         "overloaded",
+        "settled",
         "templates",
         "total",
         "weight",
@@ -32,6 +33,7 @@ class Server:
         self.weight = entry.weight  # schedulers read it for every server at every pick: one attribute less to follow
         self.active = 0
         self.inactive = 0
+        self.settled = 0  # of the inactive ones: questions that have their answers
         self.templates = 0
         self.overloaded = False
         self.total = 0
@@ -48,7 +50,7 @@ class Server:
     def update_overload(self) -> None:
         """Set or clear the overload flag: on at the upper threshold, off below the lower one, or below ¾ (IPVS)."""
         upper, lower = self.entry.upper_threshold, self.entry.lower_threshold
-        connections = self.active + self.inactive
+        connections = self.active + self.inactive - self.settled
         if not upper:
             self.overloaded = False
         elif connections >= upper:

@@ -52,6 +52,7 @@ class Assignment(msgspec.Struct):
     server: Server
     template: Template | None
     inactive: bool = False
+    settled: bool = False
 
 
 class Service(msgspec.Struct):
@@ -266,6 +267,15 @@ class ServiceTable:
             assignment.server.inactive += 1
 
     @staticmethod
+    def settle(assignment: Assignment, *, settled: bool) -> None:
+        """Count a datagram session as a question that has its answer, which no threshold counts; or as open again."""
+        server = assignment.server
+        server.settled += settled - assignment.settled
+        assignment.settled = settled
+        if server.entry.upper_threshold:
+            server.update_overload()
+
+    @staticmethod
     def close(assignment: Assignment) -> None:
         """Count the connection out, of its server and its template."""
         server = assignment.server
@@ -273,6 +283,7 @@ class ServiceTable:
             server.inactive -= 1
         else:
             server.active -= 1
+        server.settled -= assignment.settled
         if assignment.template is not None:
             assignment.template.controlled -= 1
         if server.entry.upper_threshold:

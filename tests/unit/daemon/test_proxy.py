@@ -2,11 +2,13 @@
 
 import asyncio
 import platform
+import socket
 
 import pytest
 
 from relevo.daemon.proxy.part import PORT_REUSE, ProxyPart
 from relevo.model import Configuration, Endpoint, Protocol, RealServer, VirtualServer
+from relevo.planes.proxy.messages import Unserved
 from tests.unit.daemon.house import House
 
 
@@ -30,3 +32,14 @@ def test_ports_of_closed_connections_are_used_again_until_the_stop(lone_host, tm
     assert int(PORT_REUSE.read_text()) == meanwhile
     asyncio.run(part.end())
     assert int(PORT_REUSE.read_text()) == before
+
+
+@pytest.mark.parametrize(("family", "address"), [(socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1")])
+def test_a_client_whose_datagram_got_no_server_is_refused(lone_host, tmp_path, family, address):
+    with socket.socket(family, socket.SOCK_DGRAM) as service, socket.socket(family, socket.SOCK_DGRAM) as client:
+        service.bind((address, 53))
+        client.connect((address, 53))
+        client.settimeout(5.0)
+        ProxyPart(House(tmp_path)).take(Unserved(Endpoint(*client.getsockname()[:2]), Endpoint(address, 53)))
+        with pytest.raises(ConnectionRefusedError):
+            client.recv(1)

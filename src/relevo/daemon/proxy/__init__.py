@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import socket
+from pathlib import Path
 from typing import Final
 
 from relevo.daemon.confinement import CONNECT, DESCRIPTORS, INET, LOOK, RUN, SERVE, Role
 from relevo.daemon.part import Entry, later
 from relevo.host.processes import privileges
+from relevo.host.processes.landlock import READ
 from relevo.planes import catalogue
 
 ROLE: Final = Role(
@@ -18,6 +20,7 @@ ROLE: Final = Role(
     frozenset((privileges.CAP_NET_BIND_SERVICE,)),
     RUN | DESCRIPTORS | CONNECT | SERVE | LOOK,
     (*INET, socket.AF_UNIX),
+    ((Path("/proc/sys/net/ipv4/ip_local_port_range"), READ),),
 )
 
 ENTRY: Final = Entry(

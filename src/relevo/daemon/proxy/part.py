@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import socket
 from collections.abc import Callable
 from ctypes import CDLL
@@ -18,10 +19,12 @@ from relevo.daemon.processes import WorkerPart
 from relevo.daemon.proxy import ENTRY, ROLE
 from relevo.host.network.kernel_setting import KernelSetting
 from relevo.host.sockets.unix_socket import private_listener
+from relevo.host.sockets.unreachable import refuse_datagram
 from relevo.machines.said import Said, limited
 from relevo.model import Configuration
 from relevo.planes import catalogue
 from relevo.planes.proxy import compiled, worker
+from relevo.planes.proxy.messages import Unserved
 from relevo.severity import Severity
 
 PORT_REUSE: Final = Path("/proc/sys/net/ipv4/tcp_tw_reuse")
@@ -29,9 +32,9 @@ PORT_REUSE: Final = Path("/proc/sys/net/ipv4/tcp_tw_reuse")
 
 
 class ProxyPart(WorkerPart[object]):
-    """Listens for the balancer. The process has no channel, and ends when the supervisor does."""
+    """Listens for the balancer. The process hears nothing by its channel, and ends when the supervisor does."""
 
-    entry, says = ENTRY, Said
+    entry, says = ENTRY, Said | Unserved
 
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)
@@ -66,6 +69,11 @@ class ProxyPart(WorkerPart[object]):
             text = f"cannot be set to 1 ({error.strerror}): a closed connection may keep its port for a minute"
         self.daemon.log(f"data plane proxy: {PORT_REUSE} {text}", Severity.NOTICE)
 
+    def take(self, message: Unserved) -> None:
+        """Refuse a datagram. A daemon without the right to do so leaves the client to its time-out."""
+        with contextlib.suppress(OSError):
+            refuse_datagram(message.client, message.virtual)
+
     def inherits(self) -> list[int]:
         return [] if self._listener is None else [self._listener.fileno()]
 
@@ -83,5 +91,5 @@ class ProxyPart(WorkerPart[object]):
 
 
 def _serve(listener: socket.socket, library: CDLL | None, alive: socket.socket) -> None:
-    alive.sendall(pack(limited("proxy", confinement.confine(ROLE))))  # all that it ever says
+    alive.sendall(pack(limited("proxy", confinement.confine(ROLE))))
     worker.serve(listener, alive, library=library)

@@ -27,12 +27,13 @@ from relevo.planes.proxy.compiled import CompiledMover
 from relevo.planes.proxy.keepalive import Keepalives
 from relevo.planes.proxy.listener import REBIND_S, TcpListener
 from relevo.planes.proxy.loop import Loop
-from relevo.planes.proxy.mover import Mover, Relay
+from relevo.planes.proxy.mover import MAX_TRIES, Mover, Relay
 from relevo.planes.proxy.pipes import PipePool
 from relevo.planes.proxy.ports import PortQueue
 from relevo.planes.proxy.relay import PythonMover
+from relevo.planes.proxy.sessions import Address, Session, Sessions
 from relevo.planes.proxy.shortages import Shortages, reason_of
-from relevo.planes.proxy.udp import Session, UdpListener
+from relevo.planes.proxy.udp import UdpListener
 from relevo.planes.servers import Server
 from relevo.planes.table import Assignment, Service, ServiceTable
 from relevo.planes.user_space import IDLE
@@ -40,8 +41,6 @@ from relevo.wire.proxy_protocol import header
 
 CONNECT_TIMEOUT_S: Final = 5.0
 """A connection to a server that is not established after this long is tried at another server."""
-MAX_TRIES: Final = 3
-"""Servers tried for one connection before the client is reset."""
 AWAY_TCP_S: Final = 30.0
 """The idle timeout of connections whose virtual address has moved to another node. That node resets any that a client uses; the
 idle ones can continue if the address comes back in time."""
@@ -63,6 +62,8 @@ class Engine(Loop):
         super().__init__(clock)
         self.table = ServiceTable(self._reset_server)
         self.pipes = PipePool()
+        self.sessions = Sessions(self, self.table)
+        self.unserved: Callable[[Address, Endpoint], None] = lambda client, virtual: None  # hears of datagrams without a server
         self.shortages = Shortages()
         self._ports = PortQueue()
         self._keepalives = Keepalives()
@@ -104,9 +105,7 @@ class Engine(Loop):
         """Set the idle timeouts, also for the present connections and sessions."""
         self.timeouts = timeouts
         self._next_sweep = self.now
-        for listener in self._listeners.values():
-            if isinstance(listener, UdpListener):
-                listener.idle_s = timeouts.udp_s
+        self.sessions.idle_s = timeouts.udp_s
 
     def observe(self) -> list[ServiceState]:
         """Return the table with counters that include open connections."""
@@ -200,9 +199,7 @@ class Engine(Loop):
         self._keepalives.review(self._relays, (self.timeouts.tcp_s, self.timeouts.tcp_fin_s), self.now)
         for relay in [relay for relay in self._relays if self._ends_at(relay) <= self.now]:
             relay.abort()  # this removes it from ``_relays``, hence the copy
-        for listener in self._listeners.values():
-            if isinstance(listener, UdpListener):
-                listener.expire(self.now)
+        self.sessions.expire(self.now)
         self.table.expire(self.now)
 
     def _ends_at(self, relay: Relay) -> float:
@@ -259,11 +256,7 @@ class Engine(Loop):
                 self._open_listener(key, service)
 
     def _open_listener(self, key: ServiceKey, service: Service) -> None:
-        listener: TcpListener | UdpListener
-        if key.protocol is Protocol.TCP:
-            listener = TcpListener(self, self, service)
-        else:
-            listener = UdpListener(self, self.table, service, self.max_connections, self.timeouts.udp_s)
+        listener = TcpListener(self, self, service) if key.protocol is Protocol.TCP else UdpListener(self, self, service)
         try:
             listener.open()
         except (OSError, OverflowError) as error:  # OverflowError: the port is above 65535
@@ -276,8 +269,11 @@ class Engine(Loop):
     # -- connections -------------------------------------------------------------------------------------------
 
     def room(self) -> int:
-        """Return how many more connections can be accepted."""
-        return self.max_connections - len(self._relays) - len(self._ports.waiting)
+        """Return how many more connections there are descriptors for. If none, sessions that are no streams make room."""
+        while True:
+            room = self.max_connections - len(self._relays) - len(self._ports.waiting) - len(self.sessions) // 2
+            if room > 0 or not self.sessions.make_room():
+                return room
 
     def accepted(self, listener: TcpListener, relay: Relay) -> None:
         """Connect a new client to a server, or reset it."""
@@ -365,13 +361,8 @@ class Engine(Loop):
 
     def _reset_server(self, server: Server) -> None:
         """Reset every connection to a removed server."""
-        udp_services = set()
         for connection in list(server.connections):
             if isinstance(connection, Session):
-                udp_services.add(connection.assignment.service.entry.key)
+                self.sessions.close(connection)
             else:
                 connection.abort()  # type: ignore[attr-defined]
-        for key in udp_services:  # at most one, since a server belongs to one service
-            listener = self._listeners.get(key)
-            if isinstance(listener, UdpListener):
-                listener.reset(server)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from relevo.model import PlaneTimeouts
+from relevo.model import Endpoint, PlaneTimeouts
 from relevo.model.table import Connection, ConnectionFilter, Flow, Operation, ServiceState, Trace
 from relevo.planes.port import PlaneEvent
 from relevo.planes.refusals import Refusal
@@ -63,6 +63,13 @@ class Reply(msgspec.Struct, frozen=True):
     error: str = ""
 
 
+class Unserved(msgspec.Struct, frozen=True, tag=True):
+    """To the supervisor: tell a client that its datagram has got no server."""
+
+    client: Endpoint
+    virtual: Endpoint
+
+
 Request = Apply | Observe | ListConnections | DropConnections | TraceFlow | SetLocal | SetTimeouts
 
 encode = msgspec.msgpack.Encoder().encode
@@ -70,6 +77,6 @@ decode_request = decoder(Request)
 decode_reply = decoder(Reply)
 
 
-def pack(message: Request | Reply) -> bytes:
+def pack(message: Request | Reply | Unserved) -> bytes:
     """Encode a message as a frame."""
     return frame(encode(message))

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Sequence
-from typing import Protocol
+from typing import Final, Protocol
 
 from relevo.model import Endpoint
 from relevo.planes.servers import Server
 from relevo.planes.table import Assignment
+
+MAX_TRIES: Final = 3
+"""Servers tried for one connection before the client is refused."""
 
 
 class Relay(Protocol):

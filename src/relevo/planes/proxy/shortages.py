@@ -15,7 +15,7 @@ _BY_ERROR: Final = {
     **dict.fromkeys((errno.ENETUNREACH, errno.ENETDOWN, errno.EAFNOSUPPORT), PickRefusal.NO_ROUTE),
 }
 _WORDS: Final = {
-    PickRefusal.NO_PORT: ("no free port towards", "widen net.ipv4.ip_local_port_range, with net.ipv4.tcp_tw_reuse 1"),
+    PickRefusal.NO_PORT: ("no free port for", "widen net.ipv4.ip_local_port_range, with net.ipv4.tcp_tw_reuse 1"),
     PickRefusal.TOO_MANY: ("no free descriptor for", "raise the daemon's limit of open files"),
     PickRefusal.NO_MEMORY: ("no memory for", "see what uses it, and net.ipv4.tcp_mem"),
     PickRefusal.NO_ROUTE: ("no route to", "look at the links and routes of this node"),

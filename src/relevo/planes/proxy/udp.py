@@ -1,6 +1,7 @@
-"""UDP services: a session per client, with a connected socket to its server; idle sessions expire.
+"""UDP services: a session per client, with a connected socket to its server.
 
 A client keeps its server while its session exists, as with a UDP entry of IPVS. Replies are sent from the service's address.
+What a server refuses before its first answer goes to another one. A client that gets none is told so, by ``Host.unserved``.
 """
 
 from __future__ import annotations
@@ -9,56 +10,67 @@ import select
 import socket
 from collections.abc import Callable
 from typing import Final
-
-import msgspec
+from typing import Protocol as Protocol_
 
 from relevo.model import Endpoint, Protocol
 from relevo.model.table import Connection
 from relevo.planes.port import PickRefusal
 from relevo.planes.proxy.listener import bound_socket
 from relevo.planes.proxy.loop import Loop
+from relevo.planes.proxy.mover import MAX_TRIES
+from relevo.planes.proxy.sessions import Address, Session, Sessions
+from relevo.planes.proxy.shortages import reason_of
 from relevo.planes.servers import Server
-from relevo.planes.table import Assignment, Service, ServiceTable
+from relevo.planes.table import Service, ServiceTable
 from relevo.wire.proxy_protocol import header
 
 DATAGRAMS: Final = 64
 """Datagrams read from one socket before the other sockets get their turn."""
 MAX_DATAGRAM: Final = 65_535
+RECEIVE_BUFFER: Final = 4 << 20
+"""Bytes of datagrams that may wait for a service; net.core.rmem_max caps it. The usual size is full after 256 small ones."""
+KEPT_QUESTIONS, KEPT_SIZE = 2, 1500
+"""So many datagrams of up to this size are kept for another server: a resolver asks for both IP versions at once."""
 
-Address = tuple[str, int]
 
+class Host(Protocol_):
+    """What a listener needs of the engine that made it."""
 
-class Session(msgspec.Struct, eq=False):
-    """A client, and the socket connected to its server. ``seen`` is when the last datagram passed."""
+    table: ServiceTable
+    sessions: Sessions
+    unserved: Callable[[Address, Endpoint], None]
 
-    client: Address
-    socket: socket.socket
-    assignment: Assignment
-    seen: float
+    def room(self) -> int:
+        """Return how many further connections there are descriptors for."""
+        ...
+
+    def refuse(self, service: Service, reason: PickRefusal, at: Endpoint) -> None:
+        """Count a client that gets no server."""
+        ...
 
 
 class UdpListener:
-    """The socket of a UDP service, and its sessions: at most ``max_sessions``, each until it was idle for ``idle_s``."""
+    """The socket of a UDP service, and the way of its datagrams."""
 
-    def __init__(self, loop: Loop, table: ServiceTable, service: Service, max_sessions: int, idle_s: float) -> None:
+    def __init__(self, loop: Loop, host: Host, service: Service) -> None:
         self.loop = loop
-        self.table = table
+        self.host = host
         self.service = service
-        self.max_sessions = max_sessions
-        self.idle_s = idle_s
         self.socket: socket.socket | None = None
-        self._sessions: dict[Address, Session] = {}
+        self._sessions = host.sessions
+        self._by_client: dict[Address, Session] = {}
 
     def open(self) -> None:
         """Bind; ``OSError`` when the address cannot be bound."""
         self.socket = bound_socket(self.service.entry.key)
+        self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER)
         # Later, since a new client opens a socket: ``loop`` says why none is opened within a batch.
         self.loop.watch(self.socket.fileno(), select.EPOLLIN, lambda mask: self.loop.later(self._receive))
 
     def close(self) -> None:
         """Close the socket and every session."""
-        for session in list(self._sessions.values()):
-            self._close(session)
+        for session in list(self._by_client.values()):
+            self._sessions.close(session)
         if self.socket is not None:
             self.loop.unwatch(self.socket.fileno())
             self.socket.close()
@@ -72,83 +84,109 @@ class UdpListener:
                 data, address = self.socket.recvfrom(MAX_DATAGRAM)
             except OSError:
                 return
-            client = (address[0], address[1])
-            session = self._sessions.get(client) or self._open(client)
-            if session is not None:
-                self._forward(session, data)
+            self._forward(address[:2], data)
 
-    def _open(self, client: Address) -> Session | None:
-        if len(self._sessions) >= self.max_sessions:
-            self.service.refused[PickRefusal.TOO_MANY] += 1
+    def _forward(self, client: Address, data: bytes, tried: tuple[Server, ...] = ()) -> None:
+        session = self._by_client.get(client)
+        if session is not None:
+            self._sessions.used(session, by_server=False)
+        elif (session := self._open(client, tried)) is None:
+            self.host.unserved(client, self.service.entry.key.endpoint)
+            return
+        if session.answered_at is None and len(data) <= KEPT_SIZE and len(session.questions) < KEPT_QUESTIONS:
+            session.questions.append(data)
+        entry = session.assignment.server.entry
+        if entry.proxy_protocol:
+            data = header(entry.proxy_protocol, Endpoint(*client), self.service.entry.key.endpoint, stream=False) + data
+        try:
+            session.assignment.server.bytes_in += session.socket.send(data)
+        except ConnectionRefusedError:  # of an earlier datagram
+            self._refused(session)
+        except OSError:
+            pass  # the buffer is full: UDP may lose datagrams
+
+    def _open(self, client: Address, tried: tuple[Server, ...]) -> Session | None:
+        host, sessions, service = self.host, self._sessions, self.service
+        if len(sessions) >= sessions.max_sessions and not sessions.make_room():
+            host.refuse(service, PickRefusal.NO_PORT, service.entry.key.endpoint)
             return None
-        assignment = self.table.open(self.service, *client, self.loop.clock(), active=False)
+        if host.room() <= 0:
+            host.refuse(service, PickRefusal.TOO_MANY, service.entry.key.endpoint)
+            return None
+        assignment = host.table.open(service, *client, self.loop.now, active=False, tried=tried)
         if isinstance(assignment, PickRefusal):
+            if tried:  # else the table has counted it
+                service.refused[PickRefusal.CONNECT_FAILED] += 1
             return None
         endpoint = assignment.server.entry.endpoint
-        family = socket.AF_INET6 if ":" in endpoint.address else socket.AF_INET
         try:
-            sock = socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
-            sock.connect((endpoint.address, endpoint.port))
-        except OSError:
-            self.service.refused[PickRefusal.CONNECT_FAILED] += 1
-            self.table.close(assignment)
+            sock = self._connect(endpoint)
+        except OSError as error:
+            host.refuse(service, reason_of(error.errno), endpoint)
+            host.table.close(assignment)
             return None
-        session = Session(client, sock, assignment, self.loop.now)
-        self._sessions[client] = session
-        assignment.server.connections.add(session)
+        session = Session(client, sock, assignment, self.loop.now, self._by_client, tried)
+        sessions.add(session)
         self.loop.watch(sock.fileno(), select.EPOLLIN, lambda mask: self._reply(session))
         return session
 
-    def _forward(self, session: Session, data: bytes) -> None:
-        session.seen = self.loop.now
-        entry = session.assignment.server.entry
-        if entry.proxy_protocol:
-            data = header(entry.proxy_protocol, Endpoint(*session.client), self.service.entry.key.endpoint, stream=False) + data
+    def _connect(self, server: Endpoint) -> socket.SocketType:
+        """Return a socket of the C type, which costs less; ``OSError`` if there can be none."""
+        family = socket.AF_INET6 if ":" in server.address else socket.AF_INET
+        sock = socket.SocketType(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
         try:
-            session.assignment.server.bytes_in += session.socket.send(data)
+            try:
+                sock.connect((server.address, server.port))
+            except BlockingIOError:  # other programs have more than their share of the ports
+                if not self._sessions.make_room():
+                    raise
+                sock.connect((server.address, server.port))
         except OSError:
-            pass  # the buffer is full, or an ICMP error of an earlier datagram is reported: UDP may lose datagrams
+            sock.close()
+            raise
+        return sock
 
     def _reply(self, session: Session) -> None:
         assert self.socket is not None, "sessions end with it"
-        for _ in range(DATAGRAMS):
+        # A first answer is seldom followed by more at once; if it is, that is an event again.
+        for _ in range(1 if session.answered_at is None else DATAGRAMS):
             try:
                 data = session.socket.recv(MAX_DATAGRAM)
+            except ConnectionRefusedError:
+                self._refused(session)
+                return
             except OSError:
-                return  # nothing more, or an ICMP error of an earlier datagram
-            session.seen = self.loop.now
+                return  # nothing more, or another ICMP error of an earlier datagram
+            self._sessions.used(session, by_server=True)
             session.assignment.server.bytes_out += len(data)
             try:
                 self.socket.sendto(data, session.client)
             except OSError:
                 pass  # as in _forward
 
-    def expire(self, now: float) -> None:
-        """Close sessions that were idle for too long."""
-        for session in [session for session in self._sessions.values() if session.seen + self.idle_s <= now]:
-            self._close(session)
+    def _refused(self, session: Session) -> None:
+        """End a session whose server's port is closed."""
+        self._sessions.close(session)
+        self.loop.later(lambda: self._pass_on(session))
 
-    def reset(self, server: Server) -> None:
-        """Close the sessions of a removed server."""
-        for session in [session for session in self._sessions.values() if session.assignment.server is server]:
-            self._close(session)
-
-    def _close(self, session: Session) -> None:
-        self._sessions.pop(session.client, None)
-        session.assignment.server.connections.discard(session)
-        self.loop.unwatch(session.socket.fileno())
-        session.socket.close()
-        self.table.close(session.assignment)
+    def _pass_on(self, session: Session) -> None:
+        tried = (*session.tried, session.assignment.server)
+        if self.socket is None or not session.questions or len(tried) == MAX_TRIES:
+            self.service.refused[PickRefusal.CONNECT_FAILED] += 1
+            self.host.unserved(session.client, self.service.entry.key.endpoint)
+            return
+        for question in session.questions:
+            self._forward(session.client, question, tried)
 
     def connections(self) -> list[Connection]:
         """Return the sessions as connections."""
-        return [self._to_connection(session) for session in self._sessions.values()]
+        return [self._to_connection(session) for session in self._by_client.values()]
 
     def drop(self, matches: Callable[[Connection], bool]) -> int:
         """Close the sessions that match; return how many."""
-        chosen = [session for session in self._sessions.values() if matches(self._to_connection(session))]
+        chosen = [session for session in self._by_client.values() if matches(self._to_connection(session))]
         for session in chosen:
-            self._close(session)
+            self._sessions.close(session)
         return len(chosen)
 
     def _to_connection(self, session: Session) -> Connection:
@@ -158,5 +196,5 @@ class UdpListener:
             virtual=self.service.entry.key.endpoint,
             server=session.assignment.server.entry.endpoint,
             state="UDP",
-            expires_s=max(0.0, session.seen + self.idle_s - self.loop.now),
+            expires_s=max(0.0, self._sessions.ends_at(session) - self.loop.now),
         )

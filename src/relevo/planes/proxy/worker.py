@@ -6,6 +6,7 @@ on a Unix socket that the supervisor made, so that a restarted process keeps the
 
 from __future__ import annotations
 
+import contextlib
 import gc
 import select
 import socket
@@ -13,6 +14,7 @@ from collections.abc import Callable
 from ctypes import CDLL
 
 from relevo.host import libc
+from relevo.model import Endpoint
 from relevo.planes.proxy.engine import Engine
 from relevo.planes.proxy.messages import (
     Apply,
@@ -23,12 +25,16 @@ from relevo.planes.proxy.messages import (
     SetLocal,
     SetTimeouts,
     TraceFlow,
+    Unserved,
     decode_request,
     pack,
 )
+from relevo.planes.proxy.sessions import Address
 from relevo.wire.framing import Deframer
 
 READ_SIZE = 1 << 16
+REFUSALS_PER_S = 200
+"""Further datagrams without a server are dropped in silence, as the kernel limits its own refusals."""
 
 
 class Commander:
@@ -90,6 +96,23 @@ class Commander:
         self.connection.close()
 
 
+class Refuser:
+    """Has the supervisor refuse datagrams, by the channel ``alive``: ICMP needs a right that this process must not have."""
+
+    def __init__(self, engine: Engine, alive: socket.socket) -> None:
+        self._engine = engine
+        self._alive = alive
+        self._second = self._sent = 0
+
+    def __call__(self, client: Address, virtual: Endpoint) -> None:
+        if self._second != int(self._engine.now):
+            self._second, self._sent = int(self._engine.now), 0
+        if self._sent < REFUSALS_PER_S:
+            self._sent += 1
+            with contextlib.suppress(OSError):  # a Unix socket takes so few bytes as a whole, or not at all
+                self._alive.send(pack(Unserved(Endpoint(*client), virtual)), socket.MSG_DONTWAIT)
+
+
 def serve(
     commands: socket.socket, alive: socket.socket, ready: Callable[[], None] = lambda: None, library: CDLL | None = None
 ) -> None:
@@ -98,6 +121,7 @@ def serve(
     ``library`` is the compiled relay; without it, Python moves the bytes.
     """
     engine = Engine(library=library)
+    engine.unserved = Refuser(engine, alive)
     commands.setblocking(False)
 
     def accept(mask: int) -> None:

@@ -64,7 +64,7 @@ def test_without_a_port_the_new_client_is_refused_and_the_others_stay(bench: Ben
     server = backend(echo("A"))
     key = bench.serve(server.entry)
     held = hold(bench, dial, key)
-    assert_refused(bench, dial(key), "no_port", f"no free port towards {server.endpoint}")
+    assert_refused(bench, dial(key), "no_port", f"no free port for {server.endpoint}")
     for client in held:
         client.sendall(b"x")
         assert bench.read(client, 9) == b"x"
@@ -80,7 +80,7 @@ def test_without_a_port_a_client_gets_another_server_unless_it_is_persistent(
     bench.engine.apply([EditService(ServiceEntry(key=key, scheduler="fo", persistence_timeout_s=60 * persistent))])
     hold(bench, dial, key)
     if persistent:
-        assert_refused(bench, dial(key), "no_port", f"no free port towards {first.endpoint}")
+        assert_refused(bench, dial(key), "no_port", f"no free port for {first.endpoint}")
     else:
         assert bench.read(dial(key), 9) == b"B\n"
         assert [event.felt for event in bench.engine.shortages.take()] == [False]
@@ -96,7 +96,7 @@ def test_a_client_waits_for_a_port_while_connections_end(bench: Bench, backend: 
     bench.turn(lambda: bench.service().servers[0].active > len(bench.states()))
     if then == "none does":
         bench.clock.now += COMES_BACK_S
-        assert_refused(bench, late, "no_port", f"no free port towards {server.endpoint}")
+        assert_refused(bench, late, "no_port", f"no free port for {server.endpoint}")
         return
     reset(held[0])
     bench.turn(lambda: len(bench.states()) < PORTS)

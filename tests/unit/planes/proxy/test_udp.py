@@ -8,8 +8,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from relevo.model import Protocol, ServiceKey
-from relevo.model.table import DeleteServer, DeleteService
+from relevo.model import Endpoint, Protocol, ServiceKey
+from relevo.model.table import DeleteService
+from relevo.planes.proxy.messages import Unserved, pack
 from tests.unit.planes.proxy.rig import SERVERS, DatagramBackend, Process, refusing, wait_until
 
 UDP = Protocol.UDP
@@ -69,16 +70,23 @@ def test_a_deleted_service_closes_its_sessions_and_leaves_no_descriptor(plane: P
     assert sorted(plane.descriptors()) == before
 
 
-def test_a_server_whose_port_is_closed_loses_its_datagrams_only(plane: Process, servers: list[DatagramBackend]) -> None:
-    dead = refusing()
-    key = plane.serve(servers[0].entry, dead, protocol=UDP)
-    with caller() as unlucky, caller("127.7.0.2") as lucky:
-        for _ in range(5):
-            unlucky.sendto(b"x", (key.endpoint.address, key.endpoint.port))
-        wait_until(lambda: len(plane.connections()) == 1, "a session")
-        assert ask(lucky, key)[:1] == b"A"
-        assert plane.apply(DeleteServer(key, dead.endpoint)) == []
-        assert ask(unlucky, key)[:1] == b"A"
+def test_what_a_server_refuses_goes_to_another_one(plane: Process, servers: list[DatagramBackend]) -> None:
+    key = plane.serve(servers[0].entry, refusing(), refusing(SERVERS + "8"), protocol=UDP)
+    with caller() as client:
+        for question in (b"A?", b"AAAA?"):
+            client.sendto(question, (key.endpoint.address, key.endpoint.port))
+        assert {client.recv(99), client.recv(99)} == {b"A\nA?", b"A\nAAAA?"}
+    assert [connection.server for connection in plane.connections()] == [servers[0].endpoint]
+    assert (plane.service(key).traffic.connections, plane.service(key).refused) == (1, {})
+
+
+def test_the_supervisor_hears_of_a_client_that_every_server_refuses(plane: Process) -> None:
+    key = plane.serve(refusing(), protocol=UDP)
+    with caller() as client:
+        client.sendto(b"x", (key.endpoint.address, key.endpoint.port))
+        plane._alive.settimeout(5.0)
+        assert plane._alive.recv(999) == pack(Unserved(Endpoint(*client.getsockname()), key.endpoint))
+    assert (plane.connections(), plane.service(key).refused) == ([], {"connect_failed": 1})
 
 
 def test_a_datagram_service_of_dead_weight_drops_and_counts(plane: Process, servers: list[DatagramBackend]) -> None:

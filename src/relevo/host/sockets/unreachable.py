@@ -1,0 +1,17 @@
+"""Refuses a datagram that a socket has taken already, as the kernel would have if there were none; needs CAP_NET_RAW."""
+
+from __future__ import annotations
+
+import socket
+
+from relevo.model import Endpoint
+from relevo.wire.unreachable import port_unreachable
+
+
+def refuse_datagram(client: Endpoint, local: Endpoint) -> None:
+    """Tell ``client`` that nobody listens at ``local``, which must be an address of this node; ``OSError`` if that fails."""
+    family, protocol = (socket.AF_INET6, socket.IPPROTO_ICMPV6) if ":" in local.address else (socket.AF_INET, socket.IPPROTO_ICMP)
+    source, destination = (socket.inet_pton(family, end.address) for end in (client, local))
+    with socket.socket(family, socket.SOCK_RAW | socket.SOCK_NONBLOCK, protocol) as sock:
+        sock.bind((local.address, 0))
+        sock.sendto(port_unreachable(source, client.port, destination, local.port), (client.address, 0))

@@ -1,0 +1,112 @@
+"""Questions and streams of UDP services: how long each lasts, what limits count, and who makes room."""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+from collections.abc import Callable, Iterator
+
+import pytest
+
+from relevo.model import Endpoint, Protocol
+from relevo.model.table import EditServer, ServerEntry
+from relevo.planes.proxy.sessions import ANSWERED_S, PORT_RANGE, STREAM_AFTER_S
+from tests.unit.planes.proxy.rig import CLIENT, Backend, DatagramBackend, echo
+from tests.unit.planes.proxy.test_engine import Bench
+
+
+class Resolver(Bench):
+    """An engine with a name server, whose clients are known by their ports."""
+
+    def __init__(self) -> None:
+        super().__init__("Python")
+        self.server = DatagramBackend("A")
+        self.key = self.serve(self.server.entry, protocol=Protocol.UDP)
+
+    def ask(self, *ports: int) -> list[bool]:
+        """Ask from each port in turn; return who got an answer."""
+        answered: list[bool] = []
+        for port in ports:
+            with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client:
+                client.bind((CLIENT, port))
+                self.engine.unserved = lambda address, virtual: client.sendto(b"refused", address)  # type: ignore[assignment]
+                client.sendto(b"?", (self.key.endpoint.address, self.key.endpoint.port))
+                answered.append(self.read(client, 9) == b"A\n?")
+        return answered
+
+    def stream(self, *ports: int) -> None:
+        self.ask(*ports)
+        self.clock.now += STREAM_AFTER_S
+        self.ask(*ports)
+
+    def remembered(self) -> list[int]:
+        return sorted(connection.client.port for connection in self.engine.connections() if connection.protocol is Protocol.UDP)
+
+    def have_ports(self, count: int) -> None:
+        PORT_RANGE.write_text(f"20000 {20_000 + count - 1}")
+        self.engine.sessions.expire(self.clock())
+
+
+@pytest.fixture
+def resolver(lone_host: None) -> Iterator[Resolver]:
+    made = Resolver()
+    yield made
+    made.engine.close()
+    made.server.close()
+
+
+def test_an_answered_question_ends_long_before_a_stream(resolver: Resolver) -> None:
+    resolver.stream(1)
+    resolver.ask(2, 2)
+    resolver.clock.now += ANSWERED_S
+    resolver.turn(lambda: resolver.remembered() == [1])
+
+
+def test_the_oldest_question_makes_room_and_no_stream_does_and_the_node_keeps_ports(resolver: Resolver) -> None:
+    resolver.have_ports(4)
+    resolver.stream(1)
+    assert all(resolver.ask(*range(2, 10)))
+    assert resolver.remembered() == [1, 8, 9]
+    resolver.stream(8, 9)
+    assert resolver.ask(10, 1, 8, 9) == [False, True, True, True]
+    assert [(event.about, event.felt) for event in resolver.engine.shortages.take()] == [("no_port", True)]
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as own:
+        own.bind(("", 0))
+
+
+def test_questions_make_room_where_other_programs_have_most_ports(resolver: Resolver) -> None:
+    resolver.have_ports(4)
+    with contextlib.ExitStack() as stack:
+        for _ in range(3):
+            stack.enter_context(socket.socket(socket.AF_INET, socket.SOCK_DGRAM)).bind(("", 0))
+        assert all(resolver.ask(1, 2, 3))
+
+
+def test_messages_that_nobody_answers_make_room_among_themselves(resolver: Resolver) -> None:
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as syslog:
+        syslog.bind((CLIENT, 514))
+        key = resolver.serve(ServerEntry(endpoint=Endpoint(CLIENT, 514)), protocol=Protocol.UDP)
+        resolver.have_ports(4)
+        resolver.ask(1)
+        for port in range(2, 10):
+            with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client:
+                client.bind((CLIENT, port))
+                client.sendto(b"line", (key.endpoint.address, key.endpoint.port))
+            assert resolver.read(syslog, 9) == b"line"
+    assert resolver.remembered() == [1, 8, 9]
+
+
+def test_questions_give_their_descriptors_to_connections(resolver: Resolver, backend: Callable[..., Backend]) -> None:
+    key = resolver.serve(backend(echo("A")).entry)
+    resolver.engine.max_connections = 2
+    assert all(resolver.ask(*range(1, 10)))
+    assert resolver.remembered() == [6, 7, 8, 9]
+    with socket.create_connection((key.endpoint.address, key.endpoint.port), 5.0) as client:
+        assert resolver.read(client, 9) == b"A\n"
+
+
+def test_a_threshold_counts_streams_and_no_answered_question(resolver: Resolver) -> None:
+    resolver.engine.apply([EditServer(resolver.key, ServerEntry(endpoint=resolver.server.endpoint, upper_threshold=2))])
+    assert all(resolver.ask(*range(1, 10)))
+    resolver.stream(1, 2)
+    assert resolver.ask(10) == [False]
