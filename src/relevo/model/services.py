@@ -255,6 +255,16 @@ class VirtualServer(msgspec.Struct, frozen=True, kw_only=True, gc=False):
         return "IPv6" if ":" in self.endpoint.address else "IPv4"
 
     @property
+    def translates_versions(self) -> bool:
+        """Whether clients of one IP version get a server of the other, and not by a tunnel."""
+        servers = [server.endpoint for server in self.real_servers if server.forwarding is not Forwarding.TUN]
+        if self.sorry_server is not None and (self.sorry_forwarding or self.forwarding) is Forwarding.FULLNAT:
+            servers.append(self.sorry_server)
+        if self.discovered is not None and self.discovered.forwarding is not Forwarding.TUN:
+            servers.append(self.endpoint)  # they have the version of the first address
+        return bool(servers) and len({":" in end.address for end in (*servers, *(key.endpoint for key in self.keys))}) > 1
+
+    @property
     def possible_servers(self) -> tuple[RealServer, ...]:
         """The configured servers and the template for discovered ones: every kind of server that the plane may get."""
         return self.real_servers if self.discovered is None else (*self.real_servers, self.discovered)

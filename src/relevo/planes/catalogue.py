@@ -88,6 +88,11 @@ def _unfit_for_packets(configuration: Configuration) -> str:
         return "every virtual server has a loopback address"
     if any(server.proxy_protocol for service in services for server in service.possible_servers):
         return "the PROXY protocol needs a proxy"
+    if any(service.translates_versions for service in services):
+        # One service must not cost the others what only packets can have; ``shortcomings`` then names the one.
+        lost = {lacking.keyword for lacking in shortcomings(configuration, capabilities("proxy"))}
+        if not lost & {"lb_kind", "protocol", "virtual_server"}:
+            return "servers of another IP version than their clients need a proxy"
     return ""
 
 

@@ -63,6 +63,8 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
     any_port: bool
     any_address: bool = False
     """Whether it serves addresses that this node does not have."""
+    translates_versions: bool = False
+    """Whether clients of one IP version can have servers of the other without a tunnel."""
     marks: bool
     one_packet: bool
     tunnels: frozenset[TunnelKind]

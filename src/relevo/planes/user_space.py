@@ -23,6 +23,7 @@ def capabilities_of_user_space(name: str) -> Capabilities:
         schedulers=frozenset(SCHEDULERS),
         forwarding=frozenset((Forwarding.NAT, Forwarding.FULLNAT)),
         any_port=False,
+        translates_versions=True,
         marks=False,
         one_packet=False,
         tunnels=frozenset(),

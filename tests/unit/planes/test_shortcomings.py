@@ -134,3 +134,17 @@ def test_lists_of_clients_are_of_the_ebpf_plane_alone():
         "deny_file",
         "data plane 'proxy' has no lists of clients: deny_file has no effect",
     )
+
+
+def test_servers_of_the_other_ip_version_bring_the_proxy_unless_it_would_cost_another_service():
+    front = VirtualServer(
+        endpoint=Endpoint("2001:db8::1", 80),
+        protocol=Protocol.TCP,
+        real_servers=(RealServer(endpoint=Endpoint("10.0.0.1", 80), forwarding=Forwarding.FULLNAT),),
+    )
+    alone = Configuration(virtual_servers=(front,))
+    assert (catalogue.choose(alone).name, shortcomings(alone, PLANE)) == ("proxy", [])
+    beside = Configuration(virtual_servers=(front, *configuration(forwarding=(Forwarding.DR,)).virtual_servers))
+    assert catalogue._unfit_for_packets(beside) == ""
+    [lacking] = shortcomings(beside, capabilities_of_ebpf())
+    assert lacking.message.startswith("[2001:db8::1]:tcp:80: data plane 'ebpf' does not translate between IPv4 and IPv6")

@@ -36,11 +36,11 @@ from relevo.config.services.keywords import (
     SORRY_SERVER,
     endpoint_of,
 )
-from relevo.config.services.servers import KEEPS_PORT, discovered, inherited_port, real_servers
+from relevo.config.services.servers import KEEPS_PORT, MIXING, discovered, inherited_port, may_mix, real_servers
 from relevo.config.services.shield import shield
 from relevo.config.text.diagnostics import Severity
 from relevo.config.text.place import Places, Position
-from relevo.model import Endpoint, Forwarding, Protocol, RealServer, ServiceKey, Tunnel, VirtualServer
+from relevo.model import Endpoint, Protocol, RealServer, ServiceKey, Tunnel, VirtualServer
 from relevo.model.discovery import Discovery, Source, SourceKind
 
 
@@ -215,7 +215,7 @@ def _keys(members: Sequence[Member], protocol: Protocol) -> tuple[ServiceKey, ..
 def _members(fields: Fields, groups: Mapping[str, Group]) -> tuple[Member, ...]:
     """Return the keys of the service: one address or mark, or those of its group.
 
-    All are of one IP version, unless every server is reached by a tunnel: only a tunnel can carry one version in the other.
+    All are of one IP version, unless every server can be reached from both.
     """
     if "endpoint" in fields:
         return (Member(endpoint_of(fields)),)
@@ -230,10 +230,10 @@ def _members(fields: Fields, groups: Mapping[str, Group]) -> tuple[Member, ...]:
     ipv6 = ":" in first.endpoint.address if first else _marks_are_ipv6(fields)
     members = tuple(dict.fromkeys(_mark(member.mark, ipv6=ipv6) if member.any_version else member for member in group.members))
     fitting = tuple(member for member in members if (":" in member.endpoint.address) == ipv6)
-    if len(fitting) == len(members) or _only_tunnels(fields):
+    if len(fitting) == len(members) or _all_may_mix(fields):
         return members
     message = f"group '{group.name}' mixes IP versions: only IPv{6 if ipv6 else 4} is used, as of its first member"
-    fields.report(Severity.ERROR, "", message, "make a group for each, or write lb_kind TUN")
+    fields.report(Severity.ERROR, "", message, f"make a group for each; {MIXING}")
     return fitting
 
 
@@ -248,13 +248,13 @@ def _marks_are_ipv6(fields: Fields) -> bool:
     return family == "inet6" if family else bool(servers) and ":" in endpoint_of(servers[0]).address
 
 
-def _only_tunnels(fields: Fields) -> bool:
-    """Whether every server of a service, and its sorry server, is reached by a tunnel."""
+def _all_may_mix(fields: Fields) -> bool:
+    """Whether every server of a service, and its sorry server, may have another IP version than its clients."""
     default = fields.effective(KIND)
     methods = {server.given(METHOD, default).forwarding for server in fields.given(REAL_SERVERS, [])}
     if fields.given(SORRY_SERVER) is not None:
         methods.add(fields.given(SORRY_METHOD, default).forwarding)
-    return methods == {Forwarding.TUN}
+    return all(may_mix(fields, method) for method in methods or (default.forwarding,))
 
 
 def _local_addresses(fields: Fields, pools: Mapping[str, Group]) -> tuple[str, ...]:

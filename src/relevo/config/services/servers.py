@@ -39,6 +39,7 @@ from relevo.model.discovery import ANY
 
 KEEPS_PORT: Final = (Forwarding.DR, Forwarding.TUN)
 """The forwarding methods that cannot change the port: the server gets the client's packet as it is."""
+MIXING: Final = "lb_kind TUN, lb_kind FULLNAT and data_plane proxy may mix them"
 _PLAIN_KEYS: Final = frozenset(("endpoint", WEIGHT.key, CHECKS))
 """The settings of a plain server, which are all that most ``real_server`` blocks have."""
 _STREAMS: Final = (TcpCheck, HttpCheck, SmtpCheck, AgentCheck)
@@ -47,7 +48,7 @@ _DATAGRAMS: Final = (UdpCheck, DnsCheck)
 
 
 def real_servers(fields: Fields, service: Endpoint, client_ports: Set[int]) -> tuple[RealServer, ...]:
-    """Return the real servers of a service. Duplicates, and servers of another IP version without a tunnel, are refused.
+    """Return the real servers of a service. Duplicates, and servers of an IP version that cannot be reached, are refused.
 
     ``client_ports`` are the ports of the service's addresses; a firewall-mark service has none.
     """
@@ -63,13 +64,23 @@ def real_servers(fields: Fields, service: Endpoint, client_ports: Set[int]) -> t
         server = _server(block, fields, service, defaults)
         block.above = NO_BLOCKS  # a cycle would keep the whole tree in memory
         _look_at_agent(block, server)
-        if (":" in server.endpoint.address) != ipv6 and server.forwarding is not Forwarding.TUN:
+        if (":" in server.endpoint.address) != ipv6 and not may_mix(fields, server.forwarding):
             message = f"{server.endpoint} and the virtual server are of different IP versions: left out"
-            block.report(Severity.ERROR, "", message, "only lb_kind TUN may mix them")
+            block.report(Severity.ERROR, "", message, MIXING)
         elif servers.setdefault(server.endpoint, server) is not server:
             message = f"real server {server.endpoint} is there already: left out"
             block.report(Severity.ERROR, "", message, "remove one of the two")
     return tuple(servers.values())
+
+
+def may_mix(service: Fields, forwarding: Forwarding) -> bool:
+    """Whether a server may have another IP version than its clients.
+
+    Nothing that keepalived reads lets it but a tunnel: a line that keepalived leaves out must not bring another plane.
+    """
+    return (
+        forwarding in (Forwarding.TUN, Forwarding.FULLNAT) or service.above.value((("global_defs", "data_plane"),), "") == "proxy"
+    )
 
 
 def discovered(fields: Fields, service: Endpoint, client_ports: Set[int]) -> RealServer:

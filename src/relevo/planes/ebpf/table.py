@@ -269,7 +269,7 @@ class Table:
             return Refusal(Kind.MANY_SERVERS_OF_SERVICE, limit=MAX_SERVERS)
         if self._slots.are_full:
             return Refusal(Kind.MANY_SERVERS, limit=self._slots.capacity)
-        reason = self._cannot_carry(entry)
+        reason = self._cannot_carry(key, entry)
         if reason:
             return reason
         number, value = self._slots.take(key, entry)
@@ -286,7 +286,7 @@ class Table:
         service, server = self._find(key, entry.endpoint)
         if service is None or server is None:
             return Refusal(Kind.NO_DESTINATION)
-        reason = self._cannot_carry(entry)
+        reason = self._cannot_carry(key, entry)
         if reason:
             return reason
         server.entry = entry
@@ -320,13 +320,15 @@ class Table:
         self._real.discard(server.entry.endpoint.address)
         self._slots.give_back(service.entry.key, server)
 
-    def _cannot_carry(self, entry: ServerEntry) -> Refusal | None:
+    def _cannot_carry(self, key: ServiceKey, entry: ServerEntry) -> Refusal | None:
         """Return why the plane cannot forward to a server as declared, or ``None``."""
         if entry.forwarding is Forwarding.TUN:
             if entry.tunnel.kind not in TUNNELS:
                 return Refusal(Kind.NO_TUNNEL, entry.tunnel.kind)
             if entry.tunnel.checksum is not TunnelChecksum.NONE:
                 return Refusal(Kind.NO_TUNNEL_CHECKSUM)
+        elif (":" in entry.endpoint.address) != key.is_ipv6:
+            return Refusal(Kind.NO_TRANSLATION)
         if entry.forwarding is Forwarding.FULLNAT:
             addresses = entry.local_addresses or (self._source_towards(entry.endpoint.address),)
             if self._snat_addresses.place(addresses) is None:

@@ -226,3 +226,15 @@ def test_all_servers_of_a_group_are_reached_at_the_port_that_the_client_asked(ki
     servers = "".join(f"real_server 10.0.0.{number} 80 {{\n}}\n" for number in (1, 2, 3))
     text = group("192.0.2.1 80").replace("protocol TCP\n", f"protocol TCP\nlb_kind {kind}\n").replace(SERVER, servers)
     assert [server.endpoint for server in only(text).real_servers] == [Endpoint(f"10.0.0.{number}", 0) for number in (1, 2, 3)]
+
+
+@pytest.mark.parametrize(
+    ("plane", "kind", "mixes"), [("auto", "FULLNAT", True), ("proxy", "NAT", True), ("auto", "NAT", False), ("auto", "DR", False)]
+)
+@pytest.mark.parametrize("lines", ["2001:db8::1 80", "192.0.2.1 80\n2001:db8::1 80"])
+def test_ipv6_is_in_front_of_ipv4_servers_only_by_words_that_keepalived_lacks(
+    plane: str, kind: str, mixes: bool, lines: str
+) -> None:
+    text = f"global_defs {{\ndata_plane {plane}\n}}\n" + group(lines).replace("protocol TCP\n", f"protocol TCP\nlb_kind {kind}\n")
+    assert only(text).translates_versions is mixes
+    assert any("IP versions" in message for message in messages(compiled(text))) is not mixes

@@ -8,7 +8,7 @@ from collections.abc import Callable
 import pytest
 
 from relevo.model import Endpoint, Protocol, ServiceKey
-from relevo.model.table import AddServer, AddService, DeleteServer, DeleteService, ServiceEntry
+from relevo.model.table import AddServer, AddService, DeleteServer, DeleteService, ServerEntry, ServiceEntry
 from relevo.planes.proxy.listener import bound_socket
 from tests.unit.planes.proxy.rig import VIRTUAL, Backend, Process, dial, echo, free_port, read_line, wait_until
 
@@ -132,3 +132,29 @@ def test_idle_clients_are_probed() -> None:
         with accepted:
             assert accepted.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
             assert accepted.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE) == 60
+
+
+@pytest.mark.parametrize(("front", "behind"), [("::1", "127.0.0.1"), ("127.0.0.1", "::1")])
+@pytest.mark.parametrize("protocol", [Protocol.TCP, Protocol.UDP])
+def test_clients_of_one_ip_version_reach_a_server_of_the_other(
+    lone_host: None, plane: Process, front: str, behind: str, protocol: Protocol
+) -> None:
+    key = ServiceKey(protocol, Endpoint(front, 80))
+    assert plane.apply(AddService(ServiceEntry(key=key)), AddServer(key, ServerEntry(endpoint=Endpoint(behind, 81)))) == []
+    kind = socket.SOCK_STREAM if protocol is Protocol.TCP else socket.SOCK_DGRAM
+    client, server = (socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, kind) for address in (front, behind))
+    with client, server:
+        for sock in (client, server):
+            sock.settimeout(5.0)
+        server.bind((behind, 81))
+        if protocol is Protocol.TCP:
+            server.listen()
+        client.connect((front, 80))
+        client.send(b"?")
+        if protocol is Protocol.TCP:
+            with server.accept()[0] as accepted:
+                accepted.send(accepted.recv(1) + b"!")
+        else:
+            question, sender = server.recvfrom(1)
+            server.sendto(question + b"!", sender)
+        assert client.recv(9) == b"?!"
