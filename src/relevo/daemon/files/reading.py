@@ -62,6 +62,7 @@ COMPILER: Final = confinement.Role(
         "random",
         "relevo.config.bgp.assembly",
         "relevo.config.web.assembly",
+        "relevo.config.language.keepalived_keywords",
         "relevo.config.language.unknown",
         "relevo.config.routes.route_lines",
         "relevo.config.routes.rule_lines",
