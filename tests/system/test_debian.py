@@ -101,6 +101,11 @@ def test_systemd_finds_it_well_protected(booted: Booted) -> None:
     assert float(exposure[1]) < 5
 
 
+def test_the_package_has_what_the_lab_needs(booted: Booted) -> None:
+    said = booted.run("relevo lab drill --speed-up 20 /usr/share/doc/relevo/examples/article/*.conf")
+    assert re.search(r"^(\d+) of \1 steps passed", said, re.MULTILINE)
+
+
 def test_it_starts_by_keepalived_s_name(booted: Booted) -> None:
     booted.run("systemctl stop relevo; systemctl enable relevo-keepalived; systemctl start keepalived")
     wait_until(lambda: "VI_1: MASTER" in status(booted), 30, "the service is up")
