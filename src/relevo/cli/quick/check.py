@@ -40,7 +40,7 @@ def check(
         preflight = Preflight(compiled, places, file)
         preflight.look()
         plane = preflight.plane
-        of_keepalived = list(changeover(compiled.configuration, file))
+        of_keepalived = list(changeover(compiled.configuration, file, config_id))
     obstacles = [remark for remark in of_keepalived if remark.severity is not Severity.NOTE]
     notices = [remark for remark in of_keepalived if remark.severity is Severity.NOTE]
     for remark in *pitfalls(compiled.configuration, places, plane), *obstacles:

@@ -5,20 +5,26 @@ Its options are taken from the process, since every build and role has its own p
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
 import shlex
 from collections.abc import Iterator
+from itertools import chain
 from pathlib import Path
 from typing import Final
 
 from relevo.compat.keepalived.options import UNNEEDED, Arguments, BadOption, read
 from relevo.config import Severity
 from relevo.config.files.remark import Remark
+from relevo.daemon.files import named
 from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION
 from relevo.model import Configuration
+from relevo.model.checks import MiscCheck
+from relevo.model.routes import Route
 
-PID_FILE: Final = Path("/run/keepalived.pid")
+PROCESSES: Final = Path("/sys/fs/cgroup/system.slice/keepalived.service/cgroup.procs")
+"""Those of the unit that is to be replaced. Its PID file may be anywhere, and other keepaliveds may be those of containers."""
 OWN_UNIT: Final = Path("/etc/systemd/system/keepalived.service")
 """Where ``systemctl enable relevo-keepalived`` puts its link. What is in the folder ``.d`` beside it then counts for Relevo."""
 DEFAULTS: Final = Path("/etc/default/keepalived")
@@ -27,17 +33,12 @@ LOCAL_CONFIGURATION: Final = f"/usr/local{DEFAULT_CONFIGURATION}"
 """The other file that a keepalived built from source reads without ``-f`` (its core/main.c, OLD_DEFAULT_CONFIG_FILE)."""
 ALWAYS: Final = frozenset("nD")
 """Options that hold whether they are given or not: the unit has the one, and the log always has its details."""
-MONITORED: Final = (
-    "keepalived runs with this file. With Relevo in its place, workers have users of their own, keepalived.data has fewer lines, "
-    "and systemctl is-enabled keepalived prints 'alias'"
-)
-MAILED: Final = (
-    "mails will have keepalived's sender and subjects, with other bodies; further ones tell of a stop, and of problems such as a "
-    "notify script whose status is not 0"
-)
+SHELL: Final = "/bin/sh"
+BASH_ONLY: Final = ("</dev/tcp/", "</dev/udp/")
+"""Commands that keepalived leaves to ``SHELL``, and that only bash understands."""
 
 
-def changeover(configuration: Configuration, file: str) -> Iterator[Remark]:
+def changeover(configuration: Configuration, file: str, config_id: str | None) -> Iterator[Remark]:
     """Yield warnings of what would keep Relevo from taking keepalived's place, and notes of what others would notice."""
     words = _options_of_keepalived()
     if words is None or (running := _read(words)) is None:
@@ -54,24 +55,54 @@ def changeover(configuration: Configuration, file: str) -> Iterator[Remark]:
         yield _remark(Severity.WARNING, message, f'write DAEMON_ARGS="{options}" there')
     for name in sorted(UNNEEDED.keys() & (running.flags | running.values.keys())):
         yield _remark(Severity.NOTE, f"keepalived runs with the option '{name}', which has no effect here: {UNNEEDED[name]}")
-    yield _remark(Severity.NOTE, MONITORED)
-    if configuration.global_defs.mail.server is not None:
-        yield _remark(Severity.NOTE, MAILED)
+    if running.values.get("i", config_id) != config_id:
+        yield _remark(Severity.NOTE, "keepalived reads other @ID lines than were checked", f"add -i {running.values['i']}")
+    for message in _noticed(configuration):
+        yield _remark(Severity.NOTE, message)
 
 
 def _remark(severity: Severity, message: str, hint: str = "") -> Remark:
     return Remark(severity, message, hint, ("global_defs",), public=True)
 
 
+def _noticed(configuration: Configuration) -> Iterator[str]:
+    """Yield what others notice although the file means the same. ``docs/reference/differences.md`` has each."""
+    yield (
+        "keepalived runs with this file. With Relevo in its place, workers have users of their own, keepalived.data has fewer "
+        "lines, and systemctl is-enabled keepalived prints 'alias'"
+    )
+    settings = configuration.global_defs
+    if settings.mail.server is not None:
+        yield (
+            "mails will have keepalived's sender and subjects, with other bodies; further ones tell of a stop, and of problems "
+            "such as a notify script whose status is not 0"
+        )
+        if any(isinstance(check, MiscCheck) for check, _ in named.checks(configuration)):
+            yield "the first success of a MISC_CHECK will send no mail: its server is up already"
+    if any(fifo.script for fifo in (settings.fifos.everything, settings.fifos.vrrp, settings.fifos.services)):
+        yield "a reload will not start the script of a pipe again"
+    routes = chain(configuration.static.routes, *(instance.routes for instance in configuration.vrrp_instances))
+    if any(_gets_link_scope(route) for route in routes):
+        yield "routes without a gateway will have scope link, as with ip route; keepalived gives them scope global"
+    if not os.path.realpath(SHELL).endswith("bash"):
+        for tracker in configuration.trackers.scripts:
+            if tracker.script.argv[0].startswith(BASH_ONLY):
+                yield f"vrrp_script '{tracker.name}' will connect; with keepalived it always fails, since sh is not bash here"
+
+
+def _gets_link_scope(route: Route) -> bool:
+    direct = bool(route.next_hops) and not any(hop.gateway for hop in route.next_hops)
+    return direct and route.scope is None and not route.is_ipv6
+
+
 def _options_of_keepalived() -> list[str] | None:
-    """Return the words behind the name of the running keepalived; ``None`` if none is seen, as when it is Relevo already."""
-    try:
-        process = Path("/proc", str(int(PID_FILE.read_text())))
-        if not (process / "exe").readlink().name.startswith("keepalived"):  # after an upgrade " (deleted)" follows
-            return None
-        return os.fsdecode((process / "cmdline").read_bytes()).split("\0")[1:-1]
-    except (OSError, ValueError):
-        return None
+    """Return the words behind the name of the keepalived in ``PROCESSES``; ``None`` if none is seen."""
+    for pid in _text(PROCESSES).split():
+        process = Path("/proc", pid)
+        with contextlib.suppress(OSError):  # a script has ended, or the process is another user's
+            if (process / "exe").readlink().name in ("keepalived", "keepalived (deleted)"):  # as an upgrade leaves it
+                return os.fsdecode((process / "cmdline").read_bytes()).split("\0")[1:-1]
+    return None
 
 
 def _units() -> Iterator[Remark]:

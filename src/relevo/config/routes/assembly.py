@@ -25,12 +25,12 @@ if TYPE_CHECKING:
 Line = TypeVar("Line", "RouteLine", "RuleLine")
 
 FIRST_PRIORITY: Final = 16_384
-"""Rules without a priority get this one and those below, as in keepalived."""
+"""Rules without a priority get this one and those below. keepalived counts from there too, in the order of the file."""
 _TABLES: Final = {"default": 253, "main": MAIN_TABLE, "local": 255}
 
 
 class RouteNames:
-    """The tables that a file can name, and the priorities that rules without one get, in the order of the file."""
+    """The tables that a file can name, and the priorities that rules without one get: virtual ones first."""
 
     def __init__(self, tables: Mapping[str, int]) -> None:
         self._tables = {**_TABLES, **tables}
@@ -65,7 +65,7 @@ class RouteNames:
             priority = line.value.priority
             if priority is None:
                 priority, self._next = self._next, self._next - 1
-                message = f"the rule has no priority: {priority} is used, as in keepalived"
+                message = f"the rule has no priority: {priority} is used; keepalived may give it another one"
                 fields.findings.add(Severity.WARNING, line.at.place(1), message, f"write priority {priority}", row.name)
             rules[Rule(priority=priority, table=table, **line.value.values)] = None
         return tuple(rules)

@@ -15,6 +15,18 @@ from relevo.compat.keepalived import changeover
 from tests.unit.compat.keepalived.test_program import SERVICE
 
 MAILS = "global_defs {\ndata_plane proxy\nsmtp_server 127.0.0.1\nnotification_email {\na@example.com\n}\n}\n"
+TRACKED = """
+vrrp_script web {
+    script "</dev/tcp/127.0.0.1/80"
+}
+vrrp_instance A {
+    interface lo
+    virtual_router_id 1
+    track_script {
+        web
+    }
+}
+"""
 Checked = Callable[..., tuple[object, str]]
 
 
@@ -23,14 +35,15 @@ def checked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.Captu
     """Checks ``usual.conf`` strictly, beside a program that has been started with some options, and some files."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(changeover, "DEFAULT_CONFIGURATION", "usual.conf")
-    for name, file in ("PID_FILE", "pid"), ("OWN_UNIT", "unit"), ("DEFAULTS", "defaults"):
+    for name, file in ("PROCESSES", "pid"), ("OWN_UNIT", "unit"), ("DEFAULTS", "defaults"):
         monkeypatch.setattr(changeover, name, Path(file))
     Path("unit.d").mkdir()
 
     def run(options: str, files: dict[str, str], program: str = "keepalived", file: str = "usual.conf") -> tuple[object, str]:
-        shutil.copy("/bin/sh", program)
+        if not Path(program).exists():
+            shutil.copy("/bin/sh", program)
         started = stack.enter_context(subprocess.Popen([f"./{program}", "/dev/stdin", *options.split()], stdin=subprocess.PIPE))
-        for name, text in {"pid": f"{started.pid}\n", file: "global_defs {\ndata_plane proxy\n}\n" + SERVICE, **files}.items():
+        for name, text in {"pid": f"0\n{started.pid}\n", file: "global_defs {\ndata_plane proxy\n}\n" + SERVICE, **files}.items():
             Path(name).write_text(text)
         with pytest.raises(SystemExit) as end:
             check(file, strict=True)
@@ -45,7 +58,7 @@ def checked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.Captu
     [
         ("--dont-fork -D", {}, 0, "prints 'alias'"),
         ("-n --log-facility=3", {"defaults": '#DAEMON_ARGS=\nDAEMON_ARGS="-S 3"\n'}, 0, "prints 'alias'"),
-        ("-n", {"usual.conf": MAILS + SERVICE}, 0, "further ones tell of a stop"),
+        ("-n -i high", {"defaults": 'DAEMON_ARGS="-i high"\n'}, 0, "add -i high"),
         ("-n --snmp", {}, 0, "option 'x', which has no effect here: there is no SNMP agent"),
         ("-n -V", {}, 0, "option 'V', which has no effect here"),
         ("-n -i high", {"defaults": 'DAEMON_ARGS=""\n'}, 5, '-i high" there'),
@@ -58,6 +71,24 @@ def checked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.Captu
 def test_what_would_differ_is_said(checked: Checked, options: str, files: dict[str, str], status: int, said: str) -> None:
     ended, findings = checked(options, files)
     assert (ended, said in findings) == (status, True), findings
+
+
+@pytest.mark.parametrize(
+    ("text", "said"),
+    [
+        (MAILS, "further ones tell of a stop"),
+        (MAILS + SERVICE.replace("TCP_CHECK {", "MISC_CHECK {\nmisc_path /bin/true").replace("9.1", "9.2"), "first success"),
+        ("global_defs {\nnotify_fifo /run/fifo\nnotify_fifo_script /bin/cat\n}\n", "script of a pipe"),
+        ("static_routes {\n10.1.0.0/16 dev lo\n}\n", "scope link"),
+        (TRACKED, "'web' will connect"),
+    ],
+)
+def test_what_others_will_notice_is_said_where_the_file_has_it(
+    checked: Checked, monkeypatch: pytest.MonkeyPatch, text: str, said: str
+) -> None:
+    monkeypatch.setattr(changeover, "SHELL", "/nowhere/dash")
+    assert said in checked("-n", {"usual.conf": text + SERVICE})[1]
+    assert said not in checked("-n", {})[1]
 
 
 def test_the_file_of_a_build_from_source_must_be_named(checked: Checked, monkeypatch: pytest.MonkeyPatch) -> None:
