@@ -17,6 +17,7 @@ from typing import Final
 
 import msgspec
 
+from relevo.model.process import Processes
 from relevo.octets import written_out
 from relevo.severity import Severity
 
@@ -47,11 +48,12 @@ class _Line(msgspec.Struct, frozen=True):
 class Journal:
     """A log destination. ``console`` forces standard error; ``facility`` is syslog's: local0 to local7, user or daemon.
 
-    ``file`` gets every line besides; ``file_error`` says why it has not got the last one. ``as_keepalived``, lines have
-    that program's tags and go its way, by syslog: rules of rsyslog and ``journalctl -t`` select by them.
+    ``file`` gets every line besides; ``file_error`` says why it has not got the last one. With the settings of a daemon
+    ``as_keepalived``, lines have that program's tags and go its way, by syslog: rules of rsyslog and ``journalctl -t`` select by
+    them.
     """
 
-    def __init__(self, *, console: bool, facility: str = "", file: str = "", as_keepalived: bool = False) -> None:
+    def __init__(self, *, console: bool, facility: str = "", file: str = "", as_keepalived: Processes | None = None) -> None:
         self.file_error = ""
         self._file = file
         self._as_keepalived = as_keepalived
@@ -59,7 +61,7 @@ class Journal:
         self._socket: socket.socket | None = None
         self._in_journal = _stderr_is_journal()
         # The journal behind standard error takes no facility and no tag (sd-daemon(3)); its socket for syslog does.
-        self._by_stderr = (console or not facility) and not as_keepalived if self._in_journal else console
+        self._by_stderr = (console or not facility) and as_keepalived is None if self._in_journal else console
         self._waiting: deque[_Line] = deque()
         self._lost = 0
 
@@ -91,8 +93,8 @@ class Journal:
         return not self._waiting
 
     def _tag(self, process: str) -> str:
-        if self._as_keepalived:
-            return _KEEPALIVED_TAGS.get(process, "Keepalived")
+        if (daemon := self._as_keepalived) is not None:
+            return "_".join(filter(None, (_KEEPALIVED_TAGS.get(process, "Keepalived"), daemon.net_namespace, daemon.instance)))
         return f"Relevo_{process}" if process else "Relevo"
 
     def _put(self, line: _Line) -> bool:

@@ -13,6 +13,7 @@ import pytest
 
 from relevo.alerts import journal
 from relevo.alerts.journal import Journal
+from relevo.model.process import Processes
 from relevo.severity import Severity
 
 
@@ -121,11 +122,12 @@ def test_in_place_of_keepalived_lines_have_its_tags_also_under_systemd(
     syslog.start()
     stream = os.fstat(pipe[1])
     monkeypatch.setenv("JOURNAL_STREAM", f"{stream.st_dev}:{stream.st_ino}")
-    log = Journal(console=True, as_keepalived=True)
+    log = Journal(console=True, as_keepalived=Processes())
     for process in "director", "balancer", "web", "":
         log.write("hello", process=process)
+    Journal(console=False, as_keepalived=Processes(net_namespace="blue", instance="a")).write("hello", process="director")
     tags = [line.partition("[")[0].split()[-1] for line in syslog.lines()]
-    assert tags == ["Keepalived_vrrp", "Keepalived_healthcheckers", "Keepalived", "Keepalived"]
+    assert tags == ["Keepalived_vrrp", "Keepalived_healthcheckers", "Keepalived", "Keepalived", "Keepalived_vrrp_blue_a"]
 
 
 def test_a_full_pipe_stops_nobody_and_what_is_lost_is_counted(pipe: tuple[int, int], monkeypatch: pytest.MonkeyPatch) -> None:

@@ -164,7 +164,7 @@ def _start(arguments: Arguments, file: str, config_id: str | None) -> int:
     processes = reading.configuration.global_defs.processes
     pid_files = pid_files_of(arguments, processes)
     with contextlib.suppress(OSError):  # a daemon runs without its PID file too; the log says that it cannot be written
-        pid_files["main"].parent.mkdir(mode=0o755, exist_ok=True)
+        pid_files["main"].parent.mkdir(mode=0o755, parents=True, exist_ok=True)
     running = _running(pid_files["main"])
     if running:
         _fail(f"daemon is already running with PID {running}", EXIT_FATAL)
@@ -213,8 +213,10 @@ def _log_file(name: str) -> str:
 def pid_files_of(arguments: Arguments, processes: Processes) -> dict[str, Path]:
     """Return the PID files of the processes: as the options name them, else where keepalived has them."""
     folder, suffix = Path(PID_FOLDER), f"_{processes.instance}" if processes.instance else ""
-    if processes.use_pid_dir or processes.instance or processes.net_namespace or "s" in arguments.values:
-        folder /= "keepalived"
+    namespace = arguments.values.get("s") or processes.net_namespace
+    if processes.use_pid_dir or processes.instance or namespace:
+        # keepalived mounts the namespace's folder over the one above, for itself alone (core/namespaces.c, set_run_mount).
+        folder = folder / "keepalived" / os.path.basename(namespace)
     return {
         process: Path(arguments.values.get(letter) or folder / f"{name}{suffix}.pid")
         for letter, (process, name) in PID_FILES.items()

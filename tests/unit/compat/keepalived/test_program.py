@@ -155,8 +155,8 @@ def test_a_pid_file_counts_only_while_its_process_is_a_daemon(keepalived: Keepal
         ([], {}, "/run/keepalived.pid", "/run/vrrp.pid"),
         ([], {"use_pid_dir": True}, "/run/keepalived/keepalived.pid", "/run/keepalived/vrrp.pid"),
         ([], {"instance": "foo"}, "/run/keepalived/keepalived_foo.pid", "/run/keepalived/vrrp_foo.pid"),
-        ([], {"net_namespace": "blue"}, "/run/keepalived/keepalived.pid", "/run/keepalived/vrrp.pid"),
-        (["-s", "blue"], {}, "/run/keepalived/keepalived.pid", "/run/keepalived/vrrp.pid"),
+        ([], {"net_namespace": "blue"}, "/run/keepalived/blue/keepalived.pid", "/run/keepalived/blue/vrrp.pid"),
+        (["-s", "red"], {"net_namespace": "blue"}, "/run/keepalived/red/keepalived.pid", "/run/keepalived/red/vrrp.pid"),
         (["-p", "/tmp/p"], {"instance": "foo"}, "/tmp/p", "/run/keepalived/vrrp_foo.pid"),
     ],
 )
