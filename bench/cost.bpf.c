@@ -143,21 +143,24 @@ SEC("xdp")
 int cost_neighbour(struct xdp_md *frame)
 {
 	struct plan *plan = the_plan();
+	struct packet *p = the_packet();
 	struct server *s;
 	struct neighbour *neighbour;
 
-	if (!plan)
+	if (!plan || !p || !parse_ethernet(frame, p))
 		return XDP_PASS;
 	s = bpf_map_lookup_elem(&servers, &plan->server);
 	if (!s)
 		return XDP_PASS;
-	neighbour = neighbour_of(&anyone, &s->address);
+	neighbour = neighbour_of(p, &anyone, &s->address);
 	if (!neighbour)
 		return XDP_PASS;
 	neighbour->source = anyone;
 	neighbour->destination = s->address;
 	neighbour->interface = frame->ingress_ifindex;
-	neighbour->expires = (__u32)bpf_jiffies64() + (1U << 30);
+	neighbour->addressee = p->addressee;
+	neighbour->life = 1U << 30;
+	neighbour->expires = (__u32)bpf_jiffies64() + neighbour->life;
 	return XDP_DROP;
 }
 

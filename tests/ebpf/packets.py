@@ -9,6 +9,7 @@ import ctypes
 import os
 import shutil
 import socket
+import struct
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -30,6 +31,7 @@ from relevo.lab.namespaces import NetworkNamespaces, bring_up, index_of, netlink
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.table import AddServer, AddService, DeleteService, Operation, ServerEntry, ServiceEntry
 from relevo.planes.ebpf import syscall
+from relevo.planes.ebpf.attach import XDP, XDP_FLAGS_DRV_MODE
 from relevo.planes.ebpf.instance import Sizes
 from relevo.planes.ebpf.layout import (
     BUCKET_SLOTS,
@@ -320,12 +322,14 @@ class Director:
         for place, entry in self.entries():
             assert self.instance.delete(place, entry.client_port)
 
-    def let_pass(self, seconds: float, *, idle: bool = False) -> None:
+    def let_pass(self, seconds: float, *, idle: bool = False, templates_only: bool = False) -> None:
         """Move every last sync so many seconds into the past, and with ``idle`` the last packet too."""
         jiffies = int(seconds * self.settings.hz)
         ticks = jiffies >> self.settings.tick_shift
         for index, bucket in self.instance.buckets():
             for entry in bucket.slot:
+                if templates_only and not entry.flags & ConnectionFlag.TEMPLATE:
+                    continue
                 if idle:
                     entry.expires = (entry.expires - jiffies) & 0xFFFFFFFF
                 if entry.last_sync:
@@ -354,14 +358,28 @@ class Director:
         """One run of the TC program on a frame, by default from the outside interface."""
         return self._counted(lambda: self.run(packet, interface, gso_size=gso_size))
 
-    def xdp(self, packet: Packet | bytes, context: bytes = b"") -> Outcome:
-        """One run of the XDP program."""
+    def xdp(self, packet: Packet | bytes, interface: int = 0, *, metadata: int = 0) -> Outcome:
+        """One run of the XDP program; on an ``interface`` only inside ``with_xdp``. ``metadata`` bytes are before the frame."""
+        data = bytes(packet)
+        context = struct.pack("<6I", metadata, len(data), 0, interface, 0, 0) if interface or metadata else b""
 
         def run() -> tuple[int, bytes]:
-            ran = syscall.test_run(self._xdp, bytes(packet), context=context)
+            ran = syscall.test_run(self._xdp, data, context=context)
             return ran.value, ran.data
 
         return self._counted(run)
+
+    @contextlib.contextmanager
+    def with_xdp(self) -> Iterator[None]:
+        """Attach XDP to the outside interface, which then has the queue that test runs need."""
+        devices, index = self.instance.maps["devices"], self.outside.to_bytes(4, "little")
+        link = syscall.link_create(self._xdp, self.outside, XDP, XDP_FLAGS_DRV_MODE)
+        devices.update(index, devices.lookup(TESTED) or b"")
+        try:
+            yield
+        finally:
+            devices.delete(index)
+            os.close(link)
 
     def _counted(self, run: Callable[[], tuple[int, bytes]]) -> Outcome:
         before = self.instance.reasons()
@@ -397,6 +415,15 @@ class Director:
         neighbours = self.instance.maps["neighbours"]
         for key in range(neighbours.max_entries):
             neighbours.update(key.to_bytes(4, "little"), bytes(neighbours.value_size))
+
+    def age(self, name: str, offset: int, jiffies: int) -> None:
+        """Move the time at ``offset`` of a map's values into the past; the values of this CPU, where each has its own."""
+        values = self.instance.maps[name]
+        for key in self._keys(name):
+            value = values.per_cpu(key)[min(os.sched_getaffinity(0))] if name == "neighbours" else values.lookup(key)
+            if value and any(value):
+                time = (int.from_bytes(value[offset : offset + 4], "little") - jiffies) & 0xFFFFFFFF
+                values.update(key, value[:offset] + time.to_bytes(4, "little") + value[offset + 4 :])
 
     def keep_neighbours(self) -> None:
         """Make cached neighbours outlast the test."""

@@ -11,9 +11,11 @@ from scapy.layers.l2 import Ether
 
 from relevo.host.network.netlink import NetlinkError
 from relevo.lab.namespaces import bring_up, index_of, netlink
+from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
+from relevo.model.table import AddServer, AddService, ServerEntry, ServiceEntry
 from relevo.planes.ebpf import attach
 from relevo.planes.ebpf.devices import Device, devices
-from tests.ebpf.rig import Network, Plane, running
+from tests.ebpf.rig import PORT, VIRTUAL, Network, Plane, running
 
 pytestmark = pytest.mark.usefixtures("ebpf")
 
@@ -109,6 +111,25 @@ def test_the_programs_know_the_address_of_an_interface_with_xdp(network: Network
                 ip.link("set", index=index, address=address)
             plane.observe()
             assert known(plane) == bytes.fromhex(address[9:].replace(":", ""))
+
+
+def test_xdp_leaves_to_tc_what_a_container_sends(network: Network) -> None:
+    """Its checksums are left to a device. XDP would send them on as they are."""
+    key = ServiceKey(Protocol.UDP, Endpoint(VIRTUAL, PORT))
+    with (
+        running(network, "container", hooks="xdp") as plane,
+        network.socket("client", socket.SOCK_DGRAM) as client,
+        network.socket("client", socket.SOCK_DGRAM) as server,
+    ):
+        server.bind(("10.7.0.9", PORT))
+        entry = ServerEntry(endpoint=Endpoint("10.7.0.9", PORT), forwarding=Forwarding.FULLNAT)
+        assert plane.apply(AddService(ServiceEntry(key=key)), AddServer(key, entry)) == []
+        for _ in range(10):
+            client.sendto(b"question", (VIRTUAL, PORT))
+            assert server.recv(99) == b"question"
+        plane.observe()
+        (outside,) = (line for line in plane.plane.attachments() if line.startswith("outside"))
+        assert outside.endswith("(XDP leaves its frames to TC: their checksums are partial)")
 
 
 def test_a_card_keeps_a_program_that_lets_everything_pass_until_the_next_start(

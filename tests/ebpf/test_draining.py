@@ -23,6 +23,7 @@ from tests.ebpf.packets import (
     from_server,
     ip,
     server,
+    syn,
 )
 
 ANSWER_LIFE_S = 10
@@ -89,3 +90,15 @@ def test_by_dr_nobody_sees_answers_and_the_flow_leaves(director: Director) -> No
     director.apply(EditServer(key, server(former, weight=0, forwarding=Forwarding.DR)))
     receiver(director)
     assert director.server(key, former).inactive == 0
+
+
+@pytest.mark.parametrize(("flags", "moves"), [(("S", "A", "FA"), True), (("S", "A"), False), (("S",), False)], ids=str)
+def test_by_dr_a_port_that_is_used_again_leaves_a_drained_server(director: Director, flags: tuple[str, ...], moves: bool) -> None:
+    servers = [server(address, forwarding=Forwarding.DR) for address in (SERVER[4], SECOND[4])]
+    key = director.serve(4, Protocol.TCP, *servers, scheduler="rr")
+    for flag in flags:
+        director.run(syn(flags=flag))
+    assert director.connection().server == director.number(key, SECOND[4])
+    director.apply(EditServer(key, server(SECOND[4], weight=0, forwarding=Forwarding.DR)))
+    director.run(syn())
+    assert director.connection().server == director.number(key, SERVER[4] if moves else SECOND[4])

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import struct
 from typing import Any
 
 import pytest
@@ -12,8 +11,6 @@ from scapy.layers.l2 import Ether
 from scapy.packet import Packet, Raw
 
 from relevo.model import Forwarding, Protocol, ServiceKey, Tunnel, TunnelKind
-from relevo.planes.ebpf import syscall
-from relevo.planes.ebpf.attach import XDP, XDP_FLAGS_DRV_MODE
 from relevo.planes.ebpf.layout import ConnectionFlag, SettingFlag, TcpState, packed
 from relevo.planes.ebpf.reasons import Reason
 from tests.ebpf.packets import (
@@ -26,6 +23,7 @@ from tests.ebpf.packets import (
     KINDS,
     LOCAL,
     OUTSIDE_MAC,
+    PASS,
     PORT,
     REDIRECT,
     SEGMENT,
@@ -485,12 +483,8 @@ def test_xdp_sends_back_where_a_frame_came_in(fast: Director, family: int) -> No
     fast.serve(family, Protocol.UDP, server(gateway))
     fast.run(datagram(family))
     fast.run(datagram(family))
-    data = bytes(datagram(family))
-    link = syscall.link_create(fast.instance.programs["relevo_xdp"], fast.outside, XDP, XDP_FLAGS_DRV_MODE)
-    try:
-        ran = fast.xdp(data, struct.pack("<6I", 0, len(data), 0, fast.outside, 0, 0))
-    finally:
-        syscall.os.close(link)
+    with fast.with_xdp():
+        ran = fast.xdp(datagram(family), fast.outside)
     assert ran.verdict == XDP_TX
     assert ran.frame[:12] == bytes(Ether(src=OUTSIDE_MAC, dst=GATEWAY_MAC))[:12]
     assert ran.packet == bytes(ip(CLIENT[family], gateway, 63) / UDP(sport=CLIENT_PORT, dport=SERVER_PORT) / b"datagram")
@@ -510,6 +504,24 @@ def test_xdp_leaves_to_tc_a_next_hop_that_is_not_known(fast: Director) -> None:
     fast.forget_neighbours()
     ran = fast.xdp(datagram())
     assert (ran.verdict, ran.frame) == (XDP_PASS, bytes(datagram()))
+
+
+def test_xdp_forwards_no_frame_that_is_for_another_host(fast: Director) -> None:
+    """Two directors that know the same connection would send each other's frames on without end."""
+    fast.serve(4, Protocol.UDP)
+    both_hooks(fast, datagram())
+    others = Ether(src=GATEWAY_MAC, dst="02:00:00:00:01:07") / datagram()[IP]
+    assert fast.run(others)[0] == PASS
+    assert fast.xdp(others).verdict == XDP_PASS
+
+
+@pytest.mark.parametrize("jiffies", [1 << 30, 1 << 31, 3 << 30], ids=["12-days", "25-days", "37-days"])
+def test_a_next_hop_is_not_known_again_after_weeks(fast: Director, jiffies: int) -> None:
+    fast.serve(4, Protocol.UDP)
+    both_hooks(fast, datagram())
+    fast.age("neighbours", 36, jiffies)
+    assert fast.xdp(datagram()).verdict == XDP_PASS
+    assert fast.run(datagram())[1][:ETHERNET] == bytes(datagram())[:ETHERNET], "the kernel finds the neighbour"
 
 
 LEFT_TO_TC = {
@@ -606,7 +618,7 @@ def test_xdp_drops_a_frame_that_it_has_changed_and_cannot_finish(fast: Director)
     fast.run(datagram())
     data, metadata = bytes(datagram()), 200
     try:
-        ran = fast.xdp(bytes(metadata) + data, struct.pack("<6I", metadata, metadata + len(data), 0, 0, 0, 0))
+        ran = fast.xdp(bytes(metadata) + data, metadata=metadata)
     except OSError:
         pytest.skip("this kernel's test runs take no packet with so much before it")
     assert ran.verdict == XDP_DROP

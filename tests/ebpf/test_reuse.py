@@ -17,6 +17,7 @@ from tests.ebpf.packets import (
     FAMILIES,
     PORT,
     REDIRECT,
+    SECOND,
     SERVER,
     SERVER_PORT,
     SHOT,
@@ -100,6 +101,37 @@ def test_the_port_of_an_open_connection_stays_its_own(director: Director) -> Non
     director.let_pass(30, idle=True)
     assert director.run(syn(port=CLIENT_PORT + 1))[0] == SHOT
     assert port_from(director.connection().client_port) == CLIENT_PORT
+
+
+def close(director: Director, port: int) -> int:
+    """Let a client's port have a connection that ends with a reset; return its local port."""
+    (local,) = {sent(director, syn(port=port, flags=flags))[1] for flags in "SAR"}
+    return local
+
+
+def test_unused_ports_come_first_and_then_those_that_have_rested_longest(director: Director) -> None:
+    fullnat(director)
+    ports = []
+    for count in (1, 2):  # of two ports, 24 tries miss one once in sixteen million times
+        director.settings.local_port_count = count
+        ports.append(close(director, 1000 + count))
+        director.let_pass(2, idle=True)
+    assert ports[0] != ports[1]
+    for number in range(8):
+        assert close(director, 2000 + number) == ports[number % 2]
+        director.let_pass(2, idle=True)
+
+
+def test_a_syn_that_is_repeated_after_a_reset_gets_the_same_server_and_port(director: Director) -> None:
+    """The server had the port in TIME_WAIT and acknowledged the former connection; the client's reset has ended that."""
+    director.serve(4, Protocol.TCP, *(server(address, forwarding=FULLNAT) for address in (SERVER[4], SECOND[4])), scheduler="rr")
+    local, port, target, _ = first = sent(director, syn())
+    sent(director, from_server(ip(target, local) / TCP(sport=SERVER_PORT, dport=port, flags="A")), director.inside)
+    sent(director, syn(flags="R"))
+    assert sent(director, syn()) == first
+    for flags in "AR":
+        sent(director, syn(flags=flags))
+    assert sent(director, syn())[2] != target, "after a connection that was open, the scheduler picks"
 
 
 def test_the_flags_of_a_replaced_port(director: Director) -> None:

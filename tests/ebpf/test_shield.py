@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 import pytest
 from scapy.layers.inet import IP, TCP
 from scapy.layers.inet6 import IPv6
+from scapy.layers.l2 import Ether
 from scapy.packet import Packet, Raw
 
 from relevo.model import Forwarding, Protocol, ServiceKey, Shield
@@ -16,10 +19,14 @@ from tests.ebpf.packets import (
     CLIENT,
     CLIENT_PORT,
     FAMILIES,
+    GATEWAY_MAC,
+    INSIDE_MAC,
+    OUTSIDE_MAC,
     PASS,
     PORT,
     REDIRECT,
     SERVER,
+    SERVER_MAC,
     VIRTUAL,
     XDP_PASS,
     XDP_TX,
@@ -89,15 +96,23 @@ def test_the_answer_is_no_longer_than_the_question_and_acknowledges_less_than_wa
         assert below < 1 << 16  # netfilter and pf take 66 000
 
 
+@pytest.fixture
+def card(director: Director) -> Iterator[int]:
+    """The outside interface with XDP; what TC notes for it lasts, and so does the present second."""
+    director.keep_neighbours()
+    with director.with_xdp():
+        yield director.outside
+
+
 @families
-def test_xdp_asks_as_tc_does_and_leaves_it_the_rest(director: Director, family: int) -> None:
+def test_xdp_asks_as_tc_does_and_leaves_it_the_rest(director: Director, card: int, family: int) -> None:
     key = director.serve(family, shield=Shield(syn_proof=5))
     question = segment(family, flags="S", seq=77, options=[("MSS", 1460), ("WScale", 7)])
-    assert director.xdp(question).verdict == XDP_PASS  # the shield is down
+    assert director.xdp(question, card).verdict == XDP_PASS  # the shield is down
     for port in range(7):
         director.run(segment(family, port=1000 + port, flags="S"))
     assert state_of(director, key).up
-    by_tc, by_xdp = director.tc(question), director.xdp(question)
+    by_tc, by_xdp = director.tc(question), director.xdp(question, card)
     assert (by_xdp.verdict, by_xdp.reasons) == (XDP_TX, {Reason.REFUSED_STRANGER: 1})
     assert by_xdp.frame == by_tc.frame + by_xdp.frame[len(by_tc.frame) :]
     assert len(by_xdp.frame) == max(60, len(by_tc.frame))
@@ -107,9 +122,30 @@ def test_xdp_asks_as_tc_does_and_leaves_it_the_rest(director: Director, family: 
         segment(family, flags="SA"),
         segment(family, flags="A"),
     ):
-        assert director.xdp(packet).verdict == XDP_PASS
-    assert director.tc(segment(family, flags="R", seq=asked(by_tc, family).ack)).reasons == {Reason.DROP_PROOF: 1}
-    assert director.xdp(question).verdict == XDP_PASS
+        assert director.xdp(packet, card).verdict == XDP_PASS
+    director.settings.hz //= 1000
+    prove(director, family)
+    assert director.xdp(question, card).verdict == XDP_PASS
+
+
+def test_xdp_asks_only_whom_tc_has_just_asked_on_the_same_interface(director: Director, card: int) -> None:
+    """The card may have taken a tag off: such frames come to TC by the VLAN's interface, or not at all."""
+    director.serve(shield=ALWAYS)
+    assert director.xdp(syn(), card).verdict == XDP_PASS
+    director.run(Ether(src=GATEWAY_MAC, dst=INSIDE_MAC) / syn()[IP], director.inside)
+    assert director.xdp(syn(), card).verdict == XDP_PASS
+    asked(director.tc(syn()))
+    assert director.xdp(syn(client="10.7.0.77"), card).verdict == XDP_TX
+    assert director.xdp(Ether(src=SERVER_MAC, dst=OUTSIDE_MAC) / syn()[IP], card).verdict == XDP_PASS
+    director.age("neighbours", 36, director.settings.hz)
+    assert director.xdp(syn(), card).verdict == XDP_PASS
+
+
+def test_a_proof_is_not_valid_again_after_a_month(director: Director) -> None:
+    director.serve(shield=ALWAYS)
+    prove(director)
+    director.age("proofs", 0, 30 * 86_400 * 1000)
+    asked(director.tc(syn()))
 
 
 def test_only_the_right_number_from_the_right_port_is_a_proof(director: Director) -> None:
@@ -126,17 +162,29 @@ def test_only_the_right_number_from_the_right_port_is_a_proof(director: Director
     asked(director.tc(syn()))
 
 
-def test_while_somebody_guesses_half_of_the_number_is_no_proof(director: Director) -> None:
+@pytest.mark.parametrize("wrong", [False, True], ids=["client", "guesser"])
+def test_while_somebody_guesses_two_numbers_in_a_row_are_a_proof(director: Director, wrong: bool) -> None:
+    """Both are close to the client's own, so that its router lets them pass."""
     director.serve(shield=ALWAYS)
     guessed = director.instance.maps["guessed"]
-    number = asked(director.tc(syn())).ack
-    director.settings.hz *= 1000  # the second in which they guess does not end
-    guessed.update(bytes(4), ((director.instance.jiffies() & 0xFFFFFFFF) << 32 | GUESSES).to_bytes(8, "little"))
-    whole = asked(director.tc(syn())).ack
-    assert whole != number
-    assert director.tc(segment(flags="R", seq=whole ^ 1 << 16)).reasons == {Reason.PASS_NO_CONNECTION: 1}
-    assert director.tc(segment(flags="R", seq=whole)).reasons == {Reason.DROP_PROOF: 1}
-    guessed.update(bytes(4), bytes(8))
+
+    def reset(number: int) -> dict[Reason, int]:
+        frame = bytes(segment(flags="R", seq=number))
+        guessed.update(bytes(4), (director.instance.jiffies() << 32 | GUESSES).to_bytes(8, "little"))
+        reasons = director.tc(frame).reasons
+        guessed.update(bytes(4), bytes(8))
+        return reasons
+
+    first = asked(director.tc(syn())).ack
+    assert reset(first) == reset(first) == {Reason.DROP_PROOF: 1}
+    second = asked(director.tc(syn())).ack
+    assert all((syn().seq - number) & 0xFFFFFFFF < 1 << 16 for number in (first, second))
+    if wrong:
+        assert reset(second ^ 1) == reset(second) == {Reason.PASS_NO_CONNECTION: 1}
+    else:
+        assert reset(second) == {Reason.DROP_PROOF: 1}
+    director.run(syn())
+    assert len(director.connections()) == (not wrong)
 
 
 def test_an_answer_of_another_shield_gets_none(director: Director) -> None:

@@ -42,7 +42,7 @@ MEANINGS: Final = {
     "again_released": "first fragments for which others had waited",
     "again_cut": "larger than the MTU, and sent on in fragments",
     "again_late": "the firewall of this host let them in late, as after a queue to user space; the daemon sent them on",
-    "count_evicted": "new connections that took the place of a closed or half-open one",
+    "count_evicted": "new connections that took the place of a closed or half-open one, or of a question by UDP",
     "count_sync_lost": "connections that the other directors got late, or never",
     "count_template_full": "clients for whose persistence there was no room",
 }

@@ -170,7 +170,7 @@ PLANE_ROWS: Final[tuple[Keyword[Any], ...]] = (
         note="'lvs_flush_onstop' was renamed 'lvs_flush_on_stop' in keepalived 2.2.0",
     ),
     Keyword("connection_table_size", integer(1024, 1 << 24, "a number of connections"), "size of the connection table of the ebpf plane", since=OURS),
-    Keyword("ebpf_hooks", choice(("auto", "tc", "xdp"), "a choice of hooks", any_case=True), "auto: XDP where a driver has it, beside TC; tc: TC alone", since=OURS),
+    Keyword("ebpf_hooks", choice(("auto", "tc", "xdp"), "a choice of hooks", any_case=True), "auto: XDP where a driver has it, beside TC; tc: TC alone; xdp: XDP on software interfaces such as veth too", since=OURS),
     Keyword("mh_table_size", Argument(_prime, "N", "", "251..1000003, a prime"), "slots of lb_algo mh in the ebpf plane", since=OURS),
     Keyword("deny_file", full_path("the file"), "addresses and prefixes whose packets to virtual servers are dropped, one a line; a reload reads it again", since=OURS),
     Keyword("allow_file", full_path("the file"), "those that the shield always lets in; the longest prefix counts", since=OURS),

@@ -32,6 +32,8 @@ XDP: Final = 37
 XDP_FLAGS_DRV_MODE: Final = 4
 """Native XDP only. Generic XDP runs after the kernel has allocated the packet, and so is no faster than TC."""
 DEVICE_PEER: Final = 1
+PARTIAL_CHECKSUMS: Final = 4
+"""The flag that the TC program sets for an interface whose frames XDP must leave alone (``bpf/route.h``)."""
 DEVICE_ADDRESS: Final = 8
 """The bit position of the MAC address's last three bytes in a value of ``devices`` (``enum device_flag``)."""
 
@@ -90,6 +92,10 @@ class Attacher:
                 attachment = self._attach(device, behind_filters)
             if not behind_filters:  # with ``behind_filters``, other tools' filters must run first, to set firewall marks
                 attachment = msgspec.structs.replace(attachment, ahead=self._ahead(device, attachment))
+            if "xdp" in attachment.hooks and self._has_partial_checksums(device):
+                attachment = msgspec.structs.replace(
+                    attachment, reason="XDP leaves its frames to TC: their checksums are partial"
+                )
             self.attachments[device.index] = attachment
             self._update_device(device, "xdp" in attachment.hooks)
             if attachment.ahead:
@@ -126,6 +132,9 @@ class Attacher:
 
     def _has_xdp(self, device: Device) -> bool:
         return device.xdp_program == self._id_of("xdp")
+
+    def _has_partial_checksums(self, device: Device) -> bool:
+        return bool(int.from_bytes(self._devices.lookup(_u32(device.index)) or b"", "little") & PARTIAL_CHECKSUMS)
 
     def _id_of(self, program: str) -> int:
         return self._program_ids[f"relevo_{program}"]

@@ -53,6 +53,8 @@ class ConnectionFlag(enum.IntFlag):
     KEEP_PORT = 64
     OWN_ADDRESS = 128
     FROM_HERE = 256
+    ANSWERED_TWICE = 512
+    STREAM = 1024
     ODD = 1 << 14
     DOUBTED = 1 << 15
 
@@ -196,7 +198,7 @@ class ServerValue(_Value):
         ("inactive", c_uint32),
         ("templates", c_uint32),
         ("is_local", c_uint32),
-        ("reserved", c_uint32),
+        ("is_spared", c_uint32),
     ]
 
 

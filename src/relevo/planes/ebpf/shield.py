@@ -20,12 +20,14 @@ from relevo.model import Shield
 from relevo.model.table import Offender, ShieldState
 from relevo.planes.ebpf.entries import mask_bytes
 from relevo.planes.ebpf.instance import Instance
-from relevo.planes.ebpf.layout import Guard, Limit, ServiceFlag, ShieldKeys, Source, SourceKey, signed
+from relevo.planes.ebpf.layout import Guard, Limit, ServiceFlag, ShieldKeys, Source, SourceKey
 from relevo.planes.ebpf.listings import text_of_prefix
 from relevo.planes.ebpf.slots import Slots
 
 KEY_LIFE_S: Final = 3600.0
 """Seconds after which the key of the challenges is replaced. A client that is being challenged just then is challenged again."""
+HOLD_S: Final = 60
+"""``SHIELD_HOLD``: seconds for which a guard stays up after the last one above its rate."""
 LATELY_S: Final = 60.0
 """Seconds for which the status names the sources that were refused."""
 MAX_OFFENDERS: Final = 5
@@ -100,10 +102,11 @@ class Shields:
         if not flags & (ServiceFlag.SYN_PROOF | ServiceFlag.LIMITED):
             return None
         guard, limit = self._guards[number], self._limits[number]
-        now = self._instance.jiffies()
+        until, now = guard.until, self._instance.jiffies()  # in this order: a flood moves ``until`` on
         guarded = bool(flags & ServiceFlag.SYN_PROOF)
         # The programs run only when a SYN arrives. Until the next one, an expired guard still has ``up``, and its rate is stale.
-        up = guarded and bool(guard.up) and (not guard.above or signed(guard.until - now) >= 0)
+        longest = HOLD_S * self._instance.settings.hz  # a time that is further ahead is an old one, which the clock has lapped
+        up = guarded and bool(guard.up) and (not guard.above or (until - now) & 0xFFFFFFFF <= longest)
         has_fresh_rate = guarded and self._age_s(guard.began, now) < 2
         has_refused = bool(flags & ServiceFlag.LIMITED and limit.refused)
         has_refused_lately = has_refused and self._age_s(limit.refused_at, now) < LATELY_S

@@ -221,27 +221,33 @@ INLINE int take_server(struct job *job)
 
 #endif
 
-#define ANSWER_LIFE 10 /* seconds */
-
 /*
- * Whether the server of a UDP flow takes nothing new (weight 0). UDP has no end, and a client that sends without a pause would stay for
- * ever: from now on only the server's answers keep the flow.
+ * Whether a flow is to leave a server that takes nothing new (weight 0). UDP has no end, and a client that sends without a pause would
+ * stay for ever: from now on only the server's answers keep the flow.
  */
-INLINE int is_draining(const struct packet *p, const struct connection *e, const struct server *s)
+INLINE int is_draining(const struct packet *p, const struct connection *e)
 {
-	return unlikely(!s->weight) && e->state == STATE_UDP && p->flags & SETTING_EXPIRE_QUIESCENT;
+	return e->state == STATE_UDP && p->flags & SETTING_EXPIRE_QUIESCENT;
 }
 
 /* Whether the server of a draining flow answers no more. */
 INLINE int is_unanswered(const struct settings *settings, const struct packet *p, const struct connection *e)
 {
-	return !(e->flags & CONNECTION_ASSURED) || idle(settings, e, p->now) > ANSWER_LIFE * settings->hz;
+	return !(e->flags & CONNECTION_ASSURED) || !is_recent(settings, e, p->now);
 }
 
 /*
- * Finds the connection of a client's packet. A SYN on a connection in TIME_WAIT or CLOSE deletes it, so that a new one opens
- * at once (port reuse). A connection whose server was removed is deleted, and a TCP client gets a reset, unless orphans are
- * kept.
+ * Whether a SYN on a connection's port is a new one, to be scheduled. By DR and TUN only the client's FIN passes, and the entry never
+ * looks closed: a proxy that uses its ports again would stay with a server that takes nothing new.
+ */
+INLINE int begins_anew(const struct connection *e, const struct server *s)
+{
+	return is_over(e) || (!s->weight && (!(e->flags & CONNECTION_ACTIVE) || (s->is_spared && e->state != STATE_ESTABLISHED)));
+}
+
+/*
+ * Finds the connection of a client's packet. A SYN that begins anew deletes it, so that a new one opens at once (port reuse).
+ * A connection whose server was removed is deleted, and a TCP client gets a reset, unless orphans are kept.
  */
 INLINE enum reason find_connection(struct job *job)
 {
@@ -254,9 +260,11 @@ INLINE enum reason find_connection(struct job *job)
 	e = job->entry;
 	job->server = e->server;
 	s = bpf_map_lookup_elem(&servers, &job->server);
-	if (likely(s && s->generation == e->generation && !(is_over(e) && p->tcp_flags & TCP_SYN))) {
-		job->draining = is_draining(p, e, s);
-		if (likely(!job->draining) || !is_unanswered(job->settings, p, e))
+	if (likely(s && s->generation == e->generation && !(unlikely(p->tcp_flags & TCP_SYN) && begins_anew(e, s)))) {
+		if (likely(s->weight))
+			return GO_ON;
+		job->draining = is_draining(p, e);
+		if (s->is_spared ? e->state != STATE_UDP : !job->draining || !is_unanswered(job->settings, p, e))
 			return GO_ON;
 	}
 	if (p->quoted)
@@ -397,6 +405,7 @@ NOINLINE enum reason admit(frame_t *frame, struct job *job, __u32 number)
 NOINLINE int meet_shield(frame_t *frame, struct packet *p, __u32 service)
 {
 	__be32 sequence = 0;
+	enum reason reason;
 
 	p->allowed = p->origin == HERE;
 	if (service == NOWHERE || p->allowed)
@@ -412,7 +421,10 @@ NOINLINE int meet_shield(frame_t *frame, struct packet *p, __u32 service)
 		return GO_ON;
 	if (p->tcp_flags & TCP_RST && bpf_skb_load_bytes(frame, p->l4 + __builtin_offsetof(struct tcphdr, seq), &sequence, 4))
 		return GO_ON;
-	return shield(service, be32(sequence));
+	reason = shield(service, be32(sequence));
+	if (reason == REFUSED_STRANGER)
+		note_question(sender_of(frame), frame->ifindex);
+	return reason;
 }
 
 #endif
@@ -421,14 +433,14 @@ NOINLINE int meet_shield(frame_t *frame, struct packet *p, __u32 service)
 
 /*
  * Whether a frame is for this host. While somebody listens to the whole network, the card takes the others too, and the kernel does not
- * say yet which they are.
+ * say yet which they are. An interface with partial checksums is left to TC.
  */
 INLINE int is_addressed_here(frame_t *frame)
 {
 	__u32 key = frame->ingress_ifindex, *device = bpf_map_lookup_elem(&devices, &key);
 	__u8 *to = frame_begin(frame);
 
-	return device && (void *)(to + ETHERNET) <= frame_end(frame) &&
+	return device && !(*device & PARTIAL_CHECKSUMS) && (void *)(to + ETHERNET) <= frame_end(frame) &&
 	       *device >> DEVICE_ADDRESS == (to[3] | (__u32)to[4] << 8 | (__u32)to[5] << 16);
 }
 
@@ -441,7 +453,7 @@ INLINE enum reason may_enter(frame_t *frame, struct job *job, __u32 *service)
 	if (*service == NOWHERE)
 		return PASS_NOT_OURS;
 	job->packet->allowed = 0;
-	return is_addressed_here(frame) ? meet_early(*service) : PASS_SLOW;
+	return is_addressed_here(frame) ? meet_early(*service, sender_of(frame), frame->ingress_ifindex) : PASS_SLOW;
 #else
 	struct packet *p = job->packet;
 	int asks = unlikely(p->flags & SETTING_FILTERS) && p->origin == OUTSIDE; /* what this node sends, they have seen */

@@ -3,20 +3,17 @@
 #pragma once
 #include "packet.h"
 
+/* The upper half gets the sum of both, and the carry of that sum from the lower one. */
 INLINE __u32 fold_32(__u64 sum)
 {
-	sum = (sum & 0xffffffff) + (sum >> 32);
-	sum = (sum & 0xffffffff) + (sum >> 32);
-	return (__u32)sum;
+	return (sum + ROTATE(sum, 32)) >> 32;
 }
 
 INLINE __u16 fold_16(__u64 sum)
 {
 	__u32 s = fold_32(sum);
 
-	s = (s & 0xffff) + (s >> 16);
-	s = (s & 0xffff) + (s >> 16);
-	return (__u16)s;
+	return (s + (s << 16 | s >> 16)) >> 16;
 }
 
 /* What replacing one address by another adds to a sum. IPv4 addresses differ in their last 32 bits only. */

@@ -61,10 +61,16 @@ INLINE __u8 tag_of(__u64 hash)
 	return (__u8)(hash >> 56) | 1;
 }
 
+/* Time-outs may be weeks, so the sign decides. The sweep sees to it that no entry's time is left behind by as much. */
+INLINE int has_run_out(const struct connection *e, __u32 now)
+{
+	return (__s32)(e->expires - now) <= 0;
+}
+
 /* A template does not expire while it controls connections. */
 INLINE int is_expired(const struct connection *e, __u32 now)
 {
-	return past(e->expires, now) && !((e->flags & CONNECTION_TEMPLATE) && e->master);
+	return has_run_out(e, now) && !((e->flags & CONNECTION_TEMPLATE) && e->master);
 }
 
 INLINE int matches_forward(const struct connection *e, const struct packet *p)
@@ -303,10 +309,20 @@ INLINE int claim(struct bucket *b, struct scratch *work, __u8 tag, __u32 now)
 	return slot;
 }
 
-/* Jiffies since the last packet that counted for the entry. */
+/* Jiffies since the last packet that counted for the entry. That of another CPU may be later than `now`. */
 INLINE __u32 idle(const struct settings *s, const struct connection *e, __u32 now)
 {
-	return now + s->timeout[e->state & (TIMEOUTS - 1)] - e->expires;
+	__s32 jiffies = now + s->timeout[e->state & (TIMEOUTS - 1)] - e->expires;
+
+	return jiffies > 0 ? jiffies : 0;
+}
+
+#define ANSWER_LIFE 10  /* seconds for which an answer by UDP may still come */
+#define STREAM_LIFE 120 /* seconds of silence that a UDP flow outlasts in any case (RFC 4787 REQ-5) */
+
+INLINE int is_recent(const struct settings *s, const struct connection *e, __u32 now)
+{
+	return idle(s, e, now) <= ANSWER_LIFE * s->hz;
 }
 
 /* Whether the entry has been idle for a second. */
@@ -321,63 +337,112 @@ INLINE int is_over(const struct connection *e)
 	return (e->state == STATE_TIME_WAIT || e->state == STATE_CLOSE) && !(e->flags & CONNECTION_TEMPLATE);
 }
 
+#define DNS be16(53)
+
+/* Whether a UDP flow has had two datagrams each way at most: a resolver asks for both kinds of address from one port. */
+INLINE int is_brief(const struct connection *e)
+{
+	return e->state == STATE_UDP && e->packets <= 2 && !(e->flags & (CONNECTION_STREAM | CONNECTION_FOREIGN | CONNECTION_TEMPLATE));
+}
+
+/* Whether a UDP flow is a question and its answer. Those of DNS all are: a busy resolver comes from each port again and again. */
+INLINE int is_question(const struct connection *e)
+{
+	return is_brief(e) || (e->state == STATE_UDP && e->virtual_port == DNS && !(e->flags & CONNECTION_TEMPLATE));
+}
+
+/* Whether a question needs its entry no more: the answer has passed, or takes another way. */
+INLINE int is_answered(const struct connection *e)
+{
+	return is_question(e) && e->flags & (CONNECTION_ASSURED | CONNECTION_NO_OUTPUT);
+}
+
 /*
  * Entries that yield to a new connection when a bucket is full, the first to go last. A closed connection yields after a second, when
- * Linux itself uses its ports again (net.ipv4.tcp_tw_reuse). Imports are those that no packet has used here: whoever can send sync
- * messages can make such entries without end. What has just begun or just ended outlasts them.
+ * Linux itself uses its ports again (net.ipv4.tcp_tw_reuse). A question counts as a handshake, and as closed once it is answered. Imports
+ * are those that no packet has used here: whoever can send sync messages can make such entries without end. What has just begun or just
+ * ended outlasts them.
  */
-enum yielding { STAYS, IN_HANDSHAKE, JUST_OVER, UNUSED_IMPORT, HALF_OPEN, OVER };
+enum yielding { STAYS, SILENT_STREAM, IN_HANDSHAKE, JUST_OVER, UNUSED_IMPORT, HALF_OPEN, OVER, VACANT };
 
-/* Returns the enum yielding of the entry in slot `place`. */
-GLOBAL __u32 yielding_of(__u32 place, __u32 now)
+INLINE enum yielding yielding_of(const struct settings *s, const struct connection *e, __u32 now)
+{
+	if (e->flags & CONNECTION_FOREIGN && (e->flags & CONNECTION_TEMPLATE ? !e->master : e->packets <= s->sync_threshold))
+		return UNUSED_IMPORT;
+	if (e->flags & CONNECTION_TEMPLATE)
+		return STAYS;
+	if (is_over(e) || is_answered(e))
+		return has_rested(s, e, now) ? OVER : JUST_OVER;
+	if (e->state == STATE_SYN_RECV || is_question(e))
+		return has_rested(s, e, now) ? HALF_OPEN : IN_HANDSHAKE;
+	return e->state == STATE_UDP && idle(s, e, now) > STREAM_LIFE * s->hz ? SILENT_STREAM : STAYS;
+}
+
+#define IDLE_BITS 24
+
+/* How readily the entry in slot `place` yields: by its enum yielding, and below that by how long it is idle. 0 if it stays. */
+GLOBAL __u32 rank_of(__u32 place, __u32 now)
 {
 	const struct settings *s = the_settings();
 	const struct connection *e = at_place(place);
+	__u32 yielding, jiffies;
 
 	if (!s || !e)
-		return STAYS;
-	if (e->flags & CONNECTION_FOREIGN && (e->flags & CONNECTION_TEMPLATE ? !e->master : e->packets <= s->sync_threshold))
-		return UNUSED_IMPORT;
-	if (is_over(e))
-		return has_rested(s, e, now) ? OVER : JUST_OVER;
-	if (e->state != STATE_SYN_RECV || e->flags & CONNECTION_TEMPLATE)
-		return STAYS;
-	return has_rested(s, e, now) ? HALF_OPEN : IN_HANDSHAKE;
+		return 0;
+	yielding = yielding_of(s, e, now);
+	jiffies = idle(s, e, now);
+	return yielding == STAYS ? 0 : yielding << IDLE_BITS | (jiffies >> IDLE_BITS ? (1 << IDLE_BITS) - 1 : jiffies);
 }
 
-/* Writes the scratch's `fresh` over an entry of a full bucket that yields to it. Returns the slot, or BUCKET_SLOTS. */
-GLOBAL int evict(__u32 bucket, __u32 tag, __u32 now, __u32 which)
+/* The highest rank in a bucket << 32 | the slot that has it. */
+INLINE __u64 weakest_in(__u32 bucket, __u32 now)
 {
-	struct bucket *b = bpf_map_lookup_elem(&buckets, &bucket);
-	struct scratch *work = the_scratch(which);
-	__u32 best = STAYS;
-	int i, slot = BUCKET_SLOTS;
-	__u32 expires = 0;
+	__u64 weakest = 0;
+	__u32 slot;
 
-	if (!b || !work)
-		return BUCKET_SLOTS;
-	for (i = 0; i < BUCKET_SLOTS; i++) {
-		__u32 yielding = yielding_of(bucket * BUCKET_SLOTS + i, now);
+#pragma nounroll /* else every rank is kept on the stack */
+	for (slot = 0; slot < BUCKET_SLOTS; slot++) {
+		__u32 place = bucket * BUCKET_SLOTS + slot;
+		__u64 candidate = (__u64)rank_of(place, now) << 32 | place;
 
-		if (yielding > best) {
-			best = yielding;
-			slot = i;
-			expires = b->slot[i].expires;
-		}
+		if (candidate > weakest)
+			weakest = candidate;
 	}
-	if (slot == BUCKET_SLOTS)
-		return BUCKET_SLOTS;
-	slot &= BUCKET_SLOTS - 1;
+	return weakest;
+}
+
+/* Writes the scratch's `fresh` over the entry of two full buckets that yields first. Returns its slot, or NOWHERE. */
+GLOBAL __u32 evict(__u64 hash, __u32 now, __u32 which)
+{
+	struct settings *settings = the_settings();
+	struct scratch *work = the_scratch(which);
+	__u32 place, bucket, slot, expires;
+	__u64 first, second;
+	struct bucket *b;
+
+	if (!settings || !work)
+		return NOWHERE;
+	first = weakest_in(first_choice(settings, hash), now);
+	second = weakest_in(second_choice(settings, hash), now);
+	place = first > second ? first : second;
+	bucket = place / BUCKET_SLOTS;
+	slot = place % BUCKET_SLOTS;
+	b = bpf_map_lookup_elem(&buckets, &bucket);
+	if (!b)
+		return NOWHERE;
+	expires = b->slot[slot].expires;
+	if (!rank_of(place, now))
+		return NOWHERE;
 	work->former.server = 0;
 	bpf_spin_lock(&b->lock);
 	if (b->slot[slot].expires == expires) /* else another CPU has used or replaced it meanwhile */
-		put(b, slot, work, tag);
+		put(b, slot, work, tag_of(hash));
 	else
-		slot = BUCKET_SLOTS;
+		place = NOWHERE;
 	bpf_spin_unlock(&b->lock);
-	if (slot != BUCKET_SLOTS)
+	if (place != NOWHERE)
 		count(COUNT_EVICTED);
-	return slot;
+	return place;
 }
 
 /* Adds the scratch's `fresh` to the table and counts it at its server. Returns its slot, or NOWHERE when both buckets are full. */
@@ -399,6 +464,7 @@ GLOBAL __u32 insert(__u32 now, __u32 which)
 	if (!first)
 		return NOWHERE;
 	slot = claim(first, work, tag_of(hash), now);
+	number = bucket * BUCKET_SLOTS + slot;
 	if (slot == BUCKET_SLOTS) {
 		bucket = second_choice(settings, hash);
 		b = bpf_map_lookup_elem(&buckets, &bucket);
@@ -406,18 +472,17 @@ GLOBAL __u32 insert(__u32 now, __u32 which)
 			return NOWHERE;
 		ADD(first->spilled, 1); /* before the entry is written: a look-up must not miss it */
 		slot = claim(b, work, tag_of(hash), now);
-		if (slot == BUCKET_SLOTS && !(work->fresh.flags & CONNECTION_FOREIGN)) /* an import takes nobody's place */
-			slot = evict(bucket, tag_of(hash), now, which);
-		if (slot == BUCKET_SLOTS)
-			ADD(first->spilled, -1);
-		if (slot == BUCKET_SLOTS && !(work->fresh.flags & CONNECTION_FOREIGN)) {
-			bucket = first_choice(settings, hash);
-			slot = evict(bucket, tag_of(hash), now, which);
+		number = slot == BUCKET_SLOTS ? NOWHERE : bucket * BUCKET_SLOTS + slot;
+		if (number == NOWHERE && !(work->fresh.flags & CONNECTION_FOREIGN)) { /* an import takes nobody's place */
+			number = evict(hash, now, which);
+			if (number == NOWHERE) /* another CPU may have chosen the same entry */
+				number = evict(hash, now, which);
 		}
+		if (number / BUCKET_SLOTS != bucket)
+			ADD(first->spilled, -1);
+		if (number == NOWHERE)
+			return NOWHERE;
 	}
-	if (slot == BUCKET_SLOTS)
-		return NOWHERE;
-	number = bucket * BUCKET_SLOTS + slot;
 	if (work->former.server)
 		on_delete(number, which);
 	bucket = work->fresh.server;

@@ -16,22 +16,42 @@ struct sweep_request {
 	__u32 deleted;          /* entries deleted so far */
 };
 
-/* Deletes the expired entries of a bucket, and counts the others for the limits. Returns the number of those deleted. */
+#define LONG_AGO (1U << 30) /* jiffies: half of the way after which a time would seem to be ahead */
+
+/* Whether the entry is a query of DNS that nobody waits for any more. Other protocols may go on after minutes of silence. */
+INLINE int is_finished(const struct settings *s, const struct connection *e, __u32 now)
+{
+	return is_brief(e) && e->virtual_port == DNS && !is_recent(s, e, now);
+}
+
+/* Deletes the entry in slot `place` if it has ended, else counts it for the limits. Returns whether it was deleted. */
+GLOBAL __u32 sweep_entry(__u32 place, __u32 now)
+{
+	struct settings *settings = the_settings();
+	struct connection *e = at_place(place);
+
+	if (!e || !settings)
+		return 0;
+	if (is_expired(e, now) || is_finished(settings, e, now))
+		return delete(place, e->client_port, 1);
+	if (has_run_out(e, now - LONG_AGO) && has_run_out(e, now)) /* a template that one connection has kept for weeks */
+		e->expires = now;
+	if (unlikely(settings->flags & SETTING_LIMITS))
+		count_open(place, now);
+	return 0;
+}
+
+/* Returns the number of entries that it has deleted. */
 GLOBAL __u32 sweep_bucket(__u32 bucket, __u32 now)
 {
 	struct bucket *b = bpf_map_lookup_elem(&buckets, &bucket);
-	struct settings *settings = the_settings();
 	__u32 deleted = 0, slot;
 
-	if (!b || !settings)
+	if (!b)
 		return 0;
 	for (slot = 0; slot < BUCKET_SLOTS; slot++) {
-		if (!b->tag[slot])
-			continue;
-		if (is_expired(&b->slot[slot], now))
-			deleted += delete(bucket * BUCKET_SLOTS + slot, b->slot[slot].client_port, 1);
-		else if (unlikely(settings->flags & SETTING_LIMITS))
-			count_open(bucket * BUCKET_SLOTS + slot, now);
+		if (b->tag[slot])
+			deleted += sweep_entry(bucket * BUCKET_SLOTS + slot, now);
 	}
 	return deleted;
 }
@@ -410,7 +430,7 @@ GLOBAL int trace(__u32 service_number)
 		e = at_place(find(settings, p, &work->template, template_hash(settings, &work->template), TEMPLATE, 0));
 		if (e && has_server(p, e)) {
 			work->fresh.server = e->server;
-			work->fresh.expires = past(e->expires, p->now) ? 0 : e->expires - p->now;
+			work->fresh.expires = has_run_out(e, p->now) ? 0 : e->expires - p->now;
 			return TRACED_TEMPLATE;
 		}
 	}

@@ -31,6 +31,8 @@ enum connection_flag {
 	CONNECTION_KEEP_PORT = 1 << 6, /* packets go to the virtual port, whatever port the server has */
 	CONNECTION_OWN_ADDRESS = 1 << 7, /* with FULLNAT: only the client's port is replaced, its address stays */
 	CONNECTION_FROM_HERE = 1 << 8, /* the client is a program of this node */
+	CONNECTION_ANSWERED_TWICE = 1 << 9, /* UDP */
+	CONNECTION_STREAM = 1 << 10,   /* UDP: the server has sent more than the answers to a question */
 	CONNECTION_ODD = 1 << 14,      /* UDP: the host's filters have last let a datagram pass in an odd period (admit.h) */
 	CONNECTION_DOUBTED = 1 << 15,  /* UDP: they were shown one since */
 };
@@ -142,7 +144,7 @@ struct server {
 	__u32 active, inactive;      /* connections */
 	__u32 templates;
 	__u32 is_local;              /* its address is this node's: bpf_fib_lookup reports a local address and a missing route alike */
-	__u32 reserved;
+	__u32 is_spared;            /* no service has it, but its connections stay: it may be back soon */
 };
 
 /* -- FULLNAT -------------------------------------------------------------------------------------------------------- */
@@ -161,15 +163,18 @@ struct neighbour {
 	struct address source;   /* the route may depend on it; 0 for a packet to a server that keeps its client's address */
 	__u32 interface;
 	__u32 expires;
+	__u32 life;              /* jiffies; `expires` is further ahead only when the clock has lapped it */
+	__u32 addressee;         /* of the frames that it is for, as in `struct packet` */
 	__u16 mtu;               /* 0: not known */
 	__u8 destination_mac[6], source_mac[6]; /* in the order of a frame */
 	__u8 flags;              /* enum device_flag, of the interface */
-	__u8 reserved[5];
+	__u8 reserved;
 };
 
 enum device_flag {
 	DEVICE_PEER = 1 << 0,    /* a veth whose peer is in another namespace: frames are redirected straight to the peer */
 	THROUGH_KERNEL = 1 << 1, /* of a neighbour: the kernel sends to it, for what only its stack can do, such as IPsec */
+	PARTIAL_CHECKSUMS = 1 << 2, /* of an interface with XDP: such frames came in by it; of a neighbour: its frames come by one */
 	DEVICE_ADDRESS = 8,      /* from this bit on, of an interface with XDP: the last three bytes of its hardware address */
 };
 #define NEIGHBOURS 2048 /* per CPU, chosen by a hash of both addresses: a collision costs a route look-up */
@@ -261,8 +266,11 @@ struct guard {               /* of a service, by its index */
 	__u64 asked, proven;     /* answers that ask for a proof, and resets that were one */
 };
 
+enum standing { STRANGER, HALF_PROVEN, PROVEN };
+
 struct proof {
 	__u32 expires;
+	__u32 standing;
 };
 
 struct limit {               /* of each source of a service, by its index; 0: none */

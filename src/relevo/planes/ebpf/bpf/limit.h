@@ -73,7 +73,7 @@ GLOBAL int count_open(__u32 place, __u32 now)
 	struct limit *l;
 	__u32 service;
 
-	if (!e || !settings || !c || !is_open(e))
+	if (!e || !settings || !c || !is_open(settings, e, now))
 		return 0;
 	l = limit_of(e, &service);
 	if (!l)

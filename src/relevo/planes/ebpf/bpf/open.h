@@ -43,7 +43,7 @@ INLINE void describe_template(const struct packet *p, const struct service *serv
 /* Whether a template's server can still be used. */
 INLINE int usable(const struct packet *p, const struct connection *t, const struct server *s)
 {
-	if (s->generation != t->generation)
+	if (s->generation != t->generation || s->is_spared)
 		return 0;
 	return s->weight || !(p->flags & SETTING_EXPIRE_QUIESCENT);
 }
@@ -100,61 +100,129 @@ GLOBAL __u32 insert_template(__u32 service_number, __u32 server_number)
 }
 
 /*
- * Frees the port that the scratch's `translation` names if its connection was closed a second ago. A server that has the former
- * connection in TIME_WAIT takes the new one at once if its timestamps are later (RFC 6191), as those of the same client are. Another
- * client's port is taken for `need` only: its first SYN may be lost.
+ * Whether the packet repeats the SYN of `former`, whose entry it has just ended: the client has sent that SYN and a reset, nothing else.
+ * It does so when the server still has an earlier connection of the local port in TIME_WAIT, and acknowledges that one (RFC 9293
+ * §3.5.1). The reset has ended it, so this port of this server is the one that is sure to work.
  */
-GLOBAL int free_port(__u32 need)
+INLINE int repeats(const struct packet *p, const struct connection *former)
+{
+	return former->flags & CONNECTION_FULLNAT && former->state == STATE_CLOSE && former->packets == 2 && matches_forward(former, p);
+}
+
+/* Gives the scratch's `fresh` and `translation` a local address and port, by the upper and the lower half of `choice`. */
+GLOBAL int name_port(__u32 choice)
 {
 	struct settings *settings = the_settings();
 	struct scratch *work = the_scratch(0);
-	struct packet *p = the_packet();
-	struct connection *e;
-	__u32 *place, number;
+	struct server *s = work ? bpf_map_lookup_elem(&servers, &work->fresh.server) : 0;
 
-	if (!settings || !work || !p)
+	if (!s || !settings || !settings->local_port_count)
+		return 0;
+	if (s->snat_count)
+		work->fresh.snat_address = (__u16)(s->snat_first + (choice >> 16) % s->snat_count);
+	else if (!(work->fresh.flags & CONNECTION_OWN_ADDRESS))
+		return 0;
+	work->fresh.local_port = be16((__u16)(settings->local_port_first + (choice & 0xffff) % settings->local_port_count));
+	translation_of(&work->fresh, s, &work->translation);
+	return 1;
+}
+
+/*
+ * How readily the connection that has a port gives it up, as `rank_of` says; its slot is left in the scratch. TCP keeps its port until a
+ * second after its end. A question keeps it for a second or until it is answered: else the answer would go to another client.
+ */
+GLOBAL __u32 rank_of_port(__u32 choice)
+{
+	struct scratch *work = the_scratch(0);
+	struct packet *p = the_packet();
+	__u32 *place, rank;
+
+	if (!work || !p || !name_port(choice))
 		return 0;
 	place = bpf_map_lookup_elem(&translations, &work->translation);
 	if (!place)
-		return 1;
-	number = *place;
-	e = at_place(number);
-	if (!e || !is_over(e) || !has_rested(settings, e, p->now) || !(need || same_address(&e->client, &p->source)))
-		return 0;
-	return delete(number, e->client_port, 0);
+		return VACANT << IDLE_BITS;
+	work->place = *place;
+	rank = rank_of(work->place, p->now);
+	return (p->protocol == IPPROTO_TCP ? rank >> IDLE_BITS == OVER : rank >> IDLE_BITS != IN_HANDSHAKE) ? rank : 0;
 }
 
-#define PORT_TRIES 24 /* random ports tried: with nine of ten ports in use, one connection in thirteen finds none */
+enum taking { REFUSED, RESERVED, MAP_FULL };
+#define E2BIG 7
 
-/*
- * Reserves a port, unused towards this server, for the scratch's `fresh`: of one of the server's SNAT addresses or, with
- * CONNECTION_OWN_ADDRESS, of the client. Returns 0 when none is free.
- */
-GLOBAL int reserve_port(__u32 server_number)
+/* Reserves a port for the scratch's `fresh`, and ends the connection that gives it up. Returns an enum taking. */
+GLOBAL int take_port(__u32 choice)
 {
-	struct server *s = bpf_map_lookup_elem(&servers, &server_number);
-	struct settings *settings = the_settings();
 	struct scratch *work = the_scratch(0);
-	__u32 i, nowhere = NOWHERE, random;
-	struct connection *c;
+	__u32 rank = rank_of_port(choice), nowhere = NOWHERE;
+	struct connection *e;
+	int error;
 
-	if (!s || !settings || !work || !settings->local_port_count)
-		return 0;
-	c = &work->fresh;
-	if (!s->snat_count && !(c->flags & CONNECTION_OWN_ADDRESS))
-		return 0;
-	for (i = 0; i < 2 * PORT_TRIES; i++) {
-		random = bpf_get_prandom_u32();
-		if (s->snat_count)
-			c->snat_address = (__u16)(s->snat_first + (random >> 16) % s->snat_count);
-		c->local_port = be16((__u16)(settings->local_port_first + (random & 0xffff) % settings->local_port_count));
-		translation_of(c, s, &work->translation);
-		if (!bpf_map_update_elem(&translations, &work->translation, &nowhere, BPF_NOEXIST))
-			return 1;
-		if (free_port(i >= PORT_TRIES) && !bpf_map_update_elem(&translations, &work->translation, &nowhere, BPF_NOEXIST))
-			return 1;
+	if (!work || !rank)
+		return REFUSED;
+	if (rank != VACANT << IDLE_BITS) {
+		e = at_place(work->place);
+		if (!e || !delete(work->place, e->client_port, 0) || !name_port(choice)) /* deleting uses `translation` too */
+			return REFUSED;
+	}
+	error = bpf_map_update_elem(&translations, &work->translation, &nowhere, BPF_NOEXIST);
+	return !error ? RESERVED : error == -E2BIG ? MAP_FULL : REFUSED;
+}
+
+#define ROOM_TRIES 16 /* random buckets */
+
+/* Deletes a connection with a local port that has ended. `translations` is full long before the table, which has twice the room. */
+GLOBAL int free_translation(__u32 now)
+{
+	struct settings *settings = the_settings();
+	int i;
+
+	for (i = 0; settings && i < ROOM_TRIES; i++) {
+		__u64 weakest = weakest_in(first_choice(settings, bpf_get_prandom_u32()), now);
+		struct connection *e = at_place(weakest);
+
+		if (e && e->flags & CONNECTION_FULLNAT && weakest >> 32 >= JUST_OVER << IDLE_BITS)
+			return delete(weakest, e->client_port, 0);
 	}
 	return 0;
+}
+
+#define PORT_TRIES 24 /* random ports tried at a time: with nine of ten in use, one time in thirteen none of them is unused */
+
+/*
+ * Chooses an unused port if it meets one, else the one that has rested longest: the server keeps a closed connection in TIME_WAIT for a
+ * minute, and may take a SYN from its port for an old segment.
+ */
+GLOBAL __u32 choose_port(void)
+{
+	__u64 best = 0;
+	int i;
+
+	for (i = 0; i < PORT_TRIES && best >> 32 != VACANT << IDLE_BITS; i++) {
+		__u32 choice = bpf_get_prandom_u32();
+		__u64 candidate = (__u64)rank_of_port(choice) << 32 | choice;
+
+		if (candidate > best)
+			best = candidate;
+	}
+	return best;
+}
+
+/*
+ * Reserves a port towards its server for the scratch's `fresh`: of one of the server's SNAT addresses or, with CONNECTION_OWN_ADDRESS, of
+ * the client. Returns 0 when none is free.
+ */
+INLINE int reserve_port(const struct settings *settings, const struct packet *p, const struct server *s, const struct connection *former)
+{
+	int taking;
+
+	if (repeats(p, former))
+		taking = take_port((former->snat_address - s->snat_first) << 16 | (__u16)(be16(former->local_port) - settings->local_port_first));
+	else
+		taking = take_port(choose_port());
+	if (taking == MAP_FULL)
+		free_translation(p->now);
+	return taking == RESERVED || take_port(choose_port()) == RESERVED; /* another CPU may have chosen the same port */
 }
 
 /*
@@ -230,7 +298,7 @@ GLOBAL int insert_connection(__u32 service_number, __u32 server_number, __u32 ma
 	if (!(work->fresh.flags & (CONNECTION_NO_OUTPUT | CONNECTION_FULLNAT)) && has_double(server_number))
 		work->fresh.flags |= CONNECTION_FULLNAT | CONNECTION_OWN_ADDRESS;
 	fullnat = work->fresh.flags & CONNECTION_FULLNAT;
-	if (fullnat && !reserve_port(server_number))
+	if (fullnat && !reserve_port(settings, p, s, &work->former))
 		return DROP_NO_LOCAL_PORT;
 	place = insert(p->now, 0);
 	if (fullnat) {
@@ -244,9 +312,26 @@ GLOBAL int insert_connection(__u32 service_number, __u32 server_number, __u32 ma
 		return DROP_TABLE_FULL;
 	work->place = place;
 	count_connection(server_number);
+	if (unlikely(p->flags & SETTING_LIMITS) && is_answered(&work->fresh))
+		note_end(&work->fresh);
 	if (unlikely(p->flags & SETTING_SYNC))
 		maybe_sync(place, 0);
 	return GO_ON;
+}
+
+/* The server of the SYN that the packet repeats, if it still takes connections of the service; else 0. */
+GLOBAL __u32 former_server(__u32 service_number)
+{
+	struct scratch *work = the_scratch(0);
+	struct packet *p = the_packet();
+	struct server *s;
+
+	if (!work || !p || !repeats(p, &work->former))
+		return 0;
+	s = bpf_map_lookup_elem(&servers, &work->former.server);
+	if (!s || s->generation != work->former.generation || s->service != service_number || !s->weight || s->overloaded)
+		return 0;
+	return work->former.server;
 }
 
 /* The server for a new connection: that of the client's template, else the scheduler's pick; 0 when there is none. */
@@ -257,6 +342,8 @@ INLINE __u32 choose(const struct packet *p, struct service *service, __u32 servi
 	if (service->persistence) {
 		number = lookup_template(service_number);
 		*master = work->fresh.master;
+	} else if (unlikely(work->former.state == STATE_CLOSE)) {
+		number = former_server(service_number);
 	}
 	if (number)
 		return number;

@@ -45,6 +45,8 @@ struct packet {
 	__u8 l4_length;         /* bytes of the transport header */
 	__u8 origin;
 	__u8 allowed;           /* its source is always let in */
+	__u8 standing;          /* of its source, once a shield has asked for it */
+	__u32 addressee;        /* the last four bytes of the frame's destination MAC */
 	__u32 identification;   /* of a fragment */
 	__u32 scheduled;        /* of a later fragment under one-packet scheduling: the server of the first one, or 0 */
 	__u32 now;              /* jiffies */
@@ -193,10 +195,16 @@ INLINE int in_filter(const __u8 *filter, const struct address *a)
 {
 	__u32 bit = hash_32(fold_address(a), FILTER_BITS);
 
-	return filter[(bit >> 3) & ((1 << (FILTER_BITS - 3)) - 1)] & (1 << (bit & 7));
+	return filter[(bit >> 3) & ((1 << (FILTER_BITS - 3)) - 1)] >> (bit & 7) & 1;
 }
 
+#define LONGEST_LIFE (1 << 20) /* jiffies: more than the ten minutes of a proof or a path MTU, at 1000 Hz */
+
+/*
+ * Whether the time of an entry that nobody removes is over. What is further ahead than any of them lives is an old one that the clock
+ * has lapped: by its sign alone, it would be valid again after 25 days.
+ */
 INLINE int past(__u32 time, __u32 now)
 {
-	return (__s32)(time - now) <= 0;
+	return time - now - 1 >= LONGEST_LIFE;
 }

@@ -244,17 +244,18 @@ NOINLINE enum reason parse_quoted(frame_t *frame, struct packet *p)
 	return GO_ON;
 }
 
-/* The protocol above Ethernet, or 0 for multicast and broadcast, which belong to no connection. */
-INLINE __be16 protocol_of(frame_t *frame)
+/* Returns the protocol above Ethernet, or 0 for multicast and broadcast, which belong to no connection. */
+INLINE __be16 parse_ethernet(frame_t *frame, struct packet *p)
 {
 #ifdef RELEVO_BARE
 	return (__be16)frame->protocol;
 #else
-	struct ethhdr *ethernet = frame_begin(frame);
+	__u16 *words = frame_begin(frame); /* `struct ethhdr` is packed, and would be read byte by byte */
 
-	if ((void *)(ethernet + 1) > frame_end(frame) || ethernet->h_dest[0] & 1)
+	if ((void *)words + ETHERNET > frame_end(frame) || words[0] & 1)
 		return 0;
-	return ethernet->h_proto;
+	p->addressee = *(__u32 *)&words[1];
+	return words[6];
 #endif
 }
 
@@ -266,7 +267,7 @@ INLINE enum reason parse(frame_t *frame, const struct settings *s, struct packet
 
 	if (!ensure_readable(frame, ETHERNET + sizeof(struct iphdr)))
 		return PASS_NOT_IP;
-	protocol = protocol_of(frame);
+	protocol = parse_ethernet(frame, p);
 	p->length = frame_length(frame);
 	p->flags = s->flags;
 	p->quoted = 0;

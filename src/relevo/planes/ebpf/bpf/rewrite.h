@@ -77,7 +77,7 @@ INLINE int checksum_begun(frame_t *frame, const struct packet *p)
 	bpf_skb_load_bytes(frame, at, &after, 2);
 	if (before == after)
 		return 1;
-	bpf_l4_csum_replace(frame, at, 0, 0xffff - 0x1234, 0);
+	bpf_skb_store_bytes(frame, at, &before, 2, 0); /* to subtract again would make 0, none, of a datagram's 0xffff */
 	return 0;
 }
 

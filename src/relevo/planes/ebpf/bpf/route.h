@@ -4,31 +4,45 @@
  * packet needs no look-up. The packet that renews an entry is sent through the kernel's neighbour code, so that neighbours
  * in use are probed. XDP does no route look-up: without a cached entry it passes the packet to TC, which fills the cache for
  * both.
+ *
+ * An entry is for frames to one hardware address. While somebody listens to the whole network, a card takes those of other hosts too,
+ * and only TC is told which they are: it makes no entry for them, and so XDP forwards none.
  */
 #pragma once
 #include "count.h"
 #ifndef RELEVO_XDP
 #include "loopback.h"
+#include "rewrite.h"
 #endif
 
 #define NEIGHBOUR_LIFE_DIVISOR 10 /* of a second */
 
-INLINE struct neighbour *neighbour_of(const struct address *source, const struct address *destination)
+INLINE struct neighbour *neighbour_of(const struct packet *p, const struct address *source, const struct address *destination)
 {
 	__u64 both = destination->half[0] ^ destination->half[1] ^ source->half[1];
-	__u32 key = (__u32)(both ^ both >> 32);
+	__u32 key = (__u32)(both ^ both >> 32) + p->addressee;
 
 	key = hash_32(key, 11);
 	_Static_assert(NEIGHBOURS == 1 << 11, "the hash has as many bits");
 	return bpf_map_lookup_elem(&neighbours, &key);
 }
 
-INLINE int is_current(const struct neighbour *neighbour, const struct address *source, const struct address *destination, __u32 now)
+INLINE int is_current(const struct neighbour *neighbour, const struct packet *p, const struct address *source,
+		      const struct address *destination)
 {
-	__u64 difference = (neighbour->destination.half[0] ^ destination->half[0]) | (neighbour->destination.half[1] ^ destination->half[1]) |
-			   (neighbour->source.half[0] ^ source->half[0]) | (neighbour->source.half[1] ^ source->half[1]);
+	return same_address(&neighbour->destination, destination) && same_address(&neighbour->source, source) &&
+	       neighbour->addressee == p->addressee && neighbour->expires - p->now <= neighbour->life;
+}
 
-	return !difference && !past(neighbour->expires, now);
+/* Makes the entry that of these addresses, for a tenth of a second. */
+INLINE void renew(struct neighbour *neighbour, const struct settings *s, const struct packet *p, const struct address *source,
+		  const struct address *destination)
+{
+	neighbour->destination = *destination;
+	neighbour->source = *source;
+	neighbour->addressee = p->addressee;
+	neighbour->life = s->hz / NEIGHBOUR_LIFE_DIVISOR;
+	neighbour->expires = p->now + neighbour->life;
 }
 
 static const struct address anyone; /* the source of what a client sends to its server, for a route */
@@ -41,10 +55,8 @@ INLINE void write_macs(void *ethernet, const struct neighbour *neighbour)
 
 	_Static_assert(__builtin_offsetof(struct neighbour, source_mac) == __builtin_offsetof(struct neighbour, destination_mac) + 6, "in a row");
 	to[0] = macs[0];
-	to[1] = macs[1];
-	to[2] = macs[2];
-	to[3] = macs[3];
-	to[4] = macs[4];
+	*(__u32 *)&to[1] = *(const __u32 *)&macs[1]; /* both begin two bytes after a word */
+	*(__u32 *)&to[3] = *(const __u32 *)&macs[3];
 	to[5] = macs[5];
 }
 
@@ -64,8 +76,9 @@ struct route {
 INLINE enum reason find_route(frame_t *frame, const struct packet *p, const struct address *source, const struct address *destination,
 			    struct route *route)
 {
-	route->neighbour = neighbour_of(source, destination);
-	if (!route->neighbour || !is_current(route->neighbour, source, destination, p->now) || route->neighbour->flags & THROUGH_KERNEL)
+	route->neighbour = neighbour_of(p, source, destination);
+	if (!route->neighbour || !is_current(route->neighbour, p, source, destination) ||
+	    route->neighbour->flags & (THROUGH_KERNEL | PARTIAL_CHECKSUMS))
 		return PASS_SLOW;
 	route->mtu = route->neighbour->mtu;
 	route->interface = route->neighbour->interface;
@@ -108,6 +121,21 @@ INLINE __u8 flags_of(__u32 interface)
 	__u32 *flags = bpf_map_lookup_elem(&devices, &interface);
 
 	return flags ? *flags : 0;
+}
+
+/*
+ * PARTIAL_CHECKSUMS if the frame's interface has XDP, and has ever brought a checksum that was left to a device, as those of a container
+ * are. XDP cannot tell such a frame from others, and would send it on with a wrong one. Segments that were merged here all look so.
+ */
+INLINE __u8 checksums_of(frame_t *frame, const struct packet *p)
+{
+	__u32 interface = frame->ifindex, *flags = bpf_map_lookup_elem(&devices, &interface);
+
+	if (!flags || !(*flags >> DEVICE_ADDRESS))
+		return 0;
+	if (!p->quoted && p->fragment == WHOLE && !frame->gso_size && checksum_begun(frame, p))
+		*flags |= PARTIAL_CHECKSUMS;
+	return *flags & PARTIAL_CHECKSUMS;
 }
 
 /*
@@ -177,14 +205,12 @@ NOINLINE enum reason look_up_neighbour(frame_t *frame, const struct packet *p, c
 	else
 		__builtin_memcpy(route->next.ipv6_nh, fib.ipv6_dst, 16);
 	if (result == BPF_FIB_LKUP_RET_SUCCESS && neighbour && settings) {
-		neighbour->destination = *destination;
-		neighbour->source = *source;
+		renew(neighbour, settings, p, source, destination);
 		neighbour->interface = fib.ifindex;
 		neighbour->mtu = route->mtu;
-		neighbour->flags = flags_of(fib.ifindex) | (route->through_kernel ? THROUGH_KERNEL : 0);
+		neighbour->flags = (flags_of(fib.ifindex) & DEVICE_PEER) | (route->through_kernel ? THROUGH_KERNEL : 0) | checksums_of(frame, p);
 		__builtin_memcpy(neighbour->source_mac, fib.smac, 6);
 		__builtin_memcpy(neighbour->destination_mac, fib.dmac, 6);
-		neighbour->expires = p->now + settings->hz / NEIGHBOUR_LIFE_DIVISOR;
 	}
 	return GO_ON;
 }
@@ -196,9 +222,9 @@ NOINLINE enum reason look_up_neighbour(frame_t *frame, const struct packet *p, c
 INLINE enum reason find_route(frame_t *frame, const struct packet *p, const struct address *source, const struct address *destination,
 			    struct route *route)
 {
-	route->neighbour = neighbour_of(source, destination);
+	route->neighbour = neighbour_of(p, source, destination);
 	route->renewed = 0;
-	if (likely(route->neighbour && is_current(route->neighbour, source, destination, p->now))) {
+	if (likely(route->neighbour && is_current(route->neighbour, p, source, destination))) {
 		route->mtu = route->neighbour->mtu;
 		route->interface = route->neighbour->interface;
 		route->through_kernel = !!(route->neighbour->flags & THROUGH_KERNEL);
@@ -225,7 +251,7 @@ GLOBAL __u32 path_mtu(__u32 number, __u32 mtu)
 /* Whether the packet with `added` more bytes fits the route's MTU; of a GSO packet, each segment must fit. */
 INLINE int fits_mtu(frame_t *frame, const struct packet *p, const struct route *route, __u32 added)
 {
-	if (!route->mtu || likely(p->length + added <= route->mtu))
+	if (likely(p->length + added <= route->mtu) || !route->mtu)
 		return 1;
 #ifdef RELEVO_XDP
 	return 0;

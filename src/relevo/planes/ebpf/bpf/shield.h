@@ -7,12 +7,13 @@
  */
 #pragma once
 #include "access.h"
+#include "route.h"
 #include "service.h"
 
 #define PROOF_LIFE 600   /* seconds for which an address is known */
 #define SHIELD_HOLD 60   /* seconds for which a shield stays up after the last second above its rate */
 #define COOKIE_LIFE 8    /* seconds: a number is taken in the period in which it was sent, and in the next one */
-#define GUESSES 10000    /* wrong resets a second and CPU from which on the whole number counts */
+#define GUESSES 10000    /* wrong resets a second and CPU from which on strangers get two questions */
 
 INLINE struct guard *guard_at(__u32 service)
 {
@@ -66,46 +67,18 @@ INLINE __u32 guesses(const struct settings *s, const struct packet *p, int wrong
 /*
  * The number that the answer to a SYN acknowledges. Firewalls between here and the client let an answer pass that acknowledges at most
  * 66 000 bytes less than was sent, and drop others. So the number is the last one up to the client's own whose lower 16 bits are the
- * cookie's. Who guesses finds one in 32 768 of these. While somebody guesses, the whole number is the cookie.
+ * cookie's. Who guesses finds one in 32 768 of these; so while somebody does, a second question has the cookie's other 16 bits.
  */
 INLINE __u32 number_for(const struct settings *s, const struct packet *p, __u32 sequence)
 {
 	__u32 cookie = cookie_of(period_of(s, p));
 
-	if (unlikely(guesses(s, p, 0) >= GUESSES))
-		return cookie;
+	if (unlikely(p->standing == HALF_PROVEN))
+		cookie >>= 16;
 	return sequence - ((sequence - cookie) & 0xffff);
 }
 
-#ifndef RELEVO_XDP
-
-/* Whether a reset has the number that its sender was sent; the sender is known from then on. */
-GLOBAL int accept_proof(__u32 number)
-{
-	struct settings *s = the_settings();
-	struct packet *p = the_packet();
-	struct address client;
-	struct proof proof;
-	__u32 period, mask, right;
-
-	if (!s || !p)
-		return 0;
-	period = period_of(s, p);
-	mask = guesses(s, p, 0) >= GUESSES ? 0xffffffff : 0xffff;
-	right = !((cookie_of(period) ^ number) & mask) || !((cookie_of(period - 1) ^ number) & mask);
-	if (!right) {
-		guesses(s, p, 1);
-		return 0;
-	}
-	describe_client(p, &client);
-	proof.expires = p->now + PROOF_LIFE * s->hz;
-	bpf_map_update_elem(&proofs, &client, &proof, BPF_ANY);
-	return 1;
-}
-
-#endif
-
-/* Whether the packet's sender has proven its address lately. */
+/* Whether the packet's sender has proven its address lately. The packet gets its standing. */
 GLOBAL int is_known(void)
 {
 	struct packet *p = the_packet();
@@ -116,8 +89,90 @@ GLOBAL int is_known(void)
 		return 0;
 	describe_client(p, &client);
 	proof = bpf_map_lookup_elem(&proofs, &client);
-	return proof && !past(proof->expires, p->now);
+	p->standing = proof && !past(proof->expires, p->now) ? proof->standing : STRANGER;
+	return p->standing == PROVEN;
 }
+
+#ifndef RELEVO_XDP
+
+/* Whether a reset has a number that its sender was sent; the sender is known from then on, or gets its second question. */
+GLOBAL int accept_proof(__u32 number)
+{
+	struct settings *s = the_settings();
+	struct packet *p = the_packet();
+	__u32 present, former, known, second;
+	struct address client;
+	struct proof proof;
+
+	if (!s || !p)
+		return 0;
+	known = is_known();
+	present = cookie_of(period_of(s, p));
+	former = cookie_of(period_of(s, p) - 1);
+	number &= 0xffff;
+	second = p->standing != STRANGER && (number == present >> 16 || number == former >> 16);
+	describe_client(p, &client);
+	if (!second && number != (present & 0xffff) && number != (former & 0xffff)) {
+		guesses(s, p, 1);
+		if (p->standing == HALF_PROVEN) /* both in a row: else who guesses would try all numbers twice, not all pairs */
+			bpf_map_delete_elem(&proofs, &client);
+		return 0;
+	}
+	proof.standing = known || second || guesses(s, p, 0) < GUESSES ? PROVEN : HALF_PROVEN;
+	proof.expires = p->now + PROOF_LIFE * s->hz;
+	bpf_map_update_elem(&proofs, &client, &proof, BPF_ANY);
+	return 1;
+}
+
+#endif
+
+/*
+ * A card takes the tag of a VLAN off before XDP sees the frame, and a question from there would go back without it. So XDP asks only
+ * where TC has just asked: on this interface, for this virtual address, and of the same neighbour, whose MAC is `sender`. TC has frames
+ * of a VLAN on the VLAN's interface. The note is an entry of `neighbours` with a multicast address, which no client or server has.
+ */
+INLINE struct neighbour *note_of(const struct packet *p, __u64 sender, __u32 interface, struct address *way)
+{
+	way->half[0] = sender << 16 | 0xff;
+	way->half[1] = interface;
+	return neighbour_of(p, &p->destination, way);
+}
+
+INLINE __u64 sender_of(frame_t *frame)
+{
+	__u16 *words = frame_begin(frame);
+
+	return (void *)words + ETHERNET > frame_end(frame) ? 0 : words[3] | (__u64)words[4] << 16 | (__u64)words[5] << 32;
+}
+
+#ifndef RELEVO_XDP
+
+GLOBAL int note_question(__u64 sender, __u32 interface)
+{
+	struct settings *s = the_settings();
+	struct packet *p = the_packet();
+	struct neighbour *note;
+	struct address way;
+
+	if (!s || !p)
+		return 0;
+	note = note_of(p, sender, interface, &way);
+	if (note)
+		renew(note, s, p, &p->destination, &way);
+	return 0;
+}
+
+#else
+
+INLINE int was_asked(const struct packet *p, __u64 sender, __u32 interface)
+{
+	struct address way;
+	struct neighbour *note = note_of(p, sender, interface, &way);
+
+	return note && is_current(note, p, &p->destination, &way);
+}
+
+#endif
 
 /* Counts a stranger's SYN to a service. Returns whether its shield is up. CPUs that count at once may lose a few. */
 INLINE int is_up(const struct settings *s, const struct packet *p, struct guard *g)
@@ -152,7 +207,7 @@ INLINE int is_up(const struct settings *s, const struct packet *p, struct guard 
  * PASS_SLOW for what is TC's: it counts the SYNs that put a shield up, takes proofs, and schedules single packets, since one that cannot
  * be sent from here would be scheduled again.
  */
-GLOBAL int meet_early(__u32 service_number)
+GLOBAL int meet_early(__u32 service_number, __u64 sender, __u32 interface)
 {
 	struct service *service = service_at(service_number);
 	struct guard *g = guard_at(service_number);
@@ -173,7 +228,7 @@ GLOBAL int meet_early(__u32 service_number)
 		if ((p->tcp_flags & (TCP_SYN | TCP_ACK | TCP_RST)) != TCP_SYN)
 			return PASS_SLOW;
 		if (!is_known()) {
-			if (!g->up || !is_up(s, p, g))
+			if (!g->up || !was_asked(p, sender, interface) || !is_up(s, p, g))
 				return PASS_SLOW;
 			ADD(g->asked, 1);
 			return REFUSED_STRANGER;

@@ -5,7 +5,7 @@
  * connection too many for longer. Without a sweep for a while, nothing is refused for what is open.
  */
 #pragma once
-#include "count.h"
+#include "connection.h"
 
 INLINE struct census *the_census(void)
 {
@@ -51,9 +51,11 @@ INLINE struct share *share_of(struct source *s, __u32 number)
 	return share;
 }
 
-/* Whether a connection counts as open. */
-INLINE int is_open(const struct connection *c)
+/* Whether a connection counts as open. A question does while its client may wait for the answer. */
+INLINE int is_open(const struct settings *s, const struct connection *c, __u32 now)
 {
+	if (is_question(c))
+		return !is_answered(c) && is_recent(s, c, now);
 	return !(c->flags & CONNECTION_TEMPLATE) && (c->flags & CONNECTION_ACTIVE || c->state == STATE_UDP);
 }
 
@@ -71,7 +73,7 @@ INLINE struct limit *limit_of(const struct connection *c, __u32 *service)
 	return l && l->open ? l : 0;
 }
 
-/* Notes that a connection was closed. */
+/* Notes that a connection was closed, or a question answered. */
 NOINLINE int note_end(const struct connection *c)
 {
 	struct census *census = the_census();

@@ -168,6 +168,25 @@ GLOBAL int change_state(__u32 number, __u32 former, __u32 state)
 	return 0;
 }
 
+/* Counts a server's datagram for the UDP flow in slot `place`, up to the third. */
+GLOBAL int count_answer(__u32 place)
+{
+	struct connection *e = at_place(place);
+	struct packet *p = the_packet();
+
+	if (!e || !p || p->fragment == LATER_FRAGMENT)
+		return 0;
+	mark_assured(e, e->master);
+	if (e->flags & CONNECTION_ASSURED) {
+		e->flags |= e->flags & CONNECTION_ANSWERED_TWICE ? CONNECTION_STREAM : CONNECTION_ANSWERED_TWICE;
+		return 0;
+	}
+	e->flags |= CONNECTION_ASSURED;
+	if (unlikely(p->flags & SETTING_LIMITS) && is_question(e))
+		note_end(e);
+	return 0;
+}
+
 /* Updates state, time-out and counters for a packet of an existing connection, and exports the connection if due. */
 INLINE void advance(const struct settings *s, const struct packet *p, __u32 place, struct connection *e, enum direction direction)
 {
@@ -177,15 +196,14 @@ INLINE void advance(const struct settings *s, const struct packet *p, __u32 plac
 	if (direction == TO_SERVER)
 		e->packets += 1;
 	if (p->protocol == IPPROTO_TCP) {
+		/* Most segments only acknowledge or carry data, and no table changes an established connection for those. */
+		int is_plain = state == STATE_ESTABLISHED && (p->tcp_flags & (TCP_RST | TCP_SYN | TCP_FIN | TCP_ACK)) == TCP_ACK;
 		enum tcp_view view = direction == TO_CLIENT ? VIEW_OUTPUT : e->flags & CONNECTION_NO_OUTPUT ? VIEW_INPUT_ONLY : VIEW_INPUT;
 
-		if (likely(p->fragment != LATER_FRAGMENT))
+		if (unlikely(!is_plain) && p->fragment != LATER_FRAGMENT)
 			next = next_tcp_state(s, state, p->tcp_flags, view);
-	} else if (direction == TO_CLIENT) {
-		if (unlikely(!(e->flags & CONNECTION_ASSURED)))
-			e->flags |= CONNECTION_ASSURED;
-		if (unlikely(e->master))
-			mark_assured(e, e->master);
+	} else if (direction == TO_CLIENT && unlikely(!(e->flags & CONNECTION_STREAM))) {
+		count_answer(place);
 	}
 	expires = expiry(s, next, p->now);
 	if (e->expires != expires)
