@@ -132,3 +132,14 @@ def test_what_is_worth_knowing_is_shown_and_only_then(monkeypatch: pytest.Monkey
     assert text in shown(snapshot)
     usual = shown(with_plane(check_lateness_s=status.LATE_S))
     assert (text in usual, len(usual.splitlines())) == (False, 13), usual
+
+
+def test_a_range_of_ports_is_one_service_but_for_a_port_that_differs(monkeypatch: pytest.MonkeyPatch) -> None:
+    ports = [
+        service(server(1, port=port, active=2), name="[g]:0", group="g", port=port, listening="taken" * (port == 8005))
+        for port in range(8000, 8007)
+    ]
+    monkeypatch.setattr(status, "ask_daemon", lambda *_: node(*ports))
+    lines = [line.split() for line in CliRunner().invoke(command, []).stdout.splitlines()]
+    assert [words[1] for words in lines if words[:1] == ["TCP"]] == ["192.0.2.80:8000-8004", "192.0.2.80:8005", "192.0.2.80:8006"]
+    assert ["10.0.0.1:0", "UP", "1", "10", "0", "none"] in lines

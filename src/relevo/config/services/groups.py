@@ -5,6 +5,7 @@
     virtual_server_group shops {
         192.0.2.80 443
         192.0.2.96-103 443
+        192.0.2.81 8000-8099
         fwmark 7
     }
     local_address_group outside {
@@ -17,7 +18,8 @@ DPVS.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+import re
+from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -33,9 +35,10 @@ if TYPE_CHECKING:
     from ipaddress import IPv4Address, IPv6Address
 
 MAX_MEMBERS: Final = 16_384
-"""Largest group: each address is a service of its own in the plane, and a /8 would fill it."""
+"""Largest group: each address and port is a service of its own in the plane, and a /8 would fill it."""
 MAX_MARK: Final = 0xFFFFFFFF
 """Marks of packets have 32 bits."""
+PORT_RANGE: Final = re.compile(r"([0-9]{1,9})-([0-9]{1,9})")
 
 
 class Member(msgspec.Struct, frozen=True):
@@ -124,9 +127,25 @@ def _service_members(line: Cursor) -> Iterator[Member]:
         yield Member(ServiceKey.of_mark(number, ipv6=family == "inet6").endpoint, number, any_version=not family)
         return
     listed = addresses(line)
-    port = line.port() if line.more() else 0
+    ports = _ports(line)
+    if len(listed) * len(ports) > MAX_MEMBERS:
+        message = f"the line has {len(listed) * len(ports)} members: at most {MAX_MEMBERS}"
+        raise line.reject(message, "use a firewall mark for so many, or leave the port out to serve all")
     for address in listed:
-        yield Member(Endpoint(address, port))
+        for port in ports:
+            yield Member(Endpoint(address, port))
+
+
+def _ports(line: Cursor) -> Sequence[int]:
+    """Read ``PORT`` or ``PORT-LAST``; without either it is 0, which stands for every port."""
+    ends = PORT_RANGE.fullmatch(line.peek())
+    if ends is None:
+        return (line.port() if line.more() else 0,)
+    word = line.word()
+    first, last = map(int, ends.groups())
+    if not 1 <= first <= last <= 65_535:
+        raise line.reject(f"{word} is not a range of ports", "write two ports from 1 to 65535, the lower one first")
+    return range(first, last + 1)
 
 
 def _local_members(line: Cursor) -> Iterator[Member]:
@@ -156,7 +175,7 @@ def _group(cursor: Cursor, members: Callable[[Cursor], Iterator[Member]]) -> Loc
 
 def virtual_server_group() -> Argument[Located[Group]]:
     """A group of virtual addresses and marks."""
-    return listing(lambda cursor: _group(cursor, _service_members), "NAME { ADDRESS[-LAST|/LENGTH] [PORT] | fwmark N … }")
+    return listing(lambda cursor: _group(cursor, _service_members), "NAME { ADDRESS[-LAST|/LENGTH] [PORT[-LAST]] | fwmark N … }")
 
 
 def local_address_group() -> Argument[Located[Group]]:

@@ -31,9 +31,10 @@ from relevo.config.services.checkers import KINDS
 from relevo.config.services.checks import CONNECT_TIMEOUT, DELAY, DELAY_LOOP
 from relevo.config.services.discovery import DISCOVER
 from relevo.config.services.forwarding import METHOD_ARGUMENT, Method
-from relevo.config.services.groups import mark
+from relevo.config.services.groups import PORT_RANGE, mark
 from relevo.config.services.persistence import GRANULARITY, PERSISTENCE
 from relevo.config.services.shield import SHIELD_ROWS
+from relevo.config.text.diagnostics import Severity
 from relevo.model import Endpoint, RealServer, Shield, VirtualServer
 from relevo.model.discovery import ANY, Discovery
 
@@ -170,6 +171,9 @@ def _service(cursor: Cursor, fields: Fields) -> None:
         fields["group"] = cursor.word("the name of a virtual_server_group")
     else:
         fields["endpoint"] = cursor.endpoint("a virtual server's address")
+        if PORT_RANGE.fullmatch(written := cursor.statement.args[cursor.position - 1]):
+            hint = f"write the line '{fields['endpoint'].address} {written}' there, and here: virtual_server group NAME"
+            cursor.report(Severity.NOTE, "a range of ports needs a virtual_server_group", hint)
     if cursor.more():  # published files have ``dev eth0`` here
         cursor.warn(
             f"'{' '.join(cursor.rest())}' behind a virtual server is ignored",

@@ -47,7 +47,7 @@ idle ones can continue if the address comes back in time."""
 SWEEP_S: Final = 5.0
 """Seconds between two searches for idle connections and expired persistence templates."""
 SPARE_DESCRIPTORS: Final = 256
-"""Descriptors kept free for the control socket, listeners and reconnects."""
+"""Descriptors kept free for the control socket, pipes and reconnects."""
 
 
 def room() -> int:
@@ -271,7 +271,8 @@ class Engine(Loop):
     def room(self) -> int:
         """Return how many more connections there are descriptors for. If none, sessions that are no streams make room."""
         while True:
-            room = self.max_connections - len(self._relays) - len(self._ports.waiting) - len(self.sessions) // 2
+            others = (len(self.sessions) + len(self._listeners)) // 2  # these have one descriptor each
+            room = self.max_connections - len(self._relays) - len(self._ports.waiting) - others
             if room > 0 or not self.sessions.make_room():
                 return room
 

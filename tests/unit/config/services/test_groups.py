@@ -30,6 +30,8 @@ def tcp(address: str, port: int = 80) -> ServiceKey:
     [
         ("192.0.2.1 80", [tcp("192.0.2.1")]),
         ("192.0.2.1", [tcp("192.0.2.1", 0)]),
+        ("192.0.2.1 65535-65535", [tcp("192.0.2.1", 65535)]),
+        ("192.0.2.1-2 80-81", [tcp(f"192.0.2.{last}", port) for last in (1, 2) for port in (80, 81)]),
         ("192.0.2.254-255 80", [tcp("192.0.2.254"), tcp("192.0.2.255")]),
         ("192.0.2.255-192.0.3.0 80", [tcp("192.0.2.255"), tcp("192.0.3.0")]),
         ("192.0.2.9-9 80", [tcp("192.0.2.9")]),
@@ -52,6 +54,10 @@ def test_a_line_of_a_group_is_one_or_more_services(line: str, keys: list[Service
     [
         ("host 80", "error: 'host' is not an IP address"),
         ("192.0.2.1 http", "error: 'http' is not a port number"),
+        ("192.0.2.1 81-80", "error: 81-80 is not a range of ports"),
+        ("192.0.2.1 0-80", "error: 0-80 is not a range of ports"),
+        ("192.0.2.1 80-65536", "error: 80-65536 is not a range of ports"),
+        ("192.0.2.0/24 1-65535", f"error: the line has 16776960 members: at most {MAX_MEMBERS}"),
         ("192.0.2.9-3 80", "error: the range 192.0.2.9-3 ends before it begins"),
         ("192.0.2.9-256 80", "error: '256' is not the end of a range"),
         ("192.0.2.9-2001:db8::1 80", "error: 192.0.2.9 and 2001:db8::1 are of different IP versions"),
@@ -238,3 +244,15 @@ def test_ipv6_is_in_front_of_ipv4_servers_only_by_words_that_keepalived_lacks(
     text = f"global_defs {{\ndata_plane {plane}\n}}\n" + group(lines).replace("protocol TCP\n", f"protocol TCP\nlb_kind {kind}\n")
     assert only(text).translates_versions is mixes
     assert any("IP versions" in message for message in messages(compiled(text))) is not mixes
+
+
+def test_each_port_of_a_range_goes_to_the_same_port_of_a_server_that_names_none() -> None:
+    table = PoolMachine(only(group("192.0.2.1 8000-8002")), 0.0).desired()
+    assert [(entry.service.key.endpoint.port, entry.servers[0].endpoint.port) for entry in table] == [
+        (8000 + n,) * 2 for n in range(3)
+    ]
+
+
+def test_a_range_of_ports_outside_of_a_group_is_told_where_it_belongs() -> None:
+    result = compiled(f"virtual_server 192.0.2.1 80-90 {{\nprotocol TCP\n{SERVER}}}\n")
+    assert "note: a range of ports needs a virtual_server_group" in messages(result)

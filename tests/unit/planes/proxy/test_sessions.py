@@ -98,7 +98,7 @@ def test_messages_that_nobody_answers_make_room_among_themselves(resolver: Resol
 
 def test_questions_give_their_descriptors_to_connections(resolver: Resolver, backend: Callable[..., Backend]) -> None:
     key = resolver.serve(backend(echo("A")).entry)
-    resolver.engine.max_connections = 2
+    resolver.engine.max_connections = 3  # six descriptors, of which the listeners have two
     assert all(resolver.ask(*range(1, 10)))
     assert resolver.remembered() == [6, 7, 8, 9]
     with socket.create_connection((key.endpoint.address, key.endpoint.port), 5.0) as client:
