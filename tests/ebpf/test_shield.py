@@ -165,7 +165,7 @@ def test_only_the_right_number_from_the_right_port_is_a_proof(director: Director
 @pytest.mark.parametrize("wrong", [False, True], ids=["client", "guesser"])
 def test_while_somebody_guesses_two_numbers_in_a_row_are_a_proof(director: Director, wrong: bool) -> None:
     """Both are close to the client's own, so that its router lets them pass."""
-    director.serve(shield=ALWAYS)
+    key = director.serve(shield=ALWAYS)
     guessed = director.instance.maps["guessed"]
 
     def reset(number: int) -> dict[Reason, int]:
@@ -184,7 +184,7 @@ def test_while_somebody_guesses_two_numbers_in_a_row_are_a_proof(director: Direc
     else:
         assert reset(second) == {Reason.DROP_PROOF: 1}
     director.run(syn())
-    assert len(director.connections()) == (not wrong)
+    assert len(director.connections()) == state_of(director, key).proven == (not wrong)
 
 
 def test_an_answer_of_another_shield_gets_none(director: Director) -> None:

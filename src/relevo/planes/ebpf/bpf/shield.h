@@ -95,7 +95,7 @@ GLOBAL int is_known(void)
 
 #ifndef RELEVO_XDP
 
-/* Whether a reset has a number that its sender was sent; the sender is known from then on, or gets its second question. */
+/* The standing that a reset gives its sender: STRANGER unless it has a number that the sender was sent. */
 GLOBAL int accept_proof(__u32 number)
 {
 	struct settings *s = the_settings();
@@ -105,7 +105,7 @@ GLOBAL int accept_proof(__u32 number)
 	struct proof proof;
 
 	if (!s || !p)
-		return 0;
+		return STRANGER;
 	known = is_known();
 	present = cookie_of(period_of(s, p));
 	former = cookie_of(period_of(s, p) - 1);
@@ -116,12 +116,12 @@ GLOBAL int accept_proof(__u32 number)
 		guesses(s, p, 1);
 		if (p->standing == HALF_PROVEN) /* both in a row: else who guesses would try all numbers twice, not all pairs */
 			bpf_map_delete_elem(&proofs, &client);
-		return 0;
+		return STRANGER;
 	}
 	proof.standing = known || second || guesses(s, p, 0) < GUESSES ? PROVEN : HALF_PROVEN;
 	proof.expires = p->now + PROOF_LIFE * s->hz;
 	bpf_map_update_elem(&proofs, &client, &proof, BPF_ANY);
-	return 1;
+	return proof.standing;
 }
 
 #endif
@@ -253,10 +253,11 @@ GLOBAL int shield(__u32 service_number, __u32 sequence)
 	if (!service || !g || !s || !p || !(service->flags & SERVICE_SYN_PROOF) || service->flags & SERVICE_CLOSED)
 		return GO_ON;
 	if (p->tcp_flags & TCP_RST) {
-		if (p->tcp_flags & TCP_ACK || !accept_proof(sequence))
-			return GO_ON;
-		ADD(g->proven, 1);
-		return DROP_PROOF;
+		int standing = p->tcp_flags & TCP_ACK ? STRANGER : accept_proof(sequence);
+
+		if (standing == PROVEN)
+			ADD(g->proven, 1);
+		return standing == STRANGER ? GO_ON : DROP_PROOF;
 	}
 	if (!(p->tcp_flags & TCP_SYN) || is_known() || !is_up(s, p, g))
 		return GO_ON;
