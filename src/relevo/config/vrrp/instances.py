@@ -152,8 +152,15 @@ class Instances:
             fields.report(Severity.WARNING, SYNC_INTERFACE.key, message, "keep lvs_sync_daemon in global_defs alone")
             return
         if SYNC_INTERFACE.key == fields.origin[SYNC_INTERFACE.key].keyword:  # else it is the misprint, of which more is said
-            message = "keepalived calls this keyword obsolete, and goes on using it"
-            hint = f"write lvs_sync_daemon {interface} {name_of(fields)} into global_defs"
+            # keepalived's vrrp.c takes the router's id only where lvs_sync_daemon names the instance. Former releases of ours
+            # take it here too, and would refuse the messages of a peer that had gone over to 0.
+            message = (
+                "keepalived calls this keyword obsolete, and uses it with sync id 0; here the id is the virtual_router_id, so that "
+                "this node takes no connections from a keepalived"
+            )
+            hint = (
+                f"write lvs_sync_daemon {interface} {name_of(fields)} into global_defs instead, on the master first, and reload"
+            )
             fields.report(Severity.NOTE, SYNC_INTERFACE.key, message, hint)
         self.sync_daemon = SyncDaemon(interface=interface, instance=name_of(fields))
 
