@@ -32,6 +32,7 @@ from relevo.model.table import (
     ServerState,
     ServiceEntry,
     ServiceState,
+    Spared,
     Trace,
     Traced,
 )
@@ -70,6 +71,7 @@ class Lack(enum.Enum):
     OVERLOAD_FLAG = "a report of a server's overload, and thresholds that take effect at once"
     BRIEF_TEMPLATES = "a way to end a connection without changing the lifetime of its template"
     FORGETTING = "removal of templates when persistence is turned off"
+    SPARING = "a choice whether a removed server keeps its connections"
 
 
 class Adapter(Protocol):
@@ -93,7 +95,7 @@ class Adapter(Protocol):
     def client(self, network: int, host: int) -> str:
         """A client's address; equal ``network`` means the same /24."""
 
-    def apply(self, *operations: Operation) -> list[Refused]:
+    def apply(self, *operations: Operation, spared: Spared | None = None) -> list[Refused]:
         """Apply operations to the plane."""
 
     def observe(self) -> list[ServiceState]:
@@ -357,6 +359,20 @@ class PlaneSuite:
         assert [link.was_reset() for link in links[::2]] == [True, True]
         assert [link.alive() for link in links[1::2]] == [True, True]
         assert self.names(self.open(plane, key, 2)) == "AA"
+
+    def test_a_spared_server_keeps_its_connections_until_it_is_back_or_given_up(self, plane: Adapter) -> None:
+        self.need(plane, Lack.SPARING)
+        key = self.make(plane, "ABC", persistence=60)
+        clients = [plane.client(0, number) for number in (1, 2)]
+        c, b = (plane.connect(key, client) for client in clients)
+        at_b, at_c = ((key, plane.endpoint(name)) for name in "BC")
+        assert plane.apply(DeleteServer(*at_b), DeleteServer(*at_c), spared=frozenset((at_b, at_c))) == []
+        assert (b.alive(), c.alive()) == (True, True)
+        assert [plane.connect(key, client).server for client in clients] == ["A", "A"]
+        assert plane.apply(AddServer(key, ServerEntry(endpoint=plane.endpoint("B"))), spared=frozenset((at_c,))) == []
+        assert (b.alive(), c.alive(), self.server(plane, key, "B").active) == (True, True, 1)
+        assert plane.apply(spared=frozenset()) == []
+        assert (b.alive(), c.was_reset()) == (True, True)
 
     def test_a_client_of_a_removed_server_is_scheduled_again(self, plane: Adapter) -> None:
         key = self.make(plane, "AB", persistence=60)

@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 import pytest
 
 from relevo.model import Endpoint, Forwarding, Sysctl
-from relevo.model.table import Connection, ConnectionFilter, DeleteService, Flow, Operation, ServiceState, Trace
+from relevo.model.table import Connection, ConnectionFilter, DeleteService, Flow, Operation, ServiceState, Spared, Trace
 from relevo.planes.ebpf import forwarding
 from relevo.planes.ebpf.pins import ROOT, remove_pins
 from relevo.planes.ebpf.plane import EbpfPlane
@@ -36,8 +36,8 @@ class EbpfAdapter(PacketAdapter):
         super().__init__(network, servers)
         self.plane = plane
 
-    def apply(self, *operations: Operation) -> list[Refused]:
-        return self.plane.apply(*operations)
+    def apply(self, *operations: Operation, spared: Spared | None = None) -> list[Refused]:
+        return self.plane.apply(*operations, spared=spared)
 
     def observe(self) -> list[ServiceState]:
         return self.plane.observe()

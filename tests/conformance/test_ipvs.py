@@ -14,7 +14,7 @@ import pytest
 
 from relevo.errors import PlaneError
 from relevo.model import Endpoint, PlaneTimeouts, Sysctl
-from relevo.model.table import Connection, ConnectionFilter, DeleteService, Flow, Operation, ServiceState, Trace
+from relevo.model.table import Connection, ConnectionFilter, DeleteService, Flow, Operation, ServiceState, Spared, Trace
 from relevo.planes.ipvs import unavailable_reason
 from relevo.planes.ipvs.convert import METHODS, PROTOCOLS
 from relevo.planes.ipvs.plane import IpvsPlane
@@ -42,6 +42,7 @@ class IpvsAdapter(PacketAdapter):
         Lack.OVERLOAD_FLAG: "the kernel checks thresholds when connections begin and end, and does not report overload",
         Lack.BRIEF_TEMPLATES: "a template whose connections live gets another minute",
         Lack.FORGETTING: "templates live until their time is over",
+        Lack.SPARING: "expire_nodest_conn decides for all of them",
     }
 
     def __init__(self, network: Network, plane: IpvsPlane, servers: Servers) -> None:
@@ -52,8 +53,8 @@ class IpvsAdapter(PacketAdapter):
         with self.network.inside("director"):
             return asyncio.run(call())
 
-    def apply(self, *operations: Operation) -> list[Refused]:
-        return self._run(lambda: self.plane.apply(operations))
+    def apply(self, *operations: Operation, spared: Spared | None = None) -> list[Refused]:
+        return self._run(lambda: self.plane.apply(operations, spared))
 
     def observe(self) -> list[ServiceState]:
         return self._run(self.plane.observe)

@@ -9,7 +9,7 @@ import pytest
 
 from relevo.model import Endpoint, ServiceKey, Sysctl
 from relevo.model import Protocol as Transport
-from relevo.model.table import Connection, Flow, Operation, ServiceState, Trace
+from relevo.model.table import Connection, Flow, Operation, ServiceState, Spared, Trace
 from relevo.planes.memory import MemoryPlane
 from relevo.planes.port import PickRefusal, Refused
 from tests.conformance.suite import REFUSED, RESET, TCP, Lack, Link, PlaneSuite, source_hash
@@ -60,8 +60,8 @@ class MemoryAdapter:
     def client(self, network: int, host: int) -> str:
         return f"10.7.{network}.{host}"
 
-    def apply(self, *operations: Operation) -> list[Refused]:
-        return asyncio.run(self.plane.apply(operations))
+    def apply(self, *operations: Operation, spared: Spared | None = None) -> list[Refused]:
+        return asyncio.run(self.plane.apply(operations, spared))
 
     def observe(self) -> list[ServiceState]:
         return asyncio.run(self.plane.observe())

@@ -12,7 +12,7 @@ import pytest
 
 from relevo.model import Endpoint, ServiceKey, Sysctl
 from relevo.model import Protocol as Transport
-from relevo.model.table import Connection, Flow, Operation, ServiceState, Trace
+from relevo.model.table import Connection, Flow, Operation, ServiceState, Spared, Trace
 from relevo.planes.port import Refused
 from tests.conformance.hosts import Host, HostSuite
 from tests.conformance.selftest import Stage
@@ -142,8 +142,8 @@ class ProxyAdapter:
     def client(self, network: int, host: int) -> str:
         return f"127.7.{network}.{host}"
 
-    def apply(self, *operations: Operation) -> list[Refused]:
-        return self.process.apply(*operations)
+    def apply(self, *operations: Operation, spared: Spared | None = None) -> list[Refused]:
+        return self.process.apply(*operations, spared=spared)
 
     def observe(self) -> list[ServiceState]:
         return self.process.observe()

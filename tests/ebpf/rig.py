@@ -15,7 +15,7 @@ from typing import Any
 
 from relevo.lab.namespaces import NetworkNamespaces, await_carrier, bring_up, index_of, netlink
 from relevo.model import Endpoint, Protocol, Sysctl
-from relevo.model.table import Connection, ConnectionFilter, Flow, Operation, ServiceState, Trace
+from relevo.model.table import Connection, ConnectionFilter, Flow, Operation, ServiceState, Spared, Trace
 from relevo.planes.ebpf import syscall
 from relevo.planes.ebpf.instance import Sizes
 from relevo.planes.ebpf.pins import ROOT
@@ -168,8 +168,8 @@ class Plane:
         with self.network.inside("director"):
             return asyncio.run(call())
 
-    def apply(self, *operations: Operation) -> list[Refused]:
-        refused: list[Refused] = self._run(lambda: self.plane.apply(operations))
+    def apply(self, *operations: Operation, spared: Spared | None = None) -> list[Refused]:
+        refused: list[Refused] = self._run(lambda: self.plane.apply(operations, spared))
         return refused
 
     def observe(self) -> list[ServiceState]:

@@ -91,7 +91,10 @@ def _granularity(service: VirtualServer, key: ServiceKey) -> int:
 
 
 def _at_port(server: ServerEntry, key: ServiceKey) -> ServerEntry:
+    endpoint = at_port(server.endpoint, key)
+    return server if endpoint is server.endpoint else msgspec.structs.replace(server, endpoint=endpoint)
+
+
+def at_port(server: Endpoint, key: ServiceKey) -> Endpoint:
     """Return the server with the port of ``key`` if it has none of its own."""
-    if server.endpoint.port or not key.endpoint.port:
-        return server
-    return msgspec.structs.replace(server, endpoint=Endpoint(server.endpoint.address, key.endpoint.port))
+    return server if server.port or not key.endpoint.port else Endpoint(server.address, key.endpoint.port)

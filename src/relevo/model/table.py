@@ -117,6 +117,9 @@ class DeleteServer(msgspec.Struct, frozen=True, tag=True):
 
 Operation = AddService | EditService | DeleteService | AddServer | EditServer | DeleteServer
 
+Spared = frozenset[tuple[ServiceKey, Endpoint]]
+"""Servers whose connections go on although they are removed: they may be back soon (``node.balancer.outages``)."""
+
 
 # -- observation ------------------------------------------------------------------------------------------------------
 

@@ -31,6 +31,7 @@ from relevo.model.table import (
     Operation,
     PlaneSettings,
     ServiceState,
+    Spared,
     SyncState,
     SyncTask,
     Trace,
@@ -141,8 +142,11 @@ class Plane(ConnectionSync, Protocol):
         """Return the table with its counters."""
         ...
 
-    async def apply(self, operations: Sequence[Operation]) -> list[Refused]:
-        """Carry operations out, in order; return those refused, the objects themselves: two may be equal."""
+    async def apply(self, operations: Sequence[Operation], spared: Spared | None = None) -> list[Refused]:
+        """Carry operations out, in order; return those refused, the objects themselves: two may be equal.
+
+        A removed server keeps its connections while it is ``spared``, and has them again when it is added. ``None``: as before.
+        """
         ...
 
     async def connections(self) -> list[Connection]:

@@ -33,6 +33,7 @@ from relevo.model.table import (
     ServerState,
     ServiceEntry,
     ServiceState,
+    Spared,
     Trace,
     Traced,
     Traffic,
@@ -71,6 +72,8 @@ class Service(msgspec.Struct):
     listening: str = ""
     places: dict[Endpoint, Server] = msgspec.field(default_factory=dict)
     """The same servers by address and port: an operation must not search a list of thousands."""
+    spared: dict[Endpoint, Server] = msgspec.field(default_factory=dict)
+    """Removed servers that still have their connections."""
 
     def find(self, endpoint: Endpoint) -> Server | None:
         """Return the server at ``endpoint``."""
@@ -81,21 +84,27 @@ Removed = Callable[[Server], None]
 
 
 class ServiceTable:
-    """Services by key. ``removed`` is called for every server that is deleted, alone or with its service."""
+    """Services by key. ``removed`` is called for every server whose connections are to end."""
 
     def __init__(self, removed: Removed = lambda server: None) -> None:
         self.services: dict[ServiceKey, Service] = {}
         self._removed = removed
+        self._spared: Spared = frozenset()
 
     # -- operations --------------------------------------------------------------------------------------------
 
-    def apply(self, operations: Sequence[Operation]) -> list[Refused]:
+    def apply(self, operations: Sequence[Operation], spared: Spared | None = None) -> list[Refused]:
         """Carry operations out in order; return those refused, which change nothing, with their reasons."""
+        former, self._spared = self._spared, self._spared if spared is None else spared
         refused = []
         for operation in operations:
             reason = self._apply(operation)
             if reason:
                 refused.append(Refused(operation, reason))
+        for key, endpoint in former - self._spared:  # afterwards: one that is back has been added
+            service = self.services.get(key)
+            if service is not None and endpoint in service.spared:
+                self._end_connections(service, service.spared.pop(endpoint))
         return refused
 
     def _apply(self, operation: Operation) -> Refusal | None:
@@ -143,7 +152,7 @@ class ServiceTable:
         service = self.services.pop(key, None)
         if service is None:
             return Refusal(Kind.NO_SERVICE)
-        for server in service.servers:
+        for server in (*service.servers, *service.spared.values()):
             self._removed(server)
         return None
 
@@ -153,7 +162,10 @@ class ServiceTable:
             return Refusal(Kind.UNDEFINED_SERVICE)
         if entry.endpoint in service.places:
             return Refusal(Kind.DESTINATION_EXISTS)
-        server = service.places[entry.endpoint] = Server(entry)
+        spared = service.spared.pop(entry.endpoint, None)
+        server = service.places[entry.endpoint] = spared or Server(entry)
+        server.entry, server.weight = entry, entry.weight
+        server.update_overload()
         service.servers.insert(0, server)  # at the head, as in __ip_vs_update_dest(): of equal servers schedulers take the first
         service.scheduler.changed(service.servers)
         return None
@@ -177,10 +189,16 @@ class ServiceTable:
         service.servers.remove(server)
         del service.places[endpoint]
         service.templates.forget(server)
-        self._removed(server)  # ends its connections, which then count their last bytes
+        if (key, endpoint) in self._spared:
+            service.spared[endpoint] = server
+        else:
+            self._end_connections(service, server)
+        return None
+
+    def _end_connections(self, service: Service, server: Server) -> None:
+        self._removed(server)  # first: its connections then count their last bytes
         service.former_in += server.bytes_in
         service.former_out += server.bytes_out
-        return None
 
     # -- connections -------------------------------------------------------------------------------------------
 
@@ -349,10 +367,11 @@ def _service_state(service: Service) -> ServiceState:
         )
         for server in reversed(service.servers)
     )
+    counted = (*service.servers, *service.spared.values())
     traffic = Traffic(
         connections=service.total,
-        bytes_in=service.former_in + sum(server.bytes_in for server in service.servers),
-        bytes_out=service.former_out + sum(server.bytes_out for server in service.servers),
+        bytes_in=service.former_in + sum(server.bytes_in for server in counted),
+        bytes_out=service.former_out + sum(server.bytes_out for server in counted),
     )
     return ServiceState(
         service=service.entry,

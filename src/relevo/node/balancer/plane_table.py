@@ -21,7 +21,7 @@ from relevo.machines.said import Symptom, hold_if
 from relevo.model import Configuration, PlaneTimeouts, ServiceKey, Sysctl
 from relevo.model.problems import Kind
 from relevo.model.sysctls import DRAINS
-from relevo.model.table import Desired, Operation, ServiceState, SyncRole, SyncTask
+from relevo.model.table import Desired, Operation, ServiceState, Spared, SyncRole, SyncTask
 from relevo.node.balancer.effects import Effect, MatchTable
 from relevo.node.balancer.inputs import Input, Masters, PlaneFailed, TableMatched
 from relevo.node.balancer.manual import ManualChanges
@@ -32,6 +32,8 @@ from relevo.node.director.observation import PlaneReady
 
 MAX_NAMED: Final = 3
 """How many of the plane's refusals a condition lists."""
+EXPIRES: Final = Sysctl("expire_nodest_conn", (1,))
+"""Asks for a reset at once, whatever has removed the server."""
 
 
 class PlaneTable:
@@ -128,6 +130,12 @@ class PlaneTable:
             desired = [item for item in desired if item.service.key not in waiting]
             ours = [state for state in ours if state.service.key not in waiting]
         return reconcile(desired, ours)
+
+    def spared(self, sysctls: frozenset[str]) -> Spared:
+        """Return the removed servers that keep their connections. ``sysctls`` are those that the plane has."""
+        if EXPIRES.name in sysctls and EXPIRES in self._services.configuration.global_defs.lvs_sysctls:
+            return frozenset()
+        return self._services.outages.spared(self._services.pools)
 
     def ours(self, observed: Iterable[ServiceState], desired: Sequence[Desired], *, shared: bool) -> list[ServiceState]:
         """Return the observed services that this daemon may change or remove.

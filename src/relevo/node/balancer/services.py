@@ -31,6 +31,7 @@ from relevo.node.balancer.checks import CheckRunner, Checks
 from relevo.node.balancer.effects import AbandonProbe, Effect, MatchTable, ServerFound, ServiceFound, StartProbe
 from relevo.node.balancer.first_round import FirstRound
 from relevo.node.balancer.inputs import Input, Orders, ProbeFinished
+from relevo.node.balancer.outages import Outages
 from relevo.node.director.effects import LocalAddresses
 from relevo.node.director.observation import Observation
 from relevo.node.director.sources import tracked_services
@@ -50,6 +51,7 @@ class Services:
         self.pools: dict[str, PoolMachine] = {}
         self.checks = Checks(draw)
         self.first_round = FirstRound()
+        self.outages = Outages()
         self.orders: tuple[ServerOrder, ...] = ()
         self.local: frozenset[str] | None = None
         """The virtual addresses that this node holds; ``None`` without VRRP, where it holds all."""
@@ -61,6 +63,7 @@ class Services:
         twin = copy(self)
         twin.pools = {name: copy(pool) for name, pool in self.pools.items()}  # shallow: a reload replaces a pool's servers
         twin.checks, twin.first_round = self.checks.copy(), copy(self.first_round)
+        twin.outages = Outages()  # a plan asks nothing of it, and must not make this one forget
         return twin
 
     def floating(self) -> frozenset[str]:
@@ -114,6 +117,7 @@ class Services:
             effects += self._apply_weight(runner, result.weight, now)
         service, endpoint, name = runner.key
         pool = self.pools[service]
+        was_up = name not in pool.servers[endpoint].failing
         for verdict in verdicts:
             match verdict:
                 case checking.Verdict(up=up, reason=reason):
@@ -124,6 +128,9 @@ class Services:
                     effects += self._failure_line(runner, number, reason)
         if not runner.machine.up and pool.servers[endpoint].kept_since is None:
             effects += self._apply_weight(runner, None, now)
+        is_new = runner.machine.hindrance is None  # else the result is that of an earlier probe
+        if result is not None and is_new and self.outages.note(pool, runner.key, result, now, was_up=was_up):
+            effects.append(MatchTable())
         return effects
 
     def _apply_weight(self, runner: CheckRunner, weight: Weight | None, now: float) -> list[Effect]:
@@ -199,6 +206,7 @@ class Services:
         for service in services:
             effects += self._configure_pool(service, old_pools.get(service.name), failing, weights, now, starting=starting)
         self._growing &= self.pools.keys()
+        self.outages.configure(self.pools)
 
         waiting, ready = self.first_round.configure(services, self.checks.runners, old_pools)
         effects += [Log(f"VS {name} takes no connections before each of its checks has had a result") for name in waiting]

@@ -74,6 +74,12 @@ class Service(msgspec.Struct, eq=False):
     """The slots of the servers in the list that the programs read."""
     dirty: bool = False
     """Whether that list must be written again."""
+    spared: dict[Endpoint, Server] = msgspec.field(default_factory=dict)
+    """Removed servers that still have their slots, and so their connections."""
+
+    def with_spared(self) -> list[Server]:
+        """Return all servers that may have connections."""
+        return [*self.servers, *self.spared.values()]
 
     def find(self, endpoint: Endpoint) -> Server | None:
         """Return the server at ``endpoint``."""

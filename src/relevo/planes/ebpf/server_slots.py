@@ -60,6 +60,10 @@ class ServerSlots:
     def adopt(self, used: set[int]) -> None:
         """Take over the array of a previous daemon, in which the slots in ``used`` are occupied."""
         self._free = Numbers(FIRST, self.capacity, used)
+        for number, copy in self._values.copies():
+            if copy.is_spared:  # nobody knows any more whose connections these are, and nobody would end them
+                self._values[number].generation += 1
+                self._values[number].is_spared = False
 
     def take(self, key: ServiceKey, entry: ServerEntry) -> tuple[int, ServerValue]:
         """Return a slot for a server, and the slot's memory, cleared except for its generation and counters."""
@@ -95,7 +99,7 @@ class ServerSlots:
     def give_back(self, key: ServiceKey, server: Server) -> None:
         """Free a server's slot. Its connections are orphans from now on."""
         server.value.generation += 1
-        server.value.weight = 0
+        server.value.weight = server.value.is_spared = 0
         self._free.give(server.number)
         server_key = (key, server.entry.endpoint)
         self._last_in.pop(self._slot_of.get(server_key, 0), None)  # an older slot, from another forwarding method

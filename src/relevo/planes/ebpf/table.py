@@ -25,6 +25,7 @@ from relevo.model.table import (
     ServerState,
     ServiceEntry,
     ServiceState,
+    Spared,
     Traffic,
 )
 from relevo.planes.ebpf.allocator import Numbers
@@ -92,6 +93,7 @@ class Table:
         self._real = AddressFilter(instance.settings.server_filter)
         self._closed: frozenset[str] | None = None  # not known yet: services that are adopted may be closed or not
         self._leaving: deque[tuple[Service, Server]] = deque()  # removed servers that have their slots still
+        self._spared: Spared = frozenset()
         self._lacking: MemoryError | None = None
         self.services: dict[ServiceKey, Service] = {}
         if adopt:
@@ -99,12 +101,13 @@ class Table:
 
     # -- operations --------------------------------------------------------------------------------------------
 
-    def apply(self, operations: Sequence[Operation]) -> list[Refused]:
+    def apply(self, operations: Sequence[Operation], spared: Spared | None = None) -> list[Refused]:
         """Apply operations in order; return those that were refused, with reasons. A refused operation changes nothing.
 
         ``MemoryError`` after all of them if there is no room for some list: that service has no servers until there is.
         """
         self._lacking = None
+        former, self._spared = self._spared, self._spared if spared is None else spared
         self._lists.reclaim()  # a program that has begun to read what the last call replaced has ended long ago
         refused = []
         for operation in operations:
@@ -114,6 +117,9 @@ class Table:
             if reason:
                 refused.append(Refused(operation, reason))
         self._let_go()
+        for key, endpoint in former - self._spared:  # afterwards: one that is back has been added
+            if key in self.services and endpoint in self.services[key].spared:
+                self._on_delete(self.services[key], self.services[key].spared.pop(endpoint))
         for service in self.services.values():
             if service.dirty:
                 self._publish(service)
@@ -198,7 +204,7 @@ class Table:
         service.value.flags = 0
         if not key.mark:
             self._virtual.discard(key.endpoint.address)
-        for server in service.servers:
+        for server in service.with_spared():
             self._on_delete(service, server)
         self._lists.drop(service)
         self._free_services.give(service.number)
@@ -267,20 +273,34 @@ class Table:
             return Refusal(Kind.DESTINATION_EXISTS)
         if len(service.servers) >= MAX_SERVERS:
             return Refusal(Kind.MANY_SERVERS_OF_SERVICE, limit=MAX_SERVERS)
-        if self._slots.are_full:
+        if self._slots.are_full and entry.endpoint not in service.spared:
             return Refusal(Kind.MANY_SERVERS, limit=self._slots.capacity)
         reason = self._cannot_carry(key, entry)
         if reason:
             return reason
-        number, value = self._slots.take(key, entry)
-        value.service = service.number
-        self._instance.maps["traffic"].update(number.to_bytes(4, "little"), bytes(ctypes.sizeof(Counters)))
-        server = Server(entry, number, value, entry.weight)
+        server = self._spared_server(service, entry) or self._new_server(service, entry)
+        server.value.is_spared = False
         self._describe_server(server)
-        self._real.add(entry.endpoint.address)
         service.servers.insert(0, server)
         self._mark_changed(service)
         return None
+
+    def _spared_server(self, service: Service, entry: ServerEntry) -> Server | None:
+        """Return the server that comes back to its connections, whose flags depend on its forwarding method."""
+        server = service.spared.pop(entry.endpoint, None)
+        if server is None:
+            return None
+        if server.entry.forwarding is not entry.forwarding:
+            self._on_delete(service, server)
+            return None
+        return Server(entry, server.number, server.value, entry.weight)
+
+    def _new_server(self, service: Service, entry: ServerEntry) -> Server:
+        number, value = self._slots.take(service.entry.key, entry)
+        value.service = service.number
+        self._instance.maps["traffic"].update(number.to_bytes(4, "little"), bytes(ctypes.sizeof(Counters)))
+        self._real.add(entry.endpoint.address)
+        return Server(entry, number, value, entry.weight)
 
     def _edit_server(self, key: ServiceKey, entry: ServerEntry) -> Refusal | None:
         service, server = self._find(key, entry.endpoint)
@@ -305,11 +325,16 @@ class Table:
         return None
 
     def _let_go(self) -> None:
-        """End the connections of removed servers, once no scheduler picks these any more: a list is written once for all."""
+        """End or spare the connections of removed servers, once no scheduler picks these any more: a list is written once."""
         for service in dict.fromkeys(service for service, _ in self._leaving):
             self._publish(service)
         while self._leaving:
-            self._on_delete(*self._leaving.popleft())
+            service, server = self._leaving.popleft()
+            if (service.entry.key, server.entry.endpoint) in self._spared:
+                server.value.is_spared, server.value.weight = True, 0
+                service.spared[server.entry.endpoint] = server
+            else:
+                self._on_delete(service, server)
 
     def _on_delete(self, service: Service, server: Server) -> None:
         """Free a removed server's slot: its connections become orphans, its traffic is added to the service's."""
@@ -342,7 +367,7 @@ class Table:
         value.port = port_to(entry.endpoint.port)
         value.forwarding = FORWARDINGS[entry.forwarding]
         value.upper, value.lower = entry.upper_threshold, entry.lower_threshold
-        value.weight = entry.weight
+        value.weight = 0 if value.is_spared else entry.weight
         value.is_local = source == entry.endpoint.address
         if entry.forwarding is Forwarding.TUN:
             value.outer_source.bytes[:] = packed(source)
@@ -412,7 +437,7 @@ class Table:
     # -- observation -------------------------------------------------------------------------------------------
 
     def _servers(self) -> Iterator[Server]:
-        return (server for service in self.services.values() for server in service.servers)
+        return (server for service in self.services.values() for server in service.with_spared())
 
     def _traffic(self, number: int) -> Traffic:
         return traffic_of(self._instance.maps["traffic"].lookup(number.to_bytes(4, "little")) or bytes(ctypes.sizeof(Counters)))
@@ -437,7 +462,8 @@ class Table:
             )
             for server, counted in zip(service.servers, traffic, strict=True)
         ]
-        parts = [*traffic, service.value.former]  # what removed servers had stays in the sums, which never fall
+        spared = (self._traffic(server.number) for server in service.spared.values())
+        parts = [*traffic, *spared, service.value.former]  # what removed servers had stays in the sums, which never fall
         refused = int(service.value.refused)
         return ServiceState(
             service=service.entry,
@@ -452,7 +478,7 @@ class Table:
         return {
             server.number: (key, server.entry, int(server.value.generation))
             for key, service in self.services.items()
-            for server in service.servers
+            for server in service.with_spared()
         }
 
     # -- adoption ----------------------------------------------------------------------------------------------

@@ -35,6 +35,7 @@ from relevo.model.table import (
     ServerEntry,
     ServiceEntry,
     ServiceState,
+    Spared,
     SyncRole,
     SyncState,
     SyncTask,
@@ -136,8 +137,8 @@ class IpvsPlane(NoLists):
             return declared
         return entry
 
-    async def apply(self, operations: Sequence[Operation]) -> list[Refused]:
-        """Change the table, in batches of netlink messages."""
+    async def apply(self, operations: Sequence[Operation], spared: Spared | None = None) -> list[Refused]:
+        """Change the table, in batches of netlink messages. The kernel keeps the connections of every removed server."""
         return await self._with_kernel(lambda kernel: self._apply(kernel, operations))
 
     def _apply(self, kernel: Kernel, operations: Sequence[Operation]) -> list[Refused]:

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from relevo.model import Endpoint, ServiceKey
-from relevo.model.table import Connection, ConnectionFilter, Flow, Operation, ServiceState, Trace
+from relevo.model.table import Connection, ConnectionFilter, Flow, Operation, ServiceState, Spared, Trace
 from relevo.planes.port import Capabilities, PickRefusal, PlaneEvent, Refused
 from relevo.planes.servers import Server
 from relevo.planes.table import Assignment, ServiceTable
@@ -34,8 +34,8 @@ class MemoryPlane(UserSpace):
         self.table.expire(self._clock())
         return self.table.observe()
 
-    async def apply(self, operations: Sequence[Operation]) -> list[Refused]:
-        return self.table.apply(operations)
+    async def apply(self, operations: Sequence[Operation], spared: Spared | None = None) -> list[Refused]:
+        return self.table.apply(operations, spared)
 
     async def connections(self) -> list[Connection]:
         """Return the connections that ``connect`` opened, and the templates."""

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 from relevo.errors import PlaneError
 from relevo.model import PlaneTimeouts
-from relevo.model.table import Connection, ConnectionFilter, Flow, Operation, PlaneSettings, ServiceState, Trace
+from relevo.model.table import Connection, ConnectionFilter, Flow, Operation, PlaneSettings, ServiceState, Spared, Trace
 from relevo.planes.port import Capabilities, PlaneEvent, Refused
 from relevo.planes.proxy.messages import (
     Apply,
@@ -57,8 +57,8 @@ class ProxyPlane(UserSpace):
         self._events += reply.events
         return reply.services
 
-    async def apply(self, operations: Sequence[Operation]) -> list[Refused]:
-        answer = await self._ask(Apply(tuple(operations)))
+    async def apply(self, operations: Sequence[Operation], spared: Spared | None = None) -> list[Refused]:
+        answer = await self._ask(Apply(tuple(operations), spared))
         return [Refused(operations[place], reason) for place, reason in answer.refused.items()]
 
     async def connections(self) -> list[Connection]:

@@ -21,7 +21,7 @@ from typing import Final
 
 from relevo.host.processes.privileges import raise_descriptor_limit
 from relevo.model import Endpoint, PlaneTimeouts, Protocol, ServiceKey
-from relevo.model.table import Connection, ConnectionFilter, Flow, Operation, ServiceState, Trace
+from relevo.model.table import Connection, ConnectionFilter, Flow, Operation, ServiceState, Spared, Trace
 from relevo.planes.port import PickRefusal, Refused
 from relevo.planes.proxy.compiled import CompiledMover
 from relevo.planes.proxy.keepalive import Keepalives
@@ -85,9 +85,9 @@ class Engine(Loop):
 
     # -- the port's operations ---------------------------------------------------------------------------------
 
-    def apply(self, operations: Sequence[Operation]) -> list[Refused]:
+    def apply(self, operations: Sequence[Operation], spared: Spared | None = None) -> list[Refused]:
         """Change the table, then open and close listeners to match."""
-        refused = self.table.apply(operations)
+        refused = self.table.apply(operations, spared)
         self._match_listeners()
         return refused
 

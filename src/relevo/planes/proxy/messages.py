@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from relevo.model import Endpoint, PlaneTimeouts
-from relevo.model.table import Connection, ConnectionFilter, Flow, Operation, ServiceState, Trace
+from relevo.model.table import Connection, ConnectionFilter, Flow, Operation, ServiceState, Spared, Trace
 from relevo.planes.port import PlaneEvent
 from relevo.planes.refusals import Refusal
 from relevo.wire.framing import decoder, frame
@@ -15,6 +15,7 @@ class Apply(msgspec.Struct, frozen=True, tag=True):
     """Carry operations out."""
 
     operations: tuple[Operation, ...]
+    spared: Spared | None = None
 
 
 class Observe(msgspec.Struct, frozen=True, tag=True):

@@ -65,8 +65,8 @@ class Commander:
 
     def _handle(self, body: bytes) -> Reply:
         match decode_request(body):
-            case Apply(operations=operations):
-                refused = {id(each.operation): each.reason for each in self.engine.apply(operations)}
+            case Apply(operations=operations, spared=spared):
+                refused = {id(each.operation): each.reason for each in self.engine.apply(operations, spared)}
                 return Reply(refused={at: refused[id(each)] for at, each in enumerate(operations) if id(each) in refused})
             case Observe():
                 return Reply(services=self.engine.observe(), events=self.engine.shortages.take())

@@ -189,11 +189,11 @@ def test_routes_are_not_judged_by_a_table_that_a_reload_is_about_to_fill(reloads
         worker.balancer.receive(UseConfiguration(Configuration(virtual_servers=(SERVICE,), bgp=Bgp())), 0.0)
         apply = plane.apply
 
-        async def change_meanwhile(operations: Any) -> Any:
+        async def change_meanwhile(operations: Any, spared: Any = None) -> Any:
             before = BalancerBefore(worker.balancer)
             effects = worker.balancer.receive(UseConfiguration(new), 0.0)
             worker._reload = PendingReload(7, before, effects) if reloads else None
-            return await apply(operations)
+            return await apply(operations, spared)
 
         monkeypatch.setattr(plane, "apply", change_meanwhile)
         monkeypatch.setattr(BgpRoutes, "judge", lambda *look: judged.append(look) or [])
@@ -225,9 +225,9 @@ def test_a_reload_that_comes_while_another_is_carried_out_is_answered_later(monk
         effects = worker.balancer.receive(UseConfiguration(Configuration(virtual_servers=(SERVICE,))), 0.0)
         worker._reload, second = PendingReload(7, before, effects), PendingReload(8, before, [])
 
-        async def reload_meanwhile(operations: Any) -> Any:
+        async def reload_meanwhile(operations: Any, spared: Any = None) -> Any:
             worker._reload = second
-            return await apply(operations)
+            return await apply(operations, spared)
 
         monkeypatch.setattr(plane, "apply", reload_meanwhile)
         await worker._reconcile()

@@ -183,3 +183,14 @@ def test_a_server_of_the_other_ip_version_is_refused_unless_a_tunnel_leads_to_it
     )
     refused = table_of(memory).apply([AddService(ServiceEntry(key=KEY)), translated, wrapped])
     assert refused == [Refused(translated, Refusal(Kind.NO_TRANSLATION))]
+
+
+def test_the_next_daemon_ends_the_connections_of_a_spared_server(memory: Instance) -> None:
+    table = table_of(memory)
+    table.apply([AddService(ServiceEntry(key=KEY)), AddServer(KEY, SERVER)])
+    value = table.services[KEY].servers[0].value
+    generation = value.generation
+    table.apply([DeleteServer(KEY, SERVER.endpoint)], frozenset({(KEY, SERVER.endpoint)}))
+    assert (value.generation, value.weight) == (generation, 0)
+    table_of(memory)
+    assert value.generation != generation

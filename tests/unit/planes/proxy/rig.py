@@ -19,7 +19,18 @@ from typing import TypeVar
 import pytest
 
 from relevo.model import Endpoint, Protocol, ServiceKey
-from relevo.model.table import AddServer, AddService, Connection, Flow, Operation, ServerEntry, ServiceEntry, ServiceState, Trace
+from relevo.model.table import (
+    AddServer,
+    AddService,
+    Connection,
+    Flow,
+    Operation,
+    ServerEntry,
+    ServiceEntry,
+    ServiceState,
+    Spared,
+    Trace,
+)
 from relevo.planes.port import Refused
 from relevo.planes.proxy import compiled, worker
 from relevo.planes.proxy.client import ProxyPlane
@@ -114,8 +125,8 @@ class Process:
         self.plane = ProxyPlane(self.path)
         assert self.observe() == []
 
-    def apply(self, *operations: Operation) -> list[Refused]:
-        return self._runner.run(self.plane.apply(operations))
+    def apply(self, *operations: Operation, spared: Spared | None = None) -> list[Refused]:
+        return self._runner.run(self.plane.apply(operations, spared))
 
     def observe(self) -> list[ServiceState]:
         return self._runner.run(self.plane.observe())

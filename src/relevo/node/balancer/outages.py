@@ -1,0 +1,120 @@
+"""Decides which servers keep their connections while failed checks have taken them out of the table.
+
+To reset a connection helps its client only if another server takes it and the former one stays away. While the link to all
+servers is down, they fail one after the other, and come back one after the other; TCP outlasts that by itself. So a server is
+*spared* until one of these is known::
+
+    it answers, and fails     refused, a wrong status     as soon as another server or a sorry server is there
+    it does not answer        time-out, unreachable       when it fails again, and in between another one has passed
+
+Whom an administrator removes is never spared. The planes ``ebpf`` and ``proxy`` reset the connections of a removed server that is
+not spared, or no longer; IPVS resets none.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+import msgspec
+
+from relevo.machines.check import Failure, Result
+from relevo.machines.pool import PoolMachine
+from relevo.machines.pool_entries import at_port
+from relevo.machines.server_health import ServerHealth
+from relevo.model import Endpoint, Protocol, ServerMode
+from relevo.model.table import Spared
+from relevo.node.balancer.checks import CheckKey
+
+SILENT: Final = frozenset((Failure.TIMEOUT, Failure.UNREACHABLE, Failure.LOCAL, Failure.SCRIPT))
+"""The failures that a broken link causes too. A script does not say why it has failed."""
+
+
+class Absence(msgspec.Struct):
+    """The last failed probe of a spared server."""
+
+    at: float
+    is_silent: bool
+
+
+class Outage(msgspec.Struct):
+    """The spared servers of a pool, and what its other servers have done since."""
+
+    absent: dict[Endpoint, Absence] = msgspec.field(default_factory=dict)
+    passed_at: float = 0.0
+    """When a server that takes connections has last passed a probe."""
+    shaken_at: float = 0.0
+    """When a server has last failed while it was up, or has come back: the link may have changed then."""
+
+
+class Outages:
+    """The outages of all pools, by the names of their services."""
+
+    def __init__(self) -> None:
+        self._outages: dict[str, Outage] = {}
+
+    def note(self, pool: PoolMachine, key: CheckKey, result: Result, now: float, *, was_up: bool) -> bool:
+        """Process a result that the pool has; ``was_up``: its check was up before. Return whether a server is given up."""
+        if result.passed and not self._outages:  # nearly every probe
+            return False
+        health, outage = pool.servers[key.server], self._outages.get(key.service)
+        if was_up and health.failing.keys() == {key.check}:
+            outage = self._outages.setdefault(key.service, Outage())
+            outage.absent[key.server] = Absence(now, result.failure in SILENT)
+        if outage is None:
+            return False
+        if result.passed is not was_up:
+            outage.shaken_at = now
+        if result.passed:
+            if health.live_weight:
+                outage.passed_at = now
+            if health.passes:
+                self._forget(key.service, key.server)
+            return False
+        absence = outage.absent.get(key.server)
+        if absence is None or key.check != next(iter(health.failing), None):  # of several checks that fail, one counts rounds
+            return False
+        if outage.shaken_at <= absence.at < outage.passed_at:
+            self._forget(key.service, key.server)
+            return True
+        absence.at, absence.is_silent = now, result.failure in SILENT
+        return False
+
+    def configure(self, pools: Mapping[str, PoolMachine]) -> None:
+        """Forget the servers that a reload has removed, or whose failing checks it has."""
+        for name, outage in list(self._outages.items()):
+            servers = pools[name].servers if name in pools else {}
+            for endpoint in [endpoint for endpoint in outage.absent if endpoint not in servers or servers[endpoint].passes]:
+                self._forget(name, endpoint)
+
+    def _forget(self, service: str, server: Endpoint) -> None:
+        absent = self._outages[service].absent
+        absent.pop(server, None)
+        if not absent:
+            del self._outages[service]
+
+    def spared(self, pools: Mapping[str, PoolMachine]) -> Spared:
+        """Return the servers whose connections stay now."""
+        return frozenset(
+            (key, at_port(endpoint, key))
+            for name, outage in self._outages.items()
+            for endpoint in _spared_of(pools[name], outage)
+            for key in pools[name].service.keys
+            if key.protocol is Protocol.TCP  # datagrams lose nothing at another server
+        )
+
+
+def _spared_of(pool: PoolMachine, outage: Outage) -> list[Endpoint]:
+    has_alternative = pool.live_weight() or pool.uses_sorry
+    spared = [
+        endpoint
+        for endpoint, absence in outage.absent.items()
+        if (absence.is_silent or not has_alternative) and not _is_in_maintenance(pool.servers[endpoint])
+    ]
+    if spared and pool.uses_sorry:  # it also replaces servers that have not failed yet, or are back before the others
+        spared += [endpoint for endpoint, health in pool.servers.items() if health.up]
+    return spared
+
+
+def _is_in_maintenance(health: ServerHealth) -> bool:
+    return health.order is not None and health.order.mode is ServerMode.MAINT
