@@ -1,10 +1,9 @@
 """The sessions of all UDP services: how long each lasts, and which one makes room.
 
-    unanswered ──an answer──▶ answered ──a datagram, 2 s after the first answer──▶ stream
+    unanswered ──an answer──▶ answered ──a third datagram of one side, unless it is DNS──▶ stream
 
 UDP has no end, and a resolver takes a new port for each question. A session has a port and a descriptor of this node, so that at
-a hundred questions a second IPVS's five minutes would use all. Connection tracking tells questions from streams by the same times
-(nf_conntrack_proto_udp.c), and what works behind a router is made for them.
+a hundred questions a second IPVS's five minutes would use all. The eBPF plane has the same rules.
 """
 
 from __future__ import annotations
@@ -22,9 +21,14 @@ from relevo.planes.servers import Server
 from relevo.planes.table import Assignment, ServiceTable
 from relevo.planes.user_space import IDLE
 
-STREAM_AFTER_S: Final = 2.0
-ANSWERED_S: Final = 30.0
-"""The idle time-out of a question that has its answer."""
+BRIEF: Final = 2
+"""Datagrams each way that are still a question and its answer: resolvers ask for both IP versions at once."""
+DNS_PORT: Final = 53
+"""All its sessions are questions: a busy resolver comes from each port again and again."""
+DNS_S: Final = 10.0
+"""Their idle time-out. Others end early only for room: a telephone registers with two datagrams, and is called minutes later."""
+STREAM_S: Final = 120.0
+"""Silence that a stream outlasts in any case (RFC 4787 REQ-5)."""
 PORT_RANGE: Final = Path("/proc/sys/net/ipv4/ip_local_port_range")
 
 Address = tuple[str, int]
@@ -41,7 +45,13 @@ class Session(msgspec.Struct, eq=False):
     tried: tuple[Server, ...]
     questions: list[bytes] = []
     """What another server gets if this one refuses; nothing after an answer."""
-    answered_at: float | None = None
+    asked: int = 0
+    answered: int = 0
+
+    @property
+    def is_dns(self) -> bool:
+        """Whether it is of a name service."""
+        return self.assignment.service.entry.key.endpoint.port == DNS_PORT
 
 
 class Sessions:
@@ -55,7 +65,7 @@ class Sessions:
         # The one that was silent for longest comes first. A plain dict finds its first key slowly after deletions.
         self._unanswered: OrderedDict[Session, None] = OrderedDict()
         self._answered: OrderedDict[Session, None] = OrderedDict()
-        self._streams: set[Session] = set()
+        self._streams: OrderedDict[Session, None] = OrderedDict()
         self._read_ports()
 
     def __len__(self) -> int:
@@ -69,37 +79,35 @@ class Sessions:
 
     def used(self, session: Session, *, by_server: bool) -> None:
         """Note a datagram."""
-        now = session.seen = self._loop.now
-        if session.answered_at is None and by_server:
-            session.answered_at = now
+        session.seen = self._loop.now
+        del self._kind_of(session)[session]
+        if by_server:
+            session.answered += 1
             session.questions.clear()
-            del self._unanswered[session]
-            self._answered[session] = None
-            self._table.settle(session.assignment, settled=True)
-        elif session.answered_at is None:
-            self._unanswered.move_to_end(session)
-        elif now - session.answered_at < STREAM_AFTER_S:
-            self._answered.move_to_end(session)
-        elif session.assignment.settled:
-            del self._answered[session]
-            self._streams.add(session)
-            self._table.settle(session.assignment, settled=False)
+        else:
+            session.asked += 1
+        if session.answered:
+            is_question = max(session.asked, session.answered) <= BRIEF or session.is_dns
+            if is_question is not session.assignment.settled:
+                self._table.settle(session.assignment, settled=is_question)
+        self._kind_of(session)[session] = None
 
     def make_room(self) -> bool:
-        """End a session that is no stream; return whether there was one.
+        """End a question, or else a stream that has been silent for long; return whether there was one.
 
-        It is of the kind of which there are more: a flood of answered questions leaves slow answers their time, and one of
+        The question is of the kind of which there are more: a flood of answered ones leaves slow answers their time, and one of
         messages that nobody answers, as syslog's, leaves handshakes theirs.
         """
-        crowded = max(self._answered, self._unanswered, key=len)
-        if not crowded:
+        kind = max(self._answered, self._unanswered, key=len) or self._streams
+        oldest = next(iter(kind), None)
+        if oldest is None or (kind is self._streams and self._loop.now - oldest.seen < STREAM_S):
             return False
-        self.close(next(iter(crowded)))
+        self.close(oldest)
         return True
 
     def ends_at(self, session: Session) -> float:
         """Return when a session ends if it stays idle."""
-        return session.seen + (min(ANSWERED_S, self.idle_s) if session.assignment.settled else self.idle_s)
+        return session.seen + (min(DNS_S, self.idle_s) if session.is_dns else self.idle_s)
 
     def expire(self, now: float) -> None:
         """Close the sessions that were idle for too long."""
@@ -110,17 +118,17 @@ class Sessions:
 
     def close(self, session: Session) -> None:
         """End a session."""
-        if session.answered_at is None:
-            del self._unanswered[session]
-        elif session.assignment.settled:
-            del self._answered[session]
-        else:
-            self._streams.remove(session)
+        del self._kind_of(session)[session]
         del session.of_service[session.client]
         session.assignment.server.connections.discard(session)
         self._loop.closing(session.socket.fileno())
         session.socket.close()
         self._table.close(session.assignment)
+
+    def _kind_of(self, session: Session) -> OrderedDict[Session, None]:
+        if not session.answered:
+            return self._unanswered
+        return self._answered if session.assignment.settled else self._streams
 
     def _read_ports(self) -> None:
         with contextlib.suppress(OSError, ValueError):

@@ -18,7 +18,7 @@ from relevo.planes.port import PickRefusal
 from relevo.planes.proxy.listener import bound_socket
 from relevo.planes.proxy.loop import Loop
 from relevo.planes.proxy.mover import MAX_TRIES
-from relevo.planes.proxy.sessions import Address, Session, Sessions
+from relevo.planes.proxy.sessions import BRIEF, Address, Session, Sessions
 from relevo.planes.proxy.shortages import reason_of
 from relevo.planes.servers import Server
 from relevo.planes.table import Service, ServiceTable
@@ -29,8 +29,8 @@ DATAGRAMS: Final = 64
 MAX_DATAGRAM: Final = 65_535
 RECEIVE_BUFFER: Final = 4 << 20
 """Bytes of datagrams that may wait for a service; net.core.rmem_max caps it. The usual size is full after 256 small ones."""
-KEPT_QUESTIONS, KEPT_SIZE = 2, 1500
-"""So many datagrams of up to this size are kept for another server: a resolver asks for both IP versions at once."""
+KEPT_SIZE: Final = 1500
+"""Questions of up to this size are kept for another server."""
 
 
 class Host(Protocol_):
@@ -87,13 +87,12 @@ class UdpListener:
             self._forward(address[:2], data)
 
     def _forward(self, client: Address, data: bytes, tried: tuple[Server, ...] = ()) -> None:
-        session = self._by_client.get(client)
-        if session is not None:
-            self._sessions.used(session, by_server=False)
-        elif (session := self._open(client, tried)) is None:
+        session = self._by_client.get(client) or self._open(client, tried)
+        if session is None:
             self.host.unserved(client, self.service.entry.key.endpoint)
             return
-        if session.answered_at is None and len(data) <= KEPT_SIZE and len(session.questions) < KEPT_QUESTIONS:
+        self._sessions.used(session, by_server=False)
+        if not session.answered and session.asked <= BRIEF and len(data) <= KEPT_SIZE:
             session.questions.append(data)
         entry = session.assignment.server.entry
         if entry.proxy_protocol:
@@ -149,7 +148,7 @@ class UdpListener:
     def _reply(self, session: Session) -> None:
         assert self.socket is not None, "sessions end with it"
         # A first answer is seldom followed by more at once; if it is, that is an event again.
-        for _ in range(1 if session.answered_at is None else DATAGRAMS):
+        for _ in range(DATAGRAMS if session.answered else 1):
             try:
                 data = session.socket.recv(MAX_DATAGRAM)
             except ConnectionRefusedError:

@@ -16,7 +16,6 @@ from relevo.model import Endpoint, PlaneTimeouts, Protocol, ServiceKey
 from relevo.model.table import AddServer, AddService, DeleteService, ServerEntry, ServiceEntry, ServiceState
 from relevo.planes.proxy.engine import AWAY_TCP_S, CONNECT_TIMEOUT_S, Engine
 from relevo.planes.proxy.keepalive import SILENT_S
-from relevo.planes.proxy.sessions import STREAM_AFTER_S
 from relevo.planes.user_space import IDLE
 from tests.unit.planes.proxy.rig import (
     CLIENT,
@@ -271,12 +270,12 @@ def test_an_idle_datagram_session_expires_and_the_client_is_scheduled_again(benc
         client.settimeout(5.0)
         client.bind((CLIENT, 0))
         picks = []
-        for pause in (0.0, STREAM_AFTER_S, IDLE.udp_s - 1, IDLE.udp_s - 1, IDLE.udp_s + 1):
+        for pause in (0.0, IDLE.udp_s - 1, IDLE.udp_s - 1, IDLE.udp_s + 1):
             bench.clock.now += pause
             bench.turn()
             client.sendto(b"x", (key.endpoint.address, key.endpoint.port))
             picks.append(bench.read(client, 10)[:1])
-    assert picks == [b"B", b"B", b"B", b"B", b"A"]
+    assert picks == [b"B", b"B", b"B", b"A"]
     assert counts(bench.service()) == [(0, 1), (0, 0)]
     for server in servers:
         server.close()

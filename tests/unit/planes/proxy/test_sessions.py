@@ -8,10 +8,10 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from relevo.model import Endpoint, Protocol
-from relevo.model.table import EditServer, ServerEntry
-from relevo.planes.proxy.sessions import ANSWERED_S, PORT_RANGE, STREAM_AFTER_S
-from tests.unit.planes.proxy.rig import CLIENT, Backend, DatagramBackend, echo
+from relevo.model import Endpoint, Protocol, ServiceKey
+from relevo.model.table import AddServer, AddService, EditServer, ServerEntry, ServiceEntry
+from relevo.planes.proxy.sessions import DNS_PORT, DNS_S, PORT_RANGE, STREAM_S
+from tests.unit.planes.proxy.rig import CLIENT, VIRTUAL, Backend, DatagramBackend, echo
 from tests.unit.planes.proxy.test_engine import Bench
 
 
@@ -35,9 +35,7 @@ class Resolver(Bench):
         return answered
 
     def stream(self, *ports: int) -> None:
-        self.ask(*ports)
-        self.clock.now += STREAM_AFTER_S
-        self.ask(*ports)
+        self.ask(*ports * 3)
 
     def remembered(self) -> list[int]:
         return sorted(connection.client.port for connection in self.engine.connections() if connection.protocol is Protocol.UDP)
@@ -55,14 +53,18 @@ def resolver(lone_host: None) -> Iterator[Resolver]:
     made.server.close()
 
 
-def test_an_answered_question_ends_long_before_a_stream(resolver: Resolver) -> None:
-    resolver.stream(1)
-    resolver.ask(2, 2)
-    resolver.clock.now += ANSWERED_S
+def test_questions_of_dns_never_become_streams_and_end_within_seconds(resolver: Resolver) -> None:
+    resolver.ask(1)
+    resolver.key = ServiceKey(Protocol.UDP, Endpoint(VIRTUAL, DNS_PORT))
+    resolver.engine.apply([AddService(ServiceEntry(key=resolver.key)), AddServer(resolver.key, resolver.server.entry)])
+    resolver.have_ports(4)
+    assert all(resolver.ask(*[2] * 5, *[3] * 5))
+    resolver.clock.now += DNS_S
     resolver.turn(lambda: resolver.remembered() == [1])
+    assert all(resolver.ask(*sorted([*range(2, 9)] * 3)))
 
 
-def test_the_oldest_question_makes_room_and_no_stream_does_and_the_node_keeps_ports(resolver: Resolver) -> None:
+def test_the_oldest_question_makes_room_before_any_stream_and_the_node_keeps_ports(resolver: Resolver) -> None:
     resolver.have_ports(4)
     resolver.stream(1)
     assert all(resolver.ask(*range(2, 10)))
@@ -72,6 +74,8 @@ def test_the_oldest_question_makes_room_and_no_stream_does_and_the_node_keeps_po
     assert [(event.about, event.felt) for event in resolver.engine.shortages.take()] == [("no_port", True)]
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as own:
         own.bind(("", 0))
+    resolver.clock.now += STREAM_S
+    assert (resolver.ask(1, 10), resolver.remembered()) == ([True, True], [1, 9, 10])
 
 
 def test_questions_make_room_where_other_programs_have_most_ports(resolver: Resolver) -> None:

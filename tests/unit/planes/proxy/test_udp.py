@@ -77,7 +77,7 @@ def test_what_a_server_refuses_goes_to_another_one(plane: Process, servers: list
             client.sendto(question, (key.endpoint.address, key.endpoint.port))
         assert {client.recv(99), client.recv(99)} == {b"A\nA?", b"A\nAAAA?"}
     assert [connection.server for connection in plane.connections()] == [servers[0].endpoint]
-    assert (plane.service(key).traffic.connections, plane.service(key).refused) == (1, {})
+    assert plane.service(key).refused == {}
 
 
 def test_the_supervisor_hears_of_a_client_that_every_server_refuses(plane: Process) -> None:
