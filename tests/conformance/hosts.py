@@ -21,6 +21,7 @@ from pyroute2.netlink.exceptions import NetlinkError
 from scapy.layers.inet import IP, UDP
 from scapy.layers.l2 import Dot1Q, Ether
 
+from relevo.host.network.packet_rules import packet_rules
 from relevo.lab.namespaces import await_carrier, bring_up, index_of, netlink
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.table import AddServer, AddService, Operation, ServerEntry, ServiceEntry
@@ -28,7 +29,8 @@ from relevo.planes.ebpf import syscall
 from relevo.planes.ebpf.system import why_unfiltered
 from relevo.planes.hosts import FEATURES, Feature, Way
 from relevo.planes.port import Refused
-from tests.conformance.selftest import CLIENT, DIRECTOR, GATEWAY, PORT, SERVER, VIRTUAL, Stage
+from tests.conformance.netfilter_queue import Queue
+from tests.conformance.selftest import CLIENT, DIRECTOR, GATEWAY, KIND, PORT, SERVER, VIRTUAL, Stage
 from tests.ebpf.rig import marker
 
 WAIT_S: Final = 1.3
@@ -39,8 +41,13 @@ SECOND_CLIENT: Final = "10.0.0.9"
 TUN: Final = "vpn0"
 OWN_TUN: Final = "/run/relevo-test-tun"
 FTP, DATA_PORT = 21, 50_021
+BAN_OF_CLIENT: Final = (f"ip saddr {CLIENT[4]} drop", f"-s {CLIENT[4]} -j DROP")
+SOME_RULE: Final = ("ip saddr 192.0.2.1 drop", "-s 192.0.2.1 -j DROP")
+SILENCE_S: Final = 0.5
+"""Without a datagram, of twenty a second: they no longer arrive."""
 
 Apply = Callable[..., list[Refused]]
+Socket = socket.socket
 
 
 class Lacks(AssertionError):
@@ -59,7 +66,7 @@ class Host:
     """
 
     def __init__(self, stage: Stage, apply: Apply, *, packets: bool, follow: Callable[[], object] = lambda: None) -> None:
-        self.stage, self._apply, self.follow = stage, apply, follow
+        self.stage, self.apply, self.follow = stage, apply, follow
         self.packets = packets
         """Whether the plane forwards packets; else it terminates connections."""
         self._open: list[Callable[[], object]] = []
@@ -69,7 +76,7 @@ class Host:
         stage.address("client", "br0", SECOND_CLIENT, 24)
         self.listen("server")
 
-    def listen(self, space: str, port: int = PORT, address: str = "") -> socket.socket:
+    def listen(self, space: str, port: int = PORT, address: str = "") -> Socket:
         """Serve in a namespace: a connection gets the name of the namespace."""
         with self.stage.inside(space):
             listener = socket.socket()
@@ -97,7 +104,7 @@ class Host:
             self._translates = True
         entry = ServerEntry(endpoint=Endpoint(server, server_port), forwarding=forwarding)
         operations: tuple[Operation, ...] = (AddService(ServiceEntry(key=key, **fields)), AddServer(key, entry))
-        decide(self._apply(*operations) == [])
+        decide(self.apply(*operations) == [])
 
     def ask(self, port: int = PORT, source: tuple[str, int] = ("", 0), *, space: str = "client", limit_s: float = WAIT_S) -> str:
         """Return who answers at the virtual address; empty when nobody does."""
@@ -119,6 +126,45 @@ class Host:
         while not (answered := bool(self.ask(*arguments, **fields))) and time.monotonic() < ends:
             time.sleep(0.05)
         return answered
+
+    def datagrams(self, family: int = 4, **fields: Any) -> tuple[Socket, Socket]:
+        """A service of UDP; return a client that is connected to it, and its server."""
+        self.serve(SERVER[family], key=ServiceKey(Protocol.UDP, Endpoint(VIRTUAL[family], PORT)), **fields)
+        client, server = (self.socket(space, socket.SOCK_DGRAM, family) for space in ("client", "server"))
+        server.bind((SERVER[family], PORT))
+        client.connect((VIRTUAL[family], PORT))
+        return client, server
+
+    def socket(self, space: str, kind: int = socket.SOCK_STREAM, family: int = 4) -> Socket:
+        """A socket in a namespace, until the end of the test."""
+        with self.stage.inside(space):
+            made = socket.socket(KIND[family], kind)
+        made.settimeout(self.patience_s)
+        self._open.append(made.close)
+        return made
+
+    def falls_silent(self, client: Socket, server: Socket) -> bool:
+        """Whether the datagrams of a client that never pauses cease to arrive."""
+        heard = begun = time.monotonic()
+        while time.monotonic() - heard < SILENCE_S:
+            if heard - begun > self.patience_s:
+                return False
+            client.send(b"again")
+            time.sleep(0.05)
+            if select.select([server], [], [], 0)[0]:
+                server.sendto(*server.recvfrom(99))
+                heard = time.monotonic()
+        return True
+
+    @contextlib.contextmanager
+    def queue(self, allows: Callable[[bytes], bool] = lambda _: True) -> Iterator[Queue]:
+        """A program in user space decides on every packet to the virtual address."""
+        self.run("director", *f"iptables-legacy -A INPUT -d {VIRTUAL[4]} -j NFQUEUE".split())
+        with self.stage.inside("director"):
+            queue = Queue(allows)
+        with contextlib.closing(queue):
+            self.follow()
+            yield queue
 
     def run(self, space: str, *command: str, text: str = "") -> None:
         """Run a command in a namespace."""
@@ -191,7 +237,7 @@ def tun_device() -> str:
 def banned(host: Host, hook: str) -> None:
     host.serve()
     assert host.serves()
-    with host.rules(hook, (f"ip saddr {CLIENT[4]} drop", f"-s {CLIENT[4]} -j DROP")):
+    with host.rules(hook, BAN_OF_CLIENT):
         decide(not host.ask(source=(CLIENT[4], 0)))
         assert host.serves(source=(SECOND_CLIENT, 0))
     assert host.serves(source=(CLIENT[4], 0))
@@ -216,6 +262,103 @@ def rate_limit(host: Host) -> None:
     with host.rules("input", *first):
         answers = [bool(host.ask(limit_s=0.5)) for _ in range(4)]
     decide(answers == [True, True, False, False])
+
+
+def queue(host: Host) -> None:
+    """As Suricata and Snort in line: it lets everything pass that is not from one client."""
+    host.serve()
+    with host.queue(lambda packet: packet[12:16] != socket.inet_aton(CLIENT[4])):
+        assert host.serves(source=(SECOND_CLIENT, 0))
+        decide(not host.ask(source=(CLIENT[4], 0), limit_s=SILENCE_S))
+        with host.stage.inside("director"):
+            assert packet_rules().queues
+
+
+def large_datagrams(host: Host) -> None:
+    """The only datagram of a port arrives, whole. No rule asks for connections, so none has the kernel reassemble."""
+    ends = [host.datagrams(family) for family in (4, 6)]
+    host.run("director", *["ip6tables-legacy", "-A", "INPUT", "-s", "2001:db8::1", "-j", "DROP"])
+    with host.rules("input", SOME_RULE):
+        for client, server in ends:
+            datagram = os.urandom(5000)
+            client.send(datagram)
+            assert server.recv(9000) == datagram
+
+
+def flow_ban(host: Host) -> None:
+    client, server = host.datagrams()
+    client.send(b"first")
+    server.recv(99)
+    with host.rules("input", BAN_OF_CLIENT):
+        decide(host.falls_silent(client, server))
+    client.send(b"last")
+    assert server.recv(99) == b"last"
+
+
+def route_ban(host: Host) -> None:
+    """By DR, where no answer needs the route."""
+    host.stage.share_the_virtual_address()
+    host.serve(forwarding=Forwarding.DR)
+    assert host.serves(source=(CLIENT[4], 0))
+    host.stage.switch("director", "ipv4/conf/all/rp_filter", 2)
+    host.run("director", "ip", "route", "add", "blackhole", CLIENT[4])
+    host.follow()
+    decide(not host.ask(source=(CLIENT[4], 0), limit_s=SILENCE_S))
+
+
+def refusals(host: Host) -> None:
+    """As with docker or ufw. The service has no server."""
+    assert host.apply(AddService(ServiceEntry(key=ServiceKey(Protocol.TCP, Endpoint(VIRTUAL[4], PORT))))) == []
+    host.run("director", *["iptables-legacy", "-P", "FORWARD", "DROP"])
+    host.follow()
+    client = host.socket("client")
+    with pytest.raises(ConnectionError):
+        client.connect((VIRTUAL[4], PORT))
+        client.recv(1)
+
+
+def masquerade(host: Host) -> None:
+    """The server has no route to its clients."""
+    host.serve()
+    host.run("server", "ip", "route", "del", "default")
+    with contextlib.suppress(FileNotFoundError):  # only IPVS has it
+        host.stage.switch("director", "ipv4/vs/conntrack", 1)
+    host.run("director", *f"iptables-legacy -t nat -A POSTROUTING -d {SERVER[4]} -j MASQUERADE".split())
+    host.follow()
+    decide(host.serves())
+
+
+def vpn_by_routes(host: Host) -> None:
+    """The policy of a VTI is for every address. It concerns no packet here, and none is forwarded by the kernel for it."""
+    host.serve()
+    policy = "ip xfrm policy add dir out dst 0.0.0.0/0 mark 100 tmpl dst 192.0.2.2 proto esp mode tunnel"
+    host.run("director", *policy.split())
+    with host.rules("forward", ("iifname lo drop", "-i lo -j DROP")):
+        assert host.serves()
+
+
+def new_interfaces(host: Host) -> None:
+    """Client and server send while the plane knows nothing of their interfaces yet."""
+    listener, client = host.socket("server"), host.socket("client")
+    listener.bind(("", PORT + 1))
+    listener.listen()
+    host.serve(server_port=PORT + 1)
+    client.connect((VIRTUAL[4], PORT))
+    with listener.accept()[0] as server:
+        server.settimeout(PATIENCE_S)
+        for space, network in (("client", "10.97.0"), ("server", "10.98.0")):
+            host.stage.cable(space, "anew", "director", f"to-{space}")
+            host.stage.address(space, "anew", f"{network}.2", 24)
+            host.stage.address("director", f"to-{space}", f"{network}.1", 24)
+        host.run("client", *f"ip route replace {VIRTUAL[4]}/32 via 10.97.0.1".split())
+        host.run("server", *["ip", "route", "replace", "default", "via", "10.98.0.1"])
+        for end in (client, server):
+            end.sendall(b"meanwhile")
+        host.follow()
+        try:
+            assert [end.recv(99) for end in (client, server)] == [b"meanwhile"] * 2
+        except ConnectionResetError:
+            raise Lacks from None
 
 
 def forward_ban(host: Host) -> None:
@@ -408,6 +551,13 @@ def own_server(host: Host) -> None:
     assert host.ask() == "director"
 
 
+def own_server_secondary(host: Host) -> None:
+    host.stage.address("director", "veth12", "172.16.0.20", 24)
+    host.listen("director", 9000, "172.16.0.20")
+    host.serve("172.16.0.20", server_port=9000)
+    assert host.serves()
+
+
 def own_server_cookies(host: Host) -> None:
     host.stage.switch("director", "ipv4/tcp_syncookies", 2)
     own_server(host)
@@ -442,6 +592,15 @@ HOSTS: Final[dict[str, Callable[[Host], None]]] = {
     "prerouting-ban": lambda host: banned(host, "prerouting"),
     "allow-list": allow_list,
     "rate-limit": rate_limit,
+    "queue": queue,
+    "large-datagrams": large_datagrams,
+    "flow-ban": flow_ban,
+    "route-ban": route_ban,
+    "refusals": refusals,
+    "masquerade": masquerade,
+    "vpn-by-routes": vpn_by_routes,
+    "new-interfaces": new_interfaces,
+    "own-server-secondary": own_server_secondary,
     "forward-ban": forward_ban,
     "marks-of-nftables": marks,
     "marks-of-tc": marks_of_tc,

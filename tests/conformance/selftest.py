@@ -46,9 +46,9 @@ class Stage:
             self._spaces.make(name)
             with self._spaces.inside(name), netlink() as ip:
                 bring_up(ip, "lo")
-        self._cable("client", "veth01", "director", "veth10")
-        self._cable("client", "veth02", "server", "veth20")
-        self._cable("director", "veth12", "server", "veth21")
+        self.cable("client", "veth01", "director", "veth10")
+        self.cable("client", "veth02", "server", "veth20")
+        self.cable("director", "veth12", "server", "veth21")
         with self.inside("client"), netlink() as ip:
             ip.link("add", ifname="br0", kind="bridge")
             for port in ("veth01", "veth02"):
@@ -68,7 +68,7 @@ class Stage:
             self.address("director", "lo", address, 32 if family == 4 else 128)
             self.route("client", address, GATEWAY[family])
 
-    def _cable(self, first: str, name: str, second: str, other: str) -> None:
+    def cable(self, first: str, name: str, second: str, other: str) -> None:
         with self.inside(first), netlink() as ip:
             ip.link("add", ifname=name, kind="veth", peer={"ifname": other})
             ip.link("set", index=index_of(ip, other), net_ns_fd=self._spaces.descriptor(second))

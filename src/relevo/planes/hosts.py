@@ -44,6 +44,12 @@ FEATURES: Final = (
     Feature("prerouting-ban", "the same in `prerouting`", _WORKS, _KERNEL, _WORKS, filters=True),
     Feature("allow-list", "a firewall that drops all but some clients", _WORKS, _KERNEL, _WORKS, filters=True),
     Feature("rate-limit", "a limit for new connections", _WORKS, _KERNEL, _WORKS, filters=True),
+    Feature("queue", "a program that decides on new connections (NFQUEUE)", _WORKS, _KERNEL, _WORKS, filters=True),
+    Feature("flow-ban", "a ban of a client whose UDP flow is open", _WORKS, _KERNEL, _WORKS, filters=True),
+    Feature("route-ban", "a ban by a route (`blackhole`, with `rp_filter`)", _WORKS, _KERNEL, _WORKS, filters=True),
+    Feature("large-datagrams", "a firewall, and first datagrams in fragments", _WORKS, _KERNEL, _WORKS),
+    Feature("refusals", "a firewall that forwards nothing, and clients to refuse", _WORKS, _WORKS, _WORKS),
+    Feature("masquerade", "source NAT towards the servers (MASQUERADE)", _WORKS, _LACKS, _WORKS),
     Feature("forward-ban", "rules in `forward` for servers' answers", _WORKS, _LACKS, _LACKS),
     Feature("marks-of-nftables", "services by firewall marks of nftables or iptables", _WORKS, _KERNEL, _LACKS, filters=True),
     Feature("marks-of-tc", "services by firewall marks of `tc`", _WORKS, _KERNEL, _LACKS),
@@ -53,8 +59,10 @@ FEATURES: Final = (
     Feature("mark-rules", "two uplinks, chosen by marks of servers' answers (`ip rule fwmark`)", _WORKS, _LACKS, _LACKS),
     Feature("ipsec-to-clients", "IPsec policies for clients", _WORKS, _KERNEL, _WORKS),
     Feature("ipsec-to-servers", "IPsec policies for servers", _LACKS, _KERNEL, _WORKS),
+    Feature("vpn-by-routes", "an IPsec policy for every address, of a VPN by routes (VTI)", _WORKS, _WORKS, _WORKS),
     Feature("vpn-to-servers", "servers behind a VPN without Ethernet (WireGuard, tun, PPP)", _WORKS, _WORKS, _WORKS),
     Feature("vpn-to-clients", "clients behind such a VPN", _WORKS, _WORKS, _WORKS),
+    Feature("new-interfaces", "interfaces that are made anew under open connections", _WORKS, _WORKS, _WORKS, filters=True),
     Feature("vlan", "clients in a VLAN", _WORKS, _WORKS, _WORKS),
     Feature("priority-tags", "frames with a priority and no VLAN (802.1p)", _WORKS, _WORKS, _WORKS),
     Feature("bridge", "clients behind a bridge of this host", _WORKS, _WORKS, _WORKS),
@@ -63,6 +71,7 @@ FEATURES: Final = (
     Feature("own-clients", "programs on the director use the virtual address", _WORKS, _WORKS, _WORKS),
     Feature("own-server", "a real server on the director", _WORKS, _WORKS, _WORKS),
     Feature("own-server-cookies", "the same while SYN cookies are sent", _WORKS, _WORKS, _WORKS),
+    Feature("own-server-secondary", "such a server at a secondary address", _WORKS, _WORKS, _WORKS),
     Feature("shared-ports", "a client that uses one port for two services with a common server", _WORKS, _WORKS, _WORKS),
     Feature("narrow-servers", "a smaller MTU towards the servers", _WORKS, _WORKS, _WORKS),
     Feature("passive-ftp", "passive FTP by DR, with persistence", _WORKS, _WORKS, _LACKS),
@@ -90,7 +99,10 @@ def lacking(plane: str, rules: PacketRules, configuration: Configuration | None 
     if plane == "proxy" and configuration is None:
         yield "no firewall marks, DR or TUN: it terminates connections"
     if problem:
-        yield f"the host's firewall does not apply to virtual servers, and marks of nftables and iptables are not seen: {problem}"
+        yield (
+            "the host's firewall does not apply to virtual servers, marks of nftables and iptables are not seen, "
+            f"and an interface that is made anew may reset connections: {problem}"
+        )
     if rules.filters_forwarded:
         yield "rules of the firewall's forward hook do not apply to answers of servers: the balancer sends them itself"
     if rules.routes_by_mark:
@@ -101,6 +113,8 @@ def _past_the_kernel(rules: PacketRules, configuration: Configuration | None) ->
     """Return what follows from the eBPF plane sending packets itself, and giving others to the kernel by ``lo``."""
     if rules.translates_sources and (configuration is None or _translates(configuration)):
         yield "the host's source NAT (MASQUERADE, SNAT) does not apply to lb_kind NAT: servers that need it need lb_kind FULLNAT"
+    if rules.queues:
+        yield "a program at NFQUEUE, such as Suricata, sees the first packet of a connection and not its data: ipvs shows it all"
     if rules.encrypts and rules.filters_forwarded:
         yield "what IPsec encrypts passes the firewall's forward hook as coming in by lo: its rules must accept that"
     if rules.encrypts_by_mark:

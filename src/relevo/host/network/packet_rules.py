@@ -33,6 +33,8 @@ class PacketRules(msgspec.Struct, frozen=True, kw_only=True):
     """The firewall has rules for packets that this host forwards."""
     translates_sources: bool = False
     """It has rules for source NAT, such as MASQUERADE."""
+    queues: bool = False
+    """A program in user space decides on packets (NFQUEUE)."""
     routes_by_mark: bool = False
     """Policy routing asks for firewall marks."""
     encrypts: bool = False
@@ -52,11 +54,14 @@ def packet_rules() -> PacketRules:
         hooks |= tables.hooks_in_use("filter") | tables.hooks_in_use("mangle") - {nftables.POSTROUTING}
         hooks |= tables.hooks_in_use("nat") & {nftables.POSTROUTING}
     rules = (rule for ipv6 in (False, True) for rule in _listed(ROUTE, partial(routes.list_rules, ipv6=ipv6)))
-    forwards = True
+    forwards, queues = True, False
+    with contextlib.suppress(OSError):
+        queues = bool(Path("/proc/thread-self/net/netfilter/nfnetlink_queue").read_bytes())
     with contextlib.suppress(OSError):
         forwards = Path("/proc/sys/net/ipv4/ip_forward").read_text(encoding="ascii").strip() != "0"
     return PacketRules(
         filters_forwarded=nftables.FORWARD in hooks,
+        queues=queues,
         routes_by_mark=any(map(routes.asks_for_mark, rules)),
         translates_sources=nftables.POSTROUTING in hooks,
         encrypts=any(xfrm.guarded_networks(policies)),
