@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import select
 import socket
 import time
 from collections.abc import Callable, Iterator
@@ -151,6 +152,45 @@ def test_rules_for_a_vpn_see_its_large_datagrams_and_its_open_flows(host: Host) 
         assert len(server.recv(4000)) == 3000
     with host.rules("input", (f"iifname {TUN} drop", "")):
         assert host.falls_silent(client, server)
+
+
+def test_a_client_is_served_by_an_interface_without_program(host: Host, stage: Stage) -> None:
+    listener, client = host.socket("server"), host.socket("client")
+    listener.bind(("", PORT + 1))
+    listener.listen()
+    host.serve(server_port=PORT + 1)
+    stage.cable("client", "unknown", "director", "unknown0")
+    stage.address("client", "unknown", "10.97.0.2", 24)
+    stage.address("director", "unknown0", "10.97.0.1", 24)
+    host.run("client", *f"ip route replace {VIRTUAL[4]}/32 via 10.97.0.1".split())
+    client.connect((VIRTUAL[4], PORT))
+    data = os.urandom(30_000)
+    client.sendall(data)
+    client.close()
+    with listener.accept()[0] as server:
+        server.settimeout(PATIENCE_S)
+        assert server.makefile("rb").read() == data
+
+
+def test_a_bridge_carries_packets_of_known_connections_to_another_host(host: Host, stage: Stage) -> None:
+    """As on a standby that has the connections by synchronisation, and the active director as a guest."""
+    if not Path("/proc/sys/net/bridge").exists():
+        pytest.skip("br_netfilter is not loaded")
+    client, server = host.datagrams()
+    client.send(b"balanced")
+    assert server.recv(99) == b"balanced"
+    host.run("director", *["ip", "link", "add", "name", "guests", "up", "type", "bridge"])
+    stage.switch("director", "bridge/bridge-nf-call-iptables", 1)
+    for space, address in (("client", "10.97.0.2"), ("server", "10.97.0.3")):
+        stage.cable(space, "bridged", "director", space)
+        stage.address(space, "bridged", address, 24)
+        host.run("director", "ip", "link", "set", "dev", space, "master", "guests")
+    stage.address("server", "lo", VIRTUAL[4], 32)
+    stage.switch("server", "ipv4/conf/all/rp_filter", 0)
+    guest = host.socket("server", socket.SOCK_DGRAM)
+    guest.bind((VIRTUAL[4], PORT))
+    host.run("client", *f"ip route replace {VIRTUAL[4]}/32 via 10.97.0.3".split())
+    wait_until(lambda: client.send(b"bridged") and select.select([guest], [], [], 0.1)[0], "the guest has one")
 
 
 def test_a_new_rule_and_a_new_interface_count_without_an_audit(host: Host, director: Director) -> None:

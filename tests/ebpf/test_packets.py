@@ -602,6 +602,17 @@ def test_xdp_opens_nothing_where_the_host_has_a_say(fast: Director, flag: Settin
     assert len(fast.connections()) == 1
 
 
+def test_xdp_leaves_a_datagram_to_the_filters_after_a_pause_and_all_until_one_passes(fast: Director) -> None:
+    fast.serve(4, Protocol.UDP)
+    fast.run(datagram())
+    fast.run(datagram())
+    fast.let_pass(2, idle=True)
+    fast.settings.flags |= SettingFlag.FILTERS
+    for _ in range(2):
+        assert fast.xdp(datagram()).verdict == XDP_PASS
+        assert fast.tc(datagram()).reasons == {Reason.PASS_FILTERS: 1}
+
+
 @pytest.mark.parametrize("packet", LEFT_TO_TC.values(), ids=LEFT_TO_TC.keys())
 def test_xdp_leaves_the_unusual_to_tc_unchanged(fast: Director, packet: Packet) -> None:
     fast.serve(4, Protocol.UDP)

@@ -282,7 +282,14 @@ PROVOCATIONS: dict[Reason, tuple[int, Provocation]] = {
     Reason.COUNT_SYNC_LOST: (REDIRECT, with_a_full_sync_ring),
     Reason.COUNT_TEMPLATE_FULL: (SHOT, without_a_slot_for_a_template),
 }
-NOT_OF_A_PACKET_AT_TC = {Reason.GO_ON, Reason.PASS_SLOW, Reason.DROP_REWRITE, Reason.DROP_LATE, Reason.AGAIN_LATE}
+NOT_OF_A_PACKET_AT_TC = {
+    Reason.GO_ON,
+    Reason.PASS_SLOW,
+    Reason.DROP_REWRITE,
+    Reason.DROP_LATE,
+    Reason.AGAIN_LATE,
+    Reason.AGAIN_FROM_STACK,
+}
 
 
 def test_every_reason_is_provoked() -> None:

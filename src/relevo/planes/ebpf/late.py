@@ -1,7 +1,7 @@
 """Sends on what the host's filters have admitted too late for a copy (``bpf/admit.h``).
 
-These are the only packets that pass through this process: first ones that a filter has held back or the kernel has put together
-from fragments. A thread of its own reads them, so that no client waits for the event loop.
+These are the only packets that pass through this process: those that a filter has held back, that the kernel has put together
+from fragments, or that TC has not seen. A thread of its own reads them, so that no client waits for the event loop.
 """
 
 from __future__ import annotations
@@ -22,8 +22,8 @@ from relevo.wire import fragments
 HEADER: Final = Struct("<10xH2x")
 """``struct late_packet``, of which only ``largest`` is read here."""
 LONGEST: Final = HEADER.size + 0xFFFF
-LARGEST_FRAME: Final = 3000
-"""Bytes that the kernel lets a program be run on, with a margin: a page, less what it needs around a packet."""
+ETHERNET_MTU: Final = 1500
+"""Larger packets are cut: the kernel may have merged them from segments, and runs a program on less than a page."""
 SMALLEST_FRAGMENT: Final = 256
 """Bytes: room for the longest headers of IP and TCP, which a first fragment must have."""
 BATCH: Final = 64
@@ -52,7 +52,7 @@ class LatePackets:
     def _send(self, record: bytes) -> None:
         header, packet = record[: HEADER.size], fragments.with_whole_checksum(record[HEADER.size :])
         (largest,) = HEADER.unpack(header)
-        size = max(SMALLEST_FRAGMENT, min(largest or LARGEST_FRAME, LARGEST_FRAME))
+        size = max(SMALLEST_FRAGMENT, min(largest or ETHERNET_MTU, ETHERNET_MTU))
         for fragment in fragments.cut(packet, size, secrets.randbits(32)):
             syscall.test_run(self._program, header + fragment)
 

@@ -561,7 +561,7 @@ INLINE enum reason balance(frame_t *frame, struct job *job)
 			return DROP_FRAGMENT;
 		return reason;
 	}
-	if (unlikely(p->quoted || p->fragment)) {
+	if (unlikely(p->quoted | p->fragment)) {
 #ifdef RELEVO_XDP
 		return PASS_SLOW;
 #else
@@ -577,9 +577,9 @@ INLINE enum reason balance(frame_t *frame, struct job *job)
 	if (maybe_virtual(job->settings, &p->destination)) {
 		reason = find_connection(job);
 		opened = unlikely(reason == PASS_NO_CONNECTION);
-		if (opened)
+		if (unlikely(opened))
 			reason = begin_connection(frame, job);
-		else if (unlikely(p->flags & SETTING_FILTERS) && reason == GO_ON)
+		else if (likely(reason == GO_ON) && unlikely(p->flags & SETTING_FILTERS))
 			reason = review(frame, job);
 		if (likely(reason == GO_ON)) {
 			reason = to_server(frame, job);

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
  * The program behind the host's filters, at netfilter's hooks for packets to this node and through it, where IPVS has its own. It keeps
- * from the stack what is the balancer's: packets that TC has shown to the filters (admit.h), and those of an interface that is too new
- * to have a program. It needs Linux 6.4 and the type information of the running kernel.
+ * from the stack what is the balancer's: packets that TC has shown to the filters (admit.h), and those that TC has not seen, as of an
+ * interface that is too new to have a program. It needs Linux 6.4 and the type information of the running kernel.
  *
  * After a queue to user space it runs in that process, where a packet may interrupt it: it uses no map of the CPU for its work.
  */
@@ -19,8 +19,13 @@ struct sk_buff {
 	__u32 hash, mark;
 };
 
+struct net_device {
+	int ifindex;
+};
+
 struct nf_hook_state {
 	__u8 hook;
+	struct net_device *in;
 };
 
 struct inet_skb_parm {
@@ -156,8 +161,7 @@ INLINE int take_back(struct sk_buff *skb, const struct packet *p, struct admissi
 		admission->admitted = 1;
 		return 0;
 	}
-	if (admission)
-		count(AGAIN_LATE);
+	count(admission ? AGAIN_LATE : AGAIN_FROM_STACK);
 	send_late(skb, p, admission ? admission->origin : UNSEEN_COPY);
 	return 1;
 }
@@ -205,6 +209,7 @@ NOINLINE int is_answer(const struct settings *s, const struct packet *p)
 SEC("netfilter")
 int relevo_filters(struct bpf_nf_ctx *context)
 {
+	int is_input = context->state->hook == NF_INET_LOCAL_IN;
 	struct sk_buff *skb = context->skb;
 	struct settings *s = the_settings();
 	struct admission *admission = 0;
@@ -221,19 +226,20 @@ int relevo_filters(struct bpf_nf_ctx *context)
 		admission = bpf_map_lookup_elem(&admissions, &ticket);
 	if (!admission && skb->skb_iif == LOOPBACK)
 		return NF_ACCEPT; /* TC has had the last word */
+	if (!is_input && skb->skb_iif != context->state->in->ifindex)
+		return NF_ACCEPT; /* a bridge shows its frames to this hook too (br_netfilter): they are for another host */
 	if (is_answer(s, &p))
 		return NF_DROP; /* it would leave with the server's own address, or be reset; its sender repeats it */
 	e = at_place(place_of_client(s, &p));
 	if (e && !admission && ends_here(e))
 		return NF_ACCEPT;
-	if (context->state->hook != NF_INET_LOCAL_IN)
+	if (!is_input)
 		return e ? NF_DROP : NF_ACCEPT;
 	if (!e)
 		return maybe_virtual(s, &p.destination) ? judge_first(skb, &p, admission) : NF_ACCEPT;
 	if (p.protocol == IPPROTO_UDP)
 		clear_doubt(s, &p, e);
-	if (p.protocol == IPPROTO_UDP || admission)
-		take_back(skb, &p, admission);
+	take_back(skb, &p, admission);
 	return NF_DROP;
 }
 

@@ -52,6 +52,7 @@ enum reason {
 	AGAIN_RELEASED,          /* a first fragment, with the ones that were held for it */
 	AGAIN_CUT,               /* exceeds the MTU and may be fragmented: its fragments */
 	AGAIN_LATE,              /* admitted by the filters after its copy was dropped: the daemon sends it on */
+	AGAIN_FROM_STACK,        /* the same without a copy: put together from fragments, or not seen by TC */
 
 	/* Not about one packet. */
 	COUNT_EVICTED,           /* a new connection took the slot of a closed or half-open one */
