@@ -88,11 +88,12 @@ class Inspection:
 
     def _look_for_interfaces(self) -> None:
         interfaces = Interfaces()
+        elsewhere = self.model.global_defs.processes.net_namespace  # the interfaces of that one are not seen from here
         for interface in named.interfaces(self.model, self._sync_path):
             if "$" in interface.name:  # a name without definition stays as it is written
                 message = f"{interface.owner}: '{interface.name}' contains a name that is not defined"
                 hint = "define it above, or write the interface's name"
-            elif interfaces.find(interface.name) is None:
+            elif not elsewhere and interfaces.find(interface.name) is None:
                 message = f"interface {interface.name} of {interface.owner} is not on this machine"
                 hint = f"{interface.without}; {OFFLINE}"
             else:

@@ -308,3 +308,9 @@ def test_a_script_that_the_shell_has_to_run_is_named(tmp_path, line, count):
     script = written(tmp_path / "script", line + b"\ntrue\n", 0o755)
     findings = found(tmp_path, INSTANCE % ("A", "lo", 1, "10.0.0.1", f"notify {script}"))
     assert sum("does not begin with #!" in finding["message"] for finding in findings) == count
+
+
+@pytest.mark.parametrize(("line", "count"), [("", 1), ("net_namespace blue\n", 0)])
+def test_an_interface_of_another_network_namespace_is_not_called_missing(tmp_path, line, count):
+    findings = found(tmp_path, line + INSTANCE % ("A", "nowhere0", 1, "10.0.0.1", ""))
+    assert sum("is not on this machine" in finding["message"] for finding in findings) == count
