@@ -26,6 +26,7 @@ from relevo.host.network.addresses import local_addresses, local_networks
 from relevo.host.network.interfaces import Interfaces
 from relevo.host.processes.scripts import needs_shell, prepare, problem_of
 from relevo.model import Configuration, Forwarding, HttpCheck, Script
+from relevo.model.script import DEFAULT_USER
 
 LOOKUP_S: Final = 3.0
 """Seconds that looking up a name may take."""
@@ -109,6 +110,7 @@ class Inspection:
             message = f"{missing_default} of script_user is not on this machine: scripts cannot run"
             self._add(Severity.WARNING, message, f"create it, or name another one; {OFFLINE}", "global_defs", "script_user")
         seen: set[Script] = set()
+        without_user = False
         for script, keyword, path in named.scripts(self.model):
             if script in seen or (missing_default and not script.user):
                 continue
@@ -120,12 +122,17 @@ class Inspection:
             except HostError as error:
                 command, problem = None, str(error)
             owner = path[0] if path[0] in ("global_defs", "bgp") else f"{path[0]} '{path[1]}'"
+            without_user |= not problem and not script.user and not defaults.script_user
             if problem:
                 self._add_at(path, Severity.WARNING, f"{keyword} of {owner} cannot run: {problem}", OFFLINE, keyword)
             elif command is not None and needs_shell(command.argv[0]):
                 # A keepalived without libmagic, such as Debian's, fails to start it, and counts that as a success.
                 message = f"{keyword} of {owner} does not begin with #!: sh runs it, which not every keepalived does"
                 self._add_at(path, Severity.NOTE, message, "try it with sh, and make #!/bin/sh its first line", keyword)
+        if without_user and defaults.enable_script_security and _missing_identity(DEFAULT_USER, ""):
+            # They have never run under keepalived (get_default_script_user), and begin to on the day of the change.
+            message = f"user '{DEFAULT_USER}' is not on this machine: scripts run as the daemon's user; keepalived drops them"
+            self._add(Severity.WARNING, message, "name their user with script_user", "global_defs", "enable_script_security")
 
     # -- what checks need --------------------------------------------------------------------------------------
 

@@ -125,6 +125,16 @@ def test_what_global_defs_name_is_looked_for(tmp_path, line, word, message):
 
 
 @pytest.mark.parametrize(
+    ("account", "script", "warns"),
+    [("no-such-user", "/bin/true", True), ("no-such-user", "/bin/true root", False), ("root", "/bin/true", False)],
+)
+def test_scripts_that_keepalived_drops_for_want_of_a_user_are_named(tmp_path, monkeypatch, account, script, warns):
+    monkeypatch.setattr("relevo.daemon.files.preflight.DEFAULT_USER", account)
+    text = "global_defs {\nenable_script_security\n}\n" + INSTANCE % ("A", "lo", 1, "10.0.0.1", f"notify {script}")
+    assert any("keepalived drops them" in finding["message"] for finding in found(tmp_path, text)) is warns
+
+
+@pytest.mark.parametrize(
     ("before", "keyword"), [("", "startup_script"), ("", "shutdown_script"), ("notify_fifo /run/x", "notify_fifo_script")]
 )
 def test_scripts_of_global_defs_are_looked_at(tmp_path, before, keyword):
