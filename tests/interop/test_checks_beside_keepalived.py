@@ -7,10 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import re
-import selectors
-import subprocess
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -20,9 +16,8 @@ from relevo.config import compile_text
 from relevo.lab.namespaces import NetworkNamespaces, bring_up, netlink
 from relevo.machines.check import Result
 from relevo.model import Check
-from relevo.planes import ipvs
 from relevo.probes import run_probe
-from tests.conftest import program
+from tests.interop.checker import FROM_UP, VIRTUAL_SERVER, skip_without_ipvs, verdicts_of_keepalived
 from tests.interop.odd_servers import ADDRESS, BEHAVIOURS, TIMEOUT_S, Behaviour, Servers
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
@@ -54,42 +49,24 @@ DIFFERENCES = {
 }
 """Behaviours of which keepalived thinks the opposite, and why."""
 
-FROM_UP, FROM_DOWN = "10.255.0.1", "10.255.0.2"
-"""Virtual addresses: each server is behind both, taken for up until a check fails, and for down until one passes (``alpha``)."""
-LIMIT_S = 90.0
-"""An emulated machine carries out all checks at once; the longest answer takes 8 s."""
-
-VIRTUAL_SERVER = """
-virtual_server {virtual} {port} {{
-    delay_loop 600
-    lb_algo rr
-    lb_kind NAT
-    protocol TCP
-    {alpha}
-    real_server {address} {port} {{
-        {kind} {{
-            url {{
-                path /
-                {wanted}
-            }}
-            connect_timeout {timeout}
-            retry 0
-            warmup 0
+REAL_SERVER = """
+real_server {address} {port} {{
+    {kind} {{
+        url {{
+            path /
+            {wanted}
         }}
+        connect_timeout {timeout}
     }}
 }}
 """
-EVENT = re.compile(rf"RS \[{re.escape(ADDRESS)}\]:tcp:(\d+) \[([0-9.]+)\]:tcp:\d+ (UP|DOWN)")
 
 
-def virtual_server(behaviour: Behaviour, port: int, virtual: str) -> str:
+def real_server(behaviour: Behaviour, port: int) -> str:
     wanted = f"digest {behaviour.digest}" if behaviour.digest else ""
     wanted += f"\nstatus_code {behaviour.status_code}" if behaviour.status_code else ""
-    alpha = "alpha" if virtual == FROM_DOWN else ""
     kind = "SSL_GET" if behaviour.tls else "HTTP_GET"
-    return VIRTUAL_SERVER.format(
-        virtual=virtual, port=port, alpha=alpha, address=ADDRESS, kind=kind, wanted=wanted, timeout=TIMEOUT_S
-    )
+    return REAL_SERVER.format(port=port, address=ADDRESS, kind=kind, wanted=wanted, timeout=TIMEOUT_S)
 
 
 @pytest.fixture(scope="module")
@@ -115,8 +92,8 @@ def servers(spaces: NetworkNamespaces) -> Iterator[Servers]:
 
 def check_of(behaviour: Behaviour, port: int) -> Check:
     """The check as the file declares it."""
-    configuration = compile_text(virtual_server(behaviour, port, FROM_UP), "checks.conf").configuration
-    (service,) = configuration.virtual_servers
+    text = VIRTUAL_SERVER.format(virtual=FROM_UP, port=port, alpha="", server=real_server(behaviour, port))
+    (service,) = compile_text(text, "checks.conf").configuration.virtual_servers
     (server,) = service.real_servers
     (check,) = server.checks
     return check
@@ -129,65 +106,15 @@ def test_relevo(spaces: NetworkNamespaces, servers: Servers, behaviour: Behaviou
     assert result.passed == behaviour.passes, result
 
 
-def read_verdicts(fifo: int, process: subprocess.Popen[bytes], names: dict[int, str], log: Path) -> dict[str, set[bool]]:
-    """Read events of keepalived until every server has gone down from being up, or up from being down."""
-    verdicts: dict[str, set[bool]] = {}
-    text, until = "", time.monotonic() + LIMIT_S
-    with selectors.DefaultSelector() as selector:
-        selector.register(fifo, selectors.EVENT_READ)
-        while len(verdicts) < len(names):
-            assert process.poll() is None, log.read_text()
-            missing = sorted(set(names.values()) - set(verdicts))
-            assert time.monotonic() < until, f"no verdict on {missing}:\n{log.read_text()}"
-            if not selector.select(timeout=1.0):
-                continue
-            text += os.read(fifo, 65_536).decode()
-            *lines, text = text.split("\n")
-            for port, virtual, state in (found.groups() for line in lines if (found := EVENT.search(line))):
-                if (virtual, state) in ((FROM_UP, "DOWN"), (FROM_DOWN, "UP")):
-                    verdicts.setdefault(names[int(port)], set()).add(state == "UP")
-    return verdicts
-
-
-def lines_of(said: str, port: int) -> str:
-    """What keepalived logged of one server's checks."""
-    return "\n".join(line for line in said.splitlines() if f":tcp:{port}" in line and "Shutting" not in line)
-
-
-@pytest.fixture
-def without_ipvs() -> None:
-    """Skip where keepalived has no IPVS to keep."""
-    if ipvs.unavailable_reason():
-        pytest.skip(f"no checks of keepalived: {ipvs.unavailable_reason()}")
-
-
 @pytest.mark.slow
-@pytest.mark.usefixtures("without_ipvs")
 def test_keepalived_thinks_the_same_of_each_but_where_we_say_why(
     spaces: NetworkNamespaces, servers: Servers, tmp_path: Path
 ) -> None:
-    keepalived = program("keepalived")
-    fifo_path, log, file = tmp_path / "events", tmp_path / "log", tmp_path / "keepalived.conf"
-    text = f"global_defs {{\n    lvs_notify_fifo {fifo_path}\n}}\n"
-    for behaviour in BEHAVIOURS:
-        for virtual in (FROM_UP, FROM_DOWN):
-            text += virtual_server(behaviour, servers.ports[behaviour.name], virtual)
-    file.write_text(text)
-    os.mkfifo(fifo_path)
-    fifo = os.open(fifo_path, os.O_RDWR | os.O_NONBLOCK)
-    argv = [keepalived, "-C", "-n", "-l", "-D", "-f", str(file), "-p", str(tmp_path / "pid"), "-c", str(tmp_path / "pid.c")]
-    with spaces.inside("checks"), log.open("wb") as output:
-        process = subprocess.Popen(argv, stdout=output, stderr=output)
-    try:
-        verdicts = read_verdicts(fifo, process, {port: name for name, port in servers.ports.items()}, log)
-    finally:
-        process.terminate()
-        process.wait(timeout=30)
-        os.close(fifo)
-    expected = {each.name: {each.passes is not (each.name in DIFFERENCES)} for each in BEHAVIOURS}
-    surprises = [name for name in expected if verdicts[name] != expected[name]]
-    said = log.read_text()
-    assert not surprises, "\n".join(f"{name}: {verdicts[name]}\n{lines_of(said, servers.ports[name])}" for name in surprises)
+    skip_without_ipvs()
+    with spaces.inside("checks"):
+        verdicts = verdicts_of_keepalived([real_server(server, servers.ports[server.name]) for server in BEHAVIOURS], tmp_path)
+    differing = {server.name for server, passed in zip(BEHAVIOURS, verdicts, strict=True) if passed != server.passes}
+    assert differing == set(DIFFERENCES)
 
 
 def test_every_difference_is_of_a_behaviour() -> None:

@@ -1,16 +1,22 @@
-"""The checks against servers that people run: nginx and Knot DNS. (``aiosmtpd`` is in ``tests/unit/probes``.)"""
+"""The checks against servers that people run: nginx, Knot DNS and aiosmtpd.
+
+keepalived judges the same servers on a kernel with IPVS: ``tests/uml`` runs that test under one.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import hashlib
 import os
 import socket
 import subprocess
 import time
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
+from aiosmtpd.controller import Controller
 from msgspec.structs import replace
 
 from relevo.config import compile_text
@@ -19,6 +25,7 @@ from relevo.model.checks import NetworkCheck
 from relevo.probes import run_probe
 from relevo.wire import dns
 from tests.conftest import free_ports, program
+from tests.interop.checker import skip_without_ipvs, verdicts_of_keepalived
 from tests.unit.probes.certificates import self_signed
 
 ADDRESS = "127.0.44.1"
@@ -90,10 +97,9 @@ def await_answer(block: str, process: subprocess.Popen[bytes]) -> None:
         time.sleep(0.05)
 
 
-@pytest.fixture(scope="module")
-def nginx(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[int, int]]:
-    """The ports of a web server, without and with TLS."""
-    folder = tmp_path_factory.mktemp("nginx")
+@contextlib.contextmanager
+def web_server(folder: Path) -> Iterator[tuple[int, int]]:
+    """Run nginx; yield its ports, without and with TLS."""
     plain, secure = free_ports(2)
     self_signed(folder)
     (folder / "pages").mkdir()
@@ -109,36 +115,41 @@ def nginx(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[int, int]]
         process.wait(10)
 
 
-@pytest.mark.parametrize(
-    ("url", "more", "result"),
-    [
-        ("path /", "", Result(detail="status 200")),
-        ("path /\nstatus_code 200", "", Result(detail="status 200")),
-        (f"path /\ndigest {DIGEST}", "", Result(detail="status 200")),
-        (f"path /\ndigest {DIGEST}", "http_protocol 1.1", Result(detail="status 200")),
-        (f"path /\ndigest {DIGEST}", "http_protocol 1.0C", Result(detail="status 200")),
-        ("path /\nregex \"[0-9]+ shards are up\"", "", Result(detail="status 200")),
-        ("path /\nregex down\nregex_no_match", "", Result(detail="status 200")),
-        ("path /\nregex down", "", Result(Failure.REGEX, "/ does not have 'down'")),
-        ("path /moved", "", Result(Failure.STATUS, "302 for /moved, wanted 200-299")),
-        ("path /moved\nstatus_code 200 300-399", "", Result(detail="status 302")),
-        ("path /gone", "", Result(Failure.STATUS, "410 for /gone, wanted 200-299")),
-        ("path /empty", "http_protocol 1.1", Result(detail="status 204")),
-        ("path /missing?a=b&c", "", Result(Failure.STATUS, "404 for /missing?a=b&c, wanted 200-299")),
-        ("path /\nvirtualhost shop.example.com\nregex shop", "", Result(detail="status 200")),
-        ("path /\nregex shop", "virtualhost shop.example.com", Result(detail="status 200")),
-    ],
-)  # fmt: skip
+@pytest.fixture(scope="module")
+def nginx(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[int, int]]:
+    with web_server(tmp_path_factory.mktemp("nginx")) as ports:
+        yield ports
+
+
+PAGES = [
+    ("path /", "", Result(detail="status 200")),
+    ("path /\nstatus_code 200", "", Result(detail="status 200")),
+    (f"path /\ndigest {DIGEST}", "", Result(detail="status 200")),
+    (f"path /\ndigest {DIGEST}", "http_protocol 1.1", Result(detail="status 200")),
+    (f"path /\ndigest {DIGEST}", "http_protocol 1.0C", Result(detail="status 200")),
+    ("path /\nregex \"[0-9]+ shards are up\"", "", Result(detail="status 200")),
+    ("path /\nregex down\nregex_no_match", "", Result(detail="status 200")),
+    ("path /\nregex down", "", Result(Failure.REGEX, "/ does not have 'down'")),
+    ("path /moved", "", Result(Failure.STATUS, "302 for /moved, wanted 200-299")),
+    ("path /moved\nstatus_code 200 300-399", "", Result(detail="status 302")),
+    ("path /gone", "", Result(Failure.STATUS, "410 for /gone, wanted 200-299")),
+    ("path /empty", "http_protocol 1.1", Result(detail="status 204")),
+    ("path /missing?a=b&c", "", Result(Failure.STATUS, "404 for /missing?a=b&c, wanted 200-299")),
+    ("path /\nvirtualhost shop.example.com\nregex shop", "", Result(detail="status 200")),
+    ("path /\nregex shop", "virtualhost shop.example.com", Result(detail="status 200")),
+]  # fmt: skip
+
+
+@pytest.mark.parametrize(("url", "more", "result"), PAGES)
 @pytest.mark.parametrize("kind", ["HTTP_GET", "SSL_GET"])
 def test_nginx(nginx: tuple[int, int], kind: str, url: str, more: str, result: Result) -> None:
     port = nginx[kind == "SSL_GET"]
     assert checked(f"{kind} {{\nconnect_port {port}\n{more}\nurl {{\n{url}\n}}\n}}") == result
 
 
-@pytest.fixture(scope="module")
-def knot(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
-    """The port of a name server for example.org."""
-    folder = tmp_path_factory.mktemp("knot")
+@contextlib.contextmanager
+def name_server(folder: Path) -> Iterator[int]:
+    """Run Knot for example.org; yield its port."""
     (port,) = free_ports(1, socket.SOCK_DGRAM)
     (folder / "example.org.zone").write_text(ZONE)
     (folder / "conf").write_text(KNOT.format(folder=folder, address=ADDRESS, port=port))
@@ -151,15 +162,21 @@ def knot(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
         process.wait(20)
 
 
-@pytest.mark.parametrize(
-    ("body", "result"),
-    [
-        ("name www.example.org\ntype A", Result()),
-        ("name example.org\ntype SOA", Result()),
-        ("name nobody.example.org\ntype A", Result(Failure.STATUS, "NXDOMAIN for nobody.example.org")),
-        ("name example.com\ntype A", Result(Failure.STATUS, "REFUSED for example.com")),
-    ],
-)
+@pytest.fixture(scope="module")
+def knot(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
+    with name_server(tmp_path_factory.mktemp("knot")) as port:
+        yield port
+
+
+NAMES = [
+    ("name www.example.org\ntype A", Result()),
+    ("name example.org\ntype SOA", Result()),
+    ("name nobody.example.org\ntype A", Result(Failure.STATUS, "NXDOMAIN for nobody.example.org")),
+    ("name example.com\ntype A", Result(Failure.STATUS, "REFUSED for example.com")),
+]
+
+
+@pytest.mark.parametrize(("body", "result"), NAMES)
 def test_knot(knot: int, body: str, result: Result) -> None:
     assert checked(f"DNS_CHECK {{\nconnect_port {knot}\nconnect_timeout 2\n{body}\n}}") == result
 
@@ -170,3 +187,43 @@ def test_a_datagram_of_ones_own_gets_an_answer_of_a_name_server(knot: int) -> No
     assert checked(f"UDP_CHECK {{\nconnect_port {knot}\nconnect_timeout 2\n{wanted}\n}}").passed
     wrong = wanted.replace("require_reply 00 07", "require_reply 00 08")
     assert checked(f"UDP_CHECK {{\nconnect_port {knot}\nconnect_timeout 2\n{wrong}\n}}").failure is Failure.REPLY
+
+
+class MailHost:
+    """A handler of aiosmtpd, which answers HELO with the status that the client has for its name."""
+
+    async def handle_HELO(self, server: object, session: object, envelope: object, name: str) -> str:
+        return f"{name if name.isdecimal() else 250} mail.example.org"
+
+
+@pytest.mark.slow
+@pytest.mark.namespaces
+@pytest.mark.usefixtures("lone_host")
+def test_keepalived_passes_and_fails_the_same_checks(tmp_path_factory: pytest.TempPathFactory) -> None:
+    skip_without_ipvs()
+    with contextlib.ExitStack() as running:
+        plain, secure = running.enter_context(web_server(tmp_path_factory.mktemp("nginx")))
+        names = running.enter_context(name_server(tmp_path_factory.mktemp("knot")))
+        mail, nobody = free_ports(2)
+        mail_server = Controller(MailHost(), hostname=ADDRESS, port=mail, server_hostname="mail.example.org")
+        mail_server.start()
+        running.callback(mail_server.stop)
+        question = f"payload {dns.query(7, 'www.example.org', 1).hex(' ')}"
+        asked = [
+            *(("HTTP_GET", plain, f"{more}\nurl {{\n{url}\n}}") for url, more, _ in PAGES),
+            *(("SSL_GET", secure, f"{more}\nurl {{\n{url}\n}}") for url, more, _ in PAGES),
+            *((kind, port, "url {\npath /\n}") for kind in ("HTTP_GET", "SSL_GET") for port in (plain, secure, mail)),
+            *(("DNS_CHECK", names, body) for body, _ in NAMES),
+            *(("DNS_CHECK", names, f"name example.org\ntype {kind}") for kind in ("NS", "CNAME", "MX", "TXT", "AAAA")),
+            *(("DNS_CHECK", port, body) for port in (names, nobody) for body in ("", "name WWW.example.org.")),
+            *(("UDP_CHECK", names, f"{question}\n{reply}") for reply in ("", "require_reply 00 07", "require_reply 00 08")),
+            *(("UDP_CHECK", names, f"{question}\nrequire_reply\nmin_reply_length {size}") for size in (20, 200)),
+            *(("UDP_CHECK", names, f"{question}\nrequire_reply\nmax_reply_length {size}") for size in (20, 200)),
+            *(("UDP_CHECK", port, reply) for port in (names, nobody) for reply in ("", "require_reply")),
+            *(("SMTP_CHECK", mail, f"helo_name {status}") for status in (250, 251, 421, 550)),
+            *((kind, port, "") for kind in ("SMTP_CHECK", "TCP_CHECK") for port in (mail, plain, nobody)),
+        ]
+        checks = [f"{kind} {{\nconnect_port {port}\nconnect_timeout 3\n{body}\n}}" for kind, port, body in asked]
+        servers = [f"real_server {ADDRESS} 80 {{\n{check}\n}}" for check in checks]
+        theirs = verdicts_of_keepalived(servers, tmp_path_factory.mktemp("keepalived"))
+        assert [(check, passed) for check, passed in zip(checks, theirs, strict=True) if checked(check).passed != passed] == []

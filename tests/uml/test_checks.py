@@ -17,6 +17,17 @@ def test_odd_servers_are_judged_as_keepalived_judges_them_but_where_we_say_why(r
     assert "skipped" not in ran.output, ran.output[-6000:]
 
 
+@pytest.mark.full
+@pytest.mark.uml(
+    *PYTEST,
+    "tests/interop/test_real_servers.py::test_keepalived_passes_and_fails_the_same_checks",
+    "tests/interop/test_scripts_beside_keepalived.py::test_scripts_of_virtual_servers",
+)
+def test_real_servers_and_scripts_meet_the_same_as_with_keepalived(ran: Ran) -> None:
+    assert ran.status == 0, ran.output[-12_000:]
+    assert "2 passed" in ran.output, ran.output[-6000:]
+
+
 @pytest.mark.uml(*PYTEST, "tests/interop/test_pools_beside_keepalived.py")
 def test_pools_have_keepalived_s_tables_after_every_event_of_many_histories(ran: Ran) -> None:
     assert ran.status == 0, ran.output[-12_000:]

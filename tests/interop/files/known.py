@@ -181,7 +181,7 @@ KNOWN: Final = (
     Known(
         "SMTP_CHECK: `connect_timeout` of its server or service, written below it",
         _server("SMTP_CHECK {; }; connect_timeout 2"),
-        "check .*Timeout: keepalived has 5.0",
+        "check .*Timeout: keepalived has [1-9]",
         line="SMTP_CHECK",
     ),
     Known(

@@ -1,0 +1,77 @@
+"""The verdicts of a real keepalived on checks. It needs a kernel with IPVS, and a network of its own."""
+
+from __future__ import annotations
+
+import os
+import re
+import selectors
+import subprocess
+import time
+from collections.abc import Sequence
+from pathlib import Path
+
+import pytest
+
+from relevo.planes import ipvs
+from tests.conftest import program
+
+FROM_UP, FROM_DOWN = "10.255.0.1", "10.255.0.2"
+"""Virtual addresses: each server is behind both, taken for up until a check fails, and for down until one passes (``alpha``)."""
+LIMIT_S = 90.0
+"""An emulated machine carries out all checks at once; the longest answer takes 8 s."""
+VIRTUAL_SERVER = """
+virtual_server {virtual} {port} {{
+    delay_loop 600
+    lb_algo rr
+    lb_kind NAT
+    protocol TCP
+    retry 0
+    warmup 0
+    {alpha}
+    {server}
+}}
+"""
+_EVENT = re.compile(r"RS \S+ \[([0-9.]+)\]:tcp:(\d+) (UP|DOWN)")
+
+
+def skip_without_ipvs() -> None:
+    if reason := ipvs.unavailable_reason():
+        pytest.skip(f"no checks of keepalived: {reason}")
+
+
+def verdicts_of_keepalived(servers: Sequence[str], folder: Path) -> list[bool]:
+    """Return whether each ``real_server`` block passes its check. What keepalived logs is printed."""
+    events, file = folder / "events", folder / "keepalived.conf"
+    text = f"global_defs {{\n    lvs_notify_fifo {events}\n}}\n"
+    for port, server in enumerate(servers, 1):
+        text += VIRTUAL_SERVER.format(virtual=FROM_UP, port=port, alpha="", server=server)
+        text += VIRTUAL_SERVER.format(virtual=FROM_DOWN, port=port, alpha="alpha", server=server)
+    file.write_text(text)
+    os.mkfifo(events)
+    fifo = os.open(events, os.O_RDWR | os.O_NONBLOCK)
+    process = subprocess.Popen([program("keepalived"), "-CnlD", "-f", file, "-p", folder / "pid", "-c", folder / "pid.c"])
+    try:
+        return _read_verdicts(fifo, process, servers)
+    finally:
+        process.terminate()
+        process.wait(timeout=30)
+        os.close(fifo)
+
+
+def _read_verdicts(fifo: int, process: subprocess.Popen[bytes], servers: Sequence[str]) -> list[bool]:
+    """Read events until every server has gone down from being up, or up from being down."""
+    verdicts: dict[int, bool] = {}
+    text, until = "", time.monotonic() + LIMIT_S
+    with selectors.DefaultSelector() as selector:
+        selector.register(fifo, selectors.EVENT_READ)
+        while waiting := [server for port, server in enumerate(servers, 1) if port not in verdicts]:
+            assert process.poll() is None, "keepalived has ended"
+            assert time.monotonic() < until, f"no verdict on {waiting}"
+            if not selector.select(timeout=1.0):
+                continue
+            lines, _, text = (text + os.read(fifo, 65_536).decode()).rpartition("\n")
+            for virtual, port, state in _EVENT.findall(lines):
+                if (virtual, state) in ((FROM_UP, "DOWN"), (FROM_DOWN, "UP")):
+                    passed = state == "UP"
+                    assert verdicts.setdefault(int(port), passed) == passed, f"two verdicts on {servers[int(port) - 1]}"
+    return [verdicts[port] for port in sorted(verdicts)]
