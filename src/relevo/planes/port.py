@@ -50,6 +50,8 @@ class PickRefusal(enum.StrEnum):
     NO_PORT = "no_port"
     NO_MEMORY = "no_memory"
     NO_ROUTE = "no_route"
+    TOO_BUSY = "too_busy"
+    """More datagrams came than the plane could read."""
     CONNECT_FAILED = "connect_failed"
     """Every server that was tried refused, or did not answer."""
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import math
+import socket
 from functools import lru_cache
-from ipaddress import ip_address
 
 from relevo.model.table import ServerEntry
 from relevo.schedulers.base import fold
@@ -63,5 +63,6 @@ class Server:
 @lru_cache(maxsize=16_384)
 def address_number(address: str) -> tuple[int, int]:
     """Return an address as an integer, and its width in bits: 32 or 128."""
-    parsed = ip_address(address)
-    return int(parsed), parsed.max_prefixlen
+    family = socket.AF_INET6 if ":" in address else socket.AF_INET
+    packed = socket.inet_pton(family, address.partition("%")[0])  # for each new client, and ``ipaddress`` takes far longer
+    return int.from_bytes(packed, "big"), 8 * len(packed)

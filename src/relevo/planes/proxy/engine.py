@@ -200,6 +200,9 @@ class Engine(Loop):
         for relay in [relay for relay in self._relays if self._ends_at(relay) <= self.now]:
             relay.abort()  # this removes it from ``_relays``, hence the copy
         self.sessions.expire(self.now)
+        for listener in self._listeners.values():
+            if isinstance(listener, UdpListener):
+                listener.count_dropped()
         self.table.expire(self.now)
 
     def _ends_at(self, relay: Relay) -> float:
@@ -269,7 +272,7 @@ class Engine(Loop):
     # -- connections -------------------------------------------------------------------------------------------
 
     def room(self) -> int:
-        """Return how many more connections there are descriptors for. If none, sessions that are no streams make room."""
+        """Return how many more connections there are descriptors for. If none, sessions of UDP make room."""
         while True:
             others = (len(self.sessions) + len(self._listeners)) // 2  # these have one descriptor each
             room = self.max_connections - len(self._relays) - len(self._ports.waiting) - others

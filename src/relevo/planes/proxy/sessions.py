@@ -1,6 +1,7 @@
 """The sessions of all UDP services: how long each lasts, and which one makes room.
 
-    unanswered ──an answer──▶ answered ──a third datagram of one side, unless it is DNS──▶ stream
+    unanswered ◀──▶ answered          a question, which waits for an answer or has all
+    stream                            a server has answered, one side has sent a third datagram, and it is not DNS
 
 UDP has no end, and a resolver takes a new port for each question. A session has a port and a descriptor of this node, so that at
 a hundred questions a second IPVS's five minutes would use all. The eBPF plane has the same rules.
@@ -43,6 +44,7 @@ class Session(msgspec.Struct, eq=False):
     seen: float
     of_service: dict[Address, Session]
     tried: tuple[Server, ...]
+    kind: OrderedDict[Session, None]
     questions: list[bytes] = []
     """What another server gets if this one refuses; nothing after an answer."""
     asked: int = 0
@@ -71,26 +73,37 @@ class Sessions:
     def __len__(self) -> int:
         return len(self._unanswered) + len(self._answered) + len(self._streams)
 
-    def add(self, session: Session) -> None:
-        """Keep a new session."""
-        session.of_service[session.client] = session
-        session.assignment.server.connections.add(session)
+    def add(
+        self,
+        client: Address,
+        sock: socket.SocketType,
+        assignment: Assignment,
+        of_service: dict[Address, Session],
+        tried: tuple[Server, ...],
+    ) -> Session:
+        """Return a new session, which is in ``of_service`` as long as it lasts."""
+        session = of_service[client] = Session(client, sock, assignment, self._loop.now, of_service, tried, self._unanswered)
+        assignment.server.connections.add(session)
         self._unanswered[session] = None
+        return session
 
     def used(self, session: Session, *, by_server: bool) -> None:
         """Note a datagram."""
         session.seen = self._loop.now
-        del self._kind_of(session)[session]
         if by_server:
             session.answered += 1
             session.questions.clear()
         else:
             session.asked += 1
-        if session.answered:
-            is_question = max(session.asked, session.answered) <= BRIEF or session.is_dns
-            if is_question is not session.assignment.settled:
-                self._table.settle(session.assignment, settled=is_question)
-        self._kind_of(session)[session] = None
+        kind = self._unanswered if session.answered < session.asked else self._answered
+        if session.answered and max(session.asked, session.answered) > BRIEF and not session.is_dns:
+            kind = self._streams
+        if kind is session.kind:
+            kind.move_to_end(session)
+            return
+        del session.kind[session]
+        session.kind, kind[session] = kind, None
+        self._table.settle(session.assignment, settled=kind is self._answered)
 
     def make_room(self) -> bool:
         """End a question, or else a stream that has been silent for long; return whether there was one.
@@ -118,17 +131,12 @@ class Sessions:
 
     def close(self, session: Session) -> None:
         """End a session."""
-        del self._kind_of(session)[session]
+        del session.kind[session]
         del session.of_service[session.client]
         session.assignment.server.connections.discard(session)
         self._loop.closing(session.socket.fileno())
         session.socket.close()
         self._table.close(session.assignment)
-
-    def _kind_of(self, session: Session) -> OrderedDict[Session, None]:
-        if not session.answered:
-            return self._unanswered
-        return self._answered if session.assignment.settled else self._streams
 
     def _read_ports(self) -> None:
         with contextlib.suppress(OSError, ValueError):

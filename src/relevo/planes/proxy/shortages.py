@@ -19,6 +19,7 @@ _WORDS: Final = {
     PickRefusal.TOO_MANY: ("no free descriptor for", "raise the daemon's limit of open files"),
     PickRefusal.NO_MEMORY: ("no memory for", "see what uses it, and net.ipv4.tcp_mem"),
     PickRefusal.NO_ROUTE: ("no route to", "look at the links and routes of this node"),
+    PickRefusal.TOO_BUSY: ("no processor time for", "the ebpf plane takes far more"),
 }
 
 
@@ -44,7 +45,7 @@ class Shortages:
         for reason, (endpoint, refused) in self._lacking.items():
             lack, remedy = _WORDS[reason]
             fate = "are refused" if refused else "wait, or go to another server"
-            text = f"{lack} {endpoint}: new connections {fate}, open ones stay; {remedy}"
-            events.append(PlaneEvent(text, about=reason.value, felt=refused))
+            harm = "datagrams are lost" if reason is PickRefusal.TOO_BUSY else f"new connections {fate}, open ones stay"
+            events.append(PlaneEvent(f"{lack} {endpoint}: {harm}; {remedy}", about=reason.value, felt=refused))
         self._lacking.clear()
         return events

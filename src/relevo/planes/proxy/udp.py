@@ -6,8 +6,10 @@ What a server refuses before its first answer goes to another one. A client that
 
 from __future__ import annotations
 
+import contextlib
 import select
 import socket
+import struct
 from collections.abc import Callable
 from typing import Final
 from typing import Protocol as Protocol_
@@ -19,7 +21,7 @@ from relevo.planes.proxy.listener import bound_socket
 from relevo.planes.proxy.loop import Loop
 from relevo.planes.proxy.mover import MAX_TRIES
 from relevo.planes.proxy.sessions import BRIEF, Address, Session, Sessions
-from relevo.planes.proxy.shortages import reason_of
+from relevo.planes.proxy.shortages import Shortages, reason_of
 from relevo.planes.servers import Server
 from relevo.planes.table import Service, ServiceTable
 from relevo.wire.proxy_protocol import header
@@ -31,6 +33,9 @@ RECEIVE_BUFFER: Final = 4 << 20
 """Bytes of datagrams that may wait for a service; net.core.rmem_max caps it. The usual size is full after 256 small ones."""
 KEPT_SIZE: Final = 1500
 """Questions of up to this size are kept for another server."""
+MANY_DROPS: Final = 100
+"""Fewer between two sweeps are no shortage: the kernel counts datagrams with a wrong checksum among them."""
+_SO_MEMINFO, _DROPS = 55, struct.Struct("=32xI")  # SK_MEMINFO_DROPS
 
 
 class Host(Protocol_):
@@ -38,6 +43,7 @@ class Host(Protocol_):
 
     table: ServiceTable
     sessions: Sessions
+    shortages: Shortages
     unserved: Callable[[Address, Endpoint], None]
 
     def room(self) -> int:
@@ -59,6 +65,7 @@ class UdpListener:
         self.socket: socket.socket | None = None
         self._sessions = host.sessions
         self._by_client: dict[Address, Session] = {}
+        self._dropped = 0
 
     def open(self) -> None:
         """Bind; ``OSError`` when the address cannot be bound."""
@@ -124,8 +131,7 @@ class UdpListener:
             host.refuse(service, reason_of(error.errno), endpoint)
             host.table.close(assignment)
             return None
-        session = Session(client, sock, assignment, self.loop.now, self._by_client, tried)
-        sessions.add(session)
+        session = sessions.add(client, sock, assignment, self._by_client, tried)
         self.loop.watch(sock.fileno(), select.EPOLLIN, lambda mask: self._reply(session))
         return session
 
@@ -176,6 +182,17 @@ class UdpListener:
             return
         for question in session.questions:
             self._forward(session.client, question, tried)
+
+    def count_dropped(self) -> None:
+        """Count the datagrams that the kernel has dropped since the last time, as this process did not read fast enough."""
+        assert self.socket is not None
+        with contextlib.suppress(OSError, struct.error):  # a kernel in a sandbox may not tell
+            (dropped,) = _DROPS.unpack(self.socket.getsockopt(socket.SOL_SOCKET, _SO_MEMINFO, _DROPS.size))
+            lately, self._dropped = (dropped - self._dropped) % 2**32, dropped
+            if lately:
+                self.service.refused[PickRefusal.TOO_BUSY] += lately
+            if lately >= MANY_DROPS:
+                self.host.shortages.note(PickRefusal.TOO_BUSY, self.service.entry.key.endpoint, refused=True)
 
     def connections(self) -> list[Connection]:
         """Return the sessions as connections."""

@@ -10,6 +10,8 @@ import pytest
 
 from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.table import AddServer, AddService, EditServer, ServerEntry, ServiceEntry
+from relevo.planes.proxy import udp
+from relevo.planes.proxy.engine import SWEEP_S
 from relevo.planes.proxy.sessions import DNS_PORT, DNS_S, PORT_RANGE, STREAM_S
 from tests.unit.planes.proxy.rig import CLIENT, VIRTUAL, Backend, DatagramBackend, echo
 from tests.unit.planes.proxy.test_engine import Bench
@@ -114,3 +116,18 @@ def test_a_threshold_counts_streams_and_no_answered_question(resolver: Resolver)
     assert all(resolver.ask(*range(1, 10)))
     resolver.stream(1, 2)
     assert resolver.ask(10) == [False]
+
+
+def test_datagrams_that_the_proxy_has_no_time_for_are_counted_and_told(
+    resolver: Resolver, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(udp, "RECEIVE_BUFFER", 1)
+    key = resolver.serve(resolver.server.entry, protocol=Protocol.UDP)
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client:
+        for _ in range(2 * udp.MANY_DROPS):
+            client.sendto(b"?", (key.endpoint.address, key.endpoint.port))
+    resolver.clock.now += SWEEP_S
+    resolver.turn()
+    state = resolver.engine.observe()[1]
+    assert state.refused["too_busy"] + state.traffic.bytes_in == 2 * udp.MANY_DROPS
+    assert [(event.about, event.felt) for event in resolver.engine.shortages.take()] == [("too_busy", True)]
