@@ -1,8 +1,7 @@
 """The state machine of authenticated connection synchronisation: it knows whether this node has every master's connections.
 
-A master multicasts its connections in numbered ``Entries`` messages, called batches here. A backup that starts, or misses a
-batch, requests a resync: the master's whole table. Each director has a random session id, and a handshake proves that it is
-live::
+A master multicasts its connections in numbered ``Entries`` messages, called batches here. A backup that starts requests a
+resync: the master's whole table. Each director has a random session id, and a handshake proves that it is live::
 
     backup                                      master
       │ ─── hello ────────────────────────────▶  │   Not trusted yet: it could be a replayed packet.
@@ -10,25 +9,28 @@ live::
       │ ─── hello, seen: master ──────────────▶  │   The same proof in the other direction.
       │ ─── resync request ───────────────────▶  │
       │ ◀─────────── batches 41, 42, 43 … ────── │   The whole table, mixed with new connections.
-      │ ◀─────────── resync end: 41 to 90 ────── │   If one of these is missing, the backup requests another resync.
+      │ ─── missing: 57 ──────────────────────▶  │   As soon as a later one has come.
+      │ ◀─────────── batch 57 ────────────────── │
+      │ ◀─────────── resync end: 41 to 90 ────── │
       │ ─── hello, seen: master up to 90 ─────▶  │   The acknowledgement. A planned hand-over waits for it.
 
-The backup then stays in sync until a batch is missing. Every hello carries the sender's count of batches, so the loss of the last
-batch is noticed too.
+The backup then stays in sync until a batch stays missing. Every hello carries the sender's count of batches, so the loss of the
+last batch is noticed too. A batch that cannot be had again costs another resync.
 
 ``SyncPeers`` classifies each message as a ``Symbol``, and runs the action that ``TRANSITIONS`` has for the sender's state.
-``Peer`` does the counting for one sender. The caller authenticates and sends the messages, and reads the connection table.
+``Batches`` does the counting for one sender. The caller authenticates and sends the messages, and reads the connection table.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
 from typing import Any, ClassVar, Final
 
 import msgspec
 
 from relevo.machines.machine import Rule, Table, find_rule, ignored
-from relevo.machines.number_runs import NumberRuns
+from relevo.machines.sync_batches import KEPT, Batches
 from relevo.machines.sync_states import (
     Effect,
     Import,
@@ -46,17 +48,21 @@ from relevo.machines.sync_states import (
     Symbol,
     SyncComplete,
 )
-from relevo.wire.sync_messages import MAX_SEEN, Body, Entries, Hello, Message, ResyncEnd, ResyncRequest
+from relevo.wire.sync_messages import MAX_SEEN, Body, Entries, Hello, Message, Missing, ResyncEnd, ResyncRequest
 
 HELLO_S: Final = 1.0
 PEER_TIMEOUT_S: Final = 3.5
 """A peer that is silent for this long is forgotten: three hellos were lost, or it is gone."""
 RESYNC_RETRY_S: Final = 3.0
 """If the master runs no sync for this long, the request or the end of the resync counts as lost."""
+MAX_RESYNC_PAUSE_S: Final = 15.0
+"""The longest pause between resyncs that fail. It doubles up to this: a link that is too full must not get more."""
+ANSWER_S: Final = 0.5
+"""A backup is still in sync while it has asked for a batch for no longer than this. Else each loss would be told twice."""
+GIVE_UP_S: Final = 5.0
+"""A batch that has been asked for in vain for this long is gone at its sender."""
 MAX_PEERS: Final = MAX_SEEN
 """A hello must list every peer, because a peer that is not listed is never verified."""
-MAX_GAPS: Final = 65_536
-"""Limits the memory for gaps between received batches. A resync with more gaps has to be repeated anyway."""
 MAX_PAST_SESSIONS: Final = 1024
 """How many forgotten sessions keep their last sequence number, so that a replay of their messages is recognised."""
 REPLAY_WINDOW: Final = 1024
@@ -76,6 +82,7 @@ class SyncPeers:
         self.master = self.backup = False
         self.in_sync = False
         self.sent = 0  # batches
+        self._kept: deque[bytes] = deque(maxlen=KEPT)  # the last batches, which a peer may ask for again
         self._sequence = 0
         self._hello_at = now
         self._past_sessions: dict[bytes, int] = {}  # the highest sequence number of each forgotten session
@@ -92,6 +99,7 @@ class SyncPeers:
                 return self._receive_message(event, now)
             case SendEntries(ipvs_message=ipvs_message):
                 self.sent += 1
+                self._kept.append(ipvs_message)
                 return [self._send(Entries(self.sent, ipvs_message))]
             case SetRoles(master=master, backup=backup):
                 return self._set_roles(master, backup, now)
@@ -119,19 +127,31 @@ class SyncPeers:
         return self._hello_at
 
     def expire(self, now: float) -> list[Effect]:
-        """Forget silent peers, and send the periodic hello."""
+        """Forget silent peers and acknowledged batches, and send the periodic hello."""
         if now < self._hello_at:
             return []
         self._hello_at = now + HELLO_S
         for peer in list(self.peers.values()):
             if now - peer.heard_at > PEER_TIMEOUT_S:
                 self._forget(peer)
+        acked = self._acked
+        while self._kept and len(self._kept) > self.sent - acked:
+            self._kept.popleft()
         return [self._hello(), *self._update_in_sync()]
 
     @property
     def all_acked(self) -> bool:
         """Whether every verified peer has acknowledged every batch."""
-        return all(peer.acked >= self.sent for peer in self.peers.values() if peer.state is not UNVERIFIED)
+        return self._acked >= self.sent
+
+    @property
+    def _acked(self) -> int:
+        return min((peer.acked for peer in self.peers.values() if peer.state is not UNVERIFIED), default=self.sent)
+
+    @property
+    def _all_resend(self) -> bool:
+        """Whether batches may be asked for and sent again. All hear it, and former releases miscount a repeated batch."""
+        return all(peer.resends for peer in self.peers.values() if peer.state is not UNVERIFIED)
 
     # -- receiving and sending ---------------------------------------------------------------------------------
 
@@ -153,34 +173,47 @@ class SyncPeers:
         if not peer.is_new(message.sequence):
             return [Refused(PeerRefusal.REPLAYED)]
         peer.heard_at, peer.source = now, received.source
-        symbol = self._classify(peer, message.body)
-        return self._step(peer, symbol, message.body, now) + self._update_in_sync()
+        effects = self._step(peer, self._classify(peer, message.body, now), message.body, now)
+        return effects + self._ask_for_missing(peer, now) + self._update_in_sync()
 
-    def _classify(self, peer: Peer, body: Body) -> Symbol:
+    def _classify(self, peer: Peer, body: Body, now: float) -> Symbol:
         """Update the peer's counters from a message, and return the message's symbol."""
         match body:
             case Hello(master=master, sent=sent, seen=seen):
-                peer.sent = sent
+                peer.resends = body.resends
+                peer.batches.expect(sent, now)
                 acked = dict(seen)
                 if self.session not in acked:
                     return Symbol.HELLO_UNVERIFIED
                 peer.acked = acked[self.session]
                 if not master:
                     return Symbol.HELLO_PEER
-                return Symbol.HELLO_LAG if peer.lag else Symbol.HELLO_CURRENT
-            case Entries(number=number):
-                if peer.state is not UNVERIFIED and self.backup:  # otherwise the batch is not imported, and stays missing
-                    peer.record(number)
-                    peer.sent = max(peer.sent, number)
+                return Symbol.HELLO_LAG if self._lags(peer, ANSWER_S, now) else Symbol.HELLO_CURRENT
+            case Entries():
                 return Symbol.ENTRIES
+            case Missing():
+                return Symbol.MISSING
             case ResyncRequest():
                 return Symbol.RESYNC_REQUEST
             case ResyncEnd(first=first, last=last, full=full):
-                if peer.state is SYNCING:
-                    if not full:
-                        return Symbol.RESYNC_GAP  # a partial sync for a hand-over; the requested full sync is still to come
-                    peer.end_resync(first, last)
-                return Symbol.RESYNC_COMPLETE if (peer.received_up_to or 0) >= last else Symbol.RESYNC_GAP
+                peer.batches.expect(last, now)
+                if peer.state is SYNCING and not full:
+                    return Symbol.RESYNC_GAP  # a partial sync for a hand-over; the requested full sync is still to come
+                if peer.state in (SYNCING, SYNCED):
+                    peer.resync_last = last
+                    if full:
+                        peer.batches.end_resync(first)
+                return Symbol.RESYNC_COMPLETE if peer.batches.received_up_to >= last else Symbol.RESYNC_GAP
+
+    def _lags(self, peer: Peer, patience_s: float, now: float) -> bool:
+        """Return whether batches are missing, other than those that have been asked for since less than ``patience_s``."""
+        return peer.batches.lag > 0 and not (self._all_resend and peer.batches.missing_s(now) < patience_s)
+
+    def _ask_for_missing(self, peer: Peer, now: float) -> list[Effect]:
+        if not self.backup or peer.state not in (SYNCING, SYNCED) or not self._all_resend:
+            return []
+        numbers = peer.batches.to_ask(now)
+        return [self._send(Missing(peer.session, numbers))] if numbers else []
 
     def _step(self, peer: Peer, symbol: Symbol, body: Body | None, now: float) -> list[Effect]:
         """Run the action of ``TRANSITIONS`` for the peer's state and the symbol."""
@@ -190,8 +223,8 @@ class SyncPeers:
         return effects
 
     def _hello(self) -> Send:
-        seen = tuple((peer.session, peer.received_up_to or 0) for peer in self.peers.values())
-        return self._send(Hello(self.master, self.sent, seen, self._running is not None))
+        seen = tuple((peer.session, peer.batches.received_up_to) for peer in self.peers.values())
+        return self._send(Hello(self.master, self.sent, seen, self._running is not None, resends=True))
 
     def _send(self, body: Body) -> Send:
         self._sequence += 1
@@ -203,12 +236,12 @@ class SyncPeers:
         return [Refused(PeerRefusal.UNVERIFIED)]
 
     def _reply_hello(self, peer: Peer, _: object, now: float) -> list[Effect]:
-        peer.state = UNVERIFIED
+        peer.state, peer.resync_last = UNVERIFIED, None
         return self._greet(peer)
 
     def _accept_peer(self, peer: Peer, _: object, now: float) -> list[Effect]:
         peer.state = PEER
-        peer.requested_at = None
+        peer.requested_at = peer.resync_last = None
         return self._greet(peer)
 
     def _accept_master(self, peer: Peer, _: object, now: float) -> list[Effect]:
@@ -226,40 +259,45 @@ class SyncPeers:
         if not self.backup:
             return []
         peer.reset()  # the resync brings everything that is missing, so counting starts again
-        peer.requested_at = now
+        peer.requested_at, peer.requests = now, peer.requests + 1
         return [self._send(ResyncRequest(peer.session))]
 
     def _wait_or_request(self, peer: Peer, hello: Hello, now: float) -> list[Effect]:
         """On a hello of a master with which this node is not in sync: request a resync, unless waiting will do."""
-        if peer.requested_at is None:
-            if self.backup and peer.received_up_to is not None and not peer.lag:  # the missing batch was only late
+        if self.backup and peer.batches.has_table:
+            if peer.requested_at is None and not self._lags(peer, ANSWER_S, now):  # the missing batch has come after all
                 peer.state = SYNCED
                 return []
+            if not self._lags(peer, GIVE_UP_S, now):
+                return []
+        if peer.requested_at is None:
             return self._request_resync(peer, now)
         # The running sync answers our request, or ours comes next. It may outlast many hellos, and a new request at each hello
         # would keep the master sending its table for ever.
         if hello.sync_running:
             peer.requested_at = now
             return []
-        ended_with_gaps = peer.resync_last is not None
-        if ended_with_gaps or now - peer.requested_at > RESYNC_RETRY_S:
-            return self._request_resync(peer, now)
-        return []
+        pause_s = min(2 ** (peer.requests - 1) - 1, MAX_RESYNC_PAUSE_S)
+        if peer.resync_last is None:  # it may not have begun yet
+            pause_s = max(pause_s, RESYNC_RETRY_S)
+        return self._request_resync(peer, now) if now - peer.requested_at >= pause_s else []
 
     def _import(self, peer: Peer, entries: Entries, now: float) -> list[Effect]:
         if not self.backup:
-            return []
-        effects: list[Effect] = [Import(entries.ipvs_message)]
-        if peer.requested_at is not None and peer.resync_complete:  # ``ResyncEnd`` has overtaken this batch
+            return []  # the batch stays missing
+        was_missing = peer.batches.record(entries.number, now)
+        if peer.state is PEER or not peer.resends:
+            batches = [entries.ipvs_message]
+        else:  # one that was sent again for another director would bring back former states
+            batches = peer.batches.in_order(entries.number, entries.ipvs_message) if was_missing else []
+        effects: list[Effect] = [*map(Import, batches)]
+        if peer.resync_complete:  # ``ResyncEnd`` has overtaken this batch
             effects += self._complete_resync(peer, entries, now)
         return effects
 
     def _complete_resync(self, peer: Peer, _: object, now: float) -> list[Effect]:
-        peer.state, peer.requested_at, peer.resync_last = SYNCED, None, None
-        return self._acknowledge(peer, None, now)
-
-    def _acknowledge(self, peer: Peer, _: object, now: float) -> list[Effect]:
-        return [self._hello()]  # at once: a master that hands over waits for it
+        peer.state, peer.requested_at, peer.resync_last, peer.requests = SYNCED, None, None, 0
+        return [self._hello()]  # the acknowledgement, at once: a master that hands over waits for it
 
     def _lose_sync(self, peer: Peer, _: object, now: float) -> list[Effect]:
         peer.state, peer.requested_at = SYNCING, None
@@ -274,6 +312,14 @@ class SyncPeers:
         if request.session != self.session or not self.master:  # requests are multicast: most are for another director
             return []
         return self._queue_sync(StartSync(full=True, half_open=False))
+
+    def _resend(self, peer: Peer, missing: Missing, now: float) -> list[Effect]:
+        if missing.session != self.session or not self._all_resend:
+            return []
+        first = self.sent - len(self._kept) + 1
+        return [
+            self._send(Entries(number, self._kept[number - first])) for number in missing.numbers if first <= number <= self.sent
+        ]
 
     # -- syncs that this node sends ----------------------------------------------------------------------------
 
@@ -325,6 +371,7 @@ class SyncPeers:
         (UNVERIFIED, Symbol.HELLO_CURRENT): Rule(_accept_master, (SYNCING,)),
         (UNVERIFIED, Symbol.HELLO_LAG): Rule(_accept_master, (SYNCING,)),
         (UNVERIFIED, Symbol.ENTRIES): Rule(_refuse, (UNVERIFIED,)),
+        (UNVERIFIED, Symbol.MISSING): Rule(_refuse, (UNVERIFIED,)),
         (UNVERIFIED, Symbol.RESYNC_REQUEST): Rule(_refuse, (UNVERIFIED,)),
         (UNVERIFIED, Symbol.RESYNC_COMPLETE): Rule(_refuse, (UNVERIFIED,)),
         (UNVERIFIED, Symbol.RESYNC_GAP): Rule(_refuse, (UNVERIFIED,)),
@@ -334,6 +381,7 @@ class SyncPeers:
         (PEER, Symbol.HELLO_CURRENT): Rule(_accept_master, (SYNCING,)),
         (PEER, Symbol.HELLO_LAG): Rule(_accept_master, (SYNCING,)),
         (PEER, Symbol.ENTRIES): Rule(_import, (PEER,)),
+        (PEER, Symbol.MISSING): Rule(_resend, (PEER,)),
         (PEER, Symbol.RESYNC_REQUEST): Rule(_serve_resync, (PEER,)),
         **ignored(PEER, Symbol.HELLO_PEER, Symbol.RESYNC_COMPLETE, Symbol.RESYNC_GAP, Symbol.BECAME_BACKUP),
         # SYNCING: a resync is requested, or will be at the next hello. Entries are imported meanwhile.
@@ -342,17 +390,19 @@ class SyncPeers:
         (SYNCING, Symbol.HELLO_CURRENT): Rule(_wait_or_request, (SYNCING, SYNCED)),
         (SYNCING, Symbol.HELLO_LAG): Rule(_wait_or_request, (SYNCING,)),
         (SYNCING, Symbol.ENTRIES): Rule(_import, (SYNCING, SYNCED)),
+        (SYNCING, Symbol.MISSING): Rule(_resend, (SYNCING,)),
         (SYNCING, Symbol.RESYNC_REQUEST): Rule(_serve_resync, (SYNCING,)),
         (SYNCING, Symbol.RESYNC_COMPLETE): Rule(_complete_resync, (SYNCED,)),
         (SYNCING, Symbol.BECAME_BACKUP): Rule(_restart, (SYNCING,)),
-        **ignored(SYNCING, Symbol.RESYNC_GAP),  # a late message may close it; else the next hello leads to another request
+        **ignored(SYNCING, Symbol.RESYNC_GAP),  # a late batch may close it; else a hello leads to another request
         # SYNCED: every connection of this master is here.
         (SYNCED, Symbol.HELLO_UNVERIFIED): Rule(_reply_hello, (UNVERIFIED,)),
         (SYNCED, Symbol.HELLO_PEER): Rule(_accept_peer, (PEER,)),
         (SYNCED, Symbol.HELLO_LAG): Rule(_lose_sync, (SYNCING,)),  # no request yet: a hello may overtake entries
         (SYNCED, Symbol.ENTRIES): Rule(_import, (SYNCED,)),
+        (SYNCED, Symbol.MISSING): Rule(_resend, (SYNCED,)),
         (SYNCED, Symbol.RESYNC_REQUEST): Rule(_serve_resync, (SYNCED,)),
-        (SYNCED, Symbol.RESYNC_COMPLETE): Rule(_acknowledge, (SYNCED,)),  # a sync for another director, or before a hand-over
+        (SYNCED, Symbol.RESYNC_COMPLETE): Rule(_complete_resync, (SYNCED,)),  # a sync for another director, or before a hand-over
         (SYNCED, Symbol.BECAME_BACKUP): Rule(_restart, (SYNCING,)),  # what came before was not imported
         **ignored(SYNCED, Symbol.HELLO_CURRENT, Symbol.RESYNC_GAP),
     }
@@ -370,18 +420,17 @@ class Peer(msgspec.Struct):
     """The address from which its last message came."""
     heard_at: float
     state: State = UNVERIFIED
-    sent: int = 0
-    """How many batches the peer has sent."""
+    resends: bool = False
+    """Whether its hellos say that it knows ``Missing``."""
+    batches: Batches = msgspec.field(default_factory=Batches)
     acked: int = 0
     """How many of this node's batches the peer has received without a gap."""
-    received_up_to: int | None = None
-    """No batch up to this number is missing here. ``None`` until a resync has ended."""
-    out_of_order: NumberRuns = msgspec.field(default_factory=NumberRuns)
-    """The batches received beyond the first gap; all received batches until a resync has ended."""
+    requests: int = 0
+    """How many resyncs have been requested since one was complete."""
     requested_at: float | None = None
     """When a resync was requested, or last seen running. ``None`` if this node is not waiting for a resync."""
     resync_last: int | None = None
-    """The last batch of the requested resync. ``None`` until its ``ResyncEnd`` arrives."""
+    """The last batch of a sync that has ended and is not acknowledged yet."""
     greeted: bool = False
     """Whether the peer has had its one immediate hello."""
     highest_sequence: int = 0
@@ -404,37 +453,12 @@ class Peer(msgspec.Struct):
         self.replay_bits |= bit
         return True
 
-    def record(self, number: int) -> None:
-        """Record that the batch with this number was received."""
-        if len(self.out_of_order) < MAX_GAPS and (self.received_up_to is None or number > self.received_up_to):
-            self.out_of_order.add(number)
-        self._advance()
-
     def reset(self) -> None:
         """Forget which batches were received."""
-        self.received_up_to = self.resync_last = self.requested_at = None
-        self.out_of_order.clear()
-
-    def end_resync(self, first: int, last: int) -> None:
-        """Record that the resync consisted of the batches ``first`` to ``last``, which make all earlier batches needless."""
-        self.resync_last = last
-        self.received_up_to = max(self.received_up_to or 0, first - 1)
-        self.out_of_order.drop_below(self.received_up_to + 1)
-        self._advance()
-
-    def _advance(self) -> None:
-        if self.received_up_to is None:
-            return
-        last = self.out_of_order.take(self.received_up_to + 1)
-        if last is not None:
-            self.received_up_to = last
+        self.batches = Batches(self.batches.sent)
+        self.resync_last = self.requested_at = None
 
     @property
     def resync_complete(self) -> bool:
-        """Whether every batch of the resync has been received."""
-        return self.resync_last is not None and self.received_up_to is not None and self.received_up_to >= self.resync_last
-
-    @property
-    def lag(self) -> int:
-        """How many batches the peer has sent beyond ``received_up_to``."""
-        return max(0, self.sent - (self.received_up_to or 0))
+        """Whether a sync has ended, and every batch of it has been received."""
+        return self.resync_last is not None and self.batches.has_table and self.batches.received_up_to >= self.resync_last

@@ -38,7 +38,9 @@ OVERHEAD: Final = _HEAD.size + _NUMBER.size + TAG_BYTES
 """Bytes that a message adds to the IPVS sync message in it."""
 MAX_SEEN: Final = 32
 """Sessions that a hello may list."""
-_MASTER, _SYNC_RUNNING = 1, 2
+MAX_MISSING: Final = 64
+"""Numbers in one ``Missing``. The answers come at once, and a socket's buffer may have room for hardly a hundred."""
+_MASTER, _SYNC_RUNNING, _RESENDS = 1, 2, 4
 
 
 class MessageRefusal(enum.StrEnum):
@@ -56,13 +58,15 @@ class Hello(msgspec.Struct, frozen=True):
     """Periodic sign of life. ``sent`` counts the messages of entries that the sender has sent.
 
     ``seen`` lists the sessions received from, each with the number up to which the sender has every message of entries of it.
-    ``sync_running``: the sender is answering a resync request.
+    ``sync_running``: the sender is answering a resync request. ``resends``: it knows ``Missing``; former releases do not, and
+    pass over this flag.
     """
 
     master: bool
     sent: int
     seen: tuple[tuple[bytes, int], ...] = ()
     sync_running: bool = False
+    resends: bool = False
 
 
 class Entries(msgspec.Struct, frozen=True):
@@ -89,8 +93,15 @@ class ResyncEnd(msgspec.Struct, frozen=True):
     full: bool = True
 
 
-Body = Hello | Entries | ResyncRequest | ResyncEnd
-_KINDS: Final[dict[type[Body], int]] = {Hello: 1, Entries: 2, ResyncRequest: 3, ResyncEnd: 4}
+class Missing(msgspec.Struct, frozen=True):
+    """Asks the director of ``session`` to send the messages of entries with these ``numbers`` again."""
+
+    session: bytes
+    numbers: tuple[int, ...]
+
+
+Body = Hello | Entries | ResyncRequest | ResyncEnd | Missing
+_KINDS: Final[dict[type[Body], int]] = {Hello: 1, Entries: 2, ResyncRequest: 3, ResyncEnd: 4, Missing: 5}
 _OF_KIND: Final = {number: kind for kind, number in _KINDS.items()}
 
 
@@ -132,8 +143,8 @@ def _tag(data: bytes, key: bytes) -> bytes:
 
 def _encode_body(body: Body) -> bytes:
     match body:
-        case Hello(master=master, sent=sent, seen=seen, sync_running=sync_running):
-            flags = (_MASTER if master else 0) | (_SYNC_RUNNING if sync_running else 0)
+        case Hello(master=master, sent=sent, seen=seen, sync_running=sync_running, resends=resends):
+            flags = (_MASTER if master else 0) | (_SYNC_RUNNING if sync_running else 0) | (_RESENDS if resends else 0)
             return _HELLO.pack(flags, len(seen), sent) + b"".join(_SEEN.pack(session, number) for session, number in seen)
         case Entries(number=number, ipvs_message=ipvs_message):
             return _NUMBER.pack(number) + ipvs_message
@@ -141,6 +152,8 @@ def _encode_body(body: Body) -> bytes:
             return session
         case ResyncEnd(first=first, last=last, full=full):
             return _RESYNC_END.pack(first, last, full)
+        case Missing(session=session, numbers=numbers):
+            return session + b"".join(map(_NUMBER.pack, numbers))
 
 
 def _decode_body(kind: type[Body], data: bytes) -> Body | None:
@@ -150,7 +163,7 @@ def _decode_body(kind: type[Body], data: bytes) -> Body | None:
         if len(data) != _HELLO.size + count * _SEEN.size or count > MAX_SEEN:
             return None
         seen = tuple(_SEEN.iter_unpack(data[_HELLO.size :]))
-        return Hello(bool(flags & _MASTER), sent, seen, bool(flags & _SYNC_RUNNING))
+        return Hello(bool(flags & _MASTER), sent, seen, bool(flags & _SYNC_RUNNING), bool(flags & _RESENDS))
     if kind is Entries and len(data) >= _NUMBER.size:
         return Entries(_NUMBER.unpack_from(data)[0], data[_NUMBER.size :])
     if kind is ResyncRequest and len(data) == SESSION_BYTES:
@@ -158,4 +171,6 @@ def _decode_body(kind: type[Body], data: bytes) -> Body | None:
     if kind is ResyncEnd and len(data) == _RESYNC_END.size:
         first, last, full = _RESYNC_END.unpack(data)
         return ResyncEnd(first, last, bool(full))
+    if kind is Missing and len(data) - SESSION_BYTES in range(0, (MAX_MISSING + 1) * _NUMBER.size, _NUMBER.size):
+        return Missing(data[:SESSION_BYTES], tuple(number for (number,) in _NUMBER.iter_unpack(data[SESSION_BYTES:])))
     return None

@@ -7,8 +7,10 @@ import random
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
-from relevo.machines.sync_peers import HELLO_S, MAX_PEERS, PEER_TIMEOUT_S, RESYNC_RETRY_S, SyncPeers
+from relevo.machines.sync_batches import ASK_AGAIN_S, KEPT
+from relevo.machines.sync_peers import GIVE_UP_S, HELLO_S, MAX_PEERS, PEER_TIMEOUT_S, RESYNC_RETRY_S, SyncPeers
 from relevo.machines.sync_states import (
     Import,
     InSync,
@@ -24,7 +26,7 @@ from relevo.machines.sync_states import (
     Symbol,
     SyncComplete,
 )
-from relevo.wire.sync_messages import Entries, Hello, Message, ResyncEnd, ResyncRequest
+from relevo.wire.sync_messages import MAX_MISSING, Entries, Hello, Message, Missing, ResyncEnd, ResyncRequest
 from tests.unit.machines.exerciser import assert_sound, walk
 
 US, THEM = b"ourselve", b"themselv"
@@ -35,6 +37,7 @@ BODY = {
     Symbol.HELLO_CURRENT: Hello(True, 0, KNOWN),
     Symbol.HELLO_LAG: Hello(True, 9, KNOWN),
     Symbol.ENTRIES: Entries(1, b"message"),
+    Symbol.MISSING: Missing(US, (1,)),
     Symbol.RESYNC_REQUEST: ResyncRequest(US),
     Symbol.RESYNC_COMPLETE: ResyncEnd(1, 0),
     Symbol.RESYNC_GAP: ResyncEnd(1, 5),
@@ -42,9 +45,10 @@ BODY = {
 
 
 class OnePeer:
-    """A machine with one other director, after messages of the given symbols."""
+    """A machine with one other director, after messages of the given symbols. Without ``resends`` it is of a former release."""
 
-    def __init__(self, *symbols):
+    def __init__(self, *symbols, resends=False):
+        self.resends = resends
         self.machine = SyncPeers(US, 51, 0.0)
         self.machine.receive(SetRoles(False, True), 0.0)
         self.numbers = itertools.count(1)
@@ -52,6 +56,7 @@ class OnePeer:
             self.receive(BODY[symbol])
 
     def receive(self, body, now=0.0):
+        body = replace(body, resends=self.resends) if isinstance(body, Hello) else body
         message = Message(THEM, 51, next(self.numbers), body)
         return self.machine.receive(MessageReceived(message, "192.0.2.2"), now)
 
@@ -99,7 +104,7 @@ def test_every_pair_of_the_table_is_walked(monkeypatch):
 # -- verification ------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("symbol", [Symbol.ENTRIES, Symbol.RESYNC_REQUEST, Symbol.RESYNC_COMPLETE])
+@pytest.mark.parametrize("symbol", [Symbol.ENTRIES, Symbol.MISSING, Symbol.RESYNC_REQUEST, Symbol.RESYNC_COMPLETE])
 def test_a_director_that_has_not_named_our_session_is_refused(symbol):
     one = OnePeer(Symbol.HELLO_UNVERIFIED)
     one.machine.receive(SetRoles(True, False), 0.0)
@@ -108,7 +113,7 @@ def test_a_director_that_has_not_named_our_session_is_refused(symbol):
 
 def test_an_unverified_director_gets_one_hello_at_once():
     one = OnePeer()
-    assert bodies(one.receive(Hello(False, 0))) == [Hello(False, 0, ((THEM, 0),))]
+    assert bodies(one.receive(Hello(False, 0))) == [Hello(False, 0, ((THEM, 0),), resends=True)]
     assert one.receive(Hello(False, 0)) == []
 
 
@@ -170,7 +175,7 @@ def test_a_backup_requests_a_resync_from_a_master_and_is_in_sync_when_it_is_comp
     for number in (41, 43, 42):
         assert one.receive(Entries(number, b"m")) == [Import(b"m")]
     effects = one.receive(ResyncEnd(41, 43))
-    assert bodies(effects) == [Hello(False, 0, ((THEM, 43),))]
+    assert bodies(effects) == [Hello(False, 0, ((THEM, 43),), resends=True)]
     assert effects[-1] == InSync(True)
 
 
@@ -187,10 +192,9 @@ def test_a_resync_of_a_hundred_thousand_messages_completes():
     one = OnePeer(Symbol.HELLO_CURRENT)
     first, last = 3, 100_000  # the messages before the first one were of new connections
     for number in (1, 2, *range(first, last + 1)):
-        one.peer.record(number)
+        one.peer.batches.record(number, 0.0)
     one.receive(ResyncEnd(first, last))
     assert one.state is State.SYNCED
-    assert len(one.peer.out_of_order) == 0
 
 
 def test_a_partial_sync_does_not_complete_a_resync():
@@ -318,9 +322,77 @@ def test_a_hello_every_second_lists_sessions_and_acknowledges_their_entries():
     one = REACH[State.SYNCED]()
     one.receive(Entries(1, b"m"))
     assert one.machine.deadline() == 0.0
-    assert bodies(one.machine.expire(0.0)) == [Hello(False, 0, ((THEM, 1),))]
+    assert bodies(one.machine.expire(0.0)) == [Hello(False, 0, ((THEM, 1),), resends=True)]
     assert one.machine.deadline() == HELLO_S
     assert one.machine.expire(HELLO_S / 2) == []
+
+
+def test_resyncs_that_fail_are_requested_more_and_more_rarely():
+    one, requested = OnePeer(Symbol.HELLO_CURRENT), [0]
+    for second in range(1, 60):
+        sent = 2 * len(requested)
+        one.receive(ResyncEnd(sent - 1, sent), second)
+        if ResyncRequest(THEM) in bodies(one.receive(Hello(True, sent, KNOWN), second)):
+            requested.append(second)
+    assert requested == [0, 1, 2, 5, 12, 27, 42, 57]
+
+
+# -- batches that are asked for again ----------------------------------------------------------------------------------
+
+
+def synced():
+    return OnePeer(Symbol.HELLO_CURRENT, Symbol.RESYNC_COMPLETE, resends=True)
+
+
+def test_a_lost_batch_is_asked_for_and_the_later_ones_are_imported_again_behind_it():
+    one = synced()
+    effects = one.receive(Entries(2, b"closed"))
+    assert (effects[0], bodies(effects)) == (Import(b"closed"), [Missing(THEM, (1,))])
+    assert one.receive(Hello(True, 2, KNOWN), 0.1) == [], "the question is open, and the node in sync"
+    assert one.receive(Entries(1, b"established"), 0.1) == [Import(b"established"), Import(b"closed")]
+    assert one.receive(Entries(1, b"established"), 0.1) == [], "sent again for another director"
+
+
+def test_a_batch_that_stays_missing_ends_the_sync_and_at_last_costs_a_resync():
+    one = synced()
+    assert bodies(one.receive(Hello(True, 1, KNOWN))) == [Missing(THEM, (1,))]
+    assert bodies(one.receive(Entries(2, b"m"), ASK_AGAIN_S)) == [Missing(THEM, (1,))]
+    assert one.receive(Hello(True, 2, KNOWN), 1.0)[-1] == InSync(False)
+    assert bodies(one.receive(Hello(True, 2, KNOWN), 2.0)) == [Missing(THEM, (1,))]
+    assert bodies(one.receive(Hello(True, 2, KNOWN), GIVE_UP_S)) == [ResyncRequest(THEM)]
+
+
+def test_many_lost_batches_are_asked_for_in_turns_and_more_than_are_kept_are_not():
+    one = synced()
+    assert bodies(one.receive(Hello(True, MAX_MISSING + 1, KNOWN))) == [Missing(THEM, tuple(range(1, MAX_MISSING + 1)))]
+    asked = [body for number in range(1, MAX_MISSING + 1) for body in bodies(one.receive(Entries(number, b"m")))]
+    assert asked == [Missing(THEM, (MAX_MISSING + 1,))]
+    assert one.receive(Hello(True, 2**64 - 1, KNOWN))[-1] == InSync(False)
+    assert bodies(one.receive(Hello(True, 2**64 - 1, KNOWN))) == [ResyncRequest(THEM)]
+
+
+def test_the_last_batch_of_a_hand_over_is_asked_for_and_acknowledged_at_once():
+    one = synced()
+    assert bodies(one.receive(ResyncEnd(1, 1, full=False))) == [Missing(THEM, (1,))]
+    assert bodies(one.receive(Entries(1, b"m"))) == [Hello(False, 0, ((THEM, 1),), resends=True)]
+
+
+def test_a_master_sends_again_what_it_still_keeps():
+    master = OnePeer(Symbol.HELLO_PEER, resends=True)
+    for number in range(1, KEPT + 2):
+        master.machine.receive(SendEntries(b"%d" % number), 0.0)
+    assert bodies(master.receive(Missing(US, (1, 2, 3, KEPT + 2)))) == [Entries(2, b"2"), Entries(3, b"3")]
+    assert master.receive(Missing(THEM, (2,))) == [], "the question is for another director"
+    master.receive(Hello(False, 0, ((US, 2),)))
+    master.machine.expire(0.0)
+    assert bodies(master.receive(Missing(US, (2, 3)))) == [Entries(3, b"3")], "what everybody has is not kept"
+
+
+def test_beside_a_director_of_a_former_release_nothing_is_asked_for_or_sent_again():
+    one = synced()
+    one.machine.receive(SendEntries(b"m"), 0.0)
+    one.machine.receive(MessageReceived(Message(b"formerly", 51, 1, Hello(False, 0, KNOWN)), ""), 0.0)
+    assert bodies(one.receive(Entries(2, b"m"))) == one.receive(Missing(US, (1,))) == []
 
 
 # -- a network that loses, duplicates and delays -----------------------------------------------------------------------
@@ -418,6 +490,22 @@ def test_all_directors_have_the_master_s_connections_once_the_network_works_agai
         machine, table = network.nodes[name]
         assert machine.in_sync
         assert table == master
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_one_loss_in_a_hundred_costs_little_more_than_what_is_new(seed):
+    network = Network(seed, ("a", "b"), 0.01)
+    network.nodes["a"][1].update(b"old %d" % number for number in range(1000))
+    network.perform("a", network.nodes["a"][0].receive(SetRoles(True, False), 0.0))
+    network.run(20.0)
+    network.recorded.clear()
+    for turn in range(1000):
+        network.add("a", b"%d" % turn)
+        network.run(0.05)
+        assert network.nodes["b"][0].in_sync
+    assert len(network.recorded) < 1200, "with a hundred hellos"
+    network.run(3.0)
+    assert network.nodes["b"][1] == network.nodes["a"][1]
 
 
 @settings(max_examples=40)

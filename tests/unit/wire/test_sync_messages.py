@@ -14,6 +14,7 @@ from relevo.wire.sync_messages import (
     Hello,
     Message,
     MessageRefusal,
+    Missing,
     ResyncEnd,
     ResyncRequest,
     authenticate,
@@ -26,7 +27,15 @@ SESSION = bytes(range(8))
 NUMBERS = st.integers(0, 2**64 - 1)
 SESSIONS = st.binary(min_size=8, max_size=8)
 BODIES = st.one_of(
-    st.builds(Hello, st.booleans(), NUMBERS, st.lists(st.tuples(SESSIONS, NUMBERS), max_size=MAX_SEEN).map(tuple), st.booleans()),
+    st.builds(Missing, SESSIONS, st.lists(NUMBERS, max_size=64).map(tuple)),
+    st.builds(
+        Hello,
+        st.booleans(),
+        NUMBERS,
+        st.lists(st.tuples(SESSIONS, NUMBERS), max_size=MAX_SEEN).map(tuple),
+        st.booleans(),
+        st.booleans(),
+    ),
     st.builds(Entries, NUMBERS, st.binary(max_size=1472)),
     st.builds(ResyncRequest, SESSIONS),
     st.builds(ResyncEnd, NUMBERS, NUMBERS, st.booleans()),
@@ -127,7 +136,9 @@ def malformed(kind, body):
     ("kind", "body", "refusal"),
     [
         (0, b"", MessageRefusal.KIND),
-        (5, b"", MessageRefusal.KIND),
+        (6, b"", MessageRefusal.KIND),
+        (5, bytes(12), MessageRefusal.BODY),
+        (5, bytes(8 + 65 * 8), MessageRefusal.BODY),
         (1, b"", MessageRefusal.BODY),
         (1, bytes((0, 1)) + bytes(8), MessageRefusal.BODY),
         (1, bytes((0, MAX_SEEN + 1)) + bytes(8 + 16 * (MAX_SEEN + 1)), MessageRefusal.BODY),

@@ -343,7 +343,7 @@ class Synchroniser:
                     address=peer.source,
                     state=peer.state.value,
                     heard_at=peer.heard_at + offset,
-                    missing_here=peer.lag if peer.sent else 0,
+                    missing_here=peer.batches.lag,
                     missing_there=max(0, peers.sent - peer.acked),
                 )
                 for peer in peers.peers.values()
