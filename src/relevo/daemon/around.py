@@ -18,7 +18,9 @@ from relevo.errors import HostError
 from relevo.host import libc
 from relevo.host.files.files import remove_pid_file, write_pid_file
 from relevo.host.network import firewall
+from relevo.host.network.changes import Changes
 from relevo.host.network.kernel_setting import KernelSetting
+from relevo.host.network.netlink import NETFILTER
 from relevo.host.processes import track_processes
 from relevo.host.processes.run_command import failure_of
 from relevo.host.processes.scripts import prepare
@@ -27,10 +29,13 @@ from relevo.model import Configuration, Script
 from relevo.model.configuration import Firewall as FirewallSettings
 from relevo.model.problems import Kind, Mishap
 from relevo.node.director.effects import LocalAddresses
+from relevo.wire import nftables
 
 NETWORK_NAMESPACES: Final = "/run/netns"
 """Where ip-netns(8) keeps namespaces by name."""
 IGMP_REPORTS: Final = Path("/proc/sys/net/ipv4/igmp_link_local_mcast_reports")
+LOOK_S: Final = 0.5
+"""Between a change of nftables and the look at our rules, which runs ``nft``: some hosts change theirs all the time."""
 
 
 def enter(configuration: Configuration, name: str) -> socket.socket | None:
@@ -140,6 +145,8 @@ class Firewall(Part):
         self._settings = FirewallSettings()  # with which those are dropped
         self._failed = False
         self._changing = asyncio.Lock()
+        self._changes = Changes(NETFILTER, nftables.CHANGES, self._look_soon)
+        self._will_look = False
 
     def start(self) -> None:
         self.daemon.begin(self._match(), "firewall")
@@ -152,6 +159,22 @@ class Firewall(Part):
     async def end(self) -> None:
         """Drop nothing any more."""
         self._local = frozenset()
+        await self._match()
+
+    def _look_soon(self) -> None:
+        if not self._will_look:
+            self._will_look = True
+            self.daemon.begin(self._look(), "firewall")
+
+    async def _look(self) -> None:
+        """Put the rules back if a new firewall of the host has taken them."""
+        await asyncio.sleep(LOOK_S)
+        async with self._changing:
+            self._will_look = False
+            if not self._dropped or self._failed or await firewall.is_in_force(self._settings):
+                return
+            self.say(Incident("the rules of no_accept were removed by another program: putting them back", kind=Mishap.SET_RIGHT))
+            self._failed = True
         await self._match()
 
     async def _match(self) -> None:
@@ -168,6 +191,10 @@ class Firewall(Part):
             problem = "; ".join(filter(None, problems))
             self._dropped, self._settings = addresses, settings
             self._failed = bool(problem and addresses)  # a reload tries it again
+            if addresses:
+                self._changes.follow()
+            else:
+                self._changes.close()
             self.say(hold_if(Kind.NOT_IN_FORCE, "no_accept", problem if self._failed else ""))
             if problem and not addresses:
                 self.say(Incident(f"no_accept: {problem}", kind=Mishap.GONE_ON))

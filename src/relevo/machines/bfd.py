@@ -6,7 +6,8 @@ Each packet carries the state of its sender. A three-way handshake brings the se
     neighbour:                   DOWN → INIT                            INIT → UP
 
 The session goes down when the neighbour reports that it is down, or sends nothing for the detection time. Both ends then start
-the handshake again, with one packet a second.
+the handshake again, with one packet a second. A neighbour that ends it on purpose has not failed, and the last verdict stays
+(RFC 5882 §3.2, §4.2).
 
 The inputs are the neighbour's packets and the timers. The effects are ``Send``, and a ``Verdict`` for the trackers of the
 session.
@@ -78,6 +79,7 @@ class BfdMachine:
         self.reason = "no packet received"
         self.neighbour = 0  # the neighbour's discriminator; 0 while it is unknown
         self.verdict: bool | None = None  # the last one reported
+        self.suspended = False  # whether the neighbour has shut the session down since then
         self._draw = draw
         self._diagnostic = Diagnostic.NONE
         self._remote_min_rx_s = 0.000001  # RFC 5880 §6.8.1: a microsecond at first, because 0 would mean "send no packets"
@@ -185,6 +187,10 @@ class BfdMachine:
         self._diagnostic = Diagnostic.NEIGHBOUR_DOWN
         return self._leave("the neighbour ended the session", now)
 
+    def _suspend(self, now: float) -> list[Effect]:
+        self._diagnostic, self._polling, self.suspended = Diagnostic.NEIGHBOUR_DOWN, False, True
+        return self._enter(DOWN, "the neighbour has shut the session down on purpose", now)
+
     def _expire(self, now: float) -> list[Effect]:
         self._diagnostic = Diagnostic.EXPIRED
         reason = f"no packet from {self.session.neighbour} for {self.detection_s:.3g} s"
@@ -228,7 +234,7 @@ class BfdMachine:
         return [self._packet()]
 
     def _report(self, *, up: bool) -> list[Effect]:
-        self.verdict = up
+        self.verdict, self.suspended = up, False
         return [Verdict(up, self.reason)]
 
     def _packet(self, *, final: bool = False) -> Send:
@@ -257,7 +263,7 @@ class BfdMachine:
         **ignored(DOWN, Symbol.NEIGHBOUR_UP),  # the neighbour has not noticed yet that the old session is over
         **ignored(DOWN, Symbol.NEIGHBOUR_ADMIN_DOWN),
         # INIT: we receive the neighbour, and wait for it to confirm that it receives us.
-        (INIT, Symbol.NEIGHBOUR_ADMIN_DOWN): Rule(_go_down, (DOWN,)),
+        (INIT, Symbol.NEIGHBOUR_ADMIN_DOWN): Rule(_suspend, (DOWN,)),
         (INIT, Symbol.NEIGHBOUR_INIT): Rule(_come_up, (UP,)),
         (INIT, Symbol.NEIGHBOUR_UP): Rule(_come_up, (UP,)),
         (INIT, Symbol.DETECTION_TIMER): Rule(_expire, (DOWN,)),
@@ -266,7 +272,7 @@ class BfdMachine:
         (INIT, Symbol.STOP): Rule(_stop, (ADMIN_DOWN,)),
         **ignored(INIT, Symbol.NEIGHBOUR_DOWN),  # our answer is still on its way, or lost: the next packet repeats it
         # UP: both ends hear each other. There is no verdict timer any more.
-        (UP, Symbol.NEIGHBOUR_ADMIN_DOWN): Rule(_go_down, (DOWN,)),
+        (UP, Symbol.NEIGHBOUR_ADMIN_DOWN): Rule(_suspend, (DOWN,)),
         (UP, Symbol.NEIGHBOUR_DOWN): Rule(_go_down, (DOWN,)),
         (UP, Symbol.DETECTION_TIMER): Rule(_expire, (DOWN,)),
         (UP, Symbol.TRANSMIT_TIMER): Rule(_transmit, (UP,)),

@@ -56,6 +56,8 @@ class Kind(enum.StrEnum):
     TRACKER_FAILS = "tracker_fails", "has a tracker that fails"
     TWO_MASTERS = "two_masters", "may have two masters", "let VRRP pass between the two, or take the address from the other"
     ADDRESS_TAKEN = "address_taken", "is this node's own address, and another host's too", "give one of them another address"
+    ROUTER_ID_SHARED = "router_id_shared", "has the virtual_router_id of another cluster", "give one of them another number"
+    BFD_SHUT_DOWN = "bfd_shut_down", "is shut down, and its last verdict counts", "switch it on at the neighbour, or remove it"
     CANNOT_SEND = "cannot_send", "cannot reach its neighbours", "look at the routes and the firewall of this node"
     ADVERTS_FLOOD = "adverts_flood", "hears a flood of adverts", "find the sender"
     CLOCKS_DIFFER = "clocks_differ", "may soon drop the signed adverts of its peer", "use NTP on both"

@@ -198,6 +198,9 @@ class VrrpInstance(msgspec.Struct, frozen=True, kw_only=True):
     """A master that was stalled for longer than backups wait assumes that another has taken over."""
     unicast_fault_no_peer: bool = False
     owner_ignore_adverts: bool = False
+    check_unicast_src: bool = False
+    track_src_ip: bool = False
+    promote_secondaries: bool = False
     virtual_links: tuple[VirtualLink, ...] = ()
     advert_link: str = ""
     routes: tuple[Route, ...] = ()

@@ -356,7 +356,7 @@ class Host:
                 self.local = effect
 
     def _open(self, router: str, spec: PortSpec) -> PortOpened | PortFailed:
-        if not self.has(spec.source):
+        if not spec.borrowed and not self.has(spec.source):
             return PortFailed(router, f"cannot bind {spec.source}: Cannot assign requested address")
         self._ports[router] = spec
         return PortOpened(router)
@@ -368,7 +368,7 @@ class Host:
             return ""
         if self.firewall:
             return "Operation not permitted"
-        if not self.has(spec.source):
+        if not spec.borrowed and not self.has(spec.source):
             return "Cannot assign requested address"
         if spec.link is None:
             self.simulation.carry(self, "", effect.destination, spec.source, effect.payload)

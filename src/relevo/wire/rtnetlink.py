@@ -100,6 +100,7 @@ class Ipv4Setting(enum.IntEnum):
 
     RP_FILTER = 8
     ARP_FILTER = 13
+    ARP_ANNOUNCE = 18
     ARP_IGNORE = 19
     PROMOTE_SECONDARIES = 20
     ACCEPT_LOCAL = 23

@@ -64,6 +64,7 @@ class AdvertRefusal(enum.StrEnum):
     UNKNOWN_ROUTER = "unknown_virtual_router"
     OWN = "own"
     NOT_A_PEER = "not_a_peer"
+    OTHER_CLUSTER = "other_cluster"
     MODE = "multicast_or_unicast"
     AUTHENTICATION_TYPE = "authentication_type"
     AUTHENTICATION = "authentication"
@@ -187,22 +188,40 @@ def virtual_router_id(data: bytes) -> int | None:
     return data[1] if len(data) > 1 else None
 
 
-def admit(advert: Advert, envelope: Envelope, instance: VrrpInstance, own_address: str) -> AdvertRefusal | None:
-    """Return why ``instance`` must discard ``advert``, or ``None`` to process it (RFC 9568 §7.1, RFC 3768 §7.1)."""
+def admit(advert: Advert, envelope: Envelope, instance: VrrpInstance, own_address: str, master: str = "") -> AdvertRefusal | None:
+    """Return why ``instance`` must discard ``advert``, or ``None`` to process it (RFC 9568 §7.1, RFC 3768 §7.1).
+
+    The ``master`` that it follows stays of its cluster, also when a reload has brought other addresses to one of the two first.
+    """
     if envelope.source == own_address:
         return AdvertRefusal.OWN
+    is_peer = envelope.source in instance.unicast_peers
+    is_foreign = envelope.source != master and _shares_no_address(advert, instance)
+    if is_foreign and not instance.unicast_peers and is_multicast(envelope.destination):
+        return AdvertRefusal.OTHER_CLUSTER  # before the rest: its version and password are its own affair
     if advert.version != instance.version:
         return AdvertRefusal.VERSION
     # Raw sockets get every packet of the protocol: adverts of a multicast router with the same number reach one with peers, too.
     if is_multicast(envelope.destination) == bool(instance.unicast_peers):
         return AdvertRefusal.MODE
-    if instance.unicast_peers and envelope.source not in instance.unicast_peers:
+    if instance.unicast_peers and not is_peer and (_hears_peers_alone(instance) or is_foreign):
         return AdvertRefusal.NOT_A_PEER
     for peer in instance.peer_limits:
         ttl = peer.max_ttl if envelope.ttl is None else envelope.ttl
         if peer.address == envelope.source and not peer.min_ttl <= ttl <= peer.max_ttl:
             return AdvertRefusal.TTL
     return _admit_2(advert, instance) if instance.version == 2 else None
+
+
+def _shares_no_address(advert: Advert, instance: VrrpInstance) -> bool:
+    """Return whether an advert is for other addresses altogether: to give way to it would leave ours with nobody."""
+    ours = {virtual.address for virtual in (*instance.addresses, *instance.excluded_addresses)}
+    return bool(advert.addresses and instance.addresses) and ours.isdisjoint(advert.addresses)
+
+
+def _hears_peers_alone(instance: VrrpInstance) -> bool:
+    """Limits of the TTL imply ``check_unicast_src`` (keepalived's vrrp_data.c). UDP may come from anywhere."""
+    return instance.check_unicast_src or bool(instance.peer_limits or instance.transport.udp_port)
 
 
 def _admit_2(advert: Advert, instance: VrrpInstance) -> AdvertRefusal | None:

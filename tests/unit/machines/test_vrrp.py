@@ -11,6 +11,7 @@ from relevo.machines.said import Incident
 from relevo.machines.vrrp import (
     Announce,
     AskGroup,
+    Away,
     Claimed,
     Contested,
     HandOver,
@@ -59,6 +60,7 @@ INIT, BACKUP, MASTER, FAULT, LEAVING = State.INIT, State.BACKUP, State.MASTER, S
 HANDING_OVER = State.HANDING_OVER
 
 CLAIM = Claimed("10.0.0.240", bytes.fromhex("02005e000133"))
+USE = msgspec.structs.replace(CLAIM, announced=False)
 
 INPUTS = {
     Symbol.START: Start(),
@@ -76,6 +78,7 @@ INPUTS = {
     Symbol.RECONFIGURE: Reconfigure(instance(), grouped=False),
     Symbol.RESTART: Restart("virtual_router_id changed"),
     Symbol.PLANE: SetPlaneReady(True),
+    Symbol.AWAY: Away(5.0),
 }
 
 
@@ -675,11 +678,11 @@ def test_a_router_whose_adverts_are_in_udp_says_no_last_word():
 
 
 def claims(machine, since, until):
-    """Claim the address ten times a second; return the master's lines and announcements, with their times."""
+    """Use the address ten times a second; return the master's lines and announcements, with their times."""
     said, announced = [], []
     for tenth in range(round(since * 10), round(until * 10)):
         now = tenth / 10
-        for effect in [*machine.receive(CLAIM, now), *machine.expire(now)]:
+        for effect in [*machine.receive(USE, now), *machine.expire(now)]:
             if isinstance(effect, Log):
                 assert effect.severity is Severity.WARNING
                 said.append((now, effect.text))
@@ -699,11 +702,11 @@ def test_a_master_whose_address_another_uses_says_so_and_announces_it_again_more
     assert claims(machine, 100.0, 103.0)[1] == [101.0, 102.1], "a new conflict"
 
 
-def test_two_masters_that_never_hear_each_other_announce_the_address_every_ten_minutes_in_the_end():
+def test_a_master_whose_address_another_keeps_using_announces_it_every_ten_minutes_in_the_end():
     machine, announced = master(), []
     machine.expire(5.0)
     for now in range(6, 3400):
-        machine.receive(CLAIM, now)
+        machine.receive(USE, now)
         announced += [now for effect in machine.expire(now) if isinstance(effect, Announce)]
     pauses = [later - earlier for earlier, later in itertools.pairwise(announced)]
     assert pauses == sorted(pauses)
@@ -715,6 +718,16 @@ def test_a_claim_after_a_minute_of_silence_shortens_no_pause_that_is_not_over():
     machine.expire(5.0)
     assert claims(machine, 6.0, 71.0)[1][-2:] == [38.1, 70.1]
     assert claims(machine, 132.0, 140.0)[1] == [134.1]
+
+
+def test_a_master_that_is_answered_twice_announces_nothing_until_the_other_has_gone():
+    machine, announced = master(garp=GarpPolicy(refresh_s=30.0)), []
+    machine.expire(100.0)
+    for now in range(101, 200):
+        if now < 180:
+            machine.receive(CLAIM, now)
+        announced += [now for effect in machine.expire(now) if isinstance(effect, Announce)]
+    assert announced == [102, 104, 183, 190]
 
 
 def contests(effects):
@@ -762,7 +775,7 @@ def test_a_former_master_that_still_lets_go_is_answered_and_not_reported(priorit
     machine.receive(heard(priority), 0.5)
     machine.expire(5.0)
     assert machine.state is MASTER
-    assert machine.receive(CLAIM, 5.003) == []
+    assert machine.receive(USE, 5.003) == []
     effects = machine.expire(6.1)
     assert Announce(1) in effects
     assert contests(effects) == []

@@ -274,7 +274,7 @@ SIGNED = {"secret": SECRET, "auth_type": AUTH_PASS}
         (example(2), MULTICAST, instance(version=3), AdvertRefusal.VERSION),
         (example(2), UNICAST, instance(), AdvertRefusal.MODE),
         (example(2), MULTICAST, instance(unicast_peers=(PEER,)), AdvertRefusal.MODE),
-        (example(2), UNICAST, instance(unicast_peers=("10.0.0.1",)), AdvertRefusal.NOT_A_PEER),
+        (example(2), UNICAST, instance(unicast_peers=("10.0.0.1",), check_unicast_src=True), AdvertRefusal.NOT_A_PEER),
         (example(2), Envelope(PEER, OWN, 254), instance(unicast_peers=(PEER,), peer_limits=(PeerLimits(PEER, 254),)), None),
         (
             example(2),

@@ -56,11 +56,19 @@ def addresses(fields: Fields) -> tuple[Addresses, Addresses]:
     """Return the advertised addresses, which have one IP version, and the excluded ones; both without duplicates."""
     seen: set[tuple[str, str]] = set()
     listed = _without_duplicates(fields, ADDRESSES, seen)
-    advertised = tuple(address for address in listed if is_ipv6(address.address) == is_ipv6(listed[0].address))
+    versions = [is_ipv6(address.address) for address in listed]
+    ipv6 = any(versions) and (versions[0] or _native_ipv6_comes_first(fields))
+    advertised = tuple(address for address in listed if is_ipv6(address.address) is ipv6)
     if len(advertised) < len(listed):
         message = f"{len(listed) - len(advertised)} addresses of the other IP version are left out"
         fields.report(Severity.ERROR, ADDRESSES.key, message, "put them in virtual_ipaddress_excluded")
     return advertised, _without_duplicates(fields, EXCLUDED, seen)
+
+
+def _native_ipv6_comes_first(fields: Fields) -> bool:
+    """Return whether ``native_ipv6`` stands above the addresses: below an IPv4 one keepalived refuses it (vrrp_parser.c)."""
+    written = list(fields)
+    return NATIVE_IPV6.key in fields and written.index(NATIVE_IPV6.key) < written.index(ADDRESSES.key)
 
 
 def _without_duplicates(

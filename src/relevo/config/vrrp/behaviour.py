@@ -44,7 +44,7 @@ def _old_checksum(cursor: Cursor) -> bool:
 STALL: Final = Argument(_stall, "[N]")
 VRF: Final = Keyword("vrf", interface(), "interface of the VRF that adverts are in, instead of `interface`", default_text="none")
 NO_ADDRESSES: Final = Keyword("no_virtual_ipaddress", flag(), "the instance has no addresses on purpose")
-NATIVE_IPV6: Final = Keyword("native_ipv6", flag(), "adverts over IPv6, of an instance without addresses; deprecated")
+NATIVE_IPV6: Final = Keyword("native_ipv6", flag(), "adverts over IPv6, unless IPv4 addresses stand above it; deprecated")
 
 DEFAULTS: Final[tuple[Keyword[Any], ...]] = (
     VRRP_STRICT,
@@ -53,7 +53,7 @@ DEFAULTS: Final[tuple[Keyword[Any], ...]] = (
     Keyword("vrrp_delay_after_boot", seconds(0.001, 1_000_000, "a delay"), "the same, counted from the machine's boot", target="vrrp_delay_after_boot_s", default_text="none"),
     Keyword("log_unknown_vrids", flag(), "log adverts of other virtual routers"),
     *ACCEPT_DEFAULTS,
-    unneeded("vrrp_check_unicast_src", flag(), "accept unicast adverts from peers alone", "others are never accepted"),
+    Keyword("vrrp_check_unicast_src", flag(), "accept unicast adverts from peers alone"),
     unneeded("dynamic_interfaces", Argument(_dynamic, "[allow_if_changes]"), "interfaces may come and go", "they always may"),
 )  # fmt: skip
 
@@ -80,9 +80,9 @@ INSTANCE_ROWS: Final[tuple[Keyword[Any], ...]] = (
     LOWER_PRIORITY,
     PRIORITY_CHANGES,
     Keyword("notify_deleted", Argument(_deleted, "[COMMAND [USER [GROUP]]]"), "script run when a reload removes the instance", target="deleted", again=Again.FIRST),
-    unneeded("check_unicast_src", boolean(), "accept unicast adverts from peers alone", "others are never accepted"),
-    unneeded("track_src_ip", flag(), "a missing source address means FAULT", "it always does"),
-    unneeded("promote_secondaries", flag(), "keep the other addresses of a subnet when one goes", "they are always kept"),
+    Keyword("check_unicast_src", boolean(), "accept unicast adverts from peers alone", inherits=("global_defs.vrrp_check_unicast_src",)),
+    Keyword("track_src_ip", flag(), "a missing source address means FAULT; with unicast or IPv6 it always does"),
+    Keyword("promote_secondaries", flag(), "the interface keeps the other addresses of a subnet, whoever removes the first"),
     Keyword("timer_expired_backup", STALL, "after a stall longer than backups wait, be backup", target="backup_after_stall"),
     Keyword(
         "thread_timer_expired", STALL, "old spelling of timer_expired_backup", alias_of="timer_expired_backup",

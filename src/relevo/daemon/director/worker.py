@@ -32,7 +32,7 @@ from relevo.host.network.routes import RouteTable
 from relevo.host.network.virtual_links import VirtualLinks
 from relevo.host.processes import privileges
 from relevo.host.sockets.bfd_port import BfdPort
-from relevo.host.sockets.claims import PAUSE_S, ClaimListener
+from relevo.host.sockets.claims import PAUSE_S, ClaimListener, OwnerListener
 from relevo.host.sockets.undelivered import UndeliveredListener
 from relevo.host.sockets.vrrp_port import NeighbourSender, RawPort, UdpPort, open_port
 from relevo.machines.said import Hold, Incident, Release, Symptom, hold_if, hold_these, limited
@@ -49,9 +49,12 @@ from relevo.node.plan import DirectorBefore, director_steps, rehearse_director
 from relevo.node.recorder.director import DirectorRecorder, DirectorStart
 from relevo.node.recorder.tape import Memory
 from relevo.observe.director import director_snapshot
+from relevo.wire.vrrp import Envelope
 
 MAX_PACKETS = 64
 """Packets read from one socket before timers are checked again."""
+STALL_S: Final = 0.1
+"""A turn of the loop that ends so much later than asked for is a stall: more than a busy scheduler makes a process wait."""
 _ONCE: Final = select.EPOLLIN | select.EPOLLONESHOT
 """A socket for claims is read once, and then not before a pause."""
 
@@ -85,6 +88,7 @@ class DirectorWorker:
         self.realtime = ""
         self._interfaces = Interfaces()
         self._addresses = AddressTable()
+        self._promotion_fails = False
         self._links = VirtualLinks()
         self._routes: RouteTable | None = None
         self._bfd: BfdPort | None = None
@@ -97,8 +101,9 @@ class DirectorWorker:
         self._epoll.register(self._monitor.fileno(), select.EPOLLIN)
         self._epoll.register(channel.socket.fileno(), select.EPOLLIN)
         self._claims: dict[bool, ClaimListener] = {}  # by whether it is for IPv6
+        self._owners: OwnerListener | None = None
         self._undelivered: dict[tuple[bool, bool], UndeliveredListener] = {}  # by whether it is for IPv6 and for AH
-        self._hear_at: float | None = None  # when these two are read again
+        self._hear_at: float | None = None  # when these three are read again
         self._clock = Clock()
         self._executed: list[do.Effect] | None = None  # during a reload
         self._executor_of = self._executors()
@@ -121,15 +126,22 @@ class DirectorWorker:
     def run(self) -> None:
         """Run until a stop is complete. The end of the supervisor is a stop too."""
         self._execute(self._recorder.start(time.monotonic()))
-        due = self.director.deadline()
+        self._promote()
+        now, due = time.monotonic(), self.director.deadline()
         while not self.director.finished:
-            self._wait(due)
-            now, due = time.monotonic(), self.director.deadline()
+            # Half of a long wait at a time: a pause that ends just before the deadline would else go unnoticed.
+            wake_at = due if due is None or due - now < 4 * STALL_S else (now + due) / 2
+            self._wait(wake_at)
+            before, now = now, time.monotonic()
+            if wake_at is not None and now - max(before, wake_at) > STALL_S:
+                self._execute(self._recorder.receive(observation.StoodStill(now - before), now))
+            due = self.director.deadline()
             if due is not None and due <= now:
                 self._execute(self._recorder.expire(now))
                 due = self.director.deadline()
             if self.channel.unsent:
                 self.channel.flush()
+        self._promote()
 
     def _wait(self, due: float | None) -> None:
         """Wait for something to read, until ``due`` at the longest, and read it."""
@@ -218,11 +230,25 @@ class DirectorWorker:
         self._give(self._configure(request.configuration, self._keys))
         steps = director_steps(before, self._executed, self.director)
         self._executed = None
+        self._promote()
         self.channel.send(StepsTaken(request.number, tuple(steps)))
 
     def _observe(self) -> None:
         world = self._look(self.director.configuration, self.director.world)
         self._give(observation.NetworkObserved(world))
+        self._promote()
+
+    def _promote(self) -> None:
+        """Keep ``promote_secondaries`` on where the configuration asks for it, and nowhere else."""
+        try:
+            self._addresses.keep_promoting(self.director.promoting_links)
+        except HostError as error:
+            self._promotion_fails = True
+            self.channel.send(Hold(Kind.KERNEL_REFUSES, "promote_secondaries", str(error)))
+        else:
+            if self._promotion_fails:
+                self.channel.send(Release(Kind.KERNEL_REFUSES, "promote_secondaries"))
+            self._promotion_fails = False
 
     def _look(self, configuration: Configuration, known: World) -> World:
         """Return the network as far as a configuration names it. What cannot be listed now is taken from ``known``."""
@@ -253,6 +279,10 @@ class DirectorWorker:
 
     def _hear(self, ready: list[int]) -> None:
         """Read what others say of addresses, after the adverts that it may follow, and which adverts did not arrive."""
+        if self._owners is not None and self._owners.fileno() in ready:
+            for interface, payload, envelope in self._owners.receive():
+                self._give_owners_advert(interface, payload, envelope)
+            self._hear_at = time.monotonic() + PAUSE_S
         for claims in self._claims.values():
             if claims.fileno() in ready:
                 for interface, claim in claims.receive():
@@ -263,10 +293,19 @@ class DirectorWorker:
                 self._give(observation.PeersMissed(undelivered.receive()))
                 self._hear_at = time.monotonic() + PAUSE_S
 
+    def _give_owners_advert(self, interface: str, payload: bytes, envelope: Envelope) -> None:
+        """Pass on an advert that the kernel has kept from the sockets of its interface."""
+        if envelope.source not in self.director.world.usable():
+            return  # they have got it
+        for port in list(self._by_descriptor.values()):
+            spec = port.spec
+            if spec.link and spec.link.name == interface and not spec.ah and envelope.destination == (spec.group or spec.source):
+                self._give(observation.PacketReceived(frozenset(port.routers), payload, envelope))
+
     def _hear_again(self) -> None:
-        listeners: list[ClaimListener | UndeliveredListener] = [*self._claims.values(), *self._undelivered.values()]
-        for listener in listeners:
-            self._epoll.modify(listener, _ONCE)
+        for listener in (self._owners, *self._claims.values(), *self._undelivered.values()):
+            if listener is not None:
+                self._epoll.modify(listener.fileno(), _ONCE)
         self._hear_at = None
 
     # -- effects -----------------------------------------------------------------------------------------------
@@ -345,9 +384,18 @@ class DirectorWorker:
                     self._epoll.register(self._claims[ipv6].fileno(), _ONCE)
                 if ipv6 in self._claims:
                     self._claims[ipv6].listen_for(addresses)
+                if not ipv6:
+                    self._hear_owners(addresses)
             except HostError as error:
                 problem = str(error)
         self.channel.send(hold_if(Kind.PROCESS_LIMITED, "the watch for rivals", problem))
+
+    def _hear_owners(self, addresses: list[str]) -> None:
+        if self._owners is None and addresses:
+            self._owners = OwnerListener()
+            self._epoll.register(self._owners.fileno(), _ONCE)
+        if self._owners is not None:
+            self._owners.listen_for(addresses)
 
     def _hear_undelivered(self, *, ipv6: bool, with_ah: bool) -> None:
         """Hear from now on which unicast peers take no adverts."""

@@ -5,6 +5,7 @@ A listed address is normalised to the form in which it was requested, so that a 
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import os
 import time
@@ -35,6 +36,7 @@ class AddressTable:
 
     def __init__(self) -> None:
         self._forwarding: dict[int, tuple[bool, float]] = {}
+        self._promoting: dict[int, int] = {}  # by link: what its ``promote_secondaries`` was
         try:
             self._socket = NetlinkSocket(ROUTE)
         except OSError as error:
@@ -80,6 +82,17 @@ class AddressTable:
 
     def _remove(self, address: SetAddress) -> None:
         self._change(f"remove {address.address}/{address.prefix_length}", rtnetlink.delete_address, _wire(address, 0), _GONE)
+
+    def keep_promoting(self, links: frozenset[int]) -> None:
+        """Switch ``promote_secondaries`` on at the links with these indexes, and back at those of former calls."""
+        for index in self._promoting.keys() - links:
+            with contextlib.suppress(OSError, Malformed):  # the link has gone
+                self._set_promotion(index, self._promoting.pop(index))
+        for index in links - self._promoting.keys():
+            try:
+                self._promoting[index] = self._set_promotion(index, 1)
+            except (OSError, Malformed) as error:
+                raise HostError(f"cannot switch it on: {error}") from error
 
     def _set_promotion(self, index: int, value: int) -> int:
         """Set ``promote_secondaries`` of a link, and return its previous value. By netlink: /proc/sys may be read-only."""

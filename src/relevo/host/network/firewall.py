@@ -57,23 +57,36 @@ def ruleset(firewall: Firewall, addresses: Collection[str]) -> str:
     return "\n".join([*lines, "}", ""])
 
 
+async def is_in_force(firewall: Firewall) -> bool:
+    """Return whether the table still has its rules: ``flush ruleset`` and ``flush table`` take them."""
+    listed, _ = await _nft(firewall, f"list chain inet {firewall.table} input\n")
+    return " drop" in listed
+
+
 async def apply(firewall: Firewall, addresses: Collection[str]) -> str:
     """Replace the rules; return an empty string, or why that failed."""
+    _, problem = await _nft(firewall, ruleset(firewall, addresses))
+    return problem
+
+
+async def _nft(firewall: Firewall, commands: str) -> tuple[str, str]:
+    """Run nft; return what it has printed, and why it has failed if it has."""
     from shutil import which  # it brings three compression libraries with it
 
     program = which("nft", path=DEFAULT_PATH)
     if program is None:
-        return "nft is not installed: packets for no_accept addresses are not dropped"
+        return "", "nft is not installed: packets for no_accept addresses are not dropped"
     if not _NAME.fullmatch(firewall.table):
-        return f"'{firewall.table}' is no name for an nftables table"
+        return "", f"'{firewall.table}' is no name for an nftables table"
     process = await asyncio.create_subprocess_exec(
-        program, "-f", "-", stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.DEVNULL, stderr=asyncio.subprocess.PIPE
+        program, "-f", "-", stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.PIPE
     )
     try:
         async with asyncio.timeout(LIMIT_S):
-            _, errors = await process.communicate(ruleset(firewall, addresses).encode())
+            output, errors = await process.communicate(commands.encode())
     except TimeoutError:
         with contextlib.suppress(ProcessLookupError):
             process.kill()
-        return f"nft did not end within {LIMIT_S:g} s"
-    return errors.decode("utf-8", "replace").strip().partition("\n")[0] if process.returncode else ""
+        return "", f"nft did not end within {LIMIT_S:g} s"
+    problem = errors.decode("utf-8", "replace").strip().partition("\n")[0] if process.returncode else ""
+    return output.decode("utf-8", "replace"), problem

@@ -16,8 +16,9 @@ from relevo.wire import rtnetlink
 from relevo.wire.netlink import Malformed, Message
 from relevo.wire.rtnetlink import Ipv4Setting
 
-OF_BASE: Final = {Ipv4Setting.ARP_IGNORE: 1, Ipv4Setting.ARP_FILTER: 1}
-"""An interface does not answer ARP for addresses that are on its macvlans: its hardware address is not theirs."""
+OF_BASE: Final = {Ipv4Setting.ARP_IGNORE: 1, Ipv4Setting.ARP_FILTER: 1, Ipv4Setting.ARP_ANNOUNCE: 2}
+"""An interface neither answers nor asks by ARP in the name of addresses that are on its macvlans: neighbours would learn its
+hardware address for them (RFC 9568 §8.1.2)."""
 OF_MACVLAN: Final = {
     Ipv4Setting.ARP_IGNORE: 1,
     Ipv4Setting.ACCEPT_LOCAL: 1,

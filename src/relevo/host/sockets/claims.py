@@ -1,32 +1,32 @@
-"""Hears who else says that he has a virtual address: ARP messages and neighbour advertisements, on every interface."""
+"""Hears who else says that he has a virtual address: by ARP, neighbour advertisements or adverts, on every interface."""
 
 from __future__ import annotations
 
 import socket
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from typing import Final
 
 from relevo.errors import HostError
-from relevo.host.sockets.socket_filter import accept_advertisements, accept_claims, attach_filter
+from relevo.host.sockets.socket_filter import Instruction, accept_advertisements, accept_claims, accept_owners, attach_filter
 from relevo.wire import arp, ndp
+from relevo.wire.ip import decode_ipv4
+from relevo.wire.vrrp import PROTOCOL, Envelope
 
 MAX_CLAIMS: Final = 16
 """Messages read at once. More of them say nothing new, and anybody on the LAN can send them by the thousand."""
 PAUSE_S: Final = 0.1
 """Seconds between two readings; meanwhile the kernel keeps what comes, or drops it."""
-_ROOM: Final = 128
-"""Bytes read of a message: ARP has 28, a neighbour advertisement 72 with its IP header."""
+_ROOM: Final = 2048
+"""Bytes read of a message: more than an advert with 255 addresses."""
+_IPV4: Final = 0x0800
 
 
-class ClaimListener:
-    """A packet socket for one IP version that receives what others say of some addresses; needs CAP_NET_RAW."""
+class _Listener:
+    """A packet socket for one type of frames; needs CAP_NET_RAW."""
 
-    def __init__(self, *, ipv6: bool) -> None:
-        self._ipv6 = ipv6
+    def __init__(self, ethertype: int) -> None:
         try:
-            # ICMPv6 has no packet type of its own: without a filter, this socket would get every IPv6 packet of the host.
-            ethertype = socket.htons(ndp.ETHERTYPE if ipv6 else arp.ETHERTYPE)
-            self._socket = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, ethertype)
+            self._socket = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(ethertype))
         except OSError as error:
             raise HostError(f"cannot hear who else has the virtual addresses: {error.strerror}") from error
         self._socket.setblocking(False)
@@ -35,28 +35,62 @@ class ClaimListener:
         """Return the descriptor, which is readable when there is something to read."""
         return self._socket.fileno()
 
-    def listen_for(self, addresses: Collection[str]) -> None:
-        """Receive what others say of these addresses from now on; ``HostError`` if the kernel refuses."""
-        accept = accept_advertisements if self._ipv6 else accept_claims
+    def _filter(self, program: list[Instruction]) -> None:
         try:
-            attach_filter(self._socket, accept(sorted(addresses)))
+            attach_filter(self._socket, program)
         except OSError as error:
             raise HostError(f"cannot hear who else has the virtual addresses: {error.strerror}") from error
 
-    def receive(self) -> list[tuple[str, arp.Claim]]:
-        """Return the claims that have come, each with the name of its interface, ``MAX_CLAIMS`` at most."""
-        read_claim = ndp.read_claim if self._ipv6 else arp.read_claim
-        claims = []
+    def _messages(self) -> Iterator[tuple[str, bytes]]:
+        """Yield what has come, each with the name of its interface, ``MAX_CLAIMS`` at most."""
         for _ in range(MAX_CLAIMS):
             try:
                 message, (interface, *_) = self._socket.recvfrom(_ROOM)
             except OSError:  # nothing left, or an interface is down
-                break
-            claim = read_claim(message)
-            if claim is not None:
-                claims.append((interface, claim))
-        return claims
+                return
+            yield interface, message
 
     def close(self) -> None:
         """Close the socket."""
         self._socket.close()
+
+
+class ClaimListener(_Listener):
+    """Receives what others say of some addresses of one IP version."""
+
+    def __init__(self, *, ipv6: bool) -> None:
+        # ICMPv6 has no packet type of its own: without a filter, this socket would get every IPv6 packet of the host.
+        super().__init__(ndp.ETHERTYPE if ipv6 else arp.ETHERTYPE)
+        self._ipv6 = ipv6
+
+    def listen_for(self, addresses: Collection[str]) -> None:
+        """Receive what others say of these addresses from now on; ``HostError`` if the kernel refuses."""
+        self._filter((accept_advertisements if self._ipv6 else accept_claims)(sorted(addresses)))
+
+    def receive(self) -> list[tuple[str, arp.Claim]]:
+        """Return the claims that have come, each with the name of its interface."""
+        read_claim = ndp.read_claim if self._ipv6 else arp.read_claim
+        return [(interface, claim) for interface, message in self._messages() if (claim := read_claim(message)) is not None]
+
+
+class OwnerListener(_Listener):
+    """Receives the adverts of routers whose own IPv4 address is a virtual address here.
+
+    While this host has that address, its kernel drops them as martians before any raw socket (``__fib_validate_source`` in
+    net/ipv4/fib_frontend.c). ``accept_local`` would let them in, and every other packet with a forged local source too.
+    """
+
+    def __init__(self) -> None:
+        super().__init__(_IPV4)
+
+    def listen_for(self, addresses: Collection[str]) -> None:
+        """Receive the adverts from these addresses from now on; ``HostError`` if the kernel refuses."""
+        self._filter(accept_owners(sorted(addresses)))
+
+    def receive(self) -> list[tuple[str, bytes, Envelope]]:
+        """Return the adverts that have come, each behind the name of its interface."""
+        return [
+            (interface, packet.payload, Envelope(packet.source, packet.destination, packet.ttl))
+            for interface, message in self._messages()
+            if (packet := decode_ipv4(message)) is not None and message[9] == PROTOCOL  # others came before the filter
+        ]

@@ -22,6 +22,8 @@ import struct
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
+from relevo.model.vrrp import PRIORITY_OWNER
+from relevo.wire import vrrp
 from relevo.wire.ndp import ICMPV6, NEIGHBOUR_ADVERTISEMENT
 
 SO_ATTACH_FILTER: Final = 26
@@ -43,7 +45,9 @@ _OUTGOING: Final = 4
 """PACKET_OUTGOING: a packet socket also receives the packets that this host sends."""
 
 # Offsets in the network header (RFC 8200 §3, RFC 4861 §4.4). For an IPv6 address it is the offset of its last four bytes.
+_PROTOCOL_IN_IPV4: Final = 9
 _SOURCE_IN_IPV4: Final = 12
+_PRIORITY_IN_ADVERT: Final = 20 + 2
 _SENDER_IN_ARP: Final = 14
 _PROTOCOL_IN_IPV6: Final = 6
 _TYPE_IN_ICMPV6: Final = 40
@@ -105,6 +109,18 @@ def accept_advertisements(addresses: Sequence[str]) -> list[Instruction]:
         Instruction(_JUMP_EQUAL, 1, 0, NEIGHBOUR_ADVERTISEMENT),  # over the reject
         _REJECT,
         *_accept_only(addresses, _TARGET_IN_ADVERTISEMENT),
+    ]
+
+
+def accept_owners(addresses: Sequence[str]) -> list[Instruction]:
+    """Return a filter that passes IPv4 adverts with the priority of an owner whose source is one of ``addresses``."""
+    return [
+        Instruction(_LOAD_BYTE, 0, 0, _PROTOCOL_IN_IPV4),  # first, and by the fast plain load: this sees every packet
+        Instruction(_JUMP_EQUAL, 0, 2, vrrp.PROTOCOL),  # another protocol: to the reject
+        Instruction(_LOAD_BYTE, 0, 0, _PRIORITY_IN_ADVERT),
+        Instruction(_JUMP_EQUAL, 1, 0, PRIORITY_OWNER),  # over the reject
+        _REJECT,
+        *_accept_only(addresses, _SOURCE_IN_IPV4),
     ]
 
 

@@ -214,6 +214,8 @@ def _prepare_sender4(spec: PortSpec, sender: socket.socket) -> None:
     if spec.ah:
         # The digest covers the IP header with its identification field, so ``wire.ah`` builds the header instead of the kernel.
         sender.setsockopt(socket.IPPROTO_IP, socket.IP_HDRINCL, 1)
+    if spec.borrowed:  # IP_FREEBIND would let it bind, and the route look-up would still refuse the source
+        sender.setsockopt(socket.IPPROTO_IP, socket.IP_TRANSPARENT, 1)
     sender.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_TTL, TTL)
     sender.setsockopt(socket.IPPROTO_IP, socket.IP_TTL, spec.ttl or 1)  # ``unicast_ttl`` may be 0, which the kernel refuses
     # Without this our receiver would get our own adverts. The option belongs to the sending socket (ip(7)).

@@ -51,27 +51,50 @@ class Defence:
     """When a master whose address somebody else uses announces it again: soon at first, then more and more rarely.
 
     Two masters that meet for a moment (a switch that fails, an advert that is lost) leave neighbours that send to the wrong one:
-    a second sets that right. Two that never hear each other would take the neighbours from each other for ever.
+    a second sets that right. Two that never hear each other would take the neighbours from each other for ever, and end their
+    connections each time. So a master whose announcements are answered by announcements yields (RFC 5227 §2.4): it keeps the
+    address, and announces it no more until the other has gone.
     """
 
     FIRST_S: Final = 1.0
     LONGEST_S: Final = 600.0
     FORGET_S: Final = 60.0
     """Seconds without a claim after which the next one is a new conflict."""
+    MAX_RETORTS: Final = 2
+    """The first may be a part of the other's takeover or start, and say nothing of what it does next."""
+    GONE_S: Final = 3.5
+    """Seconds without a claim after which the other has gone: the node asks for it every second."""
 
     def __init__(self) -> None:
         self._heard_at = float("-inf")
         self._next_at = float("-inf")
         self._pause_s = self.FIRST_S
+        self._retorts = 0
+        self._had_last_word = False
 
-    def due(self, now: float, interval_s: float) -> float:
+    @property
+    def yields_until(self) -> float:
+        """Until when the neighbours are left to the other master."""
+        return self._heard_at + self.GONE_S if self._retorts >= self.MAX_RETORTS else float("-inf")
+
+    def take_over(self, now: float, *, from_silent: bool) -> None:
+        """Record a takeover. A master that fell silent and then retorts is alive and has the connections: it is not fought."""
+        self._forget_if_old(now)
+        self._retorts, self._had_last_word = self.MAX_RETORTS - 1 if from_silent else 0, True
+
+    def due(self, now: float, interval_s: float, *, announced: bool) -> float:
         """Return when a claim that came now is answered: not at once, as the advert of a new master precedes its claim."""
-        if now - self._heard_at > self.FORGET_S and now >= self._next_at:
-            self._pause_s = self.FIRST_S
-        self._heard_at = now
+        self._forget_if_old(now)
+        if announced and self._had_last_word:
+            self._retorts, self._had_last_word = self._retorts + 1, False
         return max(now + interval_s, self._next_at)
+
+    def _forget_if_old(self, now: float) -> None:
+        if now - self._heard_at > self.FORGET_S and now >= self._next_at:
+            self._pause_s, self._retorts, self._had_last_word = self.FIRST_S, 0, False
+        self._heard_at = now
 
     def done(self, now: float) -> None:
         """Record an answer."""
-        self._next_at = now + self._pause_s
+        self._next_at, self._had_last_word = now + self._pause_s, True
         self._pause_s = min(2 * self._pause_s, self.LONGEST_S)

@@ -44,6 +44,7 @@ class Symbol(enum.StrEnum):
     RECONFIGURE = "reconfigure"
     RESTART = "restart"
     PLANE = "plane"
+    AWAY = "away"
     MASTER_DOWN_TIMER = "master_down_timer"
     ADVERT_TIMER = "advert_timer"
     GARP_TIMER = "garp_timer"
@@ -94,6 +95,12 @@ class Claimed(msgspec.Struct, frozen=True):
     announced: bool = True
 
 
+class Away(msgspec.Struct, frozen=True):
+    """This node stood still for up to so many of the last ``seconds``, as a paused virtual machine does: adverts may be lost."""
+
+    seconds: float
+
+
 class Order(msgspec.Struct, frozen=True):
     """The sync group orders a state, MASTER or BACKUP."""
 
@@ -140,6 +147,7 @@ Input = (
     | SetPriority
     | AdvertReceived
     | Claimed
+    | Away
     | Order
     | HandOver
     | Restore

@@ -24,6 +24,10 @@ MAX_WAIT_S: Final = 0.3
 """Wait at the most. With adverts every 0.1 s or more, nothing changes."""
 MEMORY_S: Final = 600.0
 """Seconds after the last such silence at which it is forgotten."""
+LISTEN: Final = 1.25
+"""Advert intervals for which a backup listens after it stood still itself: one, and a margin for a late advert."""
+MAX_ABSENCES: Final = 3
+"""How often that prolongs one wait. A node that stalls all the time must still take over from a dead master."""
 
 
 def skew_s(version: int, priority: int, advert_interval_s: float) -> float:

@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from relevo.machines.vrrp import VrrpMachine
+from relevo.machines.vrrp import State, VrrpMachine
 from relevo.model import AuthHmac
 from relevo.node.director.signatures import Signatures
 from relevo.wire import ah, auth_hmac
@@ -26,9 +26,11 @@ class Adverts:
 
     def __init__(self, machine: VrrpMachine, utc: Callable[[], float]) -> None:
         self.signatures = Signatures(utc)
+        self.borrows_source = False
+        """Whether the source of adverts is not on this machine, so that another node may send from it too."""
         self._machine = machine
         self._encoded: dict[tuple[int, str], bytes] = {}  # by priority and destination: a master says the same again and again
-        self._last: tuple[bytes, Envelope, Advert] | None = None  # the last advert that was accepted
+        self._last: tuple[bytes, Envelope, Advert, State] | None = None  # the last advert that was accepted, and when
         self._sequence = 0  # the last number of AH that was sent or received: a new master goes on where its predecessor ended
         self._identification = 0
         self._trailer = b""
@@ -95,7 +97,7 @@ class Adverts:
         instance = self._machine.instance
         if envelope is None:
             return AdvertRefusal.TRUNCATED
-        if self._last is not None and self._last[0] == payload and self._last[1] == envelope:
+        if self._last is not None and self._last[:2] == (payload, envelope) and self._last[3] is self._machine.state:
             return self._last[2]
         number = ah.verify(payload, envelope, wire.secret_of(instance)) if instance.has_ah else self._sequence + 1
         if isinstance(number, AdvertRefusal):
@@ -105,10 +107,12 @@ class Adverts:
             payload, trailer = wire.split(payload, envelope, auth_hmac.LENGTH)
         covered = self._covered(envelope)
         advert = wire.decode(payload, covered, pseudo_header=self._has_pseudo_header, trailer=trailer)
+        if advert is AdvertRefusal.CHECKSUM and not instance.is_ipv6:  # either kind, so that nodes can change one by one
+            advert = wire.decode(payload, covered, pseudo_header=not self._has_pseudo_header, trailer=trailer)
         if isinstance(advert, AdvertRefusal):
             return advert
         # The numbers come last: an advert that is refused for another reason must not use one up.
-        refusal = wire.admit(advert, envelope, instance, self._machine.own_address)
+        refusal = wire.admit(advert, envelope, instance, self._own_source(advert), self._machine.master_address)
         if refusal is None and signing is not None:
             refusal = self.signatures.refusal(trailer, payload, envelope.source, signing)
         if refusal is None and number <= self._sequence:
@@ -118,8 +122,14 @@ class Adverts:
         if instance.has_ah:
             self._sequence = number
         elif signing is None:  # signed adverts differ each time
-            self._last = (payload, envelope, advert)
+            self._last = (payload, envelope, advert, self._machine.state)
         return advert
+
+    def _own_source(self, advert: Advert) -> str:
+        """Return the source by which ``advert`` is one of this router's that the network has brought back; empty for none."""
+        machine = self._machine
+        could_be_ours = machine.has_addresses and advert.priority in (machine.priority, wire.PRIORITY_STOP)
+        return machine.own_address if could_be_ours or not self.borrows_source else ""
 
     # -- what checksums cover ----------------------------------------------------------------------------------
 

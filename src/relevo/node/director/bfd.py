@@ -10,7 +10,7 @@ from relevo.machines.bfd import BfdMachine, Verdict
 from relevo.machines.bfd import Effect as MachineEffect
 from relevo.machines.events import Log
 from relevo.machines.machine import earliest
-from relevo.machines.said import Hold, Symptom
+from relevo.machines.said import Hold, Symptom, hold_these
 from relevo.model import TrackerKind
 from relevo.model.bfd import BfdSession
 from relevo.model.problems import Kind
@@ -35,6 +35,7 @@ class Sessions:
         self.machines: dict[str, BfdMachine] = {}
         self.refused: Counter[str] = Counter()
         self._draw = draw
+        self._suspended: dict[str, str] = {}
         self._ends: tuple[BfdEnd, ...] = ()  # what the driver was last asked for
         self._sockets: Refusals[tuple[BfdEnd, ...]] = Refusals()
 
@@ -53,7 +54,7 @@ class Sessions:
             if session.name not in self.machines:
                 self.machines[session.name] = BfdMachine(session, self._discriminator(), self._draw, now)
         self.machines = {session.name: self.machines[session.name] for session in sessions}
-        return [*effects, *self._match_ports()]
+        return [*effects, *self._match_ports(), *self._tell_of_suspended()]
 
     def _match_ports(self) -> list[Effect]:
         ends = tuple(end_of(machine.session) for machine in self.machines.values())
@@ -137,7 +138,21 @@ class Sessions:
                 self._situation.unsettled = True
             else:
                 carried.append(SendBfd(name, wire.encode(effect.packet)))
+        if machine.suspended is not (_subject(machine) in self._suspended):
+            carried += self._tell_of_suspended()
         return carried
+
+    def _tell_of_suspended(self) -> list[Effect]:
+        """Hold a condition for each session that its neighbour has shut down: a failure would go unnoticed."""
+        former = self._suspended
+        self._suspended = {
+            _subject(machine): f"by {machine.session.neighbour}" for machine in self.machines.values() if machine.suspended
+        }
+        return [] if former == self._suspended else [*hold_these(Kind.BFD_SHUT_DOWN, self._suspended)]
+
+
+def _subject(machine: BfdMachine) -> str:
+    return f"bfd_instance {machine.session.name}"
 
 
 def end_of(session: BfdSession) -> BfdEnd:

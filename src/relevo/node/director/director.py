@@ -108,6 +108,12 @@ class Director:
         """Whether a stop is complete."""
         return self.situation.stopping and all(router.machine.state is State.INIT for router in self.routers.values())
 
+    @property
+    def promoting_links(self) -> frozenset[int]:
+        """The indexes of the links on which the kernel is to promote secondary addresses while this node runs."""
+        links, instances = self.world.links, () if self.finished else self.configuration.vrrp_instances
+        return frozenset(links[i.interface].index for i in instances if i.promote_secondaries and i.interface in links)
+
     # -- interface of every machine ----------------------------------------------------------------------------
 
     def start(self, now: float) -> list[Effect]:
@@ -189,7 +195,13 @@ class Director:
         return self._out.flush(self.virtual_routers.is_master)
 
 
-_HEARD = (observation.PacketReceived, observation.BfdReceived, observation.AddressClaimed, observation.PeersMissed)
+_HEARD = (
+    observation.PacketReceived,
+    observation.BfdReceived,
+    observation.AddressClaimed,
+    observation.PeersMissed,
+    observation.StoodStill,
+)
 """Inputs that come by the thousand, and change nothing by themselves: a part that changes state says so (``unsettled``)."""
 
 

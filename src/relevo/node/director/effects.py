@@ -20,7 +20,7 @@ class PortSpec(msgspec.Struct, frozen=True):
 
     With a multicast ``group`` the socket joins it; without, adverts are unicast, with the time to live or hop limit ``ttl``.
     With ``ah`` it sends and receives whole IP packets with an authentication header (protocol 51). ``sender`` is the link that
-    adverts leave by, if that is another one than they come in by.
+    adverts leave by, if that is another one than they come in by. A ``borrowed`` source is not on this machine.
     """
 
     source: str
@@ -30,6 +30,7 @@ class PortSpec(msgspec.Struct, frozen=True):
     ttl: int = 255
     ah: bool = False
     sender: Link | None = None
+    borrowed: bool = False
 
 
 class OpenPort(msgspec.Struct, frozen=True):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from typing import ClassVar
+from typing import ClassVar, Final
 
 from relevo.machines import vrrp
 from relevo.machines.machine import earliest
@@ -21,6 +21,9 @@ from relevo.node.director.situation import Situation
 from relevo.node.director.virtual_routers import VirtualRouters
 from relevo.wire import vrrp as wire
 from relevo.wire.vrrp import AdvertRefusal
+
+OTHER_CLUSTER_S: Final = 30.0
+"""Another cluster counts as gone so long after its last advert: its interval may be longer than ours."""
 
 
 class Hearing:
@@ -71,6 +74,10 @@ class Hearing:
         name = router.instance.name
         source = packet.envelope.source if packet.envelope is not None else "?"
         advert = router.adverts.decode(packet.payload, packet.envelope)
+        if advert is AdvertRefusal.OTHER_CLUSTER:
+            router.refuse(advert, source, now)
+            why = f"{source} advertises other addresses with it, and is ignored"
+            return False, self._situation.hold(Hold(Kind.ROUTER_ID_SHARED, name, why, lasts_s=OTHER_CLUSTER_S), now)
         if isinstance(advert, AdvertRefusal):
             if router.refuse(advert, source, now) and advert is not AdvertRefusal.OWN:
                 why = advert.value.replace("_", " ")
@@ -79,6 +86,10 @@ class Hearing:
             return False, []
         effects = self._routers.feed(router, vrrp.AdvertReceived(advert, source), now)
         effects += self._peers.hear(source)
+        if router.instance.unicast_peers and source not in router.instance.unicast_peers and not router.had_stranger:
+            router.had_stranger = True
+            text = f"({name}) adverts of {source} count, though it is no unicast_peer: check_unicast_src would drop them"
+            effects.append(Incident(text, kind=Mishap.ADVICE))
         if advert.priority != wire.PRIORITY_STOP and router.machine.state is not State.MASTER:
             router.placing.heard(router.instance, now)
         elif advert.priority != wire.PRIORITY_STOP:
@@ -110,7 +121,7 @@ class Hearing:
         if any(link.hardware_address == claim.hardware_address for link in situation.world.links.values()):
             return []  # a loop of the network brings back what this node sends
         # The owner of a virtual address has it as its own, and whoever stands in for the owner is no clone.
-        if claim.address in {router.machine.own_address for router in situation.routers.values()} - situation.virtual():
+        if claim.address in {router.local_source for router in situation.routers.values()} - situation.virtual():
             effects += self.rivals.hear_claim(Kind.ADDRESS_TAKEN, claim.address, claim, now)
         for router in situation.routers.values():
             interface = router.instance.interface
@@ -129,7 +140,7 @@ class Hearing:
         instances = [router.instance for router in routers if not router.instance.transport.udp_port]
         addresses = frozenset(address.address for instance in instances for address in virtual_addresses(instance))
         if addresses:  # and who else has an address that adverts come from
-            addresses |= frozenset(filter(None, (router.machine.own_address for router in routers)))
+            addresses |= frozenset(filter(None, (router.local_source for router in routers)))
         if addresses == self._heard:
             return []
         self._heard = addresses

@@ -155,6 +155,12 @@ class Synced(msgspec.Struct, frozen=True, tag=True):
     synced: bool
 
 
+class StoodStill(msgspec.Struct, frozen=True):
+    """The driver woke up much later than it had asked for: it may have missed what came in the last ``seconds``."""
+
+    seconds: float
+
+
 # -- events of the network ---------------------------------------------------------------------------------------------
 
 
@@ -272,6 +278,7 @@ Input = (
     | Observation
     | PlaneReady
     | Synced
+    | StoodStill
     | PacketReceived
     | AddressClaimed
     | PortOpened

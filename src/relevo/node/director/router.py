@@ -18,9 +18,11 @@ from msgspec.structs import replace
 
 from relevo.machines.faults import Fault, FaultKind
 from relevo.machines.machine import earliest
+from relevo.machines.said import Incident
 from relevo.machines.tracker import Standing, evaluate
 from relevo.machines.vrrp import VrrpMachine
 from relevo.model import Configuration, TrackerKind, VrrpInstance
+from relevo.model.problems import Mishap
 from relevo.model.reason import Reason, Why
 from relevo.model.vrrp import PRIORITY_OWNER, is_link_local
 from relevo.node.director.adverts import Adverts
@@ -89,6 +91,7 @@ class Router:
         self._failed_adverts = 0
         self.send_errors: dict[str, str] = {}  # of the last advert, by destination
         self.dropped: Dropped | None = None
+        self.had_stranger = False  # whether a unicast advert of another source than the peers was taken
         self.placing = Placing()
         self.probes = False  # a trial advert is under way, to see whether sending works again
 
@@ -96,6 +99,11 @@ class Router:
     def is_deaf(self) -> bool:
         """Whether this address owner ignores the adverts of other routers (keepalived.conf(5), "owner_ignore_adverts")."""
         return self.instance.owner_ignore_adverts and self.instance.priority == PRIORITY_OWNER
+
+    @property
+    def local_source(self) -> str:
+        """The source of adverts if it is an address of this machine; else empty."""
+        return "" if self.adverts.borrows_source else self.machine.own_address
 
     # -- faults and socket --------------------------------------------------------------------------------------
 
@@ -143,8 +151,9 @@ class Router:
         """Return the source address of adverts, empty if there is none now."""
         instance = self.instance
         if instance.source_address:
-            present = is_local_everywhere(instance.source_address) or instance.source_address in world.usable()
-            return instance.source_address if present else ""
+            # keepalived writes the header of such adverts itself, and looks for their source with track_src_ip alone.
+            may_borrow = not (instance.track_src_ip or instance.unicast_peers or instance.is_ipv6)
+            return instance.source_address if may_borrow or not self._lacks_source(world) else ""
         link = world.links.get(instance.interface)
         if link is None:
             return ""
@@ -153,6 +162,11 @@ class Router:
         if instance.is_ipv6:  # multicast adverts must have a link-local source (RFC 9568 §5.1.2.1)
             candidates = [*filter(self._reaches_peers, candidates), *filter(is_link_local, candidates)]
         return candidates[0] if candidates else ""
+
+    def _lacks_source(self, world: World) -> bool:
+        """Whether the declared source of adverts is not on this machine."""
+        source = self.instance.source_address
+        return bool(source) and not is_local_everywhere(source) and source not in world.usable()
 
     def _reaches_peers(self, source: str) -> bool:
         """Whether an IPv6 source suits the unicast peers: link-local if all of them are, otherwise global."""
@@ -177,7 +191,9 @@ class Router:
             return None  # the macvlan is still being created
         # The macvlan goes up and down with each takeover. Leave that out of the spec, or the socket would be reopened.
         sender = None if sender is link else replace(sender, up=True, raised=True)
-        return PortSpec(source, link, instance.multicast_group, ah=instance.has_ah, sender=sender)
+        return PortSpec(
+            source, link, instance.multicast_group, ah=instance.has_ah, sender=sender, borrowed=self._lacks_source(world)
+        )
 
     def match_port(self, wanted: PortSpec | None) -> list[Effect]:
         """Return the effects that replace the present socket by the ``wanted`` one; none if they are the same."""
@@ -190,6 +206,10 @@ class Router:
             if self.machine.own_address != wanted.source:
                 self.machine.own_address = wanted.source
                 self.adverts.forget()
+            if wanted.borrowed and not self.adverts.borrows_source:
+                text = f"({name}) adverts are sent from {wanted.source}, which is not on this machine: its owner cannot hear them"
+                effects.append(Incident(text, kind=Mishap.ADVICE))
+            self.adverts.borrows_source = wanted.borrowed
             effects.append(OpenPort(name, wanted))
         return effects
 
@@ -265,7 +285,7 @@ class Router:
 
     def refuse(self, refusal: AdvertRefusal, source: str, now: float) -> bool:
         """Count a refused packet; return whether it is the first with this reason."""
-        if refusal is not AdvertRefusal.OWN:
+        if refusal not in (AdvertRefusal.OWN, AdvertRefusal.OTHER_CLUSTER):  # neither is a second master of our addresses
             pace_s = now - self.dropped.at if self.dropped is not None and now - self.dropped.at <= SLOWEST_PACE_S else 0.0
             self.dropped = Dropped(source, refusal.value.replace("_", " "), now, pace_s)
         counted = self.machine.counters.refused

@@ -57,6 +57,7 @@ class VirtualRouters:
         observation.Observation,
         observation.PlaneReady,
         observation.Synced,
+        observation.StoodStill,
         observation.PortOpened,
         observation.PortFailed,
         observation.SendFailed,
@@ -124,6 +125,8 @@ class VirtualRouters:
             case observation.Synced(synced=synced):
                 self._synced = synced
                 return self._feed_all(vrrp.SetSynced(synced), now)
+            case observation.StoodStill(seconds=seconds):
+                return self._feed_all(vrrp.Away(seconds), now)
             case observation.HandOverRequested():
                 return self._hand_over(observed, now)
             case observation.PortOpened(router=name) | observation.PortFailed(router=name) | observation.SendFailed(router=name):

@@ -56,7 +56,7 @@ RULES: Final[dict[type, dict[str, Rule]]] = {
     # -- VRRP
     VrrpInstance: {
         **_all(routers.election, "priority preempt preempt_delay_s preempt_when_synced_s"),
-        **_all(unnoticed, "starts_as_master smtp_alert"),
+        **_all(unnoticed, "starts_as_master smtp_alert promote_secondaries"),
         **_all(always(Certainty.NOT_KNOWN, Why.ADDRESSES_MUST_AGREE), "addresses excluded_addresses"),
         "advert_interval_s": routers.interval,
         "tracked": routers.tracked,
@@ -67,6 +67,7 @@ RULES: Final[dict[type, dict[str, Rule]]] = {
         "auth_hmac": routers.shared("auth_hmac"),
         "source_address": routers.shared("unicast_src_ip, unicast_peer"),
         "unicast_peers": routers.shared("unicast_peer"),
+        "check_unicast_src": routers.shared("unicast_src_ip, unicast_peer"),
         "multicast_group": routers.shared("mcast_dst_ip"),
         "transport": routers.shared("vrrp_transport"),
         "checksum_with_pseudo_header": routers.shared("v3_checksum_as_v2"),

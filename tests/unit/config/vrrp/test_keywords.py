@@ -801,6 +801,13 @@ def bare(body, before=""):
         ),
         ("virtual_ipaddress {\n2001:db8::1\n}\nunicast_peer {\n2001:db8::2\n}", "", "ff02::12", 3, []),
         ("no_virtual_ipaddress\nnative_ipv6", "", "ff02::12", 3, []),
+        (
+            "native_ipv6\nvirtual_ipaddress {\n10.0.0.1\nfe80::1\n}",
+            "",
+            "ff02::12",
+            3,
+            ["error: 1 addresses of the other IP version are left out"],
+        ),
         ("no_virtual_ipaddress\nunicast_src_ip fe80::7\nunicast_peer {\nfe80::8\n}", "", "ff02::12", 3, []),
         ("no_virtual_ipaddress", "", "224.0.0.18", 2, []),
         (

@@ -35,7 +35,7 @@ def stranger(cluster, address):
 def test_two_masters_that_hear_no_adverts_both_say_so_for_an_hour_and_not_after_it(changes):
     cluster = pair(**changes)
     cluster.lan.deaf.add("n1")
-    for time in (18.0, 700.0, 1300.0):  # by then each announces once in ten minutes
+    for time in (18.0, 700.0, 1300.0):  # by then one announces once in ten minutes, and the other never
         assert kinds(cluster.run(time)) == [[Kind.TWO_MASTERS]] * 2
     assert [len([line for line in host.log if "may have two masters" in line.text]) for host in cluster.hosts] == [1, 1]
     cluster.lan.deaf.clear()
