@@ -34,7 +34,7 @@ from relevo.host.processes import privileges
 from relevo.host.sockets.bfd_port import BfdPort
 from relevo.host.sockets.claims import PAUSE_S, ClaimListener, OwnerListener
 from relevo.host.sockets.undelivered import UndeliveredListener
-from relevo.host.sockets.vrrp_port import NeighbourSender, RawPort, UdpPort, open_port
+from relevo.host.sockets.vrrp_port import Arrived, NeighbourSender, RawPort, UdpPort, open_port
 from relevo.machines.said import Hold, Incident, Release, Symptom, hold_if, hold_these, limited
 from relevo.model import Configuration
 from relevo.model.auth_hmac import MAX_KEY, MIN_KEY, hmac_secret
@@ -49,7 +49,6 @@ from relevo.node.plan import DirectorBefore, director_steps, rehearse_director
 from relevo.node.recorder.director import DirectorRecorder, DirectorStart
 from relevo.node.recorder.tape import Memory
 from relevo.observe.director import director_snapshot
-from relevo.wire.vrrp import Envelope
 
 MAX_PACKETS = 64
 """Packets read from one socket before timers are checked again."""
@@ -280,8 +279,8 @@ class DirectorWorker:
     def _hear(self, ready: list[int]) -> None:
         """Read what others say of addresses, after the adverts that it may follow, and which adverts did not arrive."""
         if self._owners is not None and self._owners.fileno() in ready:
-            for interface, payload, envelope in self._owners.receive():
-                self._give_owners_advert(interface, payload, envelope)
+            for interface, arrived in self._owners.receive():
+                self._give_owners_advert(interface, arrived)
             self._hear_at = time.monotonic() + PAUSE_S
         for claims in self._claims.values():
             if claims.fileno() in ready:
@@ -293,14 +292,15 @@ class DirectorWorker:
                 self._give(observation.PeersMissed(undelivered.receive()))
                 self._hear_at = time.monotonic() + PAUSE_S
 
-    def _give_owners_advert(self, interface: str, payload: bytes, envelope: Envelope) -> None:
+    def _give_owners_advert(self, interface: str, arrived: Arrived) -> None:
         """Pass on an advert that the kernel has kept from the sockets of its interface."""
-        if envelope.source not in self.director.world.usable():
+        envelope = arrived.envelope
+        if envelope is None or envelope.source not in self.director.world.usable():
             return  # they have got it
         for port in list(self._by_descriptor.values()):
             spec = port.spec
             if spec.link and spec.link.name == interface and not spec.ah and envelope.destination == (spec.group or spec.source):
-                self._give(observation.PacketReceived(frozenset(port.routers), payload, envelope))
+                self._give(observation.PacketReceived(frozenset(port.routers), arrived.payload, envelope))
 
     def _hear_again(self) -> None:
         for listener in (self._owners, *self._claims.values(), *self._undelivered.values()):

@@ -8,6 +8,7 @@ from typing import Final
 
 from relevo.errors import HostError
 from relevo.host.sockets.socket_filter import Instruction, accept_advertisements, accept_claims, accept_owners, attach_filter
+from relevo.host.sockets.vrrp_port import Arrived
 from relevo.wire import arp, ndp
 from relevo.wire.ip import decode_ipv4
 from relevo.wire.vrrp import PROTOCOL, Envelope
@@ -87,10 +88,10 @@ class OwnerListener(_Listener):
         """Receive the adverts from these addresses from now on; ``HostError`` if the kernel refuses."""
         self._filter(accept_owners(sorted(addresses)))
 
-    def receive(self) -> list[tuple[str, bytes, Envelope]]:
+    def receive(self) -> list[tuple[str, Arrived]]:
         """Return the adverts that have come, each behind the name of its interface."""
         return [
-            (interface, packet.payload, Envelope(packet.source, packet.destination, packet.ttl))
+            (interface, Arrived(packet.payload, Envelope(packet.source, packet.destination, packet.ttl)))
             for interface, message in self._messages()
             if (packet := decode_ipv4(message)) is not None and message[9] == PROTOCOL  # others came before the filter
         ]
