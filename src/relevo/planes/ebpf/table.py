@@ -224,7 +224,9 @@ class Table:
             flags |= ServiceFlag.FALLBACK
         if {"sh-port", "mh-port"} & set(entry.scheduler_flags):
             flags |= ServiceFlag.HASH_PORT
-        if not (key.endpoint.port or key.mark):
+        # A persistent mark joins 80 and 443, say, and its servers name one of them for their checks. IPVS keeps the client's port
+        # there (``ip_vs_sched_persist``). A service of every port is always persistent.
+        if entry.persistence_timeout_s and not key.endpoint.port:
             flags |= ServiceFlag.ANY_PORT
         if entry.one_packet:
             flags |= ServiceFlag.ONE_PACKET

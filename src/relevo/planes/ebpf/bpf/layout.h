@@ -83,7 +83,7 @@ enum service_flag {
 	SERVICE_FALLBACK = 1 << 2,    /* sh-fallback, mh-fallback */
 	SERVICE_HASH_PORT = 1 << 3,   /* sh-port, mh-port */
 	SERVICE_ONE_PACKET = 1 << 4,  /* UDP: every datagram is scheduled on its own; no connection entry */
-	SERVICE_ANY_PORT = 1 << 5,    /* port 0: servers keep the packet's port */
+	SERVICE_ANY_PORT = 1 << 5,    /* port 0, or a persistent mark: servers keep the packet's port */
 	SERVICE_RESET = 1 << 6,       /* without a server, TCP clients get a reset instead of an ICMP error */
 	SERVICE_SYN_PROOF = 1 << 7,   /* TCP: strangers prove that they have their address */
 	SERVICE_LIMITED = 1 << 8,     /* each source has limits */
