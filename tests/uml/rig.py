@@ -81,6 +81,10 @@ class Kernels:
     def _output(self, name: str) -> Path:
         return self._folder / f"{name}.out"
 
+    def has_ended(self, name: str) -> bool:
+        """Whether a command has ended."""
+        return self._output(name).exists()
+
     def wait(self, name: str) -> Ran:
         """Wait until a command has ended; return its result."""
         output = self._output(name)
