@@ -45,6 +45,7 @@ _OUTGOING: Final = 4
 """PACKET_OUTGOING: a packet socket also receives the packets that this host sends."""
 
 # Offsets in the network header (RFC 8200 §3, RFC 4861 §4.4). For an IPv6 address it is the offset of its last four bytes.
+_TTL_IN_IPV4: Final = 8
 _PROTOCOL_IN_IPV4: Final = 9
 _SOURCE_IN_IPV4: Final = 12
 _PRIORITY_IN_ADVERT: Final = 20 + 2
@@ -113,10 +114,15 @@ def accept_advertisements(addresses: Sequence[str]) -> list[Instruction]:
 
 
 def accept_owners(addresses: Sequence[str]) -> list[Instruction]:
-    """Return a filter that passes IPv4 adverts with the priority of an owner whose source is one of ``addresses``."""
+    """Return a filter that passes IPv4 adverts with the priority of an owner whose source is one of ``addresses``.
+
+    They must come from the link, also by unicast: a packet socket has them before the host's firewall could keep others out.
+    """
     return [
         Instruction(_LOAD_BYTE, 0, 0, _PROTOCOL_IN_IPV4),  # first, and by the fast plain load: this sees every packet
-        Instruction(_JUMP_EQUAL, 0, 2, vrrp.PROTOCOL),  # another protocol: to the reject
+        Instruction(_JUMP_EQUAL, 0, 4, vrrp.PROTOCOL),  # another protocol: to the reject
+        Instruction(_LOAD_BYTE, 0, 0, _TTL_IN_IPV4),
+        Instruction(_JUMP_EQUAL, 0, 2, vrrp.TTL),  # it has passed a router: to the reject
         Instruction(_LOAD_BYTE, 0, 0, _PRIORITY_IN_ADVERT),
         Instruction(_JUMP_EQUAL, 1, 0, PRIORITY_OWNER),  # over the reject
         _REJECT,
