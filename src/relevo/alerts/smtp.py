@@ -12,13 +12,15 @@ import msgspec
 
 from relevo.alerts.credentials import Credentials
 from relevo.errors import ConfigurationError
-from relevo.host.sockets.outgoing import avoid, connect, trust
+from relevo.host.sockets.outgoing import connect, try_last, verifying_context
 from relevo.machines.mail_queue import Failed, Sent
 from relevo.model import Mail
 
 NEEDS_ACCOUNT: Final = 530
 """Answer of a server that wants a login or TLS first (RFC 4954 §6, RFC 3207 §4): the settings are wrong, not the mail."""
 TOO_LARGE: Final = 552
+TIMEOUTS_PER_MAIL: Final = 4
+"""Each step of SMTP may take ``connect_timeout_s``, and the whole mail this many times as long: later mails wait for it."""
 NO_UTF8: Final = "the server takes only addresses in ASCII (it has no SMTPUTF8)"
 
 
@@ -39,40 +41,52 @@ class Delivery(msgspec.Struct, frozen=True):
 
 
 async def deliver(
-    text: bytes, number: int, mail: Mail, recipients: Sequence[str], sender: str, credentials: Credentials
+    text: bytes, queue_number: int, mail: Mail, recipients: Sequence[str], sender: str, credentials: Credentials
 ) -> Delivery:
-    """Send one mail to bare addresses. A 5xx answer to the recipients or to the text is permanent."""
-    server, password = mail.server, ""
-    assert server is not None
+    """Send one mail to bare addresses. ``queue_number`` identifies the mail to the queue, which gets the outcome."""
+    assert mail.server is not None
+    password = ""
     try:
-        async with asyncio.timeout(mail.connect_timeout_s * 4):
+        async with asyncio.timeout(mail.connect_timeout_s * TIMEOUTS_PER_MAIL):
             if mail.user:
                 password = await credentials.read()
                 if (refused := credentials.refused(mail, password)) is not None:
-                    return Delivery(Failed(number, refused[0], wait_s=refused[1]))
+                    reason, wait_s = refused
+                    return Delivery(Failed(queue_number, reason, permanent=False, wait_s=wait_s))
             answers = await _send(text, mail, recipients, sender, password)
-    except aiosmtplib.SMTPAuthenticationError as error:
-        reason = f"{server}: {error.code} {error.message}"
-        if error.code < 500:  # the server cannot judge it now
-            return Delivery(Failed(number, reason))
-        reason += f"; another password in {mail.password_file or 'its file'} is used at once"
-        return Delivery(Failed(number, reason, wait_s=credentials.refuse(mail, password, reason)))
-    except aiosmtplib.SMTPRecipientsRefused as error:  # all of them: one who is taken makes the mail a success
-        permanent = bool(error.recipients) and all(answer.code >= 500 for answer in error.recipients)
-        return Delivery(Failed(number, "; ".join(f"{a.recipient}: {a.code} {a.message}" for a in error.recipients), permanent))
-    except _OnlyAscii as error:
-        return Delivery(Failed(number, f"{error}: {NO_UTF8}", permanent=parseaddr(sender)[1].isascii()))
-    except aiosmtplib.SMTPSenderRefused as error:
-        # No fault of this mail, unless it is too large (RFC 1870 §6.1): it waits for another sender, or for the server's consent.
-        return Delivery(Failed(number, f"sender {error.sender}: {error.code} {error.message}", error.code == TOO_LARGE))
-    except aiosmtplib.SMTPDataError as error:
-        return Delivery(Failed(number, f"{error.code} {error.message}", error.code >= 500 and error.code != NEEDS_ACCOUNT))
-    except (aiosmtplib.SMTPException, OSError, TimeoutError, ConfigurationError, ValueError) as error:
-        reason = getattr(error, "strerror", None) or str(error) or "no answer in time"
-        return Delivery(Failed(number, f"{server}: {reason}"))
+    except (aiosmtplib.SMTPException, _OnlyAscii, OSError, TimeoutError, ConfigurationError, ValueError) as error:
+        failed = _failure(error, queue_number, mail, sender)
+        if isinstance(error, aiosmtplib.SMTPAuthenticationError) and error.code >= 500:  # with 4xx, the server cannot judge now
+            reason = f"{failed.reason}; another password in {mail.password_file or 'its file'} is used at once"
+            failed = Failed(queue_number, reason, permanent=False, wait_s=credentials.refuse(mail, password, reason))
+        return Delivery(failed)
     later = {who: f"{answer.code} {answer.message}" for who, answer in answers.items() if answer.code < 500}
     never = {who: f"{answer.code} {answer.message}" for who, answer in answers.items() if answer.code >= 500}
-    return Delivery(Sent(number), later, never)
+    return Delivery(Sent(queue_number), later, never)
+
+
+def _failure(error: Exception, queue_number: int, mail: Mail, sender: str) -> Failed:
+    """Return what an exception means for the queue, which drops a mail after a permanent failure and retries after any other.
+
+    A failure is permanent only if the server rejects this mail's recipients, size or text. Trouble with the network, the login
+    or the sender would hit every mail, so the mail waits until the trouble is mended.
+    """
+    match error:
+        case aiosmtplib.SMTPAuthenticationError():
+            return Failed(queue_number, f"{mail.server}: {error.code} {error.message}", permanent=False)
+        case aiosmtplib.SMTPRecipientsRefused(recipients=answers):  # raised only if every recipient is refused
+            reason = "; ".join(f"{answer.recipient}: {answer.code} {answer.message}" for answer in answers)
+            return Failed(queue_number, reason, permanent=bool(answers) and all(answer.code >= 500 for answer in answers))
+        case _OnlyAscii():
+            only_recipients_at_fault = parseaddr(sender)[1].isascii()
+            return Failed(queue_number, f"{error}: {NO_UTF8}", permanent=only_recipients_at_fault)
+        case aiosmtplib.SMTPSenderRefused():  # a server refuses a mail's size at this step too (RFC 1870 §6.1)
+            return Failed(queue_number, f"sender {error.sender}: {error.code} {error.message}", permanent=error.code == TOO_LARGE)
+        case aiosmtplib.SMTPDataError(code=code):
+            return Failed(queue_number, f"{code} {error.message}", permanent=code >= 500 and code != NEEDS_ACCOUNT)
+        case _:
+            reason = getattr(error, "strerror", None) or str(error) or "no answer in time"
+            return Failed(queue_number, f"{mail.server}: {reason}", permanent=False)
 
 
 async def _send(
@@ -89,13 +103,13 @@ async def _send(
         use_tls=mail.security == "tls",
         start_tls=mail.security == "starttls",  # False, because None would encrypt where the server offers it
         local_hostname=mail.helo_name or None,
-        tls_context=None if mail.security == "none" else trust(),
+        tls_context=None if mail.security == "none" else verifying_context(),
     )
     try:
         try:
             await client.connect()
         except BaseException:  # also the end of the time
-            avoid(address)
+            try_last(address)
             raise
         if mail.user:
             await client.login(mail.user, password)

@@ -2,6 +2,13 @@
 
 A request is a JSON object on one line; ``command`` names it. The answer is a JSON object on one line too: of the type in
 brackets after the request, or a ``RequestRefusal``. Times ending in ``_at`` are Unix seconds.
+
+Programs written against a release must keep working, so names here are only added, and a new field has a default. A command is
+the name of its class in lower case: renaming a request's class renames the command. Answers that the HTTP API returns keep their
+class names too, because the OpenAPI document has them.
+
+A new command needs a class, a place in ``Request`` and ``ANSWERS``, and a handler in ``daemon.control.requests``. Add it to
+``changes`` if it changes something, to ``_LONG`` if it is slow, and to ``daemon.web.part`` if the web worker may send it.
 """
 
 from __future__ import annotations
@@ -197,13 +204,16 @@ class TableView(msgspec.Struct, frozen=True):
 
 
 class TableAnswer(msgspec.Struct, frozen=True):
-    """Results: the plane's reason for each operation (empty: success), that for the time-outs, and the table on request."""
+    """Answer to ``Table``."""
 
     refused: list[str] = []
+    """For each operation of the request, in order, why it was refused; an empty string if it succeeded."""
     problem: str = ""
+    """Why the time-outs could not be set; empty if they were set, or if the request had none."""
     table: TableView | None = None
+    """The table after the changes, if the request had ``show`` or zeroed counters."""
     kinds: list[str] = []
-    """What kind each reason is of, for programs; releases may have others. A former release has none."""
+    """For each entry of ``refused``, its kind, for programs. Later releases may add kinds; a former release sends none."""
 
 
 class Table(_Request[TableAnswer], frozen=True):
@@ -297,8 +307,10 @@ class EventList(msgspec.Struct, frozen=True):
 class Events(_Request[EventList], frozen=True):
     """Return what happened: the last ``limit`` events, or with ``after`` the first ones that follow this number.
 
-    With ``wait_s`` the answer comes when there is one, or after this time, at most a minute. ``started_at`` is that of the answer
-    from which the number is: another daemon answers with its events from the first.
+    With ``wait_s`` the answer comes when there is one, or after this time, at most a minute.
+
+    Each daemon numbers its events from 1. So a client that sends ``after`` also sends the ``started_at`` of the answer that the
+    number came from. If the daemon has restarted since that answer, ``after`` is ignored and the oldest events come first.
 
     Without ``after``, ``since_at`` and ``until_at`` leave out what happened at other times. With one of them the events that
     former daemons have kept come first, with the number 0.

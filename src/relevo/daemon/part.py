@@ -1,7 +1,7 @@
-"""What a part of the daemon is. The supervisor knows nothing else of any of them, and ``parts`` lists them.
+"""The base class of the daemon's parts. The supervisor knows a part only as a ``Part``; the module ``parts`` lists them all.
 
-What one part or its worker says of the node, all parts hear, and who needs it picks it out. The effects of ``relevo.node`` go
-from process to process as they are:
+A part lives in the supervisor's process, and may have a worker: a process of its own. Parts pass news to each other by
+``Daemon.tell``. Every part hears all news, and picks out what it needs. The effects of ``relevo.node`` travel unchanged:
 
     balancer's process         supervisor                                        director's process
     Synced(True)  ──────────▶  BalancerPart.take ─▶ Daemon.tell ─┬▶ DirectorPart.hear  ──────────▶  Synced(True)
@@ -38,7 +38,7 @@ from relevo.planes.catalogue import Choice
 from relevo.severity import Severity
 
 Steps = asyncio.Future[StepsTaken | None] | None
-"""What a worker will say that a configuration did, or would do. ``None`` if there is none to ask, or if it dies before."""
+"""A worker's coming report of what a configuration did, or would do. ``None`` if there is no worker, or if it dies first."""
 
 LOG_AGAIN_S: Final = 1.0
 """Seconds until log lines that nobody took are tried again."""
@@ -48,68 +48,80 @@ T = TypeVar("T")
 
 
 class Part:
-    """A part of the daemon. Each method does nothing where a part has nothing to do; ``supervisor`` shows when each is called."""
+    """A part of the daemon. A subclass overrides the hooks that it needs; the others do nothing.
+
+    The supervisor calls one hook on all parts, in the order of ``parts.PARTS``, before it calls the next hook:
+
+        start     open, complete, match, start
+        reload    complete, match, start; then the workers report what they did; reloaded
+        plan      complete, rehearse
+        stop      leave, end; both in reverse order, the last part first
+    """
 
     def __init__(self, daemon: Daemon) -> None:
         self.daemon = daemon
 
     def say(self, said: Said) -> None:
-        """Say something in the name of this part: no other one can end a condition that it holds."""
+        """Call ``Daemon.say`` in the name of this part, so that no other part can end a condition that this part holds."""
         self.daemon.say(said, type(self).__name__)
 
     async def open(self) -> None:
-        """Do what must be done once, before anything else starts."""
+        """Prepare, once, before any worker starts. Only the parts that every daemon has are opened (see ``Entry``)."""
 
     def complete(self, configuration: Configuration, *, rehearsed: bool = False) -> Configuration:
-        """Return a configuration with what this part knows and the file does not say; ``rehearsed``: nothing changes by that."""
+        """Return the configuration with what this part adds to the file's contents, such as discovered servers.
+
+        ``rehearsed`` is true for a plan of a reload: the part must then change nothing.
+        """
         return configuration
 
     def match(self, configuration: Configuration) -> Steps:
-        """Follow a configuration, the first or another. Return the answer of a worker that will say what it did."""
+        """Adopt a configuration, at the start or at a reload. Return the worker's coming report of what that changed."""
 
     def rehearse(self, configuration: Configuration) -> Steps:
-        """Return the answer of a worker that will say what following a configuration would do."""
+        """Ask the worker what adopting a configuration would change, and return the coming report. Change nothing."""
 
     def start(self) -> None:
-        """Start what the configuration needs and does not run, end what it needs no more: when all parts follow it."""
+        """Start what the adopted configuration needs and is not running; end what the configuration no longer needs."""
 
     def reloaded(self) -> None:
-        """Do what has to wait until the workers have said what a reload did."""
+        """Finish a reload after the workers have reported, for example by replacing a worker."""
 
     def hear(self, news: object) -> None:
-        """Take what has happened elsewhere."""
+        """Receive news from ``Daemon.tell``, at any time. Ignore news that does not concern this part."""
 
     async def leave(self) -> None:
-        """Have traffic go elsewhere, before anything ends."""
+        """Prepare for the stop while all parts still run, for example by moving traffic to other nodes."""
 
     def hurry(self) -> None:
-        """End at once: somebody asked for a stop a second time."""
+        """Cut a running stop short: somebody has asked for the stop a second time."""
 
     async def end(self) -> None:
-        """End what was started. Whatever fails in it, the other parts end too."""
+        """End what this part started. If this hook raises, the other parts are still ended."""
 
     async def snapshot(self) -> Mapping[str, Any]:
-        """Return the fields of ``Snapshot`` that this part has; those of ``workers`` are put together."""
+        """Return this part's fields of ``Snapshot``. The supervisor joins the field ``workers`` of all parts."""
         return {}
 
 
 class Entry(msgspec.Struct, frozen=True):
-    """A line in the list of parts: what is known of one that may not be in memory.
-
-    ``needed`` says whether a configuration needs its worker on a data plane. The part is made then, or ``always``, if it keeps
-    what others say until there is a worker. Without ``needed`` it has none, and every daemon has it. ``roles`` say what its
-    processes may do.
-    """
+    """A line in the list of parts: what the supervisor knows of a part before the part is made."""
 
     name: str
+    """The name of the part in messages."""
     make: Callable[[Daemon], Part]
+    """Creates the part."""
     needed: Callable[[Configuration, str], bool] | None = None
+    """Whether a configuration, on the named data plane, needs the part's worker. The part is made when this is first true.
+    If ``needed`` is ``None``, every daemon makes the part at its start."""
     roles: tuple[Role, ...] = ()
+    """The users and privileges of the part's processes."""
     always: bool = False
+    """Make the part at the start even if its worker is not needed yet, so that the part can keep news for a later worker."""
 
 
 def later(name: str) -> Callable[[Daemon], Part]:
-    """Return what makes the part of this class (``module:class``). Who needs none has nothing of its module in memory."""
+    """Return an ``Entry.make`` for ``module:class`` that imports the module only when the part is made, to save memory."""
 
     def make(daemon: Daemon) -> Part:
         module, _, kind = name.partition(":")
@@ -121,6 +133,9 @@ def later(name: str) -> Callable[[Daemon], Part]:
 
 class Daemon:
     """What the parts have in common, and ask of the supervisor.
+
+    There are three ways to report. ``log`` only writes a line. ``tell`` only passes news to all parts. ``say`` is for what an
+    operator must know: it keeps track of conditions, logs them, and tells the parts.
 
     ``connector`` is a socket to the process connector, for a daemon that has entered another network namespace.
     """
@@ -147,7 +162,7 @@ class Daemon:
         self._tasks: set[asyncio.Task[Any]] = set()
 
     def log(self, text: str, severity: int = Severity.INFO, process: str = "") -> None:
-        """Write a line to the log. It waits when nobody takes it. Warnings come by way of ``say``."""
+        """Write a line to the log; the line is queued while the log takes none. For a warning, use ``say``."""
         former = self._journal.file_error
         if not self._journal.write(text, severity, process) and self._log_timer is None:
             self._log_later()
@@ -155,7 +170,7 @@ class Daemon:
             self.say(hold_if(Kind.NOT_IN_FORCE, f"log file {self.options.log_file}", self._journal.file_error))
 
     def say(self, said: Said, holder: str = "", process: str = "") -> None:
-        """Take what a part or its worker says (``machines.said``): log it, and keep the conditions of ``holder``."""
+        """Record and log a report (``machines.said``) in the name of ``holder``; unless it is a ``Log``, tell all parts too."""
         lines = [said] if isinstance(said, Log) else self.ledger.receive(holder, said, time.monotonic())
         for line in lines:
             self.log(line.text, line.severity, process)
@@ -169,7 +184,7 @@ class Daemon:
             self.say(Hold(Kind.PIPE_FAILS, "the log", "nobody takes its lines: further ones are lost", lasts_s=3 * LOG_AGAIN_S))
 
     def tell(self, news: object) -> None:
-        """Have all parts hear what has happened; a fault in one keeps it from no other."""
+        """Call ``hear`` of every part. An exception in one part does not keep the news from the other parts."""
         for entry, part in self.parts.items():
             try:
                 part.hear(news)
@@ -185,7 +200,7 @@ class Daemon:
         return next(part for part in self.parts.values() if isinstance(part, kind))
 
     def begin(self, work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
-        """Do something beside the rest."""
+        """Run a coroutine as a background task."""
         task = asyncio.create_task(work, name=name)
         self._tasks.add(task)  # the event loop alone does not keep a task from the garbage collector (asyncio.create_task)
         task.add_done_callback(self._tasks.discard)

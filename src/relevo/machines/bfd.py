@@ -2,8 +2,10 @@
 
 Each packet carries the state of its sender. A three-way handshake brings the session up::
 
-    this end:   DOWN ── down ──▶              ◀── init ──  UP ── up ──▶
-    neighbour:                   DOWN → INIT                            INIT → UP
+    this end                       neighbour
+    DOWN       ──── "down" ───▶    DOWN → INIT
+    DOWN → UP  ◀─── "init" ────    INIT
+    UP         ──── "up" ─────▶    INIT → UP
 
 The session goes down when the neighbour reports that it is down, or sends nothing for the detection time. Both ends then start
 the handshake again, with one packet a second. A neighbour that ends it on purpose has not failed, and the last verdict stays
@@ -11,6 +13,10 @@ the handshake again, with one packet a second. A neighbour that ends it on purpo
 
 The inputs are the neighbour's packets and the timers. The effects are ``Send``, and a ``Verdict`` for the trackers of the
 session.
+
+``TRANSITIONS`` decides every change of state. A pair of state and input that the table lacks cannot occur, and raises
+``ImpossibleTransition``. The negotiation of intervals bypasses the table: ``receive`` handles the Poll and Final bits, restarts
+the detection timer and reschedules the next packet, and ``reconfigure`` starts a Poll Sequence.
 """
 
 from __future__ import annotations
@@ -77,7 +83,7 @@ class BfdMachine:
         self.state = DOWN
         self.since = now
         self.reason = "no packet received"
-        self.neighbour = 0  # the neighbour's discriminator; 0 while it is unknown
+        self.remote_discriminator = 0  # the neighbour's id in packets; 0 while it is unknown
         self.verdict: bool | None = None  # the last one reported
         self.suspended = False  # whether the neighbour has shut the session down since then
         self._draw = draw
@@ -98,7 +104,7 @@ class BfdMachine:
 
     def receive(self, packet: ControlPacket, now: float) -> list[Effect]:
         """Process a packet of this session; return the effects, in order."""
-        self.neighbour = packet.own
+        self.remote_discriminator = packet.own
         old_interval_s = max(self._tx_s, self._remote_min_rx_s)
         self._remote_min_rx_s = packet.required_min_rx_s
         self._remote_min_tx_s = packet.desired_min_tx_s
@@ -191,10 +197,10 @@ class BfdMachine:
         self._diagnostic, self._polling, self.suspended = Diagnostic.NEIGHBOUR_DOWN, False, True
         return self._enter(DOWN, "the neighbour has shut the session down on purpose", now)
 
-    def _expire(self, now: float) -> list[Effect]:
+    def _lose_neighbour(self, now: float) -> list[Effect]:
         self._diagnostic = Diagnostic.EXPIRED
         reason = f"no packet from {self.session.neighbour} for {self.detection_s:.3g} s"
-        self.neighbour = 0  # §6.8.1: it may come back with a new discriminator, and would drop packets with the old one
+        self.remote_discriminator = 0  # §6.8.1: the neighbour may return with a new one, and would drop packets with the old one
         return self._leave(reason, now)
 
     def _leave(self, reason: str, now: float) -> list[Effect]:
@@ -205,21 +211,21 @@ class BfdMachine:
         return effects
 
     def _forget_neighbour(self, now: float) -> list[Effect]:
-        self.neighbour = 0
+        self.remote_discriminator = 0
         return []
 
     def _count_as_down(self, now: float) -> list[Effect]:
         return self._report(up=False) if self.verdict is None else []
 
     def _transmit(self, now: float) -> list[Effect]:
-        if self.session.passive and not self.neighbour:
+        if self.session.passive and not self.remote_discriminator:
             return []  # a passive end sends nothing until it receives a packet again
         self._schedule(now)
         return [self._packet()]
 
     def _stop(self, now: float) -> list[Effect]:
         self._diagnostic = Diagnostic.ADMIN_DOWN
-        effects = self._enter(ADMIN_DOWN, "stopped", now) if self.neighbour else []  # no packet without a known neighbour
+        effects = self._enter(ADMIN_DOWN, "stopped", now) if self.remote_discriminator else []  # only to a known neighbour
         self.state = ADMIN_DOWN
         self._timers.clear()
         return effects
@@ -243,7 +249,7 @@ class BfdMachine:
                 state=self.state,
                 multiplier=self.session.multiplier,
                 own=self.discriminator,
-                yours=self.neighbour,
+                yours=self.remote_discriminator,
                 desired_min_tx_s=self._desired_tx_s,
                 required_min_rx_s=self.session.min_rx_s,
                 diagnostic=self._diagnostic,
@@ -266,7 +272,7 @@ class BfdMachine:
         (INIT, Symbol.NEIGHBOUR_ADMIN_DOWN): Rule(_suspend, (DOWN,)),
         (INIT, Symbol.NEIGHBOUR_INIT): Rule(_come_up, (UP,)),
         (INIT, Symbol.NEIGHBOUR_UP): Rule(_come_up, (UP,)),
-        (INIT, Symbol.DETECTION_TIMER): Rule(_expire, (DOWN,)),
+        (INIT, Symbol.DETECTION_TIMER): Rule(_lose_neighbour, (DOWN,)),
         (INIT, Symbol.TRANSMIT_TIMER): Rule(_transmit, (INIT,)),
         (INIT, Symbol.VERDICT_TIMER): Rule(_count_as_down, (INIT,)),
         (INIT, Symbol.STOP): Rule(_stop, (ADMIN_DOWN,)),
@@ -274,7 +280,7 @@ class BfdMachine:
         # UP: both ends hear each other. There is no verdict timer any more.
         (UP, Symbol.NEIGHBOUR_ADMIN_DOWN): Rule(_suspend, (DOWN,)),
         (UP, Symbol.NEIGHBOUR_DOWN): Rule(_go_down, (DOWN,)),
-        (UP, Symbol.DETECTION_TIMER): Rule(_expire, (DOWN,)),
+        (UP, Symbol.DETECTION_TIMER): Rule(_lose_neighbour, (DOWN,)),
         (UP, Symbol.TRANSMIT_TIMER): Rule(_transmit, (UP,)),
         (UP, Symbol.STOP): Rule(_stop, (ADMIN_DOWN,)),
         **ignored(UP, Symbol.NEIGHBOUR_INIT, Symbol.NEIGHBOUR_UP),

@@ -1,4 +1,4 @@
-"""What the operations of the API take: their checks, and requests to the daemon made of them.
+"""The arguments of the HTTP API's endpoints: how they are checked, and how they become requests to the daemon.
 
     GET /api/v1/connections?client=10.0.0.0/8&limit=5
         Listed(client="10.0.0.0/8", limit=5)
@@ -29,7 +29,11 @@ from relevo.observe.verdict import Verdict
 from relevo.web.seen import ServerStatus, ServiceStatus
 
 MAX_EVENTS: Final = MAX_SERVER_EVENTS + MAX_OTHER_EVENTS
-"""As many as a daemon keeps."""
+"""As many events as a daemon keeps."""
+_EMPTY_PERIOD: Final = Period(since_at=1.0, until_at=0.0)
+"""Contains no time, because it ends before it begins."""
+_DROP_DEFAULTS: Final = {**msgspec.to_builtins(ConnectionFilter()), "all": False}
+"""The default of each argument of ``Dropped``, by name."""
 
 _BYTE: Final = "(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])"
 _NETWORK: Final = rf"^{_BYTE}(\.{_BYTE}){{3}}/(3[0-2]|[12]?[0-9])$"
@@ -59,7 +63,7 @@ Prefixes = Annotated[list[Prefix], Meta(min_length=1, max_length=4096, examples=
 
 
 class Arguments(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Arguments of an operation. ``rule`` is what they have to fulfil together, as JSON Schema: types have no words for it."""
+    """Arguments of an endpoint. ``rule`` is JSON Schema for a constraint on several arguments, which types cannot express."""
 
     rule: ClassVar[Mapping[str, Any]] = {}
 
@@ -72,17 +76,17 @@ class Nothing(Arguments, frozen=True):
 
 
 class Named(Arguments, frozen=True):
-    """Of what."""
+    """Arguments of ``GET /status``: what to report on."""
 
     name: Annotated[str, Meta(max_length=256, examples=["VI_1"])] = ""
     """An instance, a virtual or a real server, or a part of its name; everything without one."""
 
 
 class Health(Named, frozen=True):
-    """Of what, and what counts as bad."""
+    """Arguments of ``GET /health``: what to judge, and which level of problem makes the status 503."""
 
     level: Literal["warning", "critical"] = "critical"
-    """From which level of problems on the status is 503."""
+    """The lowest level of problem that makes the status 503."""
 
     def fails(self, verdict: Verdict) -> bool:
         """Whether the status has to say that something is bad."""
@@ -90,12 +94,12 @@ class Health(Named, frozen=True):
 
 
 class SomeEvents(Arguments, frozen=True):
-    """What events are about."""
+    """Arguments of ``GET /events/stream``: which events to send."""
 
     name: Annotated[str, Meta(max_length=256, examples=["VI_1"])] = ""
-    """Only those about this instance, virtual or real server, or one that has it as a part of its name."""
+    """Only events about an instance, a virtual server or a real server whose name is or contains this text."""
     kind: EventKind | None = None
-    """Only those of this kind."""
+    """Only events of this kind."""
 
     @property
     def is_choosy(self) -> bool:
@@ -108,14 +112,15 @@ class SomeEvents(Arguments, frozen=True):
 
 
 class After(SomeEvents, frozen=True):
-    """Which events."""
+    """Arguments of ``GET /events``: which events to return, and how long to wait for one."""
 
     after: Number | None = None
-    """Those that follow this number, the first ones first; without it, the last ones."""
+    """Return the events that follow the event with this number, oldest first. Without ``after``, return the latest events."""
     started_at: Annotated[float, Meta(ge=0)] | None = None
-    """That of the answer from which the number is: another daemon answers with its events from the first."""
+    """The ``started_at`` of the answer that ``after`` was taken from. If the daemon has restarted since that answer, ``after``
+    is ignored, and the events begin with the new daemon's oldest."""
     limit: Annotated[int, Meta(ge=1, le=MAX_EVENTS)] = 1000
-    """How many at the most."""
+    """The most entries to return."""
     wait_s: Annotated[float, Meta(ge=0, le=30)] = 0.0
     """Seconds that the answer waits for an event, if there is none."""
     since: Time = ""
@@ -126,25 +131,25 @@ class After(SomeEvents, frozen=True):
 
     def __post_init__(self) -> None:
         for word in (self.since, self.until):
-            period(word, "", time.time())  # msgspec makes its ValueError one of the arguments
+            period(word, "", time.time())  # called only for its ValueError, which msgspec reports as a bad argument
 
     def period(self) -> Period:
-        """Return the time that is meant now; one that ends before it begins has nothing in it."""
+        """Return the period from ``since`` to ``until``, as of now. If ``until`` is before ``since``, the period is empty."""
         try:
             return period(self.since, self.until, time.time())
         except ValueError:
-            return Period(1.0, 0.0)
+            return _EMPTY_PERIOD
 
 
 class Counted(Arguments, frozen=True):
-    """How much is told. Without the counters answers stay the same while nothing happens, and have an ``ETag``."""
+    """Arguments of ``GET /summary``. Without counters, an answer stays the same while nothing happens, and has an ``ETag``."""
 
     counters: bool = False
     """With the counters of connections and bytes, which change all the time."""
 
 
 class Paged(Counted, frozen=True):
-    """Which page of a list."""
+    """Arguments that choose a page of ``GET /services`` or ``GET /servers``."""
 
     after: Annotated[str, Meta(max_length=256)] = ""
     """``next`` of the page before; the first page without one."""
@@ -153,7 +158,7 @@ class Paged(Counted, frozen=True):
 
 
 class SomeServices(Paged, frozen=True):
-    """Which virtual servers."""
+    """Arguments of ``GET /services``: which virtual servers to list."""
 
     name: Annotated[str, Meta(max_length=256, examples=["192.0.2.80"])] = ""
     """Only this one, or those of this group or address; if there is none, those that have it as a part of their name."""
@@ -162,7 +167,7 @@ class SomeServices(Paged, frozen=True):
 
 
 class SomeServers(Paged, frozen=True):
-    """Which real servers."""
+    """Arguments of ``GET /servers``: which real servers to list."""
 
     service: Annotated[str, Meta(max_length=256, examples=["TCP 192.0.2.80:80"])] = ""
     """Only those of the virtual servers that ``/services`` has for this ``name``."""
@@ -176,7 +181,7 @@ class SomeServers(Paged, frozen=True):
 
 
 class Ends(Arguments, frozen=True):
-    """Which connections: those that match every argument."""
+    """Arguments that choose connections to list or to drop. A connection must match every argument."""
 
     protocol: Protocol | None = None
     """Of this protocol."""
@@ -198,30 +203,29 @@ class Ends(Arguments, frozen=True):
     """Only persistence templates, or none of them."""
 
     def filter(self) -> ConnectionFilter:
-        """Return the filter; ``ValueError`` if an address is none."""
+        """Return the filter; ``ValueError`` for an invalid address."""
         connections = ConnectionFilter(**{name: getattr(self, name) for name in ConnectionFilter.__struct_fields__})
-        connections.test()
+        connections.test()  # called only for its ValueError
         return connections
 
 
 class Listed(Ends, frozen=True):
-    """Which connections: those that match every argument, and how many of them."""
+    """Arguments of ``GET /connections``: the connections that match every argument are listed."""
 
     limit: Annotated[int, Meta(ge=1, le=100_000)] = 1000
-    """How many at the most."""
+    """The most entries to return."""
 
 
 class Dropped(Ends, frozen=True):
-    """What is dropped: connections that match every argument."""
+    """Arguments of ``POST /connections/drop``: the connections that match every argument are dropped."""
 
-    rule = {  # one of them is there, and says something
+    rule = {  # at least one argument is given and differs from its default: an empty request must not drop everything
         "anyOf": [
-            {"properties": {name: {"not": {"const": nothing}}}, "required": [name]}
-            for name, nothing in {**msgspec.to_builtins(ConnectionFilter()), "all": False}.items()
+            {"properties": {name: {"not": {"const": default}}}, "required": [name]} for name, default in _DROP_DEFAULTS.items()
         ]
     }
     all: bool = False
-    """Must be said where there is no other argument."""
+    """Must be true to drop every connection, that is, when no other argument narrows the choice."""
 
     def filter(self) -> ConnectionFilter:
         """Return the filter; ``ValueError`` if it would drop everything and that was not said."""
@@ -232,7 +236,7 @@ class Dropped(Ends, frozen=True):
 
 
 class Packet(Arguments, frozen=True):
-    """The first packet of a connection."""
+    """Arguments of ``GET /trace``: the first packet of the connection to trace."""
 
     client: Host
     """Its source address."""
@@ -258,16 +262,16 @@ class Packet(Arguments, frozen=True):
 
 
 class Handed(Arguments, frozen=True):
-    """What is handed over to another node."""
+    """Arguments of ``POST /failover``: what to hand over to another node."""
 
     instance: Instance
     """A VRRP instance, or ``bgp`` for all routes that lead here."""
     back: bool = False
-    """End that: this node may take it back by its priority."""
+    """End the hand-over: this node may take the instance back by its priority."""
 
 
 class Ordered(Arguments, frozen=True):
-    """What a real server does, as ``relevo server`` says it."""
+    """Arguments of ``POST /server``: an order for real servers, as ``relevo server`` gives it."""
 
     service: Service
     """A virtual server by its name, its address and port, or its group; ``all`` for every one."""
@@ -278,7 +282,7 @@ class Ordered(Arguments, frozen=True):
     weight: Annotated[int, Meta(ge=0, le=65_535)] | None = None
     """For the mode ``weight``, which needs one."""
     keep: bool = False
-    """Whether that counts after a restart of the daemon too."""
+    """Whether the order outlasts a restart of the daemon."""
     reason: Annotated[str, Meta(max_length=schema.MAX_REASON, examples=["disk swap"])] = ""
     """Why, for everybody who sees the server."""
     rule = {
@@ -294,23 +298,23 @@ class Ordered(Arguments, frozen=True):
 
 
 class Most(Arguments, frozen=True):
-    """How many listed prefixes."""
+    """Arguments of ``GET /access``: how many prefixes to return."""
 
     limit: Annotated[int, Meta(ge=1, le=100_000)] = 100
-    """Those with the most packets."""
+    """The most prefixes to return. The prefixes with the most packets are chosen."""
 
 
 class Changed(Arguments, frozen=True):
-    """Which addresses and prefixes are listed otherwise from now on."""
+    """Arguments of ``POST /access``: the addresses and prefixes to deny, to allow, or to take off the lists."""
 
     rule = {"anyOf": [{"required": [name]} for name in ("deny", "allow", "forget")]}
 
     deny: Prefixes = []
-    """Packets from there are dropped, and connections end."""
+    """Packets from these prefixes are dropped, and their connections end."""
     allow: Prefixes = []
-    """Those from there are never asked for a proof, nor limited."""
+    """Clients in these prefixes are never asked for a proof, nor limited."""
     forget: Prefixes = []
-    """Are listed no longer."""
+    """These prefixes are no longer denied or allowed."""
 
     def request(self) -> schema.Access:
         """Return the request; ``ValueError`` for what is no address or prefix, or if there is nothing."""
@@ -318,5 +322,5 @@ class Changed(Arguments, frozen=True):
         if not prefixes:
             raise ValueError("which addresses? give deny, allow or forget")
         for prefix in prefixes:
-            ip_network(prefix, strict=False)
+            ip_network(prefix, strict=False)  # called only for its ValueError
         return schema.Access(deny=self.deny, allow=self.allow, forget=self.forget)

@@ -19,7 +19,7 @@ import msgspec
 
 from relevo import __version__
 from relevo.compat.keepalived.options import SIGNALS, UNNEEDED, Arguments, BadOption, read
-from relevo.daemon.files.reading import read_apart
+from relevo.daemon.files.reading import Reading, read_apart
 from relevo.daemon.launch import Start, hand_over, split
 from relevo.daemon.options import Options, Scope
 from relevo.errors import ConfigurationError, RelevoError
@@ -35,13 +35,13 @@ EXIT_FATAL: Final = 1
 EXIT_CONFIG: Final = 2
 EXIT_NO_CONFIG: Final = 6
 """keepalived's exit statuses (lib/scheduler.h)."""
-ENDING: Final = frozenset(("v", "h", "signum", "T", "t"))
+ENDING: Final = ("version", "help", "signum", "genhash", "config-test")
 """Options that answer something and start no daemon."""
 PID_FOLDER: Final = "/run"
 PID_FILES: Final = {
-    "p": ("main", "keepalived"),
-    "r": ("director", "vrrp"),
-    "c": ("balancer", "checkers"),
+    "pid": ("main", "keepalived"),
+    "vrrp_pid": ("director", "vrrp"),
+    "checkers_pid": ("balancer", "checkers"),
 }
 """Option → process, and the name of its PID file; keepalived(8) names other ones than its program writes."""
 DAEMONS: Final = frozenset((b"keepalived", b"relevo", b"relevo-keepalived"))
@@ -77,13 +77,13 @@ Accepted without effect: {" ".join("-" + name if len(name) == 1 else "--" + name
 
 
 def main() -> None:
-    """Run keepalived's command line. Where that starts the daemon, it parts here (see ``relevo.daemon.launch``)."""
+    """Run keepalived's command line. If the options start a daemon, fork first (see ``relevo.daemon.launch``)."""
     try:
         arguments = read(sys.argv[1:])
     except BadOption as error:
         _fail(str(error))
-    if not ENDING & (arguments.flags | arguments.values.keys()):
-        split("keepalived")  # what follows is a child; this process waits for its word, and becomes the daemon
+    if not any(map(arguments.has, ENDING)):
+        split("keepalived")  # returns in the child; the parent waits for ``hand_over``, and then becomes the daemon
     try:
         sys.exit(run(arguments))
     except RelevoError as error:
@@ -97,29 +97,31 @@ def _fail(text: str, status: int = EXIT_FATAL) -> NoReturn:
 
 
 def run(arguments: Arguments) -> int:
-    """Do what the options say; return the exit status."""
-    if "v" in arguments.flags:
+    """Do what the options say. Return the exit status, unless the options start a daemon."""
+    if arguments.has("version"):
         sys.stderr.write(f"Keepalived v{KEEPALIVED_VERSION} (Relevo {__version__} in its place)\n")
         return 0
-    if "h" in arguments.flags:
+    if arguments.has("help"):
         sys.stderr.write(HELP)
         return 0
-    if "signum" in arguments.values:
-        number = SIGNALS.get(arguments.values["signum"])
+    if arguments.has("signum"):
+        number = SIGNALS.get(arguments.value("signum"))
         if number is None:
-            _fail(f"Unknown sigfunc {arguments.values['signum']}")
+            _fail(f"Unknown sigfunc {arguments.value('signum')}")
         sys.stdout.write(f"{int(number)}\n")
         return 0
-    if "T" in arguments.flags:
+    if arguments.has("genhash"):
         _fail("genhash is not part of Relevo: curl -s URL | md5sum prints the same digest")
     if arguments.rest:
         sys.stdout.write(f"Unexpected argument(s): {' '.join(arguments.rest)} \n")  # and it goes on, as keepalived does
     for name in sorted(UNNEEDED.keys() & (arguments.flags | arguments.values.keys())):
         sys.stderr.write(f"keepalived: option '{name}' has no effect here: {UNNEEDED[name]}\n")
-    file, config_id = arguments.values.get("f", DEFAULT_CONFIGURATION), arguments.values.get("i")
-    if "t" in arguments.values:
-        return _test(file, config_id, arguments.values["t"])
-    return _start(arguments, file, config_id)
+    file = arguments.value("use-file", DEFAULT_CONFIGURATION)
+    config_id = arguments.value("config-id") if arguments.has("config-id") else None
+    if arguments.has("config-test"):
+        return _test(file, config_id, arguments.value("config-test"))
+    start = _prepare_start(arguments, file, config_id)
+    return hand_over(start)  # never returns: this child exits, and its parent runs the daemon
 
 
 def _test(file: str, config_id: str | None, log: str) -> int:
@@ -152,8 +154,31 @@ def _test(file: str, config_id: str | None, log: str) -> int:
         return exit_status(f for f in compiled.findings if f.severity is not Severity.WARNING or f.keyword not in INCLUDES)
 
 
-def _start(arguments: Arguments, file: str, config_id: str | None) -> int:
-    """Have the daemon started, or return the exit status of a start that fails."""
+def _prepare_start(arguments: Arguments, file: str, config_id: str | None) -> Start:
+    """Return all that the daemon needs to start; exit with keepalived's status if the daemon must not start."""
+    reading = _read_or_exit(file, config_id)
+    pid_files = pid_files_of(arguments, reading.configuration.global_defs.processes)
+    with contextlib.suppress(OSError):  # a daemon runs without its PID file too; the log says that it cannot be written
+        pid_files["main"].parent.mkdir(mode=0o755, parents=True, exist_ok=True)
+    if running := _running(pid_files["main"]):
+        _fail(f"daemon is already running with PID {running}", EXIT_FATAL)
+    if arguments.has("dump-conf"):
+        sys.stderr.write(msgspec.json.format(msgspec.json.encode(without_secrets(reading.configuration))).decode() + "\n")
+    umask = _mask(arguments.value("umask")) if arguments.has("umask") else None
+    if umask is not None:
+        os.umask(umask)  # for the folders that ``_options`` makes; the daemon is another process, and sets its own
+    return Start(
+        _options(arguments, file, config_id, reading, pid_files),
+        reading.configuration,
+        background=not arguments.has("dont-fork"),
+        umask=umask,
+        core_dumps=arguments.has("core-dump") or arguments.has("core-dump-pattern"),
+        texts=reading.texts,
+    )
+
+
+def _read_or_exit(file: str, config_id: str | None) -> Reading:
+    """Read the configuration and print its findings; exit if no daemon can start with it."""
     reading = read_apart(file, config_id, strict=False)
     if reading.error:
         _fail(f"keepalived: {reading.error}", EXIT_NO_CONFIG)
@@ -161,47 +186,31 @@ def _start(arguments: Arguments, file: str, config_id: str | None) -> int:
         sys.stderr.write(finding + "\n")
     if reading.blocking:
         _fail(f"keepalived: {reading.blocking}", EXIT_CONFIG)
+    return reading
+
+
+def _options(arguments: Arguments, file: str, config_id: str | None, reading: Reading, pid_files: dict[str, Path]) -> Options:
+    """Translate keepalived's options into the daemon's, and make the daemon's folders."""
     processes = reading.configuration.global_defs.processes
-    pid_files = pid_files_of(arguments, processes)
-    with contextlib.suppress(OSError):  # a daemon runs without its PID file too; the log says that it cannot be written
-        pid_files["main"].parent.mkdir(mode=0o755, parents=True, exist_ok=True)
-    running = _running(pid_files["main"])
-    if running:
-        _fail(f"daemon is already running with PID {running}", EXIT_FATAL)
-    if "d" in arguments.flags:
-        sys.stderr.write(msgspec.json.format(msgspec.json.encode(without_secrets(reading.configuration))).decode() + "\n")
-    umask = _mask(arguments.values["u"]) if "u" in arguments.values else None
-    if umask is not None:
-        os.umask(umask)  # for the folders, which are made here; the daemon is another process, and gets its own
     name = _own_name(arguments, processes, pid_files["main"])
     runtime, state = _folders(processes, name)
-    options = Options(
+    return Options(
         os.path.abspath(file),
         runtime,
         state,
-        console="l" in arguments.flags or "G" in arguments.flags,
+        console=arguments.has("log-console") or arguments.has("no-syslog"),
         left_out=reading.left_out,
         config_id=config_id,
-        scope=Scope.VRRP if "P" in arguments.flags else Scope.SERVICES if "C" in arguments.flags else Scope.ALL,
+        scope=Scope.VRRP if arguments.has("vrrp") else Scope.SERVICES if arguments.has("check") else Scope.ALL,
         pid_files=pid_files,
-        at_stop=PlaneAtStop.KEEP if "I" in arguments.flags else PlaneAtStop.KEEP_CONNECTIONS,
-        respawn="R" not in arguments.flags,
-        net_namespace=arguments.values.get("s", ""),
-        facility=arguments.values.get("S", ""),
+        at_stop=PlaneAtStop.KEEP if arguments.has("dont-release-ipvs") else PlaneAtStop.KEEP_CONNECTIONS,
+        respawn=not arguments.has("dont-respawn"),
+        net_namespace=arguments.value("namespace"),
+        facility=arguments.value("log-facility"),
         in_place_of_keepalived=True,
         apart=name,
-        log_file=_log_file(arguments.values["g"]) if "g" in arguments.values else "",
+        log_file=_log_file(arguments.value("log-file")) if arguments.has("log-file") else "",
         notes=passed_over(None),
-    )
-    hand_over(
-        Start(
-            options,
-            reading.configuration,
-            background="n" not in arguments.flags,
-            umask=umask,
-            core_dumps="m" in arguments.flags or "M" in arguments.values,
-            texts=reading.texts,
-        )
     )
 
 
@@ -213,13 +222,12 @@ def _log_file(name: str) -> str:
 def pid_files_of(arguments: Arguments, processes: Processes) -> dict[str, Path]:
     """Return the PID files of the processes: as the options name them, else where keepalived has them."""
     folder, suffix = Path(PID_FOLDER), f"_{processes.instance}" if processes.instance else ""
-    namespace = arguments.values.get("s") or processes.net_namespace
+    namespace = arguments.value("namespace") or processes.net_namespace
     if processes.use_pid_dir or processes.instance or namespace:
         # keepalived mounts the namespace's folder over the one above, for itself alone (core/namespaces.c, set_run_mount).
         folder = folder / "keepalived" / os.path.basename(namespace)
     return {
-        process: Path(arguments.values.get(letter) or folder / f"{name}{suffix}.pid")
-        for letter, (process, name) in PID_FILES.items()
+        process: Path(arguments.value(option) or folder / f"{name}{suffix}.pid") for option, (process, name) in PID_FILES.items()
     }
 
 
@@ -232,14 +240,16 @@ def run_folder(processes: Processes) -> str | None:
 
 
 def _folders(processes: Processes, name: str) -> tuple[Path, Path]:
-    """Return the folders of a daemon's sockets and of its state.
+    """Return the folders of a daemon's sockets and of its state. ``name`` is from ``_own_name``.
 
-    One with a name leaves the usual ones to the one without, which may start later, unless they were its own before.
+    A named daemon gets folders of its own, because an unnamed daemon may start later and need the usual folders. There are two
+    exceptions: a folder was chosen explicitly, or the usual state folder already belongs to the named daemon.
     """
     run_dir, state_dir = run_folder(processes), os.environ.get("RELEVO_STATE_DIR")
     runtime = runtime_directory(run_dir)
     state = state_directory(state_dir, runtime)
-    if name and run_dir is state_dir is None and not state_mark.is_of(state, name):
+    is_chosen = run_dir is not None or state_dir is not None
+    if name and not is_chosen and not state_mark.is_of(state, name):
         runtime = private_directory(runtime.with_name(f"{runtime.name}-{name}"))
         state = private_directory(state / name)
     return runtime, state
@@ -251,8 +261,8 @@ def _own_name(arguments: Arguments, processes: Processes, pid_file: Path) -> str
     keepalived tells them apart by their PID files, or by their network namespace.
     """
     path = os.path.realpath(pid_file)
-    if "p" not in arguments.values or path == os.path.realpath(f"{PID_FOLDER}/{PID_FILES['p'][1]}.pid"):
-        return arguments.values.get("s") or processes.net_namespace
+    if not arguments.has("pid") or path == os.path.realpath(f"{PID_FOLDER}/{PID_FILES['pid'][1]}.pid"):
+        return arguments.value("namespace") or processes.net_namespace
     # The file's own name is for people, and may be that of another one in another folder. The digest tells them apart.
     name = re.sub("[^A-Za-z0-9.]+", "-", pid_file.stem)[:MAX_NAME]
     return f"{name}-{hashlib.sha256(os.fsencode(path)).hexdigest()[:8]}"

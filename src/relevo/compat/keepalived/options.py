@@ -69,6 +69,14 @@ class Arguments(msgspec.Struct):
     values: dict[str, str] = msgspec.field(default_factory=dict)
     rest: list[str] = msgspec.field(default_factory=list)
 
+    def has(self, long_name: str) -> bool:
+        """Whether an option was given, by its letter or by its long name."""
+        return LONG[long_name].rstrip("=?") in self.flags | self.values.keys()
+
+    def value(self, long_name: str, default: str = "") -> str:
+        """Return the value of an option, or ``default`` if the option was not given."""
+        return self.values.get(LONG[long_name].rstrip("=?"), default)
+
 
 def read(words: list[str]) -> Arguments:
     """Read a command line; ``BadOption`` has keepalived's message."""

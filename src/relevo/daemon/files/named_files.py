@@ -112,11 +112,11 @@ def _of_sources(configuration: Configuration) -> Iterator[Remark]:
     """Yield what is wrong with the files of ``discover``; services that share one are told of it once."""
 
     def read_authority(file: str) -> None:
-        from relevo.host.sockets.outgoing import trust
+        from relevo.host.sockets.outgoing import verifying_context
 
         _is_file(file)
         try:
-            trust(file)
+            verifying_context(file)
         except ValueError as error:
             raise HostError(str(error)) from None
 

@@ -93,7 +93,7 @@ async def failure_of(command: Command, limit_s: float) -> str:
     except OSError as error:
         return not_started(error.strerror or str(error)).reason
     try:
-        result = await run_command(command.argv, limit_s=limit_s, identity=command.identity, stderr=words.end)
+        result = await run_command(command.argv, limit_s=limit_s, identity=command.identity, stderr=words.write_end)
     finally:
         line = await words.close()
     return f"{result.reason}: {line}" if line and not result.succeeded else result.reason

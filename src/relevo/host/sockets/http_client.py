@@ -21,7 +21,7 @@ import h11
 import msgspec
 
 from relevo import __version__
-from relevo.host.sockets.outgoing import Address, avoid, connect, trust
+from relevo.host.sockets.outgoing import Address, connect, try_last, verifying_context
 from relevo.host.sockets.web_proxy import WebProxy, proxy_for
 
 MAX_BODY: Final = 16 << 20
@@ -64,7 +64,7 @@ async def request(
     ``h11.ProtocolError`` if there is no answer.
     """
     parts = urlsplit(url)
-    context = trust(authority) if parts.scheme == "https" else None
+    context = verifying_context(authority) if parts.scheme == "https" else None
     host, port = parts.hostname or "", parts.port or (443 if context else 80)
     proxy = proxy_for(parts.scheme, host, port, os.environ)
     forwarder = None if context else proxy  # of a tunnel the proxy sees nothing, and the server must not see its account
@@ -78,7 +78,7 @@ async def request(
             await writer.drain()
             head = await _response_head(connection, reader)
         except BaseException:  # also the end of the time, which is a CancelledError here
-            avoid(address)
+            try_last(address)
             raise
         if forwarder and head.status_code == HTTPStatus.PROXY_AUTHENTICATION_REQUIRED:
             raise ValueError(f"{forwarder}: {_note_refusal(forwarder)}")
@@ -114,11 +114,11 @@ async def _open_proxy(
         reader, writer, address = await _open(proxy.host, proxy.port)
         try:
             if proxy.tls:
-                await _start_tls(writer, trust(), proxy.host)
+                await _start_tls(writer, verifying_context(), proxy.host)
             if tunnel:
                 await _ask_for_tunnel(reader, writer, proxy, host, port)
         except BaseException:
-            avoid(address)
+            try_last(address)
             writer.close()
             raise
     except (OSError, ValueError, h11.ProtocolError) as error:

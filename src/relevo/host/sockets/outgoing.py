@@ -3,7 +3,7 @@
 async with asyncio.timeout(10):
     sock, address = await connect("mail.example.com", 25)
 ...
-avoid(address)  # if it accepted the connection, but then did not answer
+try_last(address)  # if it accepted the connection, but then did not answer
 """
 
 from __future__ import annotations
@@ -28,8 +28,8 @@ Address = tuple[Any, ...]
 """A socket address: host and port, and for IPv6 also flow label and scope."""
 
 _failed: dict[Address, float] = {}
-"""When each address was last passed to ``avoid``. The resolver returns a name's addresses in the same order every time, so a hung
-server at the first one would otherwise block everything.
+"""When each address was last passed to ``try_last``. The resolver returns a name's addresses in the same order every time, so a
+hung server at the first one would otherwise block everything.
 """
 MOST_FAILED: Final = 1000
 """The size limit of ``_failed``."""
@@ -64,14 +64,14 @@ async def connect(host: str, port: int) -> tuple[socket.socket, Address]:
             attempt.cancel()
 
 
-def avoid(address: Address) -> None:
+def try_last(address: Address) -> None:
     """Record that an address accepted a connection but did not answer: from now on the others of its name are tried first."""
     if len(_failed) >= MOST_FAILED:
         _failed.clear()
     _failed[address] = time.monotonic()
 
 
-def trust(authority: str = "") -> ssl.SSLContext:
+def verifying_context(authority: str = "") -> ssl.SSLContext:
     """Return a TLS context that verifies servers by the CA file ``authority``, or the system's; ``ValueError`` if it is bad."""
     try:
         context = ssl.create_default_context(cafile=authority or None)

@@ -146,7 +146,7 @@ def succession(director: Director, world: World, now: float) -> DirectorStart:
         resumed=True,
         fails=any(router.port.fault or router.sending.fault or router.placing.refused for router in routers),
         sessions=tuple(
-            Session(name, machine.discriminator, machine.neighbour, machine.state is SessionState.UP)
+            Session(name, machine.discriminator, machine.remote_discriminator, machine.state is SessionState.UP)
             for name, machine in director.sessions.machines.items()
         ),
     )

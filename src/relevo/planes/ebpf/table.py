@@ -3,6 +3,9 @@
 A packet may meet the table while it changes. So what belongs together is written where no program looks yet, and one store shows
 it: the index of a service, the word that names a list of servers (``server_lists.py``), the generation of a removed server
 (``server_slots.py``). Weights and thresholds stand alone. A new daemon adopts the table of the previous one.
+
+A *spared* server has been removed from its service but may be back soon. It gets no new connections, and keeps its slot and its
+open connections. The caller of ``apply`` says which servers are spared.
 """
 
 from __future__ import annotations

@@ -11,7 +11,7 @@ import h11
 import pytest
 
 from relevo.host.sockets.http_client import request
-from relevo.host.sockets.outgoing import trust
+from relevo.host.sockets.outgoing import verifying_context
 from tests.conftest import program
 from tests.unit.probes.certificates import self_signed
 
@@ -25,8 +25,8 @@ def test_an_authority_is_judged_as_every_python_does_it_before_3_13(monkeypatch,
     monkeypatch.setattr(ssl, "create_default_context", strict)
     certificate, _ = self_signed(Path(tmp_path))
     for authority in ("", certificate):
-        assert not trust(authority).verify_flags & ssl.VERIFY_X509_STRICT
-        assert trust(authority).verify_mode is ssl.CERT_REQUIRED
+        assert not verifying_context(authority).verify_flags & ssl.VERIFY_X509_STRICT
+        assert verifying_context(authority).verify_mode is ssl.CERT_REQUIRED
 
 
 @pytest.mark.parametrize("content", [None, "no certificate"])
@@ -62,8 +62,8 @@ def test_a_server_of_another_protocol_is_named_as_one(scheme):
 
 OPENSSL_CNF = "openssl_conf = a\n[a]\nssl_conf = b\n[b]\nsystem_default = c\n[c]\n"
 OFFERED = """
-from relevo.host.sockets.outgoing import trust
-context = trust()
+from relevo.host.sockets.outgoing import verifying_context
+context = verifying_context()
 print(":".join(suite["name"] for suite in context.get_ciphers()), context.security_level, context.minimum_version.name)
 """
 
