@@ -4,9 +4,8 @@ To reset a connection helps its client only if another server takes it and the f
 servers is down, they fail one after the other, and come back one after the other; TCP outlasts that by itself. So a server is
 *spared* until one of these is known::
 
-    it answers, and fails     refused, a wrong status     as soon as another server or a sorry server is there
+    it answers, and fails     refused, status, script     as soon as another server or a sorry server is there
     it does not answer        time-out, unreachable       when it fails again, and in between another one has passed
-    its script fails                                      likewise, or when a server comes in that was out before: a new primary
 
 Whom an administrator removes is never spared. The planes ``ebpf`` and ``proxy`` reset the connections of a removed server that is
 not spared, or no longer; IPVS resets none.
@@ -27,15 +26,16 @@ from relevo.model import Endpoint, Protocol, ServerMode
 from relevo.model.table import Spared
 from relevo.node.balancer.checks import CheckKey
 
-SILENT: Final = frozenset((Failure.TIMEOUT, Failure.UNREACHABLE, Failure.LOCAL, Failure.SCRIPT))
-"""The failures that a broken link causes too. A script does not say why it has failed."""
+SILENT: Final = frozenset((Failure.TIMEOUT, Failure.UNREACHABLE, Failure.LOCAL))
+"""The failures that a broken link causes too. That of a script is none: it may say that a database is no longer the primary,
+and clients must not go on writing to it for another round of checks."""
 
 
 class Absence(msgspec.Struct):
     """The last failed probe of a spared server."""
 
     at: float
-    failure: Failure | None
+    is_silent: bool
 
 
 class Outage(msgspec.Struct):
@@ -61,7 +61,7 @@ class Outages:
         health, outage = pool.servers[key.server], self._outages.get(key.service)
         if was_up and health.failing.keys() == {key.check}:
             outage = self._outages.setdefault(key.service, Outage())
-            outage.absent[key.server] = Absence(now, result.failure)
+            outage.absent[key.server] = Absence(now, result.failure in SILENT)
         if outage is None:
             return False
         if result.passed is not was_up:
@@ -69,21 +69,16 @@ class Outages:
         if result.passed:
             if health.live_weight:
                 outage.passed_at = now
-            # Clients must not go on writing to a former primary for another round of checks.
-            takes_over = health.live_weight and not was_up and key.server not in outage.absent
-            replaced = [server for server, absence in outage.absent.items() if takes_over and absence.failure is Failure.SCRIPT]
             if health.passes:
                 self._forget(key.service, key.server)
-            for server in replaced:
-                self._forget(key.service, server)
-            return bool(replaced)
+            return False
         absence = outage.absent.get(key.server)
         if absence is None or key.check != next(iter(health.failing), None):  # of several checks that fail, one counts rounds
             return False
         if outage.shaken_at <= absence.at < outage.passed_at:
             self._forget(key.service, key.server)
             return True
-        absence.at, absence.failure = now, result.failure
+        absence.at, absence.is_silent = now, result.failure in SILENT
         return False
 
     def configure(self, pools: Mapping[str, PoolMachine]) -> None:
@@ -115,7 +110,7 @@ def _spared_of(pool: PoolMachine, outage: Outage) -> list[Endpoint]:
     spared = [
         endpoint
         for endpoint, absence in outage.absent.items()
-        if (absence.failure in SILENT or not has_alternative) and not _is_in_maintenance(pool.servers[endpoint])
+        if (absence.is_silent or not has_alternative) and not _is_in_maintenance(pool.servers[endpoint])
     ]
     if spared and pool.uses_sorry:  # it also replaces servers that have not failed yet, or are back before the others
         spared += [endpoint for endpoint, health in pool.servers.items() if health.up]

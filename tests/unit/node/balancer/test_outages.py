@@ -59,7 +59,7 @@ class Pool:
                 self.cut = {number: self.now for number in (1, 2, 3) if at(number) not in kept} | self.cut
 
 
-@pytest.mark.parametrize("failure", [Failure.TIMEOUT, Failure.UNREACHABLE, Failure.SCRIPT])
+@pytest.mark.parametrize("failure", [Failure.TIMEOUT, Failure.UNREACHABLE])
 @pytest.mark.parametrize("changes", [{}, {"sorry_server": SORRY, "quorum": 3}, {"max_unavailable": 50}], ids=str)
 def test_a_link_that_blinks_costs_no_connection(failure: Failure, changes: dict[str, Any]) -> None:
     for seed in range(60):
@@ -87,8 +87,11 @@ def test_one_that_does_not_come_back_with_the_others_loses_them_then() -> None:
 
 
 @pytest.mark.parametrize(("changes", "lost"), [({}, 2), ({"sorry_server": SORRY}, 3)], ids=["alone", "sorry-server"])
-def test_one_that_answers_loses_them_at_once_if_clients_have_somewhere_to_go(changes: dict[str, Any], lost: int) -> None:
-    pool = Pool(lambda _, now: Failure.STATUS if now > 20 else None, **changes)
+@pytest.mark.parametrize("failure", [Failure.STATUS, Failure.SCRIPT])
+def test_one_that_answers_loses_them_at_once_if_clients_have_somewhere_to_go(
+    failure: Failure, changes: dict[str, Any], lost: int
+) -> None:
+    pool = Pool(lambda _, now: failure if now > 20 else None, **changes)
     cut = pool.run(60)
     servers = pool.balancer.services.pools[NAME].servers
     assert len(cut) == lost
@@ -110,11 +113,3 @@ def test_whom_an_administrator_removes_loses_them_at_once() -> None:
 )
 def test_datagrams_do_not_wait_nor_anybody_where_the_file_says_so(changes: dict[str, Any]) -> None:
     assert len(Pool(lambda _, now: Failure.TIMEOUT if now > 20 else None, **changes).run(60)) == 3
-
-
-def test_a_former_primary_loses_its_connections_as_soon_as_the_new_one_is_in() -> None:
-    def roles(number: int, now: float) -> Failure | None:
-        return None if (number == 1 and now < 50) or (number == 2 and now > 60) else Failure.SCRIPT
-
-    pool = Pool(roles)
-    assert pool.run(70)[1] == pool.balancer.pools[NAME].servers[at(2)].since
