@@ -385,12 +385,12 @@ class DirectorWorker:
                 if ipv6 in self._claims:
                     self._claims[ipv6].listen_for(addresses)
                 if not ipv6:
-                    self._hear_owners(addresses)
+                    self._hear_owners(effect.borrowed)
             except HostError as error:
                 problem = str(error)
         self.channel.send(hold_if(Kind.PROCESS_LIMITED, "the watch for rivals", problem))
 
-    def _hear_owners(self, addresses: list[str]) -> None:
+    def _hear_owners(self, addresses: frozenset[str]) -> None:
         if self._owners is None and addresses:
             self._owners = OwnerListener()
             self._epoll.register(self._owners.fileno(), _ONCE)

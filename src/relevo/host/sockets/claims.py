@@ -19,7 +19,9 @@ PAUSE_S: Final = 0.1
 """Seconds between two readings; meanwhile the kernel keeps what comes, or drops it."""
 _ROOM: Final = 2048
 """Bytes read of a message: more than an advert with 255 addresses."""
-_IPV4: Final = 0x0800
+_EVERY_TYPE: Final = 3
+"""ETH_P_ALL. A socket for IPv4 alone gets a packet after the stack on newer kernels, which then has to take a clone of each. That
+lacks the socket which the eBPF plane has chosen for a real server on this node."""
 
 
 class _Listener:
@@ -82,7 +84,7 @@ class OwnerListener(_Listener):
     """
 
     def __init__(self) -> None:
-        super().__init__(_IPV4)
+        super().__init__(_EVERY_TYPE)
 
     def listen_for(self, addresses: Collection[str]) -> None:
         """Receive the adverts from these addresses from now on; ``HostError`` if the kernel refuses."""

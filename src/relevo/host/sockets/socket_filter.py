@@ -41,6 +41,9 @@ _RANDOM: Final = -0x1000 + 56 & 0xFFFFFFFF
 """Loading this yields a random number (SKF_AD_OFF + SKF_AD_RANDOM)."""
 _PACKET_TYPE: Final = -0x1000 + 4 & 0xFFFFFFFF
 """Loading this yields ``sll_pkttype`` of packet(7) (SKF_AD_OFF + SKF_AD_PKTTYPE)."""
+_ETHERTYPE: Final = -0x1000 & 0xFFFFFFFF
+"""Loading this yields the type of the frame (SKF_AD_OFF + SKF_AD_PROTOCOL)."""
+_IPV4: Final = 0x0800
 _OUTGOING: Final = 4
 """PACKET_OUTGOING: a packet socket also receives the packets that this host sends."""
 
@@ -120,7 +123,11 @@ def accept_owners(addresses: Sequence[str]) -> list[Instruction]:
     """
     return [
         Instruction(_LOAD_BYTE, 0, 0, _PROTOCOL_IN_IPV4),  # first, and by the fast plain load: this sees every packet
-        Instruction(_JUMP_EQUAL, 0, 4, vrrp.PROTOCOL),  # another protocol: to the reject
+        Instruction(_JUMP_EQUAL, 0, 8, vrrp.PROTOCOL),  # another protocol: to the reject
+        Instruction(_LOAD_WORD, 0, 0, _ETHERTYPE),
+        Instruction(_JUMP_EQUAL, 0, 6, _IPV4),  # that byte was no protocol: to the reject
+        Instruction(_LOAD_WORD, 0, 0, _PACKET_TYPE),
+        Instruction(_JUMP_EQUAL, 4, 0, _OUTGOING),  # this host's own: to the reject
         Instruction(_LOAD_BYTE, 0, 0, _TTL_IN_IPV4),
         Instruction(_JUMP_EQUAL, 0, 2, vrrp.TTL),  # it has passed a router: to the reject
         Instruction(_LOAD_BYTE, 0, 0, _PRIORITY_IN_ADVERT),

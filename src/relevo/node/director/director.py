@@ -185,8 +185,8 @@ class Director:
         """End a step: settle if something has changed on which masters, sockets or addresses depend; return all effects."""
         if self.situation.unsettled:
             self._out.add(self._standings.match_ports())
-            self._out.add(self.hearing.match_claims())
             self._out.add(self._standings.judge(now))  # decides who is master
+            self._out.add(self.hearing.match_claims())
             self._out.add(self.hearing.rivals.match_masters())
             self._out.add(self._interfaces.match_links())  # addresses are set on them
             self._out.add(self._interfaces.match_network(now, finished=self.finished))

@@ -57,6 +57,8 @@ class HearClaims(msgspec.Struct, frozen=True):
     """Report from now on who else announces or uses one of ``addresses``, as ``AddressClaimed``."""
 
     addresses: frozenset[str]
+    borrowed: frozenset[str] = frozenset()
+    """Those that are here and may be a router's own. The kernel keeps its adverts from the usual socket; report them too."""
 
 
 class SendPacket(msgspec.Struct, frozen=True):

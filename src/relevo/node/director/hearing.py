@@ -38,7 +38,7 @@ class Hearing:
         self._situation = situation
         self._routers = virtual_routers
         self._peers = peers
-        self._heard: frozenset[str] = frozenset()  # the addresses whose other owners are heard
+        self._heard = HearClaims(frozenset())  # what the driver was last asked for
 
     def receive(self, heard: observation.Input, now: float) -> list[Effect]:
         """Process an advert, or the claim of another host to an address. A new socket has had no flood yet."""
@@ -84,6 +84,7 @@ class Hearing:
                 text = f"({name}) advert from {source} dropped: {why}; further ones are only counted"
                 return False, [Incident(text, kind=Mishap.LEFT_OUT)]
             return False, []
+        router.highest_heard = max(router.highest_heard, advert.priority)
         effects = self._routers.feed(router, vrrp.AdvertReceived(advert, source), now)
         effects += self._peers.hear(source)
         if router.instance.unicast_peers and source not in router.instance.unicast_peers and not router.had_stranger:
@@ -141,10 +142,11 @@ class Hearing:
         addresses = frozenset(address.address for instance in instances for address in virtual_addresses(instance))
         if addresses:  # and who else has an address that adverts come from
             addresses |= frozenset(filter(None, (router.local_source for router in routers)))
-        if addresses == self._heard:
-            return []
-        self._heard = addresses
-        return [HearClaims(addresses)]
+        borrowed = frozenset(
+            virtual.address for router in routers if router.may_stand_in for virtual in router.instance.addresses
+        )
+        former, self._heard = self._heard, HearClaims(addresses, borrowed & addresses)
+        return [] if self._heard == former else [self._heard]
 
     def deadline(self) -> float | None:
         """Return when ``expire`` must be called next."""

@@ -91,6 +91,7 @@ class Router:
         self._failed_adverts = 0
         self.send_errors: dict[str, str] = {}  # of the last advert, by destination
         self.dropped: Dropped | None = None
+        self.highest_heard = 0  # of the priorities in the adverts of others
         self.had_stranger = False  # whether a unicast advert of another source than the peers was taken
         self.placing = Placing()
         self.probes = False  # a trial advert is under way, to see whether sending works again
@@ -99,6 +100,17 @@ class Router:
     def is_deaf(self) -> bool:
         """Whether this address owner ignores the adverts of other routers (keepalived.conf(5), "owner_ignore_adverts")."""
         return self.instance.owner_ignore_adverts and self.instance.priority == PRIORITY_OWNER
+
+    @property
+    def may_stand_in(self) -> bool:
+        """Whether it has IPv4 addresses whose owner may be away. To hear that one return costs time for every packet.
+
+        Beside an owner no router starts as master, and the highest priority that it hears is 255.
+        """
+        instance = self.instance
+        if not self.machine.has_addresses or instance.is_ipv6 or instance.starts_as_master:
+            return False
+        return instance.priority != PRIORITY_OWNER and self.highest_heard in (0, PRIORITY_OWNER)
 
     @property
     def local_source(self) -> str:

@@ -39,10 +39,10 @@ def test_of_all_packets_only_the_advert_of_an_owner_on_this_link_is_heard(cable:
         listener = OwnerListener()
         listener.listen_for({"10.3.0.100"})
     with made.inside("there"), socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM) as sender, closing(listener):
-        owner = {"ttl": 255, "protocol": PROTOCOL, "source": "10.3.0.100", "priority": 255}
-        for change in ({"ttl": 254}, {"protocol": 17}, {"source": "10.3.0.101"}, {"priority": 254}, {}):
-            ttl, protocol, source, priority = (owner | change).values()
+        owner = {"ttl": 255, "protocol": PROTOCOL, "source": "10.3.0.100", "priority": 255, "type": 0x0800}
+        for change in ({"ttl": 254}, {"protocol": 17}, {"source": "10.3.0.101"}, {"priority": 254}, {"type": 0x88B5}, {}):
+            ttl, protocol, source, priority, ethertype = (owner | change).values()
             header = bytes((0x45, 0, 0, 24, 0, 0, 0, 0, ttl, protocol, 0, 0)) + socket.inet_aton(source) + bytes((224, 0, 0, 18))
-            sender.sendto(header + bytes((0x21, 51, priority, not change)), ("eth0", 0x0800, 0, 0, b"\xff" * 6))
+            sender.sendto(header + bytes((0x21, 51, priority, not change)), ("eth0", ethertype, 0, 0, b"\xff" * 6))
         await_input(listener)
         assert [arrived.payload for _, arrived in listener.receive()] == [bytes((0x21, 51, 255, 1))]

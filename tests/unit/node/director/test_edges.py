@@ -40,6 +40,21 @@ def kinds(host):
 # -- whose adverts count ----------------------------------------------------------------------------------------------
 
 
+@pytest.mark.parametrize(
+    ("settings", "heard", "listens"),
+    [({}, None, True), ({}, 255, True), ({}, 200, False), ({"starts_as_master": True}, None, False)],
+    ids=["alone", "after-the-owner", "after-another", "state-master"],
+)
+def test_only_a_master_that_may_stand_in_for_an_owner_listens_for_it(settings, heard, listens):
+    host = started(instance(**settings), settle=0.1)
+    if heard:
+        receive_advert(host, heard)
+    assert not host.director.hearing._heard.borrowed
+    wait(host, 10)
+    assert machine(host).state is State.MASTER
+    assert host.director.hearing._heard.borrowed == ({"10.0.0.9"} if listens else set())
+
+
 @pytest.mark.parametrize("changes", [{}, {"authentication": Authentication(type=AuthenticationType.PASS, password="ours")}])
 def test_another_cluster_with_the_same_number_takes_nothing_away_and_is_named(changes):
     host = started(instance(**changes))
