@@ -54,8 +54,10 @@ class ProxyPart(WorkerPart[object]):
             except OSError as error:
                 text = f"data plane proxy: it relays in Python, at a lower rate, without its compiled relay: {error}"
                 self.daemon.log(text, Severity.NOTICE)
-        servers = (server for service in configuration.virtual_servers for server in service.possible_servers)
-        if not all(ip_address(server.endpoint.address).is_loopback for server in servers):
+        services = configuration.virtual_servers
+        endpoints = [server.endpoint for service in services for server in service.real_servers]
+        endpoints += [service.endpoint for service in services if service.discovery]  # its servers are not known yet
+        if not all(ip_address(endpoint.address).is_loopback for endpoint in endpoints):
             self._reuse_ports()
 
     def _reuse_ports(self) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 import pwd
 import signal
@@ -107,9 +108,9 @@ def test_a_signal_is_returned() -> None:
 def test_a_command_that_cannot_start_has_a_reason(tmp_path: Path) -> None:
     plain = tmp_path / "plain"
     plain.write_bytes(b"\x7fELF\0 of another machine")
-    reasons = {str(tmp_path / "missing"): "No such file or directory", str(plain): "Permission denied"}
-    for path, reason in reasons.items():
-        assert run(path) == CommandResult(Outcome.NOT_STARTED, 0, f"not run: {reason}")
+    reasons = {str(tmp_path / "missing"): errno.ENOENT, str(plain): errno.EACCES}
+    for path, number in reasons.items():
+        assert run(path) == CommandResult(Outcome.NOT_STARTED, number, f"not run: {os.strerror(number)}")
     plain.chmod(0o755)
     assert run(str(plain)).reason == "not run: Exec format error"
     assert run("/bin/sh", "-c", "exit 0", "a\0b").reason == "not run: embedded null byte"
