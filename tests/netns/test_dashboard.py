@@ -184,6 +184,7 @@ def test_a_server_is_drained_by_who_has_the_token_and_says_yes(shown: Cluster) -
         for wanted, state in (("Drain", "DRAIN"), ("Ready", "UP")):
             opened.get(HERE + SERVER)
             press(opened, wanted)
+            wait_until(lambda: opened.find_elements("name", "reason"), 10, "the question is there")
             opened.find_element("name", "reason").send_keys("disk swap")
             press(opened, "Yes")
             wait_until(lambda state=state: f"{state} TCP" in text(opened), 10, f"the page shows {state}")  # type: ignore[misc]

@@ -46,7 +46,7 @@ from relevo.wire.framing import Unreadable
 from relevo.wire.ip import decode_ipv4
 from relevo.wire.ipvs_netlink import Destination, Identity, Method, Service
 from relevo.wire.netlink import Malformed, attribute, attributes
-from relevo.wire.sync_messages import Entries, Hello, Message, ResyncEnd, ResyncRequest
+from relevo.wire.sync_messages import Entries, Hello, Message, Missing, ResyncEnd, ResyncRequest
 from tests.size import sized
 from tests.unit.wire.test_certificate import certificate, der
 from tests.unit.wire.test_ipvs_sync import CAPTURED, ENTRIES
@@ -154,6 +154,7 @@ def message_seeds():
         ResyncRequest(b"ourselve"),
         ResyncEnd(2, 9),
         ResyncEnd(5, 4),
+        Missing(b"ourselve", (1, 2)),
     ]
     return [sync_messages.authenticate(Message(b"themselv", 5, number, body), KEY) for number, body in enumerate(bodies, 1)]
 
@@ -173,7 +174,8 @@ def read_message(data):
             continue
         effects = PEERS.receive(MessageReceived(message, "192.0.2.2"), 0.0)
         outcome += [effect.reason if isinstance(effect, Refused) else "accepted" for effect in effects] or ["accepted"]
-    if len(PEERS.peers) > MAX_PEERS // 2:
+    # One peer that is far ahead has a list of ``KEPT`` missing batches: bounded, but more than counts as a leak here.
+    if len(PEERS.peers) > MAX_PEERS // 2 or any(peer.batches.lag > 100 for peer in PEERS.peers.values()):
         PEERS.expire(0.0)
         for peer in list(PEERS.peers.values()):
             PEERS._forget(peer)
