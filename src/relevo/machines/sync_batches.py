@@ -9,6 +9,7 @@
 from __future__ import annotations
 
 import math
+from collections import OrderedDict
 from itertools import islice
 from typing import Final
 
@@ -28,7 +29,8 @@ class Batches:
         self.has_table = False
         """Whether a resync has ended, and every batch since its first one has come or can still be asked for."""
         self._counted_from = sent + 1  # earlier ones are neither here nor asked for
-        self._missing: dict[int, float] = {}  # since when, by rising number
+        # Since when, by rising number. A plain dict finds its first key only after all that were removed before it.
+        self._missing: OrderedDict[int, float] = OrderedDict()
         self._ahead: dict[int, bytes] = {}  # those that came while an earlier one was missing
         self._awaited, self._ask_at = 0, 0.0  # the last number of the open question, and when that counts as lost
 
