@@ -277,7 +277,7 @@ def queue(host: Host) -> None:
 def large_datagrams(host: Host) -> None:
     """The only datagram of a port arrives, whole. No rule asks for connections, so none has the kernel reassemble."""
     ends = [host.datagrams(family) for family in (4, 6)]
-    host.run("director", *["ip6tables-legacy", "-A", "INPUT", "-s", "2001:db8::1", "-j", "DROP"])
+    host.run("director", "ip6tables-legacy", "-A", "INPUT", "-s", "2001:db8::1", "-j", "DROP")
     with host.rules("input", SOME_RULE):
         for client, server in ends:
             datagram = os.urandom(5000)
@@ -309,7 +309,7 @@ def route_ban(host: Host) -> None:
 def refusals(host: Host) -> None:
     """As with docker or ufw. The service has no server."""
     assert host.apply(AddService(ServiceEntry(key=ServiceKey(Protocol.TCP, Endpoint(VIRTUAL[4], PORT))))) == []
-    host.run("director", *["iptables-legacy", "-P", "FORWARD", "DROP"])
+    host.run("director", "iptables-legacy", "-P", "FORWARD", "DROP")
     host.follow()
     client = host.socket("client")
     with pytest.raises(ConnectionError):
@@ -351,7 +351,7 @@ def new_interfaces(host: Host) -> None:
             host.stage.address(space, "anew", f"{network}.2", 24)
             host.stage.address("director", f"to-{space}", f"{network}.1", 24)
         host.run("client", *f"ip route replace {VIRTUAL[4]}/32 via 10.97.0.1".split())
-        host.run("server", *["ip", "route", "replace", "default", "via", "10.98.0.1"])
+        host.run("server", "ip", "route", "replace", "default", "via", "10.98.0.1")
         for end in (client, server):
             end.sendall(b"meanwhile")
         host.follow()
@@ -505,9 +505,9 @@ def bridge(host: Host) -> None:
 
 
 def macvlan(host: Host) -> None:
-    host.run("director", *["ip", "link", "add", "link", "veth10", "name", "vrrp.1", "type", "macvlan", "mode", "private"])
-    host.run("director", *["ip", "addr", "add", "10.0.0.77/24", "dev", "vrrp.1"])
-    host.run("director", *["ip", "link", "set", "vrrp.1", "up"])
+    host.run("director", "ip", "link", "add", "link", "veth10", "name", "vrrp.1", "type", "macvlan", "mode", "private")
+    host.run("director", "ip", "addr", "add", "10.0.0.77/24", "dev", "vrrp.1")
+    host.run("director", "ip", "link", "set", "vrrp.1", "up")
     host.follow()
     host.run("client", *f"ip route replace {VIRTUAL[4]}/32 via 10.0.0.77".split())
     for name in ("all", "veth10"):

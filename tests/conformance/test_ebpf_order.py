@@ -7,6 +7,7 @@ import contextlib
 import os
 import select
 import socket
+import threading
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -16,6 +17,7 @@ import pytest
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, Shield
 from relevo.model.access import AccessChange
 from relevo.model.table import AddServer, AddService, ConnectionFilter, DeleteService, ServerEntry, ServiceEntry
+from relevo.planes.ebpf.late import LatePackets
 from relevo.planes.ebpf.pins import ROOT, remove_pins
 from relevo.planes.ebpf.system import why_unfiltered
 from tests.conformance.hosts import BAN_OF_CLIENT, PATIENCE_S, SECOND_CLIENT, SOME_RULE, TUN, Host
@@ -70,8 +72,8 @@ def counted(director: Director) -> Callable[[str], int]:
 def test_each_datagram_of_a_batch_has_its_own_verdict(host: Host) -> None:
     """A card hands over many packets at once, and all their copies come after them. So do the segments of one send(2)."""
     client, server = host.datagrams(one_packet=True)
-    host.run("client", *["ip", "link", "set", "br0", "gso_max_segs", "1"])
-    host.run("client", *["tc", "qdisc", "add", "dev", "br0", "root", "pfifo"])
+    host.run("client", "ip", "link", "set", "br0", "gso_max_segs", "1")
+    host.run("client", "tc", "qdisc", "add", "dev", "br0", "root", "pfifo")
     client.setsockopt(socket.SOL_UDP, UDP_SEGMENT, 1)
     with host.rules("input", (f"@th,64,8 {ord('x')} drop", "")):
         client.send(b"axbxxcd")
@@ -99,6 +101,21 @@ def test_what_a_queue_lets_pass_is_not_counted_as_filtered(host: Host, director:
         assert host.serves()
     assert grown("again_late") > 0
     assert grown("drop_filtered") == 0
+
+
+def test_what_the_daemon_has_no_room_for_is_counted(host: Host, director: Director, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each datagram is put together from fragments, and waits for a daemon that stands still."""
+    client, _ = host.datagrams(one_packet=True)
+    going_on, taken, sent = threading.Event(), [], 150
+    monkeypatch.setattr(LatePackets, "_send", lambda *_: taken.append(going_on.wait(PATIENCE_S)))
+    grown = counted(director)
+    with host.rules("input", SOME_RULE):
+        for _ in range(sent):
+            client.send(bytes(60_000))
+        wait_until(lambda: grown("again_from_stack") == sent, "the filters have admitted all")
+        going_on.set()
+        wait_until(lambda: len(taken) + grown("drop_late") == sent, "each is taken or counted")
+    assert 0 < grown("drop_late") < sent
 
 
 @pytest.mark.full
@@ -179,7 +196,7 @@ def test_a_bridge_carries_packets_of_known_connections_to_another_host(host: Hos
     client, server = host.datagrams()
     client.send(b"balanced")
     assert server.recv(99) == b"balanced"
-    host.run("director", *["ip", "link", "add", "name", "guests", "up", "type", "bridge"])
+    host.run("director", "ip", "link", "add", "name", "guests", "up", "type", "bridge")
     stage.switch("director", "bridge/bridge-nf-call-iptables", 1)
     for space, address in (("client", "10.97.0.2"), ("server", "10.97.0.3")):
         stage.cable(space, "bridged", "director", space)
@@ -207,7 +224,7 @@ def test_a_new_rule_and_a_new_interface_count_without_an_audit(host: Host, direc
         assert host.serves(source=(CLIENT[4], 0))
         host.run("director", "nft", f"table ip t {{ chain c {{ type filter hook input priority 0; {BAN_OF_CLIENT[0]}; }}; }}")
         await soon(lambda: not host.ask(source=(CLIENT[4], 0), limit_s=0.3))
-        host.run("director", *["ip", "link", "add", "name", "fresh", "type", "veth", "peer", "name", "other"])
+        host.run("director", "ip", "link", "add", "name", "fresh", "type", "veth", "peer", "name", "other")
         await soon(lambda: any(line.startswith("fresh: tc") for line in director.plane.attachments()))
 
     director.run(change)

@@ -91,7 +91,9 @@ def test_a_missing_value_that_keepalived_forgives_does_not_cost_the_file(library
         service = "virtual_server 10.0.0.2 80 {; protocol TCP; real_server 10.0.1.2 80 {; }; }"
         return [judge(keepalived, text.split("; ")) for text in without_values(BLOCKS[""], f"{service}; {{}}")]
 
-    differences = [difference for verdict in beside_keepalived(library, verdicts) for difference in verdict.differences]
+    judged = beside_keepalived(library, verdicts)
+    assert len(judged) > 100, "too few keywords were tried"
+    differences = [difference for verdict in judged for difference in verdict.differences]
     assert [difference.ours for difference in differences if difference.label == "refused"] == []
 
 

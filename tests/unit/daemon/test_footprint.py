@@ -73,9 +73,10 @@ def test_after_the_gaps_are_filled_small_allocations_lie_side_by_side():
     assert int(pages) < 0.75 * int(without)
 
 
+@pytest.mark.skipif(sys.version_info[:2] == (3, 12), reason="Python 3.12 counts no references to names")
 def test_an_emptied_cache_of_methods_holds_no_name():
     name = sys.intern("looked_up_" + "once")
     hasattr(type("Thing", (), {}), name)
     references = sys.getrefcount(name)
     libc.empty_method_cache()
-    assert sys.getrefcount(name) < references or references >= 2**30  # Python 3.12 counts no references to names
+    assert sys.getrefcount(name) < references

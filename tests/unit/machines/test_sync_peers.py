@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from relevo.machines.sync_batches import ASK_AGAIN_S, KEPT
+from relevo.machines.sync_batches import ASK_AGAIN_S, KEPT, Batches
 from relevo.machines.sync_peers import GIVE_UP_S, HELLO_S, MAX_PEERS, PEER_TIMEOUT_S, RESYNC_RETRY_S, SyncPeers
 from relevo.machines.sync_states import (
     Import,
@@ -195,6 +195,7 @@ def test_a_resync_of_a_hundred_thousand_messages_completes():
         one.peer.batches.record(number, 0.0)
     one.receive(ResyncEnd(first, last))
     assert one.state is State.SYNCED
+    assert one.peer.batches._missing == one.peer.batches._ahead == {}
 
 
 def test_a_partial_sync_does_not_complete_a_resync():
@@ -369,6 +370,15 @@ def test_many_lost_batches_are_asked_for_in_turns_and_more_than_are_kept_are_not
     assert asked == [Missing(THEM, (MAX_MISSING + 1,))]
     assert one.receive(Hello(True, 2**64 - 1, KNOWN))[-1] == InSync(False)
     assert bodies(one.receive(Hello(True, 2**64 - 1, KNOWN))) == [ResyncRequest(THEM)]
+
+
+@pytest.mark.parametrize("step", [2, KEPT - 1, 10 * KEPT])
+def test_no_more_is_held_of_a_sender_with_gaps_than_it_keeps_itself(step):
+    batches = Batches()
+    for number in range(step, 40 * KEPT if step > 2 else KEPT + 200, step):
+        assert batches.record(number, 0.0)
+        batches.in_order(number, b"m")
+        assert len(batches._missing) + len(batches._ahead) <= KEPT
 
 
 def test_the_last_batch_of_a_hand_over_is_asked_for_and_acknowledged_at_once():

@@ -174,7 +174,7 @@ def read_message(data):
             continue
         effects = PEERS.receive(MessageReceived(message, "192.0.2.2"), 0.0)
         outcome += [effect.reason if isinstance(effect, Refused) else "accepted" for effect in effects] or ["accepted"]
-    # One peer that is far ahead has a list of ``KEPT`` missing batches: bounded, but more than counts as a leak here.
+    # One peer that is far ahead has a list of ``KEPT`` missing batches: more than a leak here. test_sync_peers has its bound.
     if len(PEERS.peers) > MAX_PEERS // 2 or any(peer.batches.lag > 100 for peer in PEERS.peers.values()):
         PEERS.expire(0.0)
         for peer in list(PEERS.peers.values()):
