@@ -52,10 +52,17 @@ class Standing:
         for director in reversed(topology.directors):  # the master last: nobody takes over from it
             with contextlib.suppress(ControlError):
                 ask(self.cluster.run_dir(director), schema.Connections(drop=True), 5.0)
+                self._empty_lists(director)
             self.cluster.stop_director(director)
             self._forget(director)
         servers = {f"{host.name}:{service.port}" for host in topology.hosts() for service in host.services}
         return self.cluster.all_running() == servers and self._look() == self._network
+
+    def _empty_lists(self, director: Host) -> None:
+        """Denied prefixes stay in the adopted maps, and those that the API's fuzzer makes up may have the client in them."""
+        run_dir = self.cluster.run_dir(director)
+        if listed := ask(run_dir, schema.Access(limit=100_000), 5.0).first:
+            ask(run_dir, schema.Access(forget=[listing.prefix for listing in listed]), 5.0)
 
     def _forget(self, director: Host) -> None:
         folder = self.cluster.folder
