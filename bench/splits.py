@@ -249,7 +249,11 @@ SPLITS: dict[tuple[str, str], dict[str, Fault]] = {
         "a's daemon alone stands still": lambda rig: rig.stalled("a"),
         "the trunk is dead": lambda rig: rig.dropping("s1 s2", ""),
     },
-    ("lan", YIELD): {"the trunk is dead; yield, client 2 is witness": lambda rig: rig.dropping("s1 s2", "")},
+    ("lan", YIELD): {
+        "the trunk is dead; yield, client 2 is witness": lambda rig: rig.dropping("s1 s2", ""),
+        "a's machine is paused; yield": lambda rig: rig.paused("a"),
+        "a's daemon alone stands still; yield": lambda rig: rig.stalled("a"),
+    },
     ("cable", ""): {
         "the trunk is dead; cable": lambda rig: rig.dropping("s1 s2", ""),
         "a's port is dead; cable": lambda rig: rig.unplugged("a"),

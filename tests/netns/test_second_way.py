@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from bench.measure import pids_of
-from bench.splits import VRRP, Rig
+from bench.splits import VRRP, YIELD, Rig
 
 from tests.netns.conftest import wait_until
 from tests.netns.test_recording import relevo, replayed
@@ -58,6 +58,30 @@ def test_a_director_that_is_killed_and_replaced_moves_no_address():
         os.kill(pids[0], signal.SIGCONT)
         assert rig.watch(5).turns == {"c1": "a", "c2": "a"}
         assert rig.takeovers() == 0
+
+
+def test_a_master_that_stands_still_yields_where_that_is_the_rule():
+    with Rig("relevo", more=YIELD) as rig:
+        rig.settle(0.5)
+        with rig.stalled("a"):
+            wait_until(lambda: rig.holders() == "b", 10, "b alone has the address")
+        wait_until(lambda: rig.holders() == "a", 10, "a has it back")
+
+
+@pytest.mark.full
+def test_an_address_is_renewed_in_time_and_lasts_when_a_reload_ends_the_rule():
+    def lasts():
+        with rig.spaces.inside("a"):
+            return "dynamic" not in subprocess.check_output(["ip", "address", "show", "eth0"], text=True)
+
+    with Rig("relevo", more=YIELD) as rig:
+        rig.settle(5)
+        assert not lasts()
+        (rig.folder / "a.conf").write_text((rig.folder / "a.conf").read_text().replace("yield", "serve"))
+        rig.daemons["a"].send_signal(signal.SIGHUP)
+        wait_until(lasts, 10, "the address has no lifetime")
+        assert rig.holders() == "a"
+        assert "putting it back" not in (rig.folder / "a.log").read_text()
 
 
 @pytest.mark.full

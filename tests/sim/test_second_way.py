@@ -314,6 +314,24 @@ def test_in_a_full_partition_the_chosen_rule_holds(priorities, more, cut, serves
     assert cluster.run(6.0) == "a"
 
 
+@pytest.mark.parametrize(
+    ("more", "lifetimes"),
+    [
+        ("", {}),
+        ("without_proof yield", {}),
+        (f"without_proof yield\nwitness {ROUTER}", {VIP: 2, "fd00::1": 2, "fd01::1": 2, "10.3.0.1": 2, "10.3.0.2": 2}),
+    ],
+)
+def test_addresses_lapse_where_a_node_yields_and_nothing_of_the_host_goes_with_them(more, lifetimes):
+    excluded = ["fd00::1", "fd01::1/64 noprefixroute", "fd02::1/64", "10.3.0.1/24", "10.3.0.2/24", "10.4.0.1/24"]
+    cluster = Cluster(more=more, instance="\n".join(("virtual_ipaddress_excluded {", *excluded, "}")))
+    a, b = cluster.hosts.values()
+    a.kernel.add(SetAddress(a.director.world.links["eth0"].index, "10.4.0.2", 24))  # a secondary address of the host's own
+    a.observe()
+    assert {address.address: seconds for address, seconds in a.director.lifetimes.items()} == lifetimes
+    assert not b.director.lifetimes
+
+
 def test_a_backup_believes_a_third_director_that_hears_the_master(monkeypatch):
     cluster = Cluster((150, 100, 50))
     monkeypatch.setattr(type(cluster.lan), "joins", lambda _, sender, receiver: {sender, receiver} != {"a", "b"})

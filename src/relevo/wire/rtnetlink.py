@@ -23,6 +23,7 @@ from relevo.wire.netlink import (
     ADD,
     ASK,
     LIST,
+    REPLACE,
     Fault,
     Malformed,
     Message,
@@ -154,17 +155,26 @@ def list_addresses(sequence: int) -> bytes:
 
 def add_address(sequence: int, address: Address) -> bytes:
     """Return the request to add an address; it fails with EEXIST if the address exists."""
+    return message(NEW_ADDRESS, ADD, sequence, _address(address, _FOREVER))
+
+
+def renew_address(sequence: int, address: Address, lifetime_s: int | None) -> bytes:
+    """Return the request that an address lapses in so many seconds, or with ``None`` never. A missing one is added."""
+    return message(NEW_ADDRESS, ASK | REPLACE, sequence, _address(address, lifetime_s or _FOREVER))
+
+
+def _address(address: Address, lifetime_s: int) -> bytes:
     body = _address_key(address)
     if address.label:
         body += text(_IFA_LABEL, address.label)
     if address.broadcast and ":" not in address.address:
         body += attribute(_IFA_BROADCAST, ip_address(address.broadcast).packed)
-    if address.flags & DEPRECATED:
-        # The kernel sets this flag by the lifetimes alone: preferred for 0 s, and valid for ever.
-        body += attribute(_IFA_CACHEINFO, struct.pack("=IIII", 0, _FOREVER, 0, 0))
+    preferred_s = 0 if address.flags & DEPRECATED else lifetime_s  # the kernel sets this flag by the lifetimes alone
+    if preferred_s != _FOREVER:
+        body += attribute(_IFA_CACHEINFO, struct.pack("=IIII", preferred_s, lifetime_s, 0, 0))
     if address.flags & ~DEPRECATED:
         body += u32(_IFA_FLAGS, address.flags & ~DEPRECATED)  # the header has room for the lowest eight alone
-    return message(NEW_ADDRESS, ADD, sequence, body)
+    return body
 
 
 def delete_address(sequence: int, address: Address) -> bytes:

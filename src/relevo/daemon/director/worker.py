@@ -21,6 +21,7 @@ from relevo.daemon.channel import DirectorChannel
 from relevo.daemon.clock import Clock
 from relevo.daemon.director import ROLE
 from relevo.daemon.director.beating import Beating
+from relevo.daemon.director.leasing import Leasing
 from relevo.daemon.director.messages import HelloHeard, LinkMade, Report, Start, ToWorker
 from relevo.daemon.messages import Ready, Rehearse, Reload, StepsTaken, Stop, TakeSnapshot
 from relevo.errors import HostError
@@ -100,6 +101,7 @@ class DirectorWorker:
         self._interfaces = Interfaces()
         self._addresses = AddressTable()
         self._promotion_fails = False
+        self._leasing = Leasing(self._addresses, channel.send)
         self._links = VirtualLinks()
         self._routes: RouteTable | None = None
         self._bfd: BfdPort | None = None
@@ -141,11 +143,11 @@ class DirectorWorker:
     def run(self) -> None:
         """Run until a stop is complete. The end of the supervisor is a stop too."""
         self._execute(self._recorder.start(time.monotonic()))
-        self._promote()
+        self._tend_addresses()
         now = time.monotonic()
         while not self.director.finished:
             due = self._due()
-            wake_at = earliest((None if due is None else wake_time(now, due), self._beating.deadline()))
+            wake_at = earliest((None if due is None else wake_time(now, due), self._beating.deadline(), self._leasing.deadline))
             self._wait(wake_at)
             before, now = now, time.monotonic()
             if wake_at is not None and now - max(before, wake_at) > STALL_S:
@@ -153,9 +155,11 @@ class DirectorWorker:
             self._beating.expire(now)
             if (due := self._due()) is not None and due <= now:
                 self._execute(self._recorder.expire(now))
+            if self._leasing.deadline is not None and self._leasing.deadline <= now:
+                self._observe()  # first: after a stall the addresses are gone, and the director decides whether they come back
             if self.channel.unsent:
                 self.channel.flush()
-        self._promote()
+        self._tend_addresses()
 
     def _due(self) -> float | None:
         """Return the director's deadline. Most turns of the loop are for beats, and have not called it."""
@@ -258,16 +262,17 @@ class DirectorWorker:
         self._give(self._configure(request.configuration, self._keys))
         steps = director_steps(before, self._executed, self.director)
         self._executed = None
-        self._promote()
+        self._tend_addresses()
         self.channel.send(StepsTaken(request.number, tuple(steps)))
 
     def _observe(self) -> None:
         world = self._look(self.director.configuration, self.director.world)
         self._give(observation.NetworkObserved(world))
-        self._promote()
+        self._tend_addresses()
 
-    def _promote(self) -> None:
-        """Keep ``promote_secondaries`` on where the configuration asks for it, and nowhere else."""
+    def _tend_addresses(self) -> None:
+        """Renew their lifetimes, and keep ``promote_secondaries`` on where the configuration asks for it and nowhere else."""
+        self._leasing.follow(self.director, time.monotonic())
         try:
             self._addresses.keep_promoting(self.director.promoting_links)
         except HostError as error:

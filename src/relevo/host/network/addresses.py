@@ -10,6 +10,7 @@ import errno
 import os
 import time
 from collections.abc import Callable
+from functools import partial
 from ipaddress import IPv4Network, IPv6Network, ip_network
 from typing import Final
 
@@ -53,10 +54,13 @@ class AddressTable:
 
     def add(self, address: SetAddress) -> None:
         """Add an address; one that exists already is no error."""
-        # Skip duplicate address detection: it blocks the address for a second or more, and VRRP already decides who has it.
-        flags = address.flags | (rtnetlink.NODAD if ":" in address.address else 0)
         action = f"add {address.address}/{address.prefix_length}"
-        self._change(action, rtnetlink.add_address, _wire(address, flags), harmless=(errno.EEXIST,))
+        self._change(action, rtnetlink.add_address, _wire(address, _flags(address)), harmless=(errno.EEXIST,))
+
+    def renew(self, address: SetAddress, lifetime_s: int | None) -> None:
+        """Have the kernel remove an address in so many seconds from now, or with ``None`` never."""
+        encode = partial(rtnetlink.renew_address, lifetime_s=lifetime_s)
+        self._change(f"renew {address.address}/{address.prefix_length}", encode, _wire(address, _flags(address)), _GONE)
 
     def remove(self, address: SetAddress, survivors: tuple[SetAddress, ...] = ()) -> None:
         """Remove an address; one that does not exist is no error.
@@ -130,6 +134,11 @@ class AddressTable:
     def close(self) -> None:
         """Close the netlink socket."""
         self._socket.close()
+
+
+def _flags(address: SetAddress) -> int:
+    # Skip duplicate address detection: it blocks the address for a second or more, and VRRP already decides who has it.
+    return address.flags | (rtnetlink.NODAD if ":" in address.address else 0)
 
 
 def _wire(address: SetAddress, flags: int) -> rtnetlink.Address:

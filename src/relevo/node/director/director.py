@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterable, Mapping
 from relevo.machines.machine import earliest
 from relevo.machines.vrrp import State
 from relevo.model import Configuration
-from relevo.node.director import observation
+from relevo.node.director import leases, observation
 from relevo.node.director.addresses import AddressKey
 from relevo.node.director.announcements import Announcements
 from relevo.node.director.bfd import Sessions
@@ -25,7 +25,7 @@ from relevo.node.director.buffer import EffectBuffer
 from relevo.node.director.effects import Effect
 from relevo.node.director.hearing import Hearing
 from relevo.node.director.interfaces import Interfaces
-from relevo.node.director.observation import Input, World
+from relevo.node.director.observation import Input, SetAddress, World
 from relevo.node.director.peers import Peers
 from relevo.node.director.router import Router
 from relevo.node.director.second_way import SecondWay
@@ -119,6 +119,11 @@ class Director:
         """The indexes of the links on which the kernel is to promote secondary addresses while this node runs."""
         links, instances = self.world.links, () if self.finished else self.configuration.vrrp_instances
         return frozenset(links[i.interface].index for i in instances if i.promote_secondaries and i.interface in links)
+
+    @property
+    def lifetimes(self) -> dict[SetAddress, int]:
+        """The addresses that are to lapse unless they are renewed, with their seconds."""
+        return leases.lifetimes(self.situation) if self.second_way.proof.yields and not self.finished else {}
 
     # -- interface of every machine ----------------------------------------------------------------------------
 

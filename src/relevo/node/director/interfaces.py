@@ -157,7 +157,8 @@ class Interfaces:
         if isinstance(operation, AddAddress):
             put_back = address.key in addresses.lost
             routers = self._announcements.added(address, active, now)
-            text = f"address {address.address} was removed by another program: putting it back"
+            may_lapse = self._situation.configuration.directors.yields_without_proof
+            text = f"address {address.address} {'has lapsed, or ' * may_lapse}was removed by another program: putting it back"
             return [Incident(f"({router.instance.name}) {text}", kind=Mishap.SET_RIGHT) for router in routers if put_back]
         if address.key not in addresses.placed:
             text = f"removing address {address.address}, which this node has not set: it belongs to the master"

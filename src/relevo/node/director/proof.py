@@ -1,7 +1,7 @@
 """What a node does that has lost other directors, and cannot tell whether they are dead or it is cut off.
 
 without_proof serve   it serves, as in VRRP: two masters rather than none
-without_proof yield   it is in FAULT unless it hears most directors, or a witness
+without_proof yield   it is in FAULT unless it hears most directors, or a witness; its addresses have ``leases``
 fence_script          it takes over from a lost master only after the script has switched that off
 """
 
@@ -44,6 +44,12 @@ class Proof:
         """Whether a takeover from a lost master waits for the script."""
         return self._situation.configuration.directors.fence is not None
 
+    @property
+    def yields(self) -> bool:
+        """Whether this node lets go without proof. A pair without a witness never does: it would not survive the loss of one."""
+        declared = self._situation.configuration.directors
+        return declared.yields_without_proof and (len(declared.addresses) > 2 or bool(self._witnesses()))
+
     def configure(self, now: float) -> None:
         """Begin with a configuration. One that has no proof now gets none by a reload."""
         if self._situation.configuration.directors.yields_without_proof and not self._situation.faults:
@@ -66,8 +72,7 @@ class Proof:
         """Give all routers a fault if this node must yield, and name a witness that cannot be asked."""
         declared = self._situation.configuration.directors
         witnesses = self._witnesses() if declared.witnesses else []
-        can_prove = bool(witnesses) or len(declared.addresses) > 2  # else a pair would never survive the loss of one
-        lacks = can_prove and self._met_at is None and self._is_outnumbered(Hearing.HEARD, Hearing.DOUBTED)
+        lacks = self.yields and self._met_at is None and self._is_outnumbered(Hearing.HEARD, Hearing.DOUBTED)
         self._situation.faults = (Fault(FaultKind.NO_PROOF),) if lacks and self._roll_call.answers(witnesses) is False else ()
         former, self._misplaced = self._misplaced, " ".join(w for w in declared.witnesses if all(w != a for _, a in witnesses))
         if former == self._misplaced:

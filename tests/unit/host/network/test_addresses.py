@@ -46,6 +46,10 @@ def test_an_address_is_listed_as_it_was_set(
     (found,) = [each for each in addresses.addresses({index: "eth0"}) if each.set.address == address]
     assert found.set == wanted
     assert not found.tentative
+    for lifetime_s, shown in ((600, "valid_lft 600sec"), (None, "valid_lft forever")):
+        addresses.renew(wanted, lifetime_s)
+        assert found in addresses.addresses({index: "eth0"})
+        assert shown in subprocess.check_output(["ip", "address", "show", "to", address], text=True).replace("599", "600")
     addresses.remove(wanted)
     assert all(each.set.address != address for each in addresses.addresses({index: "eth0"}))
 
