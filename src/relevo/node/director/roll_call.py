@@ -1,6 +1,11 @@
 """Who answers on the links of this node, asked by ARP or neighbour discovery while something between the directors is cut.
 
-No firewall for IP filters ARP, and a kernel answers it whatever its programs do.
+No firewall for IP filters ARP, and a kernel answers it whatever its programs do. So it tells two things that beats cannot:
+
+    answers(hosts)      whether another director's machine is on this network, though it is silent otherwise
+    reach(interface)    whether this node reaches the clients' side: a witness, or else a neighbour that its kernel knows
+
+Both are ``None`` until the answers are in: that must never be taken for "no". A change of an answer unsettles the director.
 """
 
 from __future__ import annotations
@@ -17,21 +22,27 @@ from relevo.node.director.situation import Situation
 from relevo.wire.beats import Reach
 
 TRY_S: Final = 0.015
+"""Between questions to a host whose answer is awaited."""
 TRIES: Final = 12
 """Questions after which a host counts as silent: that is known before a doubted director is lost. One that has answered gets
 twice as many, as it is asked again and again."""
 AGAIN_S: Final = 1.0
+"""Between questions to a host that has answered or counts as silent, and between looks for neighbours."""
 HASTY_S: Final = 0.1
+"""Between looks for neighbours in the second after ``expect_clients``."""
 MAX_NEIGHBOURS: Final = 4
+"""Neighbours that are asked on one interface. Each question goes to the whole LAN, and one answer is enough."""
 
 Host = tuple[str, str]
 """An interface, and an address on it."""
 
 
 class _Call(msgspec.Struct):
+    """The questions to one host."""
+
     ask_at: float
-    unanswered: int = 0
-    answers: bool | None = None
+    unanswered: int = 0  # questions since its last answer
+    answers: bool | None = None  # ``None`` until it has answered, or counts as silent
 
 
 class RollCall:
@@ -42,11 +53,11 @@ class RollCall:
     def __init__(self, situation: Situation) -> None:
         self._situation = situation
         self._calls: dict[Host, _Call] = {}
-        self._listed: dict[str, NeighboursListed] = {}  # by interface
-        self._list_at: dict[str, float] = {}
+        self._listed: dict[str, NeighboursListed] = {}  # by interface: whom the kernel knows there
+        self._list_at: dict[str, float] = {}  # by interface without a declared witness: when to look for neighbours
         self._hasty_until = 0.0
         self._virtual: frozenset[str] = frozenset()
-        self._no_evidence: frozenset[str] = frozenset()
+        self._of_cluster: frozenset[str] = frozenset()  # virtual addresses and directors: to reach those is not to reach clients
 
     @property
     def addresses(self) -> frozenset[str]:
@@ -54,64 +65,72 @@ class RollCall:
         return frozenset(address for _, address in self._calls)
 
     def witnesses(self, interfaces: Iterable[str]) -> list[Host]:
-        """Return the declared witnesses that are in a subnet of one of these interfaces."""
-        world, declared = self._situation.world, self._situation.configuration.directors.witnesses
-        return [
-            (interface, witness)
-            for interface in interfaces
-            if interface in world.links
-            for witness in declared
-            if any(
-                ip_address(witness) in ip_network((own.address, own.prefix_length), strict=False) and witness != own.address
-                for own in world.on(world.links[interface].index)
-            )
-        ]
+        """Return the declared witnesses that are in a subnet of one of these interfaces: ARP gets no further."""
+        declared = self._situation.configuration.directors.witnesses
+        return [(interface, witness) for interface in interfaces for witness in declared if self._is_near(interface, witness)]
 
-    def call(self, hosts: Collection[Host], sides: Collection[str], directors: Iterable[str], now: float) -> None:
-        """Ask ``hosts``, and on the interfaces of ``sides`` those that show the ``reach``, which ``directors`` do not."""
-        if hosts or sides:
+    def _is_near(self, interface: str, address: str) -> bool:
+        world = self._situation.world
+        if interface not in world.links:
+            return False
+        return any(
+            address != own.address and ip_address(address) in ip_network((own.address, own.prefix_length), strict=False)
+            for own in world.on(world.links[interface].index)
+        )
+
+    def call(self, hosts: Collection[Host], interfaces: Collection[str], directors: Iterable[str], now: float) -> None:
+        """From now on ask ``hosts``, and find out the ``reach`` of ``interfaces``. ``directors`` are the cluster's own addresses.
+
+        A host that is named again keeps its answer. All others are forgotten, so with nothing named nothing is sent.
+        """
+        if hosts or interfaces:
             self._virtual = self._situation.virtual()
-            self._no_evidence = self._virtual.union(directors)
-        self._list_at = {side: self._list_at.get(side, now) for side in sides if not self.witnesses((side,))}
-        self._listed = {side: listed for side, listed in self._listed.items() if side in self._list_at}
-        called = [*hosts, *(host for side in sides for group in self._evidence(side) for host in group)]
+            self._of_cluster = self._virtual.union(directors)
+        self._list_at = {name: self._list_at.get(name, now) for name in interfaces if not self.witnesses((name,))}
+        self._listed = {name: listed for name, listed in self._listed.items() if name in self._list_at}
+        called = list(hosts)
+        for interface in interfaces:
+            witnesses, neighbours = self._evidence(interface)
+            called += witnesses + neighbours
         self._calls = {host: self._calls.get(host) or _Call(now) for host in called}
 
     def doubt(self, now: float) -> None:
-        """Forget the answers so far: they may be older than what has just happened."""
+        """Ask anew those that have answered: that may have been before what has just happened. The silent stay silent."""
         self._calls = {host: _Call(now) if call.answers else call for host, call in self._calls.items()}
 
     def expect_clients(self, now: float) -> None:
         """Look often for a second: the clients of a new master may be the first neighbours that its kernel knows."""
         self._hasty_until = now + AGAIN_S
-        self._list_at = {side: min(due, now + HASTY_S) for side, due in self._list_at.items()}
+        self._list_at = {interface: min(due, now + HASTY_S) for interface, due in self._list_at.items()}
 
-    def _evidence(self, side: str) -> tuple[list[Host], list[Host]]:
-        """Return the witnesses of an interface, and its other neighbours."""
-        if (listed := self._listed.get(side)) is None:
-            return self.witnesses((side,)), []
-        gateways = [(side, address) for address in listed.gateways if address not in self._no_evidence]
-        return gateways, [(side, address) for address in listed.hosts if address not in self._no_evidence][:MAX_NEIGHBOURS]
-
-    def _is_ipv6(self, side: str) -> bool:
-        return all(i.is_ipv6 for i in self._situation.configuration.vrrp_instances if i.interface == side)
+    def _evidence(self, interface: str) -> tuple[list[Host], list[Host]]:
+        """Return the witnesses of an interface, and its other neighbours. Where none is declared, the gateway is the witness."""
+        listed = self._listed.get(interface)
+        if listed is None:
+            return self.witnesses((interface,)), []
+        gateways = [(interface, address) for address in listed.gateways if address not in self._of_cluster]
+        neighbours = [(interface, address) for address in listed.hosts if address not in self._of_cluster]
+        return gateways, neighbours[:MAX_NEIGHBOURS]
 
     def answers(self, hosts: Iterable[Host]) -> bool | None:
-        """Return whether any of these hosts answers; ``None`` while that is not known."""
-        results = {self._calls[host].answers if host in self._calls else None for host in hosts}
-        if True in results:
+        """Return whether any of these hosts answers; ``None`` while that is not known. One answer decides, silence needs all."""
+        answers = {self._calls[host].answers if host in self._calls else None for host in hosts}
+        if True in answers:
             return True
-        return None if None in results else False
+        return None if None in answers else False
 
-    def reach(self, side: str) -> Reach | None:
-        """Return who answers on an interface; ``None`` while that is not known."""
-        witnesses, neighbours = self._evidence(side)
+    def reach(self, interface: str) -> Reach | None:
+        """Return the best of those who answer on an interface; ``None`` while that is not known."""
+        witnesses, neighbours = self._evidence(interface)
         for hosts, reach in ((witnesses, Reach.WITNESS), (neighbours, Reach.NEIGHBOUR)):
-            if (answers := self.answers(hosts)) is not False:
-                return reach if answers else None
+            answers = self.answers(hosts)
+            if answers is None:  # a neighbour's answer must wait for the witness's, or it would understate the reach
+                return None
+            if answers:
+                return reach
         if witnesses or neighbours:
             return Reach.NOBODY
-        return Reach.NOT_ASKED if side in self._listed else None
+        return Reach.NOT_ASKED if interface in self._listed else None
 
     def receive(self, observed: AddressClaimed | NeighboursListed, now: float) -> list[Effect]:
         """Take an answer, or the neighbours that the kernel knows."""
@@ -134,21 +153,24 @@ class RollCall:
 
     def expire(self, now: float) -> list[Effect]:
         """Ask those that are due, and look for other neighbours where none answers."""
-        links, effects = self._situation.world.links, list[Effect]()
+        effects: list[Effect] = []
         for (interface, address), call in self._calls.items():
-            if call.ask_at > now:
-                continue
-            if call.answers is not False and call.unanswered >= TRIES * (2 if call.answers else 1):
-                call.answers, self._situation.unsettled = False, True
-            call.unanswered += 1
-            call.ask_at = now + (AGAIN_S if call.answers is False else TRY_S)
-            effects += self._ask(interface, address)
-        for side, due in self._list_at.items():
+            if call.ask_at <= now:
+                self._count_question(call, now)
+                effects += self._ask(interface, address)
+        for interface, due in self._list_at.items():
             if due <= now:
-                self._list_at[side] = now + (HASTY_S if now < self._hasty_until else AGAIN_S)
-                if side in links and (side not in self._listed or self.reach(side) in (Reach.NOBODY, Reach.NOT_ASKED)):
-                    effects.append(ListNeighbours(links[side], self._is_ipv6(side)))
+                self._list_at[interface] = now + (HASTY_S if now < self._hasty_until else AGAIN_S)
+                effects += self._list_neighbours(interface)
         return effects
+
+    def _count_question(self, call: _Call, now: float) -> None:
+        tries = 2 * TRIES if call.answers else TRIES
+        if call.answers is not False and call.unanswered >= tries:
+            call.answers = False
+            self._situation.unsettled = True
+        call.unanswered += 1
+        call.ask_at = now + (AGAIN_S if call.answers is False else TRY_S)  # a silent host is still asked: it may come back
 
     def _ask(self, interface: str, address: str) -> list[Effect]:
         world = self._situation.world
@@ -156,5 +178,16 @@ class RollCall:
             return []
         if ":" in address:
             return [AskWhoHas(link, address)]
+        # A question without a source would make a booting host believe that its address is taken (``wire.arp.probe``); one
+        # from a virtual address would tell the neighbours that this node has it.
         sources = [own for own in world.usable(link.index) if ":" not in own and own not in self._virtual]
-        return [AskWhoHas(link, address, source) for source in sources[:1]]
+        return [AskWhoHas(link, address, sources[0])] if sources else []
+
+    def _list_neighbours(self, interface: str) -> list[Effect]:
+        link = self._situation.world.links.get(interface)
+        if link is None:
+            return []
+        if interface in self._listed and self.reach(interface) not in (Reach.NOBODY, Reach.NOT_ASKED):
+            return []  # somebody answers, or may yet
+        instances = self._situation.configuration.vrrp_instances
+        return [ListNeighbours(link, ipv6=all(instance.is_ipv6 for instance in instances if instance.interface == interface))]
