@@ -22,7 +22,7 @@ from typing import Any, Final
 import msgspec
 
 from relevo.discovery.listing import NAMED, Findings, read_listing
-from relevo.discovery.port import FAILURES, LIMIT_S, Patience, Refused, Token, reason_of, refusal
+from relevo.discovery.port import ANONYMOUS, FAILURES, LIMIT_S, Forbidden, Patience, Refused, Token, reason_of, refusal
 from relevo.discovery.streams import PAUSE_S, changes, gathered
 from relevo.host.sockets.http_client import request
 from relevo.model.discovery import Answer, PartialAnswer, Source, partly, remarked
@@ -67,7 +67,7 @@ async def watch(source: Source, token: Token) -> AsyncIterator[Answer]:
                 yield remarked(answer, _locks(values))
             await asyncio.sleep(PAUSE_S)
         except FAILURES as error:
-            if isinstance(error, Refused) and account.drop_token():
+            if isinstance(error, Refused) and not isinstance(error, Forbidden) and account.drop_token():
                 continue  # the token has only expired: log in again at once
             last_error = reason_of(error)
             yield partly(answer, last_error) if isinstance(answer, tuple) else last_error
@@ -169,6 +169,8 @@ async def _post(source: Source, path: str, fields: dict[str, str], headers: dict
             error = await refusal(response, secret)
             if path.startswith("auth/") and response.status == 400:  # etcd's status for a wrong password
                 raise Refused(str(error))
+            if not secret and str(error).endswith("user name is empty"):  # status 400 too (``ErrGRPCUserEmpty``)
+                raise Refused(f"{error}{ANONYMOUS}")
             raise error
         document: dict[str, Any] = json.loads(await response.read())
     return document

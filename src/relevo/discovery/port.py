@@ -35,6 +35,8 @@ MAX_TEXT: Final = 300
 """Characters of an error text that are kept: a server may send megabytes, which would all be logged."""
 LONGEST_REFUSAL: Final = 4096
 """Bytes of an error response that are searched for a message."""
+ANONYMOUS: Final = "; it was shown no token: put one into a file, and name that by token file:PATH"
+"""Ends the reason of a refused request that had no credential."""
 
 Token = Callable[[], str]
 """Returns the present credential of a source, empty if it has none. It may change between calls."""
@@ -47,7 +49,11 @@ FAILURES: Final = (OSError, ValueError, KeyError, TypeError, AttributeError, h11
 
 
 class Refused(ValueError):
-    """The server has refused the credentials. Repeating the request with the same ones is pointless."""
+    """The server has refused the credentials, or wants some. Repeating the request unchanged is pointless."""
+
+
+class Forbidden(Refused):
+    """The refusal had status 403, with which Consul also answers a wrong token. Logging in again does not help."""
 
 
 async def every(source: Source, token: Token, ask: Callable[[], Awaitable[Answer]]) -> AsyncIterator[Answer]:
@@ -89,7 +95,7 @@ class Patience:
         credential, clock = self._token(), asyncio.get_running_loop().time
         begun = clock()
         await asyncio.sleep(RETRY_S)
-        if not isinstance(error, Refused) or not credential:
+        if not isinstance(error, Refused):
             return
         limit_s = REFUSED_S[min(self._refused, len(REFUSED_S) - 1)]
         self._refused += 1
@@ -97,15 +103,19 @@ class Patience:
             await asyncio.sleep(RETRY_S)
 
 
-async def refusal(response: Response, *secrets: str) -> ValueError:
-    """Return the exception for an HTTP error, with the server's message, in which ``secrets`` are masked."""
+async def refusal(response: Response, secret: str) -> ValueError:
+    """Return the exception for an HTTP error, with the server's message; ``secret``, which the request had, is masked there."""
     message = _error_message(await response.read())
-    for secret in filter(None, secrets):
+    if secret:
         message = message.replace(secret, MASK)
     if not message and "location" in response.headers:
         message = "it is somewhere else"
     reason = f"status {response.status}: {message}" if message else f"status {response.status}"
-    return Refused(reason) if response.status == HTTPStatus.UNAUTHORIZED else ValueError(reason)
+    if response.status not in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):
+        return ValueError(reason)
+    if not secret:
+        reason = reason[: MAX_TEXT - len(ANONYMOUS)] + ANONYMOUS
+    return Forbidden(reason) if response.status == HTTPStatus.FORBIDDEN else Refused(reason)
 
 
 def _error_message(body: bytes) -> str:

@@ -12,6 +12,7 @@ import pytest
 
 from relevo.discovery import consul, etcd, http, kubernetes, names, streams
 from relevo.discovery.dns import LOOKED_AT, Rotation
+from relevo.discovery.port import checked
 from relevo.discovery.questions import KEPT_S, Questions
 from relevo.model import Protocol
 from relevo.model.discovery import FoundServer, PartialAnswer, Source, SourceKind
@@ -59,6 +60,7 @@ def heard(monkeypatch):
         async def story():
             found = []
             monkeypatch.setattr(asyncio, "sleep", sleep)
+            monkeypatch.setattr("relevo.discovery.port.REFUSED_S", (0.0,))
             asked = Source(at="http://192.0.2.1", **source)
             async with asyncio.timeout(5), contextlib.aclosing(module.watch(asked, lambda: token)) as answers:
                 async for answer in answers:
@@ -128,9 +130,21 @@ def test_a_refusal_says_why_and_does_not_repeat_what_it_was_shown(monkeypatch, h
     assert heard(consul, 1, "secret-1", kind=SourceKind.CONSUL, name="web") == ["status 403: ACL not found: ***"]
 
 
-@pytest.mark.parametrize(("status", "times"), [(401, 1), (503, 30)])
-def test_a_token_that_was_refused_is_shown_again_when_it_is_another(monkeypatch, status, times):
-    shown, pauses = ["old"], []
+@pytest.mark.parametrize(
+    ("module", "status", "message"),
+    [(http, 401, ""), (consul, 403, ""), (kubernetes, 403, "long " * 99), (etcd, 400, "etcdserver: user name is empty")],
+    ids=["http", "consul", "kubernetes", "etcd"],
+)
+def test_a_refusal_of_no_token_says_how_to_give_one(monkeypatch, heard, module, status, message):
+    Server(monkeypatch, (status, {}, {"message": message}))
+    (answer,) = heard(module, 1, kind=SourceKind(module.__name__.rpartition(".")[2]), name="web/shop")
+    assert checked(answer).endswith("token file:PATH")
+
+
+@pytest.mark.parametrize("old", ["old", ""])
+@pytest.mark.parametrize(("status", "times"), [(401, 1), (403, 1), (503, 30)])
+def test_a_request_that_was_refused_is_repeated_when_the_token_is_another(monkeypatch, status, times, old):
+    shown, pauses = [old], []
 
     async def sleep(seconds, real=asyncio.sleep):
         pauses.append(seconds)
@@ -146,11 +160,9 @@ def test_a_token_that_was_refused_is_shown_again_when_it_is_another(monkeypatch,
             async for _ in answers:
                 if shown[0] == "new":
                     break
-        return [headers["Authorization"] for _, headers, _ in server.asked]
+        return [headers.get("Authorization", "").removeprefix("Bearer ") for _, headers, _ in server.asked]
 
-    asked = asyncio.run(story())
-    assert asked[-1] == "Bearer new"
-    assert asked.count("Bearer old") == times
+    assert asyncio.run(story()) == [old] * times + ["new"]
 
 
 # -- etcd --------------------------------------------------------------------------------------------------------------
@@ -197,6 +209,11 @@ def test_an_account_of_etcd_gets_another_token_when_one_has_expired(monkeypatch,
     assert [path for path, *_ in server.asked].count("v3/auth/authenticate") == 2
     assert server.asked[0][2] == {"name": "relevo", "password": "hunter2"}
     assert server.asked[-1][1]["Authorization"] == "t.2"
+
+
+def test_an_account_of_etcd_that_lacks_a_right_does_not_log_in_again_at_once(monkeypatch, heard):
+    Server(monkeypatch, (200, {}, {"token": "t.1"}), listed(key("/web/1", "10.0.0.1:80")), (403, {}, {"message": "denied"}))
+    assert heard(etcd, 2, "relevo:hunter2", **ETCD)[-1] == PartialAnswer((ONE,), "status 403: denied")
 
 
 def test_an_account_that_etcd_does_not_know_is_not_tried_without_end(monkeypatch, heard):
@@ -262,7 +279,7 @@ def test_a_watch_that_is_not_allowed_is_a_problem_of_a_list_that_is(monkeypatch,
     slices = {"metadata": {"resourceVersion": "1"}, "items": []}
     slices["items"] = [{"metadata": {"name": "web-1"}, "ports": [{"port": 80}], "endpoints": [{"addresses": ["10.0.0.1"]}]}]
     Server(monkeypatch, *[(200, {}, slices), (403, {}, {"message": "cannot watch resource"})] * 2)
-    answers = heard(kubernetes, 4, kind=SourceKind.KUBERNETES, name="default/web")
+    answers = heard(kubernetes, 4, "token", kind=SourceKind.KUBERNETES, name="default/web")
     assert answers == [(ONE,), *[PartialAnswer((ONE,), "status 403: cannot watch resource")] * 3]
 
 
