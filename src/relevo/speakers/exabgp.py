@@ -27,8 +27,10 @@ from relevo.wire import exabgp
 
 LIMIT_S: Final = 5.0
 """Timeout of one command, in seconds."""
-USERS: Final = ("root", "exabgp", "nobody")
-"""The accounts that may connect: root, that of ExaBGP's package, and the default of ``exabgp.daemon.user``."""
+USERS: Final = ("root", "exabgp")
+"""The accounts that may connect: root, and that of ExaBGP's package."""
+SHARED_USER: Final = "nobody"
+"""The default of ``exabgp.daemon.user``. Other programs run as it too, so it may connect only while no other account has."""
 
 
 class ExaBgp:
@@ -39,7 +41,8 @@ class ExaBgp:
     def __init__(self, control: str) -> None:
         self.odd: set[str] = set()
         self._control = control
-        self._users = _users()
+        self._users = {os.geteuid(), *_ids(*USERS)}
+        self._shared_users = _ids(SHARED_USER)
         self._listener = shared_listener(Path(control))
         self._server: asyncio.AbstractServer | None = None
         self._relay: _Relay | None = None
@@ -140,12 +143,13 @@ class ExaBgp:
         """Replace the present connection by a new one, if its user may be ExaBGP."""
         credentials = writer.get_extra_info("socket").getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, struct.calcsize("3i"))
         _pid, user, _group = struct.unpack("3i", credentials)
-        if user not in self._users:
+        is_taken = self._relay is not None and self._relay.user in self._users and not self._relay.reader.at_eof()
+        if user not in self._users and (is_taken or user not in self._shared_users):
             writer.close()
             return
         if self._relay is not None:
             self._relay.writer.transport.abort()  # close() would wait for a peer that no longer reads
-        self._relay = _Relay(reader, writer)
+        self._relay = _Relay(reader, writer, user)
         self._connected.set()
 
     async def _ask(self, *commands: str) -> list[list[str]]:
@@ -180,6 +184,7 @@ class _Relay(msgspec.Struct, eq=False):
 
     reader: asyncio.StreamReader
     writer: asyncio.StreamWriter
+    user: int
     _reply_pending: bool = False
     _lock: asyncio.Lock = msgspec.field(default_factory=asyncio.Lock)
 
@@ -205,10 +210,10 @@ class _Relay(msgspec.Struct, eq=False):
         raise ValueError("its answer does not end")
 
 
-def _users() -> set[int]:
-    """Return the user ids that may connect: those of ``USERS`` that exist, and our own."""
-    users = {os.geteuid()}
-    for name in USERS:
+def _ids(*names: str) -> set[int]:
+    """Return the user ids of those accounts that exist."""
+    users = set()
+    for name in names:
         with contextlib.suppress(KeyError):
             users.add(pwd.getpwnam(name).pw_uid)
     return users

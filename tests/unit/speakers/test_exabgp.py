@@ -2,6 +2,9 @@
 
 import asyncio
 import contextlib
+import os
+import pwd
+import socket
 
 import pytest
 
@@ -27,8 +30,9 @@ class FakeExaBgp:
         self.asked = asyncio.Event()
         self.relays = []
 
-    async def connect(self):
-        self.relays.append(asyncio.create_task(self._relay(*await asyncio.open_unix_connection(self.path))))
+    async def connect(self, sock=None):
+        reader, self.writer = await asyncio.open_unix_connection(None if sock else self.path, sock=sock)
+        self.relays.append(asyncio.create_task(self._relay(reader, self.writer)))
 
     async def _relay(self, reader, writer):
         announced = set()
@@ -237,5 +241,41 @@ def test_a_connection_that_comes_while_a_question_is_open_is_used_from_then_on(p
         fake.answers.set()
         await speaker.announce({ONE})
         assert await speaker.routes() == {ONE}
+
+    play(story)
+
+
+def connected_as(user):
+    """Return a connection to the socket in the working folder: the kernel notes the user who connects."""
+    sock = socket.socket(socket.AF_UNIX)
+    os.seteuid(pwd.getpwnam(user).pw_uid)
+    try:
+        sock.connect("s")
+    finally:
+        os.seteuid(0)
+    return sock
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="not root")
+def test_nobody_is_taken_for_exabgp_only_while_no_other_account_is_connected(play, tmp_path, monkeypatch):
+    tmp_path.chmod(0o711)
+    monkeypatch.chdir(tmp_path)
+
+    async def story(speaker, fake):
+        await speaker.announce({ONE})
+        await speaker.changed()
+        reader, writer = await asyncio.open_unix_connection(sock=connected_as("nobody"))
+        async with asyncio.timeout(5):
+            assert await reader.read() == b""
+        writer.close()
+        assert await speaker.routes() == {ONE}
+
+        fake.writer.close()  # ExaBGP ends, and is started again with its default account
+        while not speaker._relay.reader.at_eof():
+            await asyncio.sleep(0.001)
+        await fake.connect(connected_as("nobody"))
+        await speaker.changed()
+        await speaker.announce({OTHER})
+        assert OTHER.prefix in fake.routes
 
     play(story)
