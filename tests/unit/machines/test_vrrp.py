@@ -156,6 +156,13 @@ def test_a_router_declared_master_waits_one_interval_and_the_least_skew():
     assert machine.deadline() == pytest.approx(1 + 1 / 256)
 
 
+def test_a_takeover_from_no_master_names_the_time_that_it_has_listened():
+    machine = router(starts_as_master=True)
+    machine.receive(Start(), 50.0)
+    machine.expire(machine.deadline())
+    assert str(machine.reason) == "no advert received for 1 s"
+
+
 def test_a_member_of_a_sync_group_declared_master_waits_as_long_as_a_backup():
     machine = router(starts_as_master=True)
     machine.grouped = True
@@ -895,7 +902,7 @@ def test_a_former_master_in_fault_does_not_name_itself_as_master():
     machine.receive(failing("eth0"), 1.0)
     assert machine.master_address == ""
     machine.receive(failing(), 2.0)
-    machine.expire(6.0)
+    machine.expire(5.61)
     assert str(machine.reason) == "no advert received for 3.61 s"
 
 
