@@ -18,7 +18,7 @@ import msgspec
 
 from relevo.machines.server_health import ServerHealth
 from relevo.model import Endpoint, Forwarding, ServiceKey, VirtualServer
-from relevo.model.table import Desired, ServerEntry, ServiceEntry
+from relevo.model.table import Desired, ServerEntry, ServiceEntry, flag_names
 
 
 def desired(service: VirtualServer, servers: Iterable[ServerHealth], *, uses_sorry: bool) -> list[Desired]:
@@ -76,7 +76,7 @@ def _of_key(service: VirtualServer, key: ServiceKey, servers: Sequence[ServerEnt
     entry = ServiceEntry(
         key=key,
         scheduler=service.scheduler,
-        scheduler_flags=service.scheduler_flags,
+        scheduler_flags=_flags(service) if service.scheduler_flags else (),
         one_packet=service.one_packet,
         refuses_by_reset=service.refuses_by_reset,
         shield=service.shield,
@@ -84,6 +84,12 @@ def _of_key(service: VirtualServer, key: ServiceKey, servers: Sequence[ServerEnt
         persistence_granularity=_granularity(service, key),
     )
     return Desired(entry, tuple(_at_port(server, key) for server in servers))
+
+
+def _flags(service: VirtualServer) -> tuple[str, ...]:
+    """Return the flags as planes read them back from their bits: else a new daemon would find a difference, and edit it."""
+    synonyms = zip(flag_names(service.scheduler), flag_names(""), flag_names("sh"), flag_names("mh"), strict=True)
+    return tuple(names[0] for names in synonyms if not set(names).isdisjoint(service.scheduler_flags))
 
 
 def _granularity(service: VirtualServer, key: ServiceKey) -> int:

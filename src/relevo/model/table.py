@@ -24,6 +24,13 @@ from relevo.model.endpoint import Endpoint, Protocol
 from relevo.model.services import Forwarding, ServiceKey, Shield, Tunnel
 
 
+def flag_names(scheduler: str) -> tuple[str, ...]:
+    """Return the names of a scheduler's three flags, in the order of their bits. ipvsadm calls two of them after sh and mh."""
+    if scheduler in ("sh", "mh"):
+        return f"{scheduler}-fallback", f"{scheduler}-port", "flag-3"
+    return "flag-1", "flag-2", "flag-3"
+
+
 class ServiceEntry(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """How a service schedules connections."""
 

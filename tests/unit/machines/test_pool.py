@@ -9,6 +9,7 @@ from relevo.machines.pool import CheckVerdict, Grown, PoolMachine, State, Symbol
 from relevo.model import Endpoint, Forwarding, Protocol, RealServer, ServerMode, ServerOrder, ServiceKey, VirtualServer
 from relevo.model.diff import CheckName
 from relevo.model.table import ServerEntry, ServiceEntry
+from relevo.planes.ipvs import convert
 from tests.unit.machines.exerciser import assert_sound, walk
 from tests.unit.reasons import because
 
@@ -204,6 +205,20 @@ def test_the_service_is_passed_to_the_plane_as_declared():
         persistence_timeout_s=50,
         persistence_granularity=24,
     )
+
+
+@pytest.mark.parametrize(
+    ("scheduler", "declared", "flags"),
+    [
+        ("mh", ("mh-port", "mh-fallback"), ("mh-fallback", "mh-port")),
+        ("sh", ("flag-2", "sh-fallback", "flag-1"), ("sh-fallback", "sh-port")),
+        ("rr", ("flag-3", "flag-1"), ("flag-1", "flag-3")),
+    ],
+)
+def test_flags_are_passed_as_a_plane_reads_them_back(scheduler, declared, flags):
+    entry = PoolMachine(service(server(1), scheduler=scheduler, scheduler_flags=declared), 0.0).desired()[0].service
+    assert entry.scheduler_flags == flags
+    assert convert.entry_of(convert.service_of(entry), entry.key) == entry
 
 
 def test_a_server_is_passed_to_the_plane_as_declared():

@@ -10,7 +10,7 @@ from ipaddress import IPv4Network, ip_address
 from typing import Final
 
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, Tunnel, TunnelChecksum, TunnelKind
-from relevo.model.table import Connection, ServerEntry, ServerState, ServiceEntry, ServiceState, Traffic
+from relevo.model.table import Connection, ServerEntry, ServerState, ServiceEntry, ServiceState, Traffic, flag_names
 from relevo.wire import ipvs_netlink as wire
 from relevo.wire.ipvs_netlink import Counters, Destination, Identity, Method, Service, TunnelType
 from relevo.wire.ipvs_proc import ConnectionLine
@@ -99,8 +99,7 @@ def key_of(identity: Identity) -> ServiceKey | None:
 
 def entry_of(service: Service, key: ServiceKey) -> ServiceEntry:
     """Return the entry that makes this service."""
-    named = {"sh": ("sh-fallback", "sh-port", "flag-3"), "mh": ("mh-fallback", "mh-port", "flag-3")}
-    names = named.get(service.scheduler, ("flag-1", "flag-2", "flag-3"))  # ipvsadm calls the same bits after the scheduler
+    names = flag_names(service.scheduler)
     flags = tuple(name for name, bit in zip(names, wire.SCHEDULER_FLAGS, strict=True) if service.flags & bit)
     length = service.netmask if key.is_ipv6 else service.netmask.bit_count()
     return ServiceEntry(
