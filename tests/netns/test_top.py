@@ -68,7 +68,9 @@ def test_a_thousand_servers_are_shown_and_what_is_known_stays_when_the_daemon_di
     command = [sys.executable, "-m", "relevo", "top", "-d", "0.2", "--run-dir", str(tmp_path / "run")]
     terminal = Terminal(tmp_path / "tmux", command)
     try:
-        wait_until(lambda: terminal.shows("127.0.0.1:9 "), 30, "the servers are shown")
+        # Until then rows change places, and a question is asked again because other servers remain.
+        wait_until(lambda: terminal.shows(f"{SERVERS} of {SERVERS} servers fail"), 60, "every server has been checked")
+        wait_until(lambda: terminal.shows("127.0.0.1:9 "), 10, "the servers are shown")
         terminal.press("End")
         wait_until(lambda: terminal.shows("127.0.3.250:9"), 10, "the last one is shown")
         terminal.press("Enter")
