@@ -648,6 +648,18 @@ def vxlan(host: Host) -> None:
         assert carries(server, client)
 
 
+def vrf(host: Host, *members: str) -> None:
+    host.needs("vrf")
+    host.serve()
+    assert host.serves()
+    host.shell("director", "ip link add red up type vrf table 7; ip link add management up type veth")
+    for member in members:
+        host.shell("director", f"ip link set {member} master red")
+    if "veth10" in members:
+        host.shell("director", f"ip address del {VIRTUAL[4]}/32 dev lo; ip address add {VIRTUAL[4]}/32 dev veth10")
+    decide(host.serves())
+
+
 def priority_tags(host: Host) -> None:
     """A datagram in a frame with a tag of VLAN 0; the answer has none."""
     key = ServiceKey(Protocol.UDP, Endpoint(VIRTUAL[4], PORT))
@@ -849,6 +861,8 @@ FURTHER_HOSTS: Final[dict[str, Callable[[Host], None]]] = {
     "tc-ingress": tc_ingress,
     "bond": bond,
     "vxlan": vxlan,
+    "vrf": lambda host: vrf(host, "veth10", "veth12"),
+    "vrf-beside": lambda host: vrf(host, "management"),
     "narrow-clients": narrow_clients,
     "own-server-tcpdump": lambda host: own_server_overheard(host, ALL_FRAMES),
     "own-server-dhcp": lambda host: own_server_overheard(host, IPV4_FRAMES),

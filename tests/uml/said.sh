@@ -1,10 +1,11 @@
 #!/bin/sh
-# said.sh PYTHON: what Relevo says of IPVS on a host that does not forward and has IPsec policies
+# said.sh PYTHON: what Relevo says of IPVS on a host that does not forward, and has IPsec policies and a VRF
 relevo() { "$python" -m relevo "$@"; }
 python=$1
 ip link add v0 type veth peer name v1
 ip addr add 10.9.0.1/24 dev v0
-ip link set v0 up
+ip link add red up type vrf table 7
+ip link set v0 up master red
 echo 0 >/proc/sys/net/ipv4/ip_forward
 ip xfrm policy add dir out dst 10.7.0.0/16 tmpl dst 10.9.0.5 proto esp mode tunnel
 cat >/run/file.conf <<'END'

@@ -29,7 +29,7 @@ def test_the_plane_conforms_answers_questions_and_relevo_ipvsadm_equals_the_real
 def test_what_ipvs_does_not_on_a_host_is_said_in_four_places(ran: Ran) -> None:
     places = dict(part.split("\n", 1) for part in ran.output.split("== ")[1:])
     assert sorted(places) == ["check", "doctor", "log", "status"], ran.output[-6000:]
-    assert all(word in said for word in ("ip_forward", "IPsec") for said in places.values()), ran.output[-6000:]
+    assert all(word in said for word in ("ip_forward", "IPsec", "VRF red") for said in places.values()), ran.output[-6000:]
 
 
 @pytest.mark.full

@@ -94,7 +94,7 @@ def _proxy() -> Finding:
 
 
 def _lacking() -> list[Finding]:
-    """Return what a plane does not do on this host, where another one would."""
+    """Return what a plane does not do on this host."""
     names = ("ebpf", "proxy") if ipvs.unavailable_reason() else ("ipvs", "ebpf", "proxy")
     return [Finding(f"{name} here", ok=False, found=text) for name in names for text in lacking_here(name)]
 

@@ -77,6 +77,8 @@ FEATURES: Final = (
     Feature("vlan", "clients in a VLAN", _WORKS, _WORKS, _WORKS),
     Feature("bond", "clients at a bond whose active port changes", _WORKS, _WORKS, _WORKS),
     Feature("vxlan", "servers in a VXLAN", _WORKS, _WORKS, _WORKS),
+    Feature("vrf", "clients and servers in a VRF", _LACKS, _LACKS, _LACKS),
+    Feature("vrf-beside", "a VRF of other interfaces, as for management", _WORKS, _WORKS, _WORKS),
     Feature("priority-tags", "frames with a priority and no VLAN (802.1p)", _WORKS, _WORKS, _WORKS),
     Feature("bridge", "clients behind a bridge of this host", _WORKS, _WORKS, _WORKS),
     Feature("macvlan", "a virtual address on a macvlan, as with `use_vmac`", _WORKS, _WORKS, _WORKS),
@@ -96,11 +98,13 @@ FEATURES: Final = (
 
 
 def lacking(plane: str, rules: PacketRules, configuration: Configuration | None = None, problem: str = "") -> Iterator[str]:
-    """Yield a sentence for each thing that a plane does not do on this host, where IPVS or another plane would.
+    """Yield a sentence for each thing that a plane does not do on this host.
 
     ``problem`` is why the eBPF plane has no program behind the host's firewall. Without a configuration, assume any.
     """
     uses_nat = configuration is None or any(server.forwarding is Forwarding.NAT for server in configuration.possible_servers())
+    if rules.vrfs:
+        yield f"clients and servers in the VRF {' or '.join(rules.vrfs)} may not be reached: no data plane follows VRFs"
     if plane == "ipvs":
         if not rules.forwards and uses_nat:
             yield "net.ipv4.ip_forward is 0: IPVS then loses the answers of servers by lb_kind NAT"

@@ -49,6 +49,8 @@ class PacketRules(msgspec.Struct, frozen=True, kw_only=True):
     """One demands it for every packet with a mark, and the firewall has rules that might set it."""
     forwards: bool = True
     """This host forwards IPv4."""
+    vrfs: tuple[str, ...] = ()
+    """Names of its VRFs."""
     alone_at: frozenset[str] = frozenset()
     """Addresses of this host at which an eBPF program only reaches sockets that share no port (SO_REUSEPORT)."""
     cloned_at: frozenset[str] = frozenset()
@@ -60,6 +62,7 @@ def packet_rules() -> PacketRules:
     """Return those of this network namespace."""
     chains, policies = _listed(NETFILTER, nftables.list_chains), _listed(XFRM, xfrm.list_policies)
     addresses = list(rtnetlink.decode_addresses(list(_listed(ROUTE, rtnetlink.list_addresses))))
+    links = rtnetlink.decode_links(list(_listed(ROUTE, rtnetlink.list_links)))
     hooks = set(nftables.hooks_in_use(chains))
     translated = [
         nftables.source_of(rule)
@@ -86,6 +89,7 @@ def packet_rules() -> PacketRules:
         encrypts_by_mark=bool(hooks & {nftables.PREROUTING, nftables.FORWARD})
         and any(xfrm.guarded_networks(policies, by_mark=True)),
         forwards=forwards,
+        vrfs=tuple(link.name for link in links if link.kind == "vrf"),
         alone_at=frozenset() if kernel_version() >= SHARED_SOCKETS else frozenset(address.address for address in addresses),
         cloned_at=_cloned_at(addresses),
     )
