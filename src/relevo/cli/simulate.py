@@ -6,8 +6,9 @@ import math
 import signal
 import sys
 import textwrap
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from itertools import zip_longest
 from pathlib import PurePath
 from typing import Final
 
@@ -29,6 +30,7 @@ from relevo.sim.survey import SEVERAL, Cost, Survey, not_known
 TIMELINE: Final = 12
 """Lines of a timeline that are shown; ``--seed`` shows all."""
 WIDTH: Final = 100
+"""Columns at which paragraphs are wrapped."""
 _SPELLS: Final = {Masters.NONE: "without a master", Masters.TWO: "with two masters"}
 
 
@@ -49,10 +51,12 @@ def simulate(files: tuple[str, ...], hours: int, timeout: int, seed: int | None,
     """
     if len(ids) > len(files) > 1:
         raise click.UsageError("there are more ids than files")
+    if len(files) == 1 and ids:
+        files *= len(ids)
     try:
-        cluster = cluster_of(_read(files * len(ids) if len(files) == 1 and ids else files, ids))
-    except ConfigurationError as error:
-        echo(f"relevo: {error}" + f"\n  hint: {error.hint}" * bool(error.hint), err=True)
+        cluster = cluster_of(_read(files, ids))
+    except ConfigurationError as error:  # not left to the caller: status 1 says that the cluster is wrong
+        echo(f"relevo: {error}" + (f"\n  hint: {error.hint}" if error.hint else ""), err=True)
         sys.exit(STATUS_UNREADABLE)
     seeds = range(math.ceil(hours * 3600 / HISTORY_S)) if seed is None else range(seed, seed + 1)
     survey = _survey(cluster, seeds, timeout, whole=seed is not None)
@@ -63,14 +67,10 @@ def simulate(files: tuple[str, ...], hours: int, timeout: int, seed: int | None,
 
 
 def _read(files: tuple[str, ...], ids: tuple[str, ...]) -> dict[str, Configuration]:
-    """Return the configurations by the shortest names that tell the nodes apart."""
-    padded = [*ids, *[None] * (len(files) - len(ids))]
-    spellings = ([config_id or spell(file) for file, config_id in zip(files, padded, strict=True)] for spell in (_base, str))
-    names = next((names for names in spellings if len(set(names)) == len(files)), None)
-    if names is None:
-        raise ConfigurationError("a node is named twice", hint="name the file of each node once, or give each its --config-id")
+    """Return the configurations by the names of their nodes. The first files have the ``ids``."""
+    nodes: list[tuple[str, str | None]] = list(zip_longest(files, ids))
     configurations = {}
-    for name, file, config_id in zip(names, files, padded, strict=True):
+    for name, (file, config_id) in zip(_names(nodes), nodes, strict=True):
         compiled = compiled_or_exit(file, config_id)
         for finding in compiled.findings.in_order():
             if finding.severity is Severity.ERROR:  # the daemon goes on without that part, and so does the simulation
@@ -81,14 +81,21 @@ def _read(files: tuple[str, ...], ids: tuple[str, ...]) -> dict[str, Configurati
     return configurations
 
 
-def _base(file: str) -> str:
-    return PurePath(file).name
+def _names(nodes: list[tuple[str, str | None]]) -> list[str]:
+    """Return the shortest names that tell the nodes apart: lb1/keepalived.conf and lb2/keepalived.conf need their folders."""
+    short = [config_id or PurePath(file).name for file, config_id in nodes]
+    long = [config_id or file for file, config_id in nodes]
+    for names in (short, long):
+        if len(set(names)) == len(nodes):
+            return names
+    raise ConfigurationError("a node is named twice", hint="name the file of each node once, or give each its --config-id")
 
 
 def _survey(cluster: Cluster, seeds: range, timeout_s: int, *, whole: bool) -> Survey:
     """Run histories until the time is over or somebody interrupts; return what they show, with ``whole`` all of the last."""
     survey = Survey(list(cluster.nodes), not_known(cluster))
-    former = signal.signal(signal.SIGALRM, signal.default_int_handler)  # a history of a large cluster takes minutes by itself
+    # The timeout acts as Ctrl-C does. A look at the clock between histories would not do: one of a large cluster takes minutes.
+    former = signal.signal(signal.SIGALRM, signal.default_int_handler)
     with suppress(KeyboardInterrupt):
         signal.alarm(timeout_s)
         for seed in seeds:
@@ -103,36 +110,56 @@ def _survey(cluster: Cluster, seeds: range, timeout_s: int, *, whole: bool) -> S
     return survey
 
 
-def _report(survey: Survey, wanted: int) -> Iterator[str]:
+def _report(survey: Survey, planned: int) -> Iterator[str]:
+    """Yield the lines of the report, the gravest first. ``planned`` is the number of histories that were asked for."""
     violated = survey.violated
     if violated is not None and not violated.events:
         yield f"These files do not work together even while nothing fails: {violated.violation.text}."
         yield from _timeline(violated.timeline)
         yield "relevo pair FILE OTHER says what does not agree."
         return
-    total_s = survey.simulated_s + survey.skipped_s
-    yield f"{', '.join(survey.nodes)}: {total_s / 3600:.0f} hours with {survey.events} random troubles"
-    if survey.histories < wanted:
-        yield f"Ended early, after {survey.histories} of {wanted} histories: a longer --timeout gives more."
+    hours = (survey.simulated_s + survey.skipped_s) / 3600
+    yield f"{', '.join(survey.nodes)}: {hours:.0f} hours with {survey.events} random troubles"
+    if survey.histories < planned:
+        yield f"Ended early, after {survey.histories} of {planned} histories: a longer --timeout gives more."
     if violated is not None:
         yield f"\nWRONG in {survey.violations} of {survey.histories} histories: {violated.violation.text}."
         yield f"Of the troubles of --seed {violated.seed} it takes these:"
         yield from _timeline(violated.timeline)
+    yield from _longest_spells(survey)
+    yield from _table_of_costs(survey)
+    yield from _reservations(survey)
+
+
+def _longest_spells(survey: Survey) -> Iterator[str]:
     for masters in Masters:
         if not any(longest.masters is masters for longest in survey.longest):
-            yield f"\nNo moment {_SPELLS[masters]} was seen."
+            yield f"\nNo moment {_SPELLS[masters]} was seen."  # "seen": a random search proves nothing
     for longest in survey.longest:
         where = "where adverts are lost" if longest.adverts_lost else "while adverts arrive"
-        lasted = _seconds(longest.lasts_s) + ", until the trouble was mended" * longest.until_mended
+        lasted = _seconds(longest.lasts_s) + (", until the trouble was mended" if longest.until_mended else "")
         yield f"\nLongest {_SPELLS[longest.masters]} {where}: {lasted} ({longest.instance}, --seed {longest.seed})"
         yield from _timeline(longest.timeline)
-    yield f"\n{'The longest that was seen when':32}{''.join(f'{words:18}' for words in _SPELLS.values())}".rstrip()
-    for cause, words in (*((trouble, words[0]) for trouble, words in WORDS.items()), (SEVERAL, "several come together")):
+
+
+def _table_of_costs(survey: Survey) -> Iterator[str]:
+    yield "\n" + _row("The longest that was seen when", _SPELLS.values())
+    causes = {trouble.value: words.in_general for trouble, words in WORDS.items()} | {SEVERAL: "several come together"}
+    for cause, words in causes.items():
         if cause in survey.costs:
-            yield f"  {words:30}{''.join(f'{_cost(cost):18}' for cost in survey.costs[cause].values())}".rstrip()
+            yield _row(f"  {words}", map(_cost, survey.costs[cause].values()))
+
+
+def _row(head: str, cells: Iterable[str]) -> str:
+    return (head.ljust(32) + "".join(cell.ljust(18) for cell in cells)).rstrip()
+
+
+def _reservations(survey: Survey) -> Iterator[str]:
+    """Yield what keeps the figures from being those of real machines."""
+    skipped = survey.skipped_s / (survey.simulated_s + survey.skipped_s)
     yield ""
     yield textwrap.fill(
-        f"{_seconds(survey.simulated_s)} were simulated packet by packet, and {survey.skipped_s / total_s:.2%} of the time was "
+        f"{_seconds(survey.simulated_s)} were simulated packet by packet, and {skipped:.2%} of the time was "
         "skipped: once a round of adverts leaves every state and timer as it was, each further round does. The clocks of the "
         "nodes stand meanwhile, so the silences that they report leave it out, and what they forget after minutes of calm they "
         "may still know.",
@@ -143,6 +170,7 @@ def _report(survey: Survey, wanted: int) -> Iterator[str]:
 
 
 def _timeline(moments: list[Moment], most: int = TIMELINE) -> Iterator[str]:
+    """Yield the last lines of a timeline, such as ``  2:46:07.250  lb1: crashes``."""
     if len(moments) > most:
         yield f"  … {len(moments) - most} lines before these"
     for moment in moments[max(0, len(moments) - most) :]:
@@ -151,7 +179,9 @@ def _timeline(moments: list[Moment], most: int = TIMELINE) -> Iterator[str]:
 
 
 def _cost(cost: Cost) -> str:
-    return "until mended" if cost.until_mended else _seconds(cost.longest_s) if cost.longest_s else "-"
+    if cost.until_mended:  # its length would be that of the trouble, which was drawn by lot
+        return "until mended"
+    return _seconds(cost.longest_s) if cost.longest_s else "-"
 
 
 def _seconds(seconds: float) -> str:

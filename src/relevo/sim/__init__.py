@@ -22,7 +22,8 @@ and chance from there too, and lets no order of a set of strings reach an effect
 ========== ==================================================================
 lan        the clock, and segments that lose packets or are cut
 kernel     links, addresses and routes of a host, with the rules of Linux
-host       the VRRP side of a node, driven as by the director's worker
+station    a machine on the LAN: that kernel with cables and sockets
+host       the VRRP side of a node on it, driven as by the director's worker
 beats      its second way to the other directors
 cluster    the machines and networks that some files stand for
 events     the troubles that happen to a cluster

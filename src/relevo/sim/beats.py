@@ -26,7 +26,7 @@ class Beats:
         self._give = give
         self._settings: tuple[str, tuple[str, ...], str] | None = None
         self._stances: tuple[Stance, ...] = ()
-        self._own = ""
+        self._own = ""  # it stays after a crash: the host still has the address, and answers that the port is closed
 
     def configure(self, directors: Directors, own: str) -> None:
         """Begin anew if the directors or their key are others. The name of the key's file stands for the key."""
@@ -67,7 +67,8 @@ class Beats:
                 self._give(effect)
                 continue
             for host in self._simulation.hosts.values():
-                if isinstance(other := getattr(host, "beats", None), Beats) and other._own == effect.address:
+                other = getattr(host, "beats", None)  # a ``Member`` need not have any
+                if isinstance(other, Beats) and other._own == effect.address:
                     self._send(other, partial(other._receive, self, effect.payload))
 
     def _send(self, other: Beats, arrive: Callable[[], None]) -> None:
@@ -77,7 +78,7 @@ class Beats:
     def _receive(self, sender: Beats, payload: bytes) -> None:
         if self.filtered or self._segment_of(self._own) is None:
             return
-        if self.heartbeat is None:
+        if self.heartbeat is None:  # ICMP port unreachable
             self._send(sender, partial(sender._refuse, self._own))
         else:
             self._execute(self.heartbeat.receive(sender._own, payload, self._simulation.now))

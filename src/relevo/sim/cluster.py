@@ -1,8 +1,16 @@
-"""The machines and networks of a cluster, as far as its files tell them; what they do not tell is made up."""
+"""The machines and networks of a cluster, as far as its files tell them; what they do not tell is made up.
+
+    cluster = cluster_of({"lb1": first, "lb2": second})
+    cluster.routers[0].instances["lb2"]   # what stands in at lb2 for lb1's first instance
+    cluster.nodes["lb2"].ports["eth0"]    # the segment of that link, and lb2's own addresses there
+
+A file says neither which cable goes where nor, as a rule, which addresses its machine has. What is assumed here instead must
+be told to the user: ``survey.not_known`` lists it.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from ipaddress import ip_address, ip_network
 from typing import Final
 
@@ -18,6 +26,7 @@ from relevo.node.director.router import links_to_observe
 from relevo.node.director.sources import SourceKey, declared_sources
 
 NEVER_S: Final = 1e12
+"""A time that no history reaches."""
 CABLE: Final = "directors"
 """The name of the link and segment of ``directors`` that are in no network of a virtual router."""
 
@@ -28,6 +37,7 @@ class Port(msgspec.Struct, frozen=True):
     segment: str
     addresses: tuple[tuple[str, int], ...]
     gateway: str = ""
+    """The default gateway there, which answers ARP; empty on the cable of ``directors``."""
 
 
 class Node(msgspec.Struct, frozen=True):
@@ -47,9 +57,11 @@ class Node(msgspec.Struct, frozen=True):
 
     def value(self, tracker: SourceKey, *, fails: bool) -> int:
         """Return what a tracker says while all is well, or while it fails."""
-        tracked = [t for i in self.configuration.vrrp_instances for t in i.tracked if (t.kind, t.name) == tracker]
-        is_reversed = any(source.reverse and not source.weight for source in tracked)
-        return int(fails ^ is_reversed ^ (tracker[0] is not TrackerKind.FILE))  # a file has 0 while all is well
+        uses = [use for i in self.configuration.vrrp_instances for use in i.tracked if (use.kind, use.name) == tracker]
+        well = 0 if tracker[0] is TrackerKind.FILE else 1
+        if any(use.reverse and not use.weight for use in uses):  # then it is a fault that it is up
+            well = 1 - well
+        return 1 - well if fails else well
 
 
 class VirtualRouter(msgspec.Struct, frozen=True):
@@ -74,41 +86,64 @@ def cluster_of(files: Mapping[str, Configuration]) -> Cluster:
         raise ConfigurationError("one node is no cluster", hint="name the file of each node; relevo pair FILE prints the other")
     files = {name: _for_simulation(configuration) for name, configuration in files.items()}
     routers = tuple(router for router in _routers(files) if len(router.instances) > 1)
+    _refuse_outsiders(files, routers)
+    nodes = {name: Node(files[name], dict(_ports(name, files, routers))) for name in files}
+    for router in routers:
+        for name, instance in router.instances.items():
+            if instance.interface not in nodes[name].ports:
+                message = f"{name}: {instance.name} is on no interface of the machine: its network is not known"
+                raise ConfigurationError(message, hint="write the interface that its adverts use")
+    _give_directors(nodes.values())
+    return Cluster({name: _with_gateways_as_witnesses(node) for name, node in nodes.items()}, routers)
+
+
+def _refuse_outsiders(files: Mapping[str, Configuration], routers: tuple[VirtualRouter, ...]) -> None:
+    # Two loops: a file without VRRP makes its partner an outsider too, and is the one to be named.
     for name, configuration in files.items():
         if not configuration.vrrp_instances:
-            raise ConfigurationError(
-                f"{name} has no vrrp_instance", hint="only VRRP is simulated; relevo lab drill tries the rest"
-            )
+            message = f"{name} has no vrrp_instance"
+            raise ConfigurationError(message, hint="only VRRP is simulated; relevo lab drill tries the rest")
     for name in files:
         if not any(name in router.instances for router in routers):
             message = f"{name} shares no virtual address with another file: they are no cluster"
             raise ConfigurationError(message, hint="relevo pair FILE OTHER says what differs")
-    nodes = {name: Node(files[name], dict(_ports(name, files, routers))) for name in files}
-    for name, instance in (pair for router in routers for pair in router.instances.items()):
-        if instance.interface not in nodes[name].ports:
-            message = f"{name}: {instance.name} is on no interface of the machine: its network is not known"
-            raise ConfigurationError(message, hint="write the interface that its adverts use")
-    return Cluster(_with_directors(nodes), routers)
 
 
-def _with_directors(nodes: dict[str, Node]) -> dict[str, Node]:
-    """Give each node one of its ``directors``, in the order of the files unless it has one; its gateways stand for witnesses."""
-    taken = {address for node in nodes.values() for port in node.ports.values() for address, _ in port.addresses}
-    for name, node in nodes.items():
-        file, ports = node.configuration, node.ports
-        free = [address for address in file.directors.addresses if address not in taken]
-        if free and not node.link_of_beats():
-            taken.add(own := free[0])
-            length = 64 if ":" in own else 24
-            network = ip_network((own, length), strict=False)
-            near = (i for i in file.vrrp_instances for a in i.addresses if ip_address(a.address) in network)
-            link = next((instance.interface for instance in near), CABLE)
-            port = ports.get(link, Port(CABLE, ()))
-            ports[link] = replace(port, addresses=(*port.addresses, (own, length)))
-        if file.directors.witnesses:
-            directors = replace(file.global_defs.directors, witnesses=tuple(p.gateway for p in ports.values() if p.gateway))
-            nodes[name] = replace(node, configuration=replace(file, global_defs=replace(file.global_defs, directors=directors)))
-    return nodes
+def _give_directors(nodes: Collection[Node]) -> None:
+    """Give each node one of its ``directors``, unless it has one. Every file lists all, so the order of the files decides."""
+    taken = {address for node in nodes for port in node.ports.values() for address, _ in port.addresses}
+    for node in nodes:
+        own = next((address for address in node.configuration.directors.addresses if address not in taken), None)
+        if own is None or node.link_of_beats():
+            continue
+        taken.add(own)
+        link = _link_near(own, node.configuration)
+        port = node.ports.get(link, Port(CABLE, ()))
+        node.ports[link] = replace(port, addresses=(*port.addresses, _with_length(own)))
+
+
+def _link_near(address: str, configuration: Configuration) -> str:
+    """Return the link that has a virtual address in the network of an address; else the directors get a cable of their own."""
+    network = ip_network(_with_length(address), strict=False)
+    for instance in configuration.vrrp_instances:
+        if any(ip_address(virtual.address) in network for virtual in instance.addresses):
+            return instance.interface
+    return CABLE
+
+
+def _with_length(address: str) -> tuple[str, int]:
+    """Add the usual prefix length: files name own addresses without one."""
+    return address, 64 if ":" in address else 24
+
+
+def _with_gateways_as_witnesses(node: Node) -> Node:
+    """Replace declared witnesses: gateways are the only hosts here that answer, and are no directors."""
+    file = node.configuration
+    if not file.directors.witnesses:
+        return node
+    gateways = tuple(port.gateway for port in node.ports.values() if port.gateway)
+    directors = replace(file.global_defs.directors, witnesses=gateways)
+    return replace(node, configuration=replace(file, global_defs=replace(file.global_defs, directors=directors)))
 
 
 def _for_simulation(configuration: Configuration) -> Configuration:
@@ -129,11 +164,11 @@ def _routers(files: Mapping[str, Configuration]) -> list[VirtualRouter]:
     routers: list[VirtualRouter] = []
     for node, configuration in files.items():
         for instance in configuration.vrrp_instances:
-            router = next((r for r in routers if node not in r.instances and _belongs(instance, r)), None)
+            router = next((router for router in routers if node not in router.instances and _belongs(instance, router)), None)
             if router is None:
-                known = (r.segment for r in routers if node in r.instances and r.instances[node].interface == instance.interface)
                 address = instance.addresses[0].address if instance.addresses else ""
-                routers.append(router := VirtualRouter(instance.name, next(known, instance.interface), address, {}))
+                router = VirtualRouter(instance.name, _segment_of(node, instance.interface, routers), address, {})
+                routers.append(router)
             router.instances[node] = instance
     return routers
 
@@ -144,6 +179,15 @@ def _belongs(instance: VrrpInstance, router: VirtualRouter) -> bool:
     return not instance.addresses and any(i.virtual_router_id == instance.virtual_router_id for i in router.instances.values())
 
 
+def _routers_on(node: str, link: str, routers: Iterable[VirtualRouter]) -> list[VirtualRouter]:
+    return [router for router in routers if node in router.instances and router.instances[node].interface == link]
+
+
+def _segment_of(node: str, link: str, routers: Iterable[VirtualRouter]) -> str:
+    """Return the segment of a link. It is named after the first link on it: eth0 of one node may be ens3 of the next."""
+    return next((router.segment for router in _routers_on(node, link, routers)), link)
+
+
 def _ports(node: str, files: Mapping[str, Configuration], routers: tuple[VirtualRouter, ...]) -> Iterator[tuple[str, Port]]:
     """Yield the links that a node's file names. Each has the addresses that the files know of, and then made-up ones."""
     number = list(files).index(node) + 1
@@ -151,13 +195,12 @@ def _ports(node: str, files: Mapping[str, Configuration], routers: tuple[Virtual
     # A source that was copied from an earlier file is that node's.
     taken = {instance.source_address for name in list(files)[: number - 1] for instance in files[name].vrrp_instances}
     for index, link in enumerate(links):
-        here = [router for router in routers if node in router.instances and router.instances[node].interface == link]
         named = [instance.source_address for instance in files[node].vrrp_instances if instance.interface == link]
-        named += [_known_to_peers(node, router) for router in here]
-        own = [(address, 64 if ":" in address else 24) for address in dict.fromkeys(named) if address and address not in taken]
+        named += [_known_to_peers(node, router) for router in _routers_on(node, link, routers)]
+        own = [_with_length(address) for address in dict.fromkeys(named) if address and address not in taken]
         # RFC 2544 and RFC 3849 keep these for tests and documents.
         spare = [(f"198.18.{index}.{number}", 24), (f"fe80::{index + 1}:{number}", 64), (f"2001:db8:{index + 1}::{number}", 64)]
-        yield link, Port(here[0].segment if here else link, tuple(dict.fromkeys((*own, *spare))), f"198.18.{index}.254")
+        yield link, Port(_segment_of(node, link, routers), tuple(dict.fromkeys((*own, *spare))), f"198.18.{index}.254")
 
 
 def _known_to_peers(node: str, router: VirtualRouter) -> str:

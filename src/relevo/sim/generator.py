@@ -14,8 +14,11 @@ from collections.abc import Collection
 from random import Random
 from typing import Final
 
+import msgspec
+
 from relevo.config import compile_text
 from relevo.model.auth_hmac import MIN_KEY
+from relevo.model.vrrp import PRIORITY_OWNER
 from relevo.sim.cluster import Cluster, cluster_of
 from relevo.sim.events import OF_DAEMON, OF_PACKETS, Event, Trouble
 
@@ -26,13 +29,14 @@ INCIDENTS: Final = 5
 TROUBLE_S: Final = (0.1, 3600.0)
 LOSS_S: Final = (5.0, 30.0)
 """How long troubles last. Loss has to meet several adverts, and none of its time can be skipped."""
-_AMOUNTS: Final = {
-    Trouble.EDIT: (20, 110, 220),
+_AMOUNTS: Final = {  # the values of ``Event.amount``
+    Trouble.EDIT: (20, 110, 220),  # below, between and above the usual priorities
     Trouble.CLOCK: (-86_400, -3, 3, 86_400),
     Trouble.LOSS: (0.1, 0.3, 0.6),
-    Trouble.DELAY: (0.005, 0.02, 0.05),
+    Trouble.DELAY: (0.005, 0.02, 0.05),  # the judge's limits allow for the longest (``invariants._ON_THE_WAY_S``)
 }
 _WEIGHTS: Final = {Trouble.CRASH: 3, Trouble.STOP: 2, Trouble.PAUSE: 2, Trouble.LINK_DOWN: 2, Trouble.CHECK_FAILS: 2}
+"""How much more often these are drawn than the other troubles."""
 
 
 def random_events(
@@ -46,10 +50,11 @@ def random_events(
     """Return events in the order of their beginnings. All are over after ``seconds``, and none overlaps one of its kind."""
     draw = Random(f"events {seed}")  # noqa: S311 - reproducible on purpose
     possible = [trouble for trouble in Trouble if trouble in troubles]
+    weights = [_WEIGHTS.get(trouble, 1) for trouble in possible]
     events: list[Event] = []
     for _ in range(incidents):
-        at = draw.uniform(0, 0.9 * seconds)
-        for trouble in draw.choices(possible, [_WEIGHTS.get(t, 1) for t in possible], k=draw.choice((1, 1, 1, 2, 2, 3, 5))):
+        at, size = draw.uniform(0, 0.9 * seconds), draw.choice((1, 1, 1, 2, 2, 3, 5))
+        for trouble in draw.choices(possible, weights, k=size):
             event = _event(draw, cluster, trouble, round(at, 3), seconds - at) if at < seconds - 1 else None
             if event is not None and not any(_clash(event, other) for other in events):
                 events.append(event)
@@ -71,7 +76,7 @@ def _event(draw: Random, cluster: Cluster, trouble: Trouble, at: float, left_s: 
         return None
     least_s, most_s = (min(left_s, limit) for limit in (LOSS_S if trouble is Trouble.LOSS else TROUBLE_S))
     lasts_s = round(_any_scale(draw, least_s, most_s), 3)
-    if trouble in (Trouble.RELOAD, Trouble.ADDRESS_REMOVED, Trouble.ADDRESS_CLAIMED):
+    if trouble in (Trouble.RELOAD, Trouble.ADDRESS_REMOVED, Trouble.ADDRESS_CLAIMED):  # these need no repair
         lasts_s = 0.0
     return Event(at, trouble, name, lasts_s, draw.choice(subjects), draw.choice(_AMOUNTS.get(trouble, (0,))))
 
@@ -82,8 +87,10 @@ def _any_scale(draw: Random, least: float, most: float) -> float:
 
 
 def _clash(one: Event, other: Event) -> bool:
-    same = (one.trouble, one.subject) == (other.trouble, other.subject) or {one.trouble, other.trouble} <= OF_DAEMON
-    return same and one.node == other.node and one.at <= other.at + other.lasts_s and other.at <= one.at + one.lasts_s
+    """Whether two events cannot both happen: the repair of one would end the other too."""
+    same_kind = (one.trouble, one.subject) == (other.trouble, other.subject) or {one.trouble, other.trouble} <= OF_DAEMON
+    overlap = one.at <= other.at + other.lasts_s and other.at <= one.at + one.lasts_s
+    return one.node == other.node and same_kind and overlap
 
 
 def random_cluster(seed: int, *, ours: bool = False, beats: bool = False) -> Cluster:
@@ -97,66 +104,101 @@ def random_files(seed: int, folder: str = "/run", *, ours: bool = False, beats: 
 
     With ``ours`` the same files may also have keywords that keepalived 2.2.7 lacks; with ``beats`` they have ``directors``.
     """
-    draw = Random(f"cluster {seed}")  # noqa: S311
-    numbers = range(1, draw.choice((2, 2, 3)) + 1)
+    draw = Random(f"cluster {seed}")  # noqa: S311 - reproducible on purpose
+    design = _design(draw)
+    # These come last, so that a seed stands for the same cluster with them and without.
+    if ours:
+        _add_our_keywords(draw, design)
+    directors = _directors(draw, design.nodes) if beats else []
+    return {f"lb{node}": _file(design, node, folder, directors) for node in design.nodes}
+
+
+class _Design(msgspec.Struct):
+    """What the files of one cluster have in common."""
+
+    nodes: range  # their numbers, from 1 on: the last part of their names and addresses
+    priorities: tuple[int, ...]  # one for each node
+    links: tuple[int, ...]  # one for each instance: 0 is eth0
+    ipv6: bool
+    unicast: bool
+    grouped: bool  # whether the two instances are a sync group
+    weight: int | None  # of the tracked file; ``None`` if nothing is tracked
+    declared_master: bool  # whether the best node has `state MASTER`
+    lines: list[str]  # those that are the same in every instance
+    dual_stack: bool = False
+
+
+def _design(draw: Random) -> _Design:
+    """Draw a cluster. Each choice is limited by those before it to what goes together."""
+    nodes = range(1, draw.choice((2, 2, 3)) + 1)
     priorities = draw.choice(((150, 100, 50), (150, 100, 50), (100, 101, 99), (100, 100, 100), (1, 254, 128), (255, 100, 50)))
+    has_owner = PRIORITY_OWNER in priorities
     version = draw.choice((2, 3))
-    ipv6, unicast = version == 3 and draw.random() < 0.3, draw.random() < 0.3
-    links = draw.choice(((0,), (0,), (0,), (0, 0), (0, 1), (0, 1)))  # of each instance
+    ipv6 = version == 3 and draw.random() < 0.3
+    unicast = draw.random() < 0.3
+    links = draw.choice(((0,), (0,), (0,), (0, 0), (0, 1), (0, 1)))
     grouped = len(links) > 1 and draw.random() < 0.7
-    # None: nothing is tracked. Members of a group, and the owner of an address, take no weight.
-    weight = draw.choice((None, 0) if grouped or 255 in priorities else (None, 0, -60))
-    preemption = "" if 255 in priorities else draw.choice(("", "", "nopreempt", "preempt_delay 5"))
+    weight = draw.choice((None, 0) if grouped or has_owner else (None, 0, -60))  # members of a group and owners take no weight
+    preemption = "" if has_owner else draw.choice(("", "", "nopreempt", "preempt_delay 5"))  # an owner always preempts
     declared_master = not preemption and draw.random() < 0.5
-    shared = [
-        f"version {version}",
-        f"advert_int {draw.choice((1, 1, 2) if version == 2 else (1, 1, 0.5, 2))}",
-        preemption,
-        "use_vmac" if not unicast and draw.random() < 0.25 else "",
-        _list("authentication", "auth_type PASS", "auth_pass secret") if version == 2 and draw.random() < 0.4 else "",
-        _list("track_file", f"check weight {weight}") if weight is not None else "",
-    ]
-
-    dual_stack = ours and draw.random() < 0.2
-    shared += ["dual_stack"] * dual_stack + ["preempt_failing_master"] * (ours and bool(weight) and draw.random() < 0.5)
-    if ours and not any("authentication" in line for line in shared) and draw.random() < 0.15:
-        shared.append(_list("auth_hmac", f"key 1 {'k' * MIN_KEY}", "active_key 1"))
-
-    def address(link: int, host: int, ipv6: bool = ipv6) -> str:
-        return f"2001:db8:{link + 1}::{host}" if ipv6 else f"198.18.{link}.{host}"
-
-    directors = _directors(draw, numbers) if beats else []
-    files = {}
-    for number in numbers:
-        blocks = [_block("global_defs", f"router_id lb{number}", *directors)]
-        if weight is not None:
-            blocks.append(_block("track_file check", f"file {folder}/lb{number}.check", "init_file 0"))
-        if grouped:
-            blocks.append(_block("vrrp_sync_group G", _list("group", "VI_1", "VI_2")))
-        for index, link in enumerate(links):
-            priority = priorities[(number - 1 + (0 if grouped else index)) % len(numbers)]  # each node is first for one
-            is_first = priority == 255 or (declared_master and priority == max(priorities))
-            peers = [address(link, peer) for peer in numbers if peer != number]
-            virtual = [f"{address(link, 100 + index, v6)}/{64 if v6 else 24}" for v6 in (ipv6, not ipv6)[: 1 + dual_stack]]
-            lines = [
-                f"state {'MASTER' if is_first else 'BACKUP'}",
-                f"interface eth{link}",
-                f"virtual_router_id {51 + index}",
-                f"priority {priority}",
-                *shared,
-                *([f"unicast_src_ip {address(link, number)}", _list("unicast_peer", *peers)] if unicast else []),
-                _list("virtual_ipaddress", *virtual),
-            ]
-            blocks.append(_block(f"vrrp_instance VI_{index + 1}", *lines))
-        files[f"lb{number}"] = "".join(blocks)
-    return files
+    interval_s = draw.choice((1, 1, 2) if version == 2 else (1, 1, 0.5, 2))  # version 2 has whole seconds only
+    lines = [f"version {version}", f"advert_int {interval_s}", preemption]
+    if not unicast and draw.random() < 0.25:
+        lines.append("use_vmac")
+    if version == 2 and draw.random() < 0.4:  # version 3 has no passwords
+        lines.append(_list("authentication", "auth_type PASS", "auth_pass secret"))
+    if weight is not None:
+        lines.append(_list("track_file", f"check weight {weight}"))
+    return _Design(nodes, priorities, links, ipv6, unicast, grouped, weight, declared_master, lines)
 
 
-def _directors(draw: Random, numbers: range) -> list[str]:
+def _add_our_keywords(draw: Random, design: _Design) -> None:
+    if draw.random() < 0.2:
+        design.dual_stack = True
+        design.lines.append("dual_stack")
+    if design.weight and draw.random() < 0.5:
+        design.lines.append("preempt_failing_master")
+    if not any("authentication" in line for line in design.lines) and draw.random() < 0.15:
+        design.lines.append(_list("auth_hmac", f"key 1 {'k' * MIN_KEY}", "active_key 1"))
+
+
+def _directors(draw: Random, nodes: range) -> list[str]:
     network = draw.choice(("198.18.0", "198.19.0"))  # that of the first link, or one of their own
-    proof = draw.choice(([], [], ["witness 198.18.0.254"], ["witness 198.18.0.254", "without_proof yield"]))
-    key = ["directors_key file:/etc/relevo/directors.key"] * (draw.random() < 0.8)
-    return [f"directors {' '.join(f'{network}.{number}' for number in numbers)}", *proof, *key]
+    lines = [f"directors {' '.join(f'{network}.{node}' for node in nodes)}"]
+    lines += draw.choice(([], [], ["witness 198.18.0.254"], ["witness 198.18.0.254", "without_proof yield"]))
+    if draw.random() < 0.8:
+        lines.append("directors_key file:/etc/relevo/directors.key")
+    return lines
+
+
+def _file(design: _Design, node: int, folder: str, directors: list[str]) -> str:
+    blocks = [_block("global_defs", f"router_id lb{node}", *directors)]
+    if design.weight is not None:
+        blocks.append(_block("track_file check", f"file {folder}/lb{node}.check", "init_file 0"))
+    if design.grouped:
+        blocks.append(_block("vrrp_sync_group G", _list("group", "VI_1", "VI_2")))
+    blocks += [_instance(design, node, index) for index in range(len(design.links))]
+    return "".join(blocks)
+
+
+def _instance(design: _Design, node: int, index: int) -> str:
+    link = design.links[index]
+    turn = 0 if design.grouped else index  # instances that move alone prefer different nodes
+    priority = design.priorities[(node - 1 + turn) % len(design.nodes)]
+    is_master = priority == PRIORITY_OWNER or (design.declared_master and priority == max(design.priorities))
+    state = "MASTER" if is_master else "BACKUP"
+    lines = [f"state {state}", f"interface eth{link}", f"virtual_router_id {51 + index}", f"priority {priority}", *design.lines]
+    if design.unicast:
+        peers = [_address(link, peer, design.ipv6) for peer in design.nodes if peer != node]
+        lines += [f"unicast_src_ip {_address(link, node, design.ipv6)}", _list("unicast_peer", *peers)]
+    families = (design.ipv6, not design.ipv6) if design.dual_stack else (design.ipv6,)
+    virtual = [f"{_address(link, 100 + index, ipv6)}/{64 if ipv6 else 24}" for ipv6 in families]
+    return _block(f"vrrp_instance VI_{index + 1}", *lines, _list("virtual_ipaddress", *virtual))
+
+
+def _address(link: int, host: int, ipv6: bool) -> str:
+    """Return an address in the network that ``relevo.sim.cluster`` makes up for a link."""
+    return f"2001:db8:{link + 1}::{host}" if ipv6 else f"198.18.{link}.{host}"
 
 
 def _block(head: str, *lines: str) -> str:
@@ -164,4 +206,5 @@ def _block(head: str, *lines: str) -> str:
 
 
 def _list(keyword: str, *items: str) -> str:
+    """Return a block that stands inside another one, as one of its lines."""
     return _block(keyword, *items).rstrip().replace("\n", "\n    ")

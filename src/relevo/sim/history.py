@@ -60,6 +60,7 @@ class Spell(msgspec.Struct):
     lasts_s: float = 0.0
     lasting: bool = False
     causes: tuple[Event, ...] = ()
+    """The troubles that there were from that rest to its end. Not each of them need have been necessary."""
 
 
 class History(msgspec.Struct):
@@ -70,6 +71,7 @@ class History(msgspec.Struct):
     violation: Violation | None = None
     simulated_s: float = 0.0
     skipped_s: float = 0.0
+    """These two add up to the length of the history."""
 
 
 def run(cluster: Cluster, events: Sequence[Event], seed: int, *, seconds: float = 0.0, skip: bool = True) -> History:
@@ -81,15 +83,22 @@ def shrink(events: Sequence[Event], fails: Callable[[Sequence[Event]], bool]) ->
     """Return a part of the events that still ``fails``, and from which no run of one to four can be left out."""
     kept = tuple(events)
     while True:
+        # Long runs first: each try costs a whole history.
         parts = (kept[:first] + kept[first + count :] for count in (4, 3, 2, 1) for first in range(len(kept) - count + 1))
-        if (smaller := next(filter(fails, parts), None)) is None:
+        smaller = next(filter(fails, parts), None)
+        if smaller is None:
             return kept
         kept = smaller
 
 
 def shrunk(cluster: Cluster, events: Sequence[Event], seed: int, invariant: Invariant) -> tuple[Event, ...]:
-    """Return the events that it takes to violate an invariant."""
-    return shrink(events, lambda part: getattr(run(cluster, part, seed).violation, "invariant", None) is invariant)
+    """Return the events that it takes to violate an invariant. A part that violates another one shows another fault."""
+
+    def fails(part: Sequence[Event]) -> bool:
+        violation = run(cluster, part, seed).violation
+        return violation is not None and violation.invariant is invariant
+
+    return shrink(events, fails)
 
 
 def _is_held(machine: VrrpMachine) -> bool:
@@ -99,6 +108,8 @@ def _is_held(machine: VrrpMachine) -> bool:
 
 
 class _Run:
+    """One history. It has two clocks: that of the nodes (``Simulation.now``), and ``now``, which includes what was skipped."""
+
     def __init__(self, cluster: Cluster, seed: int, skip: bool) -> None:
         self._stage = Stage(cluster, seed)
         self._simulation = self._stage.simulation
@@ -106,13 +117,15 @@ class _Run:
         self._history = History()
         self._skip = skip
         instances = [instance for node in cluster.nodes.values() for instance in node.configuration.vrrp_instances]
+        # After a period the adverts of all instances are in the same phase again.
         self._period_s = math.lcm(*(max(1, round(instance.advert_interval_s * 1000)) for instance in instances)) / 1000
+        # So long after a change a master may still announce its addresses a second time.
         self._announcing_s = max(max(instance.garp.delay_s, instance.garp.lower_prio_delay_s) for instance in instances)
         self._routers = {(node, i.name): router for router in cluster.routers for node, i in router.instances.items()}
         ports = [(name, port) for name, node in cluster.nodes.items() for port in node.ports.values()]
         self._names = {address: name for name, port in ports for address, _ in port.addresses}  # most addresses are made up
         self._ahead_s = 0.0  # of the history, compared with the clock of the nodes
-        self._changed = False
+        self._changed = False  # whether an address or a state has, since the last look
         self._changed_at = self._rested_at = 0.0
         self._causes: list[Event] = []  # the troubles that there were since the last rest
         self._spells: dict[tuple[Masters, str], Spell] = {}  # those that go on
@@ -123,16 +136,17 @@ class _Run:
 
     def through(self, events: Sequence[Event], seconds: float) -> History:
         edges = [(event.at, True, event) for event in events] + [(event.at + event.lasts_s, False, event) for event in events]
+        edges.sort(key=lambda edge: (edge[0], not edge[1]))  # beginnings first: an event may take no time
         try:
             self._start()
-            for at, begins, event in sorted(edges, key=lambda edge: (edge[0], not edge[1])):
+            for at, begins, event in edges:
                 self._advance(at)
                 if self._judge.violation is not None:
                     break
                 self._act(event, begins)
             self._settle(math.inf)
             self._advance(seconds)
-        except Exception as error:
+        except Exception as error:  # as a violation it gets a seed and a timeline, and shrinks like any other
             self._judge.violate(Invariant.RUNS, self.now, f"the simulation ended with {error!r}: a fault of Relevo")
         for key in list(self._spells):
             self._end_spell(key)
@@ -149,6 +163,7 @@ class _Run:
             self._ahead_s = -self._simulation.now
             self._changed_at, self._rested_at = self._changed_at + self._ahead_s, 0.0
             self._history.spells.clear()
+            # What remains of it is the state in which each instance has come to rest.
             last = {(moment.router, moment.node): moment for moment in self._history.moments}
             self._history.moments = [msgspec.structs.replace(moment, at=0.0) for moment in last.values()]
 
@@ -173,8 +188,9 @@ class _Run:
     # -- time --------------------------------------------------------------------------------------------------
 
     def _advance(self, until: float) -> None:
-        if (cycle_s := self._settle(until)) and self._skip:
-            skipped_s = max(0.0, until - self.now) // cycle_s * cycle_s
+        cycle_s = self._settle(until)
+        if cycle_s and self._skip:
+            skipped_s = max(0.0, until - self.now) // cycle_s * cycle_s  # whole cycles: the next event meets the same phase
             self._ahead_s += skipped_s
             self._history.skipped_s += skipped_s
         self._simulate(until)
@@ -182,17 +198,17 @@ class _Run:
     def _settle(self, until: float) -> float:
         """Simulate whole periods until the cluster is as it was after an earlier one; return the seconds since then, or 0."""
         if any(event.trouble is Trouble.LOSS for event in self._stage.troubles):
-            return 0.0
+            return 0.0  # each packet is left to chance, so no period tells what the next will do
         limit = self.now + self._judge.limits.unrest_s + 4 * self._period_s
         self._simulate(min(until, self._changed_at + self._announcing_s - self._period_s))
-        seen = {self._phase(): self.now}
+        phases = {self._phase(): self.now}  # with the times at which they were seen
         while self.now + self._period_s <= until and self._judge.violation is None:
             self._simulate(self.now + self._period_s)
             phase = self._phase()
-            if phase is not None and phase in seen and self.now >= self._changed_at + self._announcing_s:
+            if phase is not None and phase in phases and self.now >= self._changed_at + self._announcing_s:
                 self._rest()
-                return round(self.now - seen[phase], 3)
-            seen[phase] = self.now
+                return round(self.now - phases[phase], 3)
+            phases[phase] = self.now
             if self.now > limit:
                 self._judge.look(self.now)
                 self._judge.violate(Invariant.SETTLES, self.now, "the cluster does not come to rest, though nothing happens")
@@ -229,13 +245,14 @@ class _Run:
     def _look(self) -> None:
         self._changed, self._changed_at = False, self.now
         self._judge.look(self.now)
-        wrong = [(masters, router.name) for router in self._stage.cluster.routers if (masters := self._masters(router))]
+        wrong = [(masters, router.name) for router in self._stage.cluster.routers if (masters := self._what_is_wrong(router))]
         for key in [key for key in self._spells if key not in wrong]:
             self._end_spell(key)
         for key in wrong:
             self._spells.setdefault(key, Spell(*key, self.now, self._rested_at))
 
-    def _masters(self, router: VirtualRouter) -> Masters | None:
+    def _what_is_wrong(self, router: VirtualRouter) -> Masters | None:
+        """Look as clients do, at addresses and cables. Unlike the judge, this excuses nothing that VRRP cannot help."""
         stage = self._stage
         holders = [node for node in router.instances if stage.holds(node, router) and stage.is_plugged(node, router)]
         if len(holders) > 1:

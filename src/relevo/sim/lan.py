@@ -25,7 +25,7 @@ class Segment(msgspec.Struct):
 
     name: str
     loss: float = 0.0
-    """The fraction of packets that are lost: 0.2 is one in five, for each receiver by itself."""
+    """The fraction of adverts that are lost: 0.2 is one in five, for each receiver by itself."""
     cut: set[str] = set()
     """Names of hosts that are disconnected: nothing goes to them or comes from them. Their links do not notice."""
     deaf: set[str] = set()
@@ -35,9 +35,11 @@ class Segment(msgspec.Struct):
     cut_out: set[str] = set()
     """Names of hosts that are disconnected in one direction."""
     losses: dict[str, float] = {}
+    """By host: the fraction of all that it sends that is lost, of any protocol."""
     delays_s: dict[str, float] = {}
+    """By host: how late all that it sends is, beyond ``LATENCY_S``."""
     doubled: set[str] = set()
-    """What becomes of all that a host sends, by its name."""
+    """Names of hosts whose packets arrive twice."""
     gateways: set[str] = set()
     """Addresses of neighbours that answer ARP."""
     owners: dict[str, str] = {}
@@ -88,15 +90,15 @@ class Simulation:
         """Return the segment of a name; create it on first use."""
         return self.segments.get(name) or self.segments.setdefault(name, Segment(name))
 
-    def at(self, time: float, what: Callable[[], None]) -> None:
+    def at(self, time: float, call: Callable[[], None]) -> None:
         """Schedule a call; calls of the same time run in the order of scheduling."""
-        heapq.heappush(self._events, (time, next(self._order), what))
+        heapq.heappush(self._events, (time, next(self._order), call))
 
     def send(self, lan: Segment, sender: str, receiver: str, arrive: Callable[[], None]) -> None:
         """Put one packet of any protocol on its way: ``arrive`` is called for each copy that gets there."""
         loss = lan.losses.get(sender)
         if lan.joins(sender, receiver) and not (loss and self.random.random() < loss):
-            for _ in range(1 + (sender in lan.doubled)):
+            for _ in range(2 if sender in lan.doubled else 1):
                 self.at(self.now + LATENCY_S + lan.delays_s.get(sender, 0.0), arrive)
 
     def carry(self, sender: Member, segment: str, destination: str, source: str, payload: bytes) -> None:
@@ -116,8 +118,10 @@ class Simulation:
     def ask(self, asker: Member, segment: str, address: str) -> None:
         """Have the other hosts of a segment answer that have an address. The neighbours learn nothing by that."""
         lan = self.segment(segment)
-        for name in [NEIGHBOURS] if address in lan.gateways else [h.name for h in self._others(asker) if h.answers(address)]:
+        holders = [host.name for host in self._others(asker) if host.answers(address)]
+        for name in [NEIGHBOURS] if address in lan.gateways else holders:
             answer = partial(asker.hear, segment, name, address, announced=False)
+            # Two packets, and a cut or a loss may stop either.
             self.send(lan, asker.name, name, partial(self.send, lan, name, asker.name, answer))
 
     def _others(self, sender: Member) -> list[Member]:

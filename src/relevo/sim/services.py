@@ -115,7 +115,7 @@ class ServiceHost:
             case DeleteService(key=key):
                 del self.table[key]
             case AddServer(key=key, server=server) | EditServer(key=key, server=server):
-                self._set(operation.key, server.endpoint, ServerState(server=server))
+                self._set(key, server.endpoint, ServerState(server=server))
             case DeleteServer(key=key, endpoint=endpoint):
                 self._set(key, endpoint, None)
 

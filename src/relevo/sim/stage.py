@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import Final
 
 from msgspec.structs import replace
@@ -19,6 +20,7 @@ from relevo.sim.lan import NEIGHBOURS, Simulation
 EPOCH_S: Final = 1.8e9
 """What wall clocks show at the start: signed packets carry the time."""
 STRANGER: Final = "stranger"
+"""The host that is no director, and claims an address."""
 
 
 class Stage:
@@ -43,16 +45,22 @@ class Stage:
     def start(self, host: Host, *, booted: bool = True) -> None:
         """Start a daemon. There are no connections, so it has them all at once."""
         configuration = self.cluster.nodes[host.name].configuration
-        host.start(configuration, hold_s=startup_hold_s(configuration, 0.0 if booted else float("inf")))
+        uptime_s = 0.0 if booted else math.inf  # `vrrp_delay_after_boot` holds after a boot only
+        host.start(configuration, hold_s=startup_hold_s(configuration, uptime_s))
         host.observe_source(Synced(synced=True))
 
     def act(self, event: Event, *, begins: bool) -> None:
         """Let a trouble begin or end."""
-        (self.troubles.append if begins else self.troubles.remove)(event)
-        act = (
-            self._on_daemon if event.trouble in OF_DAEMON else self._on_packets if event.trouble in OF_PACKETS else self._on_host
-        )
-        act(event, begins)
+        if begins:
+            self.troubles.append(event)
+        else:
+            self.troubles.remove(event)
+        if event.trouble in OF_DAEMON:
+            self._on_daemon(event, begins)
+        elif event.trouble in OF_PACKETS:
+            self._on_packets(event, begins)
+        else:
+            self._on_host(event, begins)
 
     def _on_daemon(self, event: Event, begins: bool) -> None:
         host, configuration = self.hosts[event.node], self.cluster.nodes[event.node].configuration
@@ -90,8 +98,9 @@ class Stage:
                 kind, name = tracker = node.trackers()[event.subject]
                 host.observe_source(Observation(kind, node.value(tracker, fails=begins), name))
             case Trouble.CLOCK, _:
-                host.clock_s = EPOCH_S + event.amount * begins
+                host.clock_s = EPOCH_S + (event.amount if begins else 0.0)
             case Trouble.ADDRESS_REMOVED, True:
+                # All others survive, as with `promote_secondaries`: the event takes this address and no more.
                 for present in [present for present in host.kernel.addresses if present.set.address == event.subject]:
                     host.kernel.remove(present.set, tuple(other.set for other in host.kernel.addresses))
                 host.observe()
@@ -105,7 +114,8 @@ class Stage:
     def _on_packets(self, event: Event, begins: bool) -> None:
         lan = self.simulation.segment(self.cluster.nodes[event.node].ports[event.subject].segment)
         if event.trouble in (Trouble.LOSS, Trouble.DELAY):
-            (lan.losses if event.trouble is Trouble.LOSS else lan.delays_s)[event.node] = event.amount * begins
+            amounts = lan.losses if event.trouble is Trouble.LOSS else lan.delays_s
+            amounts[event.node] = event.amount if begins else 0.0
             return
         hosts = {
             Trouble.CUT: lan.cut,
@@ -114,10 +124,13 @@ class Stage:
             Trouble.FILTER: lan.deaf,
             Trouble.DUPLICATES: lan.doubled,
         }[event.trouble]
-        (hosts.add if begins else hosts.discard)(event.node)
+        if begins:
+            hosts.add(event.node)
+        else:
+            hosts.discard(event.node)
 
     def _reset_network(self, host: Host) -> None:
-        """Give a host the links and addresses that it has after a boot."""
+        """Give a host the links and addresses that it has after a boot. A cable that is pulled stays pulled."""
         host.kernel = Kernel()
         pulled = [event.subject for event in self.troubles if (event.trouble, event.node) == (Trouble.LINK_DOWN, host.name)]
         for name, port in self.cluster.nodes[host.name].ports.items():

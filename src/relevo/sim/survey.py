@@ -15,6 +15,7 @@ from relevo.sim.invariants import Violation
 TROUBLES: Final = tuple(trouble for trouble in Trouble if trouble is not Trouble.EDIT)
 """With other priorities the files would be another cluster."""
 SEVERAL: Final = "several"
+"""The key of ``costs`` for spells with more than one cause."""
 _PARTING: Final = (Trouble.CUT, Trouble.CUT_IN, Trouble.CUT_OUT, Trouble.FILTER, Trouble.LOSS, Trouble.KILL)
 """Adverts are missing though the node that should send them has the address, or is otherwise well."""
 
@@ -69,13 +70,13 @@ class Survey(msgspec.Struct):
         history = run(cluster, events, seed, seconds=HISTORY_S)
         self.violations += history.violation is not None
         happened = [moment.event for moment in history.moments if moment.event is not None]
-        for event in happened:
+        for event in happened:  # a trouble that has cost nothing gets its row too
             self._costs_of(event.trouble)
         are_signed = any(instance.auth_hmac for router in cluster.routers for instance in router.instances.values())
-        parting = (*_PARTING, Trouble.CLOCK) if are_signed else _PARTING
+        parting = (*_PARTING, Trouble.CLOCK) if are_signed else _PARTING  # a signed advert with a wrong time is dropped
         for spell in history.spells:
             self._take(spell, history, seed, adverts_lost=any(event.trouble in parting for event in spell.causes))
-        self.events += len(set(happened))
+        self.events += len(set(happened))  # an event has two moments
         self.simulated_s += history.simulated_s
         self.skipped_s += history.skipped_s
         self.histories += 1
@@ -102,7 +103,11 @@ class Survey(msgspec.Struct):
 def _timeline(spell: Spell, history: History) -> list[Moment]:
     """Return the causes of a spell, and the changes of its router from the last rest before it to its end."""
     before = (moment for moment in history.moments if moment.at <= spell.at + spell.lasts_s + 1e-6)
-    return [m for m in before if m.event in spell.causes or (m.router == spell.router and m.at > spell.unrest_at)]
+    return [
+        moment
+        for moment in before
+        if moment.event in spell.causes or (moment.router == spell.router and moment.at > spell.unrest_at)
+    ]
 
 
 def not_known(cluster: Cluster) -> list[str]:
@@ -113,13 +118,14 @@ def not_known(cluster: Cluster) -> list[str]:
         for instance in node.configuration.vrrp_instances
         if not any(router.instances.get(name) is instance for router in cluster.routers)
     ]
+    has_beats = any(node.link_of_beats() for node in cluster.nodes.values())
+    directors = "your directors: they are in the order of the files, every gateway answers, and so does a fence_script, at once"
     return [
         *alone,
         "your scripts: none runs; trackers and BFD are well until an event says otherwise, and their time to notice comes on top",
         "your machines: they take no time, have equal keys, and the interfaces that the files name are up; own addresses that "
         "the files do not name are made up, and the last file wins a tie",
         "your switches: a packet takes 1 ms, a port forwards at once, and clients believe every announcement",
-        *["your directors: they are in the order of the files, every gateway answers, and so does a fence_script, at once"]
-        * any(node.link_of_beats() for node in cluster.nodes.values()),
+        *([directors] if has_beats else []),
         "your routes, virtual servers and connections: relevo lab drill tries those",
     ]
