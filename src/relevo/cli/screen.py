@@ -33,6 +33,7 @@ from relevo.observe import explain
 from relevo.observe.alike import foremost
 from relevo.observe.explain import Sentence, span
 from relevo.observe.names import title
+from relevo.observe.rates import scaled
 from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
 from relevo.observe.verdict import verdict
 from relevo.web.orders import QUESTIONS, remains_without
@@ -398,12 +399,8 @@ def _fitting(rows: Sequence[Row], width: int) -> list[Column]:
 
 
 def size(count: float) -> str:
-    """Format bytes with at most four digits."""
-    for unit in ("", "k", "M", "G"):
-        if count < 1000:
-            return f"{count:.0f}{unit}" if unit == "" or count >= 100 else f"{count:.1f}{unit}"
-        count /= 1000
-    return f"{count:.1f}T"
+    """Format bytes for a narrow column."""
+    return "".join(scaled(count))
 
 
 def _style(state: str) -> Style:

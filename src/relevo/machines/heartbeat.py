@@ -31,10 +31,13 @@ from relevo.wire import beats
 from relevo.wire.beats import Beat, Stance
 
 BEAT_S: Final = 0.1
+"""Between beats to a director that has sent one."""
 CALL_S: Final = 1.0
 """Between beats to a director that has never sent one: keepalived, a former release, or a machine that is off."""
 MISSED_S: Final = 0.12
+"""A beat is missed so long after the one before: a little late is not missing."""
 QUESTION_S: Final = 0.01
+"""Between questions from then on. A question is a beat that asks for one."""
 DOUBTED_AFTER: Final = 8
 LOST_AFTER: Final = 28
 """Questions without an answer. A pause of 0.25 s that begins just before a beat is due ends after 23."""
@@ -49,6 +52,7 @@ ORIGINS_S: Final = 1e12
 _LAG_S: Final = 0.005
 """By so much a director that follows the other's pace lets that one beat first."""
 _TICK_S: Final = 0.001
+"""The least by which the clocks in two beats differ."""
 _SAME_RUN_S: Final = 86_400.0
 """A clock that is behind the last one by more is that of a new run."""
 CUT_S: Final = 2.5
@@ -69,8 +73,10 @@ class Heard(msgspec.Struct, frozen=True):
     address: str
     hearing: Hearing
     hears_us: bool = False
+    """Whether it says that the beats of this node arrive."""
     stances: tuple[Stance, ...] = ()
     silent_since: float = 0.0
+    """When its last beat came; set once it is doubted."""
     refused: bool = False
     """Its host answers that the daemon is gone."""
 
@@ -88,18 +94,26 @@ class SendBeat(msgspec.Struct, frozen=True):
 
 
 class _Peer(msgspec.Struct):
-    heard: Heard
+    heard: Heard  # what the node was told last
+
+    # Beats to it.
     beat_at: float
     sent_at: float = -math.inf
+    follows: bool = False  # whether the beat that is due answers one of the other
     ask_at: float = math.inf
     unanswered: int = 0
-    follows: bool = False  # whether the beat that is due answers one of the other
+
+    # Its last beat that counted.
     counted_clock: float = -math.inf
     counted_at: float = -math.inf
-    fails_since: float | None = None  # while its hellos come
-    hello_at: float = -math.inf
+
+    # The beat whose clock is echoed. It need not have counted, if it had the right key: one side must echo first.
     read_clock: float = 0.0
-    read_at: float | None = None  # of any beat with the right key: one side must echo first
+    read_at: float | None = None
+
+    # Its hellos, while beats fail.
+    fails_since: float | None = None
+    hello_at: float = -math.inf
 
 
 class Heartbeat:
@@ -147,8 +161,8 @@ class Heartbeat:
 
     def _beat(self, peer: _Peer, now: float, *, asks: bool = False) -> SendBeat:
         self._clock = max(self._origin + now, self._clock + _TICK_S)  # it orders beats, also those of one moment
-        peer.sent_at, peer.beat_at = now, now + (CALL_S if peer.read_at is None else BEAT_S + _LAG_S * peer.follows)
-        peer.follows = False
+        pause_s = BEAT_S + _LAG_S if peer.follows else BEAT_S
+        peer.sent_at, peer.beat_at, peer.follows = now, now + (CALL_S if peer.read_at is None else pause_s), False
         age_s = 0.0 if peer.read_at is None else now - peer.read_at
         beat = Beat(self._clock, peer.read_clock + age_s, age_s, peer.heard.hearing is Hearing.HEARD, asks, self._stances)
         return SendBeat(peer.heard.address, beats.encode(beat, self._key, self._own, peer.heard.address))
@@ -156,23 +170,32 @@ class Heartbeat:
     def receive(self, source: str, payload: bytes, now: float) -> list[Heard]:
         """Take a datagram. An answer to it is due at once."""
         peer = self._peers.get(source)
-        beat = None if peer is None else beats.decode(payload, self._key, source, self._own)
-        if peer is None or beat is None or 0 <= peer.counted_clock - beat.clock < _SAME_RUN_S:
+        if peer is None or (beat := beats.decode(payload, self._key, source, self._own)) is None:
+            return []
+        if 0 <= peer.counted_clock - beat.clock < _SAME_RUN_S:  # doubled, or overtaken by a newer one
             return []
         former, is_first = peer.heard, peer.read_at is None
-        counts = abs(self._origin + now - beat.echo) <= LATE_S + DRIFT * min(beat.echo_age_s, now - self._started_at)
-        counts = counts and (beat.stances == former.stances or beats.are_sound(beat.stances))
-        if counts or former.hearing is not Hearing.HEARD:  # else a replay would spoil the echoes of a way that works
+        was_heard = former.hearing is Hearing.HEARD
+        # Stances seldom change, so their addresses are not parsed ten times a second.
+        counts = self._is_fresh(beat, now) and (beat.stances == former.stances or beats.are_sound(beat.stances))
+        if counts or not was_heard:  # else a replay would spoil the echoes of a way that works
             peer.read_clock, peer.read_at = beat.clock, now
         if counts:
             peer.heard = Heard(source, Hearing.HEARD, beat.hears, beat.stances)
-            peer.counted_clock, peer.counted_at, peer.ask_at, peer.unanswered = beat.clock, now, now + MISSED_S, 0
-            peer.fails_since = None if beat.hears else peer.fails_since
-        if is_first or (counts and (beat.asks or former.hearing is not Hearing.HEARD)):
-            peer.beat_at = min(peer.beat_at, max(now, peer.sent_at + QUESTION_S / 2))
+            peer.counted_clock, peer.counted_at = beat.clock, now
+            peer.ask_at, peer.unanswered = now + MISSED_S, 0
+            if beat.hears:
+                peer.fails_since = None
+        if is_first or (counts and (beat.asks or not was_heard)):
+            peer.beat_at = min(peer.beat_at, max(now, peer.sent_at + QUESTION_S / 2))  # however many ask, answers keep a pace
         elif counts and now - peer.sent_at > BEAT_S / 2:
             peer.beat_at, peer.follows = now, True  # two that beat in step wake up half as often, and that is what costs
         return [] if peer.heard == former else [peer.heard]
+
+    def _is_fresh(self, beat: Beat, now: float) -> bool:
+        """Whether a beat echoes the clock of this run. The longer ago the sender has read that, the more it may have drifted."""
+        age_s = min(beat.echo_age_s, now - self._started_at)  # the sender's word alone could make any echo pass
+        return abs(self._origin + now - beat.echo) <= LATE_S + DRIFT * age_s
 
     def is_awaited(self, address: str) -> bool:
         """Whether a director has sent beats, and is not lost yet."""
@@ -202,7 +225,7 @@ class Heartbeat:
             return []
         if peer.heard.hearing is Hearing.HEARD:
             why = Reason(Why.BEATS_NOT_TAKEN)
-        elif peer.read_at is not None and now - peer.read_at < CUT_S:
+        elif peer.read_at is not None and now - peer.read_at < CUT_S:  # they come with the right key, and do not count
             why = Reason(Why.BEATS_LATE, (f"{LATE_S:g} s",))
         else:
             why = Reason(Why.BEATS_MISSING)

@@ -18,25 +18,26 @@ from relevo.wire.vrrp import address_rank
 
 
 class Precedence(enum.Enum):
-    """Who serves."""
+    """Who serves. Where one director finds ``OURS``, the other must find ``THEIRS``: a new rule must keep that."""
 
     OURS = enum.auto()
     THEIRS = enum.auto()
     BY_PRIORITY = enum.auto()
+    """As if adverts passed, with ``nopreempt`` and its like."""
     BOTH = enum.auto()
     OPEN = enum.auto()
     """Answers are awaited, and nothing changes meanwhile."""
 
 
 def precedence(ours: Stance, theirs: Stance, *, hears_us: bool) -> Precedence:
-    """Return who serves."""
+    """Return who serves; ``hears_us`` is whether the other director gets the beats of this one."""
     if not hears_us:
         return _of_deaf(ours, theirs)
-    if ours.together or theirs.together:
+    if ours.together or theirs.together:  # one answer is proof: it has gone there and back
         return Precedence.BY_PRIORITY
     if ours.reach is None or theirs.reach is None or ours.together is None or theirs.together is None:
         return Precedence.OPEN
-    if max(ours.reach, theirs.reach) < Reach.NEIGHBOUR:
+    if max(ours.reach, theirs.reach) < Reach.NEIGHBOUR:  # to choose by priority could lose the clients that VRRP keeps
         return Precedence.BOTH
     if ours.reach is theirs.reach:
         return Precedence.BY_PRIORITY

@@ -18,6 +18,7 @@ from jinja2 import DictLoader, Environment, StrictUndefined
 from markupsafe import Markup
 
 from relevo.observe.names import spelled
+from relevo.observe.rates import scaled
 from relevo.web.pages import View
 from relevo.web.words import say, translate
 
@@ -36,11 +37,8 @@ def _number(value: float) -> str:
 
 
 def _bytes(value: float) -> str:
-    for unit in ("B", "kB", "MB", "GB"):
-        if value < 1000:
-            return f"{value:.0f} {unit}" if unit == "B" or value >= 100 else f"{value:.1f} {unit}"
-        value /= 1000
-    return f"{value:.1f} TB"
+    digits, prefix = scaled(value)
+    return f"{digits} {prefix}B"
 
 
 def _printable(value: Any) -> Any:

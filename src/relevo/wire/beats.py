@@ -3,7 +3,7 @@
     | tag: 32 bytes | Beat in MessagePack |
 
 The tag is that of a hello (``wire.signed_hello``) with the port in it, so that neither passes for the other. That module
-loads OpenSSL, and is imported where it is used: ``relevo check`` needs the types of this one alone.
+loads OpenSSL, so it is imported where it is used: ``relevo check`` and a director without beats load this one, and sign nothing.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ PORT: Final = 8850
 MAX_STANCES: Final = 64
 """Virtual routers that a beat tells of: each is encoded and decoded ten times a second."""
 MAX_BEAT: Final = 8192
+"""Bytes of a datagram that are read. ``MAX_STANCES`` with the longest IPv6 addresses must fit."""
 
 
 class Reach(enum.IntEnum):
@@ -39,6 +40,7 @@ class Stance(msgspec.Struct, frozen=True, array_like=True):
     """A virtual router of the sender, with the ``source`` and ``priority`` of its adverts; 0 if it would not take over."""
 
     router: int
+    """Its ``router_of``."""
     source: str
     priority: int
     master: bool = False
@@ -62,6 +64,7 @@ class Beat(msgspec.Struct, frozen=True, array_like=True):
     echo_age_s: float
     """How long ago the sender has read the receiver's clock."""
     hears: bool
+    """The receiver's beats arrive there, and count."""
     asks: bool
     """It wants a beat at once."""
     stances: tuple[Stance, ...] = ()
@@ -78,11 +81,14 @@ def router_of(instance: VrrpInstance) -> int:
 
 
 def are_sound(stances: tuple[Stance, ...]) -> bool:
-    """Whether the stances have addresses and priorities where they belong."""
+    """Whether the stances have addresses and priorities where they belong. Whoever gets them afterwards relies on that."""
     try:
-        return all(ip_address(s.source) and ip_address(s.follows or s.source) and 0 <= s.priority <= 255 for s in stances)
+        for stance in stances:
+            ip_address(stance.source)
+            ip_address(stance.follows or stance.source)
     except ValueError:
         return False
+    return all(0 <= stance.priority <= 255 for stance in stances)
 
 
 def encode(beat: Beat, key: bytes, sender: str, receiver: str) -> bytes:

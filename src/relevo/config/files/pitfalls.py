@@ -2,6 +2,8 @@
 
 ``relevo check`` adds these to the compiler's findings. The compiler itself is silent about them: ``keepalived -t`` passes such a
 file, and so must ours, and a daemon with ``--strict`` that has run with it starts again.
+
+Each rule looks at the model, and yields a ``Remark`` with the path of the line to point at. A rule that cannot be sure is silent.
 """
 
 from __future__ import annotations
@@ -38,7 +40,9 @@ def pitfalls(configuration: Configuration, places: Places, plane: str) -> Iterat
 def unsynchronised(configuration: Configuration, plane: str) -> Iterator[Remark]:
     """Yield one note for a pair whose connections end with their master. That may be meant, so it fails no check."""
     instances, services = configuration.vrrp_instances, configuration.virtual_servers
-    if not instances or not services or configuration.global_defs.lvs_sync_daemon is not None or plane == "proxy":
+    if not instances or not services or configuration.global_defs.lvs_sync_daemon is not None:
+        return
+    if plane == "proxy":  # its connections are sockets, which no other node can take over
         return
     served = {key.endpoint.address for service in services for key in service.keys}
     serving = (instance for instance in instances if any(virtual.address in served for virtual in instance.addresses))
@@ -53,7 +57,7 @@ def unsynchronised(configuration: Configuration, plane: str) -> Iterator[Remark]
 def unlike_keepalived(configuration: Configuration) -> Iterator[Remark]:
     """Yield a note for each kind of line that is right as it is, and does more than in keepalived. They fail no check either."""
     host = configuration.global_defs.mail.server
-    if host is not None and ":" not in host.address and not host.address[-1].isdecimal():
+    if host is not None and ":" not in host.address and not host.address[-1].isdecimal():  # a name, and no address
         message = f"{host.address} is looked up for each mail; keepalived does it once, and sends none if that fails"
         yield Remark(Severity.NOTE, message, "", ("global_defs", "smtp_server"))
     for script in configuration.trackers.scripts:
@@ -61,17 +65,18 @@ def unlike_keepalived(configuration: Configuration) -> Iterator[Remark]:
             message = f"'{script.name}' counts as failed until it has succeeded; in keepalived init_fail has no effect"
             yield Remark(Severity.NOTE, message, "", ("vrrp_script", script.name, "init_fail"))
     for service in configuration.virtual_servers:
-        block = ("virtual_server", service.name)
-        if not service.real_servers and service.discovery is None:
-            yield Remark(
-                Severity.NOTE, f"{service.name} has only its sorry server; keepalived leaves it out", "", block, block[0]
-            )
-        elif service.discovery is None and not any(server.weight for server in service.real_servers):
-            message = f"{service.name}: all servers have weight 0: the quorum is not reached; keepalived lowers it to 0"
-            yield Remark(Severity.NOTE, message, "", block, block[0])
-        if service.group and not _methods(service).isdisjoint(KEEPS_PORT):
-            message = f"{service.name}: logs, mails and pipes name servers by DR or TUN with port 0; keepalived's as written"
-            yield Remark(Severity.NOTE, message, "", block, block[0])
+        for message in _service_unlike_keepalived(service):
+            yield Remark(Severity.NOTE, message, "", ("virtual_server", service.name), "virtual_server")
+
+
+def _service_unlike_keepalived(service: VirtualServer) -> Iterator[str]:
+    if service.discovery is None:  # else its servers are not known yet
+        if not service.real_servers:
+            yield f"{service.name} has only its sorry server; keepalived leaves it out"
+        elif not any(server.weight for server in service.real_servers):
+            yield f"{service.name}: all servers have weight 0: the quorum is not reached; keepalived lowers it to 0"
+    if service.group and not _methods(service).isdisjoint(KEEPS_PORT):
+        yield f"{service.name}: logs, mails and pipes name servers by DR or TUN with port 0; keepalived's as written"
 
 
 def _methods(service: VirtualServer) -> set[Forwarding]:
@@ -93,16 +98,18 @@ def _unanswered(instance: VrrpInstance, configuration: Configuration, places: Pl
     if not deaf:
         return
     path = (*block, "strict_mode") if places.has(*block, "strict_mode") else ("global_defs", "vrrp_strict")
+    keyword = path[-1]
     addresses = " ".join(deaf[:NAMED]) + (" …" if len(deaf) > NAMED else "")
-    message = f"{path[-1]} drops every packet for {addresses} of '{instance.name}': nobody reaches a service of the master there"
-    hint = f"remove {path[-1]}; for an address that is only a gateway, write no_accept into the instance"
+    message = f"{keyword} drops every packet for {addresses} of '{instance.name}': nobody reaches a service of the master there"
+    hint = f"remove {keyword}; for an address that is only a gateway, write no_accept into the instance"
     yield Remark(Severity.WARNING, message, hint, path)
 
 
 def _hidden_clients(configuration: Configuration, plane: str) -> Iterator[Remark]:
     """Yield the servers that judge clients by their addresses, and to which every client is the director."""
     for service in configuration.virtual_servers:
-        ports = (end.endpoint.port for ends in (service.keys, service.possible_servers) for end in ends)
+        # Either port may give the protocol away: 2222 in front of 22, or 25 in front of 10025.
+        ports = [key.endpoint.port for key in service.keys] + [server.endpoint.port for server in service.possible_servers]
         harm = next((BY_ADDRESS[port] for port in ports if port in BY_ADDRESS), None)
         if harm is None:
             continue

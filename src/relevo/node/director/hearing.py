@@ -60,7 +60,8 @@ class Hearing:
         if number is not None and number not in self._routers.by_number:
             self.unknown[AdvertRefusal.UNKNOWN_ROUTER] += 1
             return [*self._tell_of_unknown(number, packet), *self.floods.take(packet, routers, now, useful=False)]
-        names = packet.routers if number is None else self._routers.by_number[number]
+        names = packet.routers if number is None else self._routers.by_number[number]  # too short for a number: all refuse it
+        # One number may be in use on several interfaces: only the routers whose socket has received the packet get it.
         hearers = [routers[name] for name in names if name in packet.routers and name in routers]
         hearers = [router for router in hearers if not router.is_deaf]
         if not hearers:
@@ -74,44 +75,47 @@ class Hearing:
 
     def _give_packet(self, router: Router, packet: observation.PacketReceived, now: float) -> tuple[bool, list[Effect]]:
         """Give a router an advert; return whether it was of use, and what follows."""
-        name = router.instance.name
         source = packet.envelope.source if packet.envelope is not None else "?"
         advert = router.adverts.decode(packet.payload, packet.envelope)
-        if advert is AdvertRefusal.OTHER_CLUSTER:
-            router.refuse(advert, source, now)
-            why = f"{source} advertises other addresses with it, and is ignored"
-            return False, self._situation.hold(Hold(Kind.ROUTER_ID_SHARED, name, why, lasts_s=OTHER_CLUSTER_S), now)
         if isinstance(advert, AdvertRefusal):
-            if router.refuse(advert, source, now) and advert is not AdvertRefusal.OWN:
-                why = advert.value.replace("_", " ")
-                text = f"({name}) advert from {source} dropped: {why}; further ones are only counted"
-                return False, [Incident(text, kind=Mishap.LEFT_OUT)]
-            return False, []
+            return False, self._refuse(router, advert, source, now)
+        stays_master = advert.priority != wire.PRIORITY_STOP
         router.highest_heard = max(router.highest_heard, advert.priority)
-        if advert.priority != wire.PRIORITY_STOP:
+        if stays_master:
             router.advert_source, router.advert_at = source, now
         effects = self._routers.feed(router, vrrp.AdvertReceived(advert, source), now)
         effects += self._peers.hear(source)
         if router.instance.unicast_peers and source not in router.instance.unicast_peers and not router.had_stranger:
             router.had_stranger = True
-            text = f"({name}) adverts of {source} count, though it is no unicast_peer: check_unicast_src would drop them"
-            effects.append(Incident(text, kind=Mishap.ADVICE))
-        if advert.priority != wire.PRIORITY_STOP and router.machine.state is not State.MASTER:
-            router.placing.heard(router.instance, now)
-        elif advert.priority != wire.PRIORITY_STOP:
+            text = f"adverts of {source} count, though it is no unicast_peer: check_unicast_src would drop them"
+            effects.append(Incident(f"({router.instance.name}) {text}", kind=Mishap.ADVICE))
+        if stays_master and router.machine.state is State.MASTER:  # the machine has had the advert, and has not given way
             effects += self.rivals.hear_advert(router, source, advert.interval_s, now)
+        elif stays_master:
+            router.placing.heard(router.instance, now)
         # Adverts of lower priority than ours are of use only from the master that a backup follows.
         useful = advert.priority >= router.machine.priority or source == router.machine.master_address
         return useful, [*effects, *self._look_at_clock(router, source, now)]
+
+    def _refuse(self, router: Router, refusal: AdvertRefusal, source: str, now: float) -> list[Effect]:
+        """Count a refused advert, and tell of the first one only: anybody on the LAN could fill the log with them."""
+        name, is_news = router.instance.name, router.refuse(refusal, source, now)
+        if refusal is AdvertRefusal.OTHER_CLUSTER:  # a condition: it lasts until somebody changes a number
+            why = f"{source} advertises other addresses with it, and is ignored"
+            return self._situation.hold(Hold(Kind.ROUTER_ID_SHARED, name, why, lasts_s=OTHER_CLUSTER_S), now)
+        if not is_news or refusal is AdvertRefusal.OWN:
+            return []
+        text = f"({name}) advert from {source} dropped: {refusal.value.replace('_', ' ')}; further ones are only counted"
+        return [Incident(text, kind=Mishap.LEFT_OUT)]
 
     def _look_at_clock(self, router: Router, source: str, now: float) -> list[Effect]:
         """Warn before a clock differs by so much that signed adverts are dropped: each node would then be master."""
         signing, name = router.instance.auth_hmac, router.instance.name
         if signing is None or abs(router.adverts.signatures.skew_s) <= signing.time_window_s / 2:
             return []
-        most = signing.time_window_s
-        text = f"the clock of {source} differs by more than {most / 2:g} s; from {most} s on its adverts are dropped"
-        lasts_s = 3 + 3 * router.machine.master_interval_s
+        window_s = signing.time_window_s
+        text = f"the clock of {source} differs by more than {window_s / 2:g} s; from {window_s} s on its adverts are dropped"
+        lasts_s = 3 + 3 * router.machine.master_interval_s  # adverts renew it, and a few may be lost
         return self._situation.hold(Hold(Kind.CLOCKS_DIFFER, name, text, lasts_s=lasts_s), now)
 
     def _tell_of_unknown(self, number: int, packet: observation.PacketReceived) -> list[Effect]:

@@ -23,6 +23,11 @@ class Other(NamedTuple):
         """Whether it said last that neither beats nor ARP of this node get to it."""
         return not self.director.hears_us and self.stance.together is False
 
+    @property
+    def is_troubled(self) -> bool:
+        """Whether adverts or beats fail there. It tells its ``reach`` only while it has found something cut itself."""
+        return self.stance.misses_adverts or self.stance.reach is not None or not self.director.is_mutual
+
     def is_outlived_by_adverts(self, router: Router) -> bool:
         """Whether an advert has come since its beats ended, later than one that it can have sent just before a crash."""
         return router.advert_at > self.director.silent_since + LATE_S
@@ -35,10 +40,10 @@ class Others:
     """
 
     def __init__(self) -> None:
-        self.directors: dict[str, Heard] = {}
+        self.directors: dict[str, Heard] = {}  # by address; one that is lost stays, with what it said last
         self.numbers: dict[str, int] = {}
         self.lost: dict[str, Other] = {}
-        self._by_number: dict[int, list[Other]] = {}
+        self._by_number: dict[int, list[Other]] = {}  # an index of ``directors``
 
     def configure(self, configuration: Configuration) -> None:
         """Choose the routers that beats tell of."""
@@ -46,26 +51,31 @@ class Others:
         # Beats without a key must not decide what signed adverts do.
         instances = [i for i in configuration.vrrp_instances if declared.key_file or not (i.auth_hmac or i.has_ah)]
         numbers = {instance.name: router_of(instance) for instance in instances} if declared.addresses else {}
-        uses = Counter(numbers.values())
+        uses = Counter(numbers.values())  # of two routers with one number, the others could not tell which is meant
         self.numbers = dict([(name, number) for name, number in numbers.items() if uses[number] == 1][:MAX_STANCES])
         self.lost = {name: lost for name, lost in self.lost.items() if lost.stance.router == self.numbers.get(name)}
 
     def hear(self, heard: Heard) -> Heard | None:
         """Take news of a director; return what was known of it before."""
-        former, self.directors[heard.address] = self.directors.get(heard.address), heard
+        former = self.directors.get(heard.address)
+        self.directors[heard.address] = heard
         self._by_number = {}
         for director in self.directors.values():
             for stance in director.stances:
                 self._by_number.setdefault(stance.router, []).append(Other(director, stance))
-        was_heard = former is not None and former.hearing is Hearing.HEARD
-        masters = {stance.router: stance for stance in heard.stances if stance.master and heard.hearing is not Hearing.HEARD}
-        for name, number in self.numbers.items():
-            is_its = name in self.lost and self.lost[name].director.address == heard.address
-            if number in masters and (was_heard or is_its):
-                self.lost[name] = Other(heard, masters[number])
-            elif is_its:
-                del self.lost[name]
+        self._match_lost(heard, was_heard=former is not None and former.hearing is Hearing.HEARD)
         return former
+
+    def _match_lost(self, director: Heard, *, was_heard: bool) -> None:
+        is_silent = director.hearing is not Hearing.HEARD
+        silent_masters = {stance.router: stance for stance in director.stances if stance.master and is_silent}
+        for name, number in self.numbers.items():
+            is_listed = name in self.lost and self.lost[name].director.address == director.address
+            # Only the step from heard to silent makes an entry: later news must not bring back a master that was succeeded.
+            if number in silent_masters and (was_heard or is_listed):
+                self.lost[name] = Other(director, silent_masters[number])
+            elif is_listed:
+                del self.lost[name]
 
     def of(self, router: Router, *, lost_too: bool = False) -> list[Other]:
         """Return a router at the directors that are not lost."""

@@ -27,16 +27,17 @@ from relevo.node.director.situation import Situation
 CERTAIN_S: Final = 1.5
 """A rival is reported if it is still seen this many seconds after the first sign. A former master lets go within one second."""
 ASK_EVERY_S: Final = 1.0
+"""Between probes for an address that a rival has claimed. Several must go unanswered within ``GONE_S``."""
 GONE_S: Final = 5.0
 """Seconds without a sign after which a rival counts as gone; longer if it sends adverts at long intervals."""
 
 
 class _Rival(msgspec.Struct):
-    first_at: float
-    gone_at: float = 0.0
+    first_at: float  # its first sign
+    gone_at: float = 0.0  # each sign moves it on
     claim: AddressClaimed | None = None  # its last claim: the address to probe, and the interface
     ask_at: float | None = None
-    reported: Reason | None = None
+    reported: Reason | None = None  # ``None`` while it is only a suspicion
 
 
 class Rivals:
@@ -65,7 +66,7 @@ class Rivals:
         if now - rival.first_at < CERTAIN_S:
             return []
         # Report once. Report again only if adverts follow a claim: they show the rival's IP address, and the cause.
-        if rival.reported is not None and (reason.kind != Why.RIVAL_ADVERTS or rival.reported.kind == Why.RIVAL_ADVERTS):
+        if rival.reported is not None and (rival.reported.kind, reason.kind) != (Why.USES_TOO, Why.RIVAL_ADVERTS):
             return []
         rival.reported = reason
         return [Hold(kind, subject, reason, Level.CRITICAL, f"relevo explain {subject}" if kind is Kind.TWO_MASTERS else "")]

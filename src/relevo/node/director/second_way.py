@@ -8,6 +8,10 @@
 
 Adverts come once a second, so their absence says nothing after 0.4 s. Therefore a master whose beats fail sends them in a
 hurry (``signs``). ``others`` has what the directors say, ``roll_call`` who answers ARP, ``proof`` the rules for a node alone.
+
+Inputs only change what is known. ``match`` derives every decision from that anew, and tells a machine one of three things:
+``SetVouched`` (this master lives: wait), ``Released`` (wait no longer) or ``Outranked`` (give way). A machine that is told
+nothing follows VRRP, so whatever is not known yet leaves things as they would be without beats.
 """
 
 from __future__ import annotations
@@ -58,20 +62,21 @@ class SecondWay:
         self._contested: dict[str, float] = {}  # by router: when the grace for its two masters ends
         self._graces: list[float] = []  # those of these times that are to come
         self._outreached: set[str] = set()  # backups whose master reaches more: they must not preempt it, though they hear it
-        self._said: tuple[Stance, ...] = ()
-        self._cut: dict[str, Reason] = {}
+        self._said: tuple[Stance, ...] = ()  # what the beats of this node say
+        self._cut: dict[str, Reason] = {}  # by router: the conditions that are held
 
     def configure(self, now: float) -> list[Effect]:
         """Use the configuration of the situation, and name the routers that beats do not tell of."""
         configuration = self._situation.configuration
         self.others.configure(configuration)
         self.proof.configure(now)
-        told = self.others.numbers
+        covered = self.others.numbers
         for name, router in self._situation.routers.items():
-            router.machine.missed_after_s = SHORTEST_LOSS_S if name in told else math.inf
-            router.machine.vouched = router.machine.vouched if name in told else None
-        self._contested = {name: at for name, at in self._contested.items() if name in told}
-        left_out = [name for name in self._situation.routers if name not in told]
+            router.machine.missed_after_s = SHORTEST_LOSS_S if name in covered else math.inf
+            if name not in covered:  # nobody would ever take it back, and the backup would wait for a dead master
+                router.machine.vouched = None
+        self._contested = {name: at for name, at in self._contested.items() if name in covered}
+        left_out = [name for name in self._situation.routers if name not in covered]
         if not (configuration.directors.addresses and left_out):
             return []
         names = f"{left_out[0]} and {len(left_out) - 1} more" if len(left_out) > 1 else left_out[0]
@@ -83,7 +88,7 @@ class SecondWay:
         """Take news of a director. What follows from it is decided when the director settles."""
         former = self.others.hear(heard)
         if former is not None and former.is_mutual and not heard.is_mutual:
-            self.signs.hurry(now)
+            self.signs.hurry(now)  # the other one is about to lose this node
             self.roll_call.doubt(now)
         return []
 
@@ -100,7 +105,7 @@ class SecondWay:
 
     def match(self, now: float) -> list[Effect]:
         """Decide for every router by what is known now; then ask for what is not known, and tell the others."""
-        if not (self.others.numbers or self._said or self._cut):
+        if not (self.others.numbers or self._said or self._cut):  # after a reload without beats, one more run withdraws both
             return []
         routers = [self._situation.routers[name] for name in self.others.numbers]
         effects = [effect for router in routers for effect in self._judge(router, now)]
@@ -119,11 +124,12 @@ class SecondWay:
     # -- what this node knows and says -------------------------------------------------------------------------
 
     def _call_roll(self, routers: list[Router], now: float) -> None:
+        """Ask by ARP only where something is cut: a cluster that is well asks for no director."""
         hosts = [host for router in routers if (other := self._counterpart(router)) for host in self._hosts_of(router, other)]
-        sides = dict.fromkeys(interface for interface, _ in hosts)
+        interfaces = dict.fromkeys(interface for interface, _ in hosts)
         sources = (stance.source for director in self.others.directors.values() for stance in director.stances)
         directors = chain(self._situation.configuration.directors.addresses, sources)
-        self.roll_call.call([*hosts, *self.proof.witnesses_to_ask()], sides, directors, now)
+        self.roll_call.call([*hosts, *self.proof.witnesses_to_ask()], interfaces, directors, now)
 
     def _counterpart(self, router: Router) -> Stance | None:
         """Return the same router at the director with which something is cut; ``None`` if all is well, as far as it matters."""
@@ -138,9 +144,7 @@ class SecondWay:
         if rival is not None:
             return rival.stance
         # One that is lost may live, and hear this node. Then it yields by what this one reaches.
-        others = self.others.of(router, lost_too=True)
-        troubled = (o for o in others if o.stance.misses_adverts or o.stance.reach is not None or not o.director.is_mutual)
-        return next((other.stance for other in troubled), None)
+        return next((other.stance for other in self.others.of(router, lost_too=True) if other.is_troubled), None)
 
     def _hosts_of(self, router: Router, other: Stance) -> list[Host]:
         """Return where another director answers on the link of a router; nothing if there is no LAN."""
@@ -150,6 +154,7 @@ class SecondWay:
         return [(instance.interface, other.source)]
 
     def _stance(self, router: Router) -> Stance:
+        """Return what beats say of a router. Both sides decide by the two stances alone, and so come to the same result."""
         machine, rival, counterpart = router.machine, self.others.rival(router), self._counterpart(router)
         stance = Stance(
             self.others.numbers[router.instance.name],
@@ -167,16 +172,16 @@ class SecondWay:
         return replace(stance, reach=Reach.NOT_ASKED, together=bool(self.others.of(router)))
 
     def _why_cut(self, router: Router) -> Reason | None:
-        machine, others = router.machine, [other for other in self.others.of(router) if other.director.hearing is Hearing.HEARD]
+        """Return what the operator must mend. Beats hide a cut from the clients, so nothing else would show it."""
+        machine, rival = router.machine, self.others.rival(router)
+        stances = [other.stance for other in self.others.of(router) if other.director.hearing is Hearing.HEARD]
         if machine.state is State.MASTER:
-            rival = self.others.rival(router)
             if rival is not None and self._precedence(router, rival) is Precedence.BOTH and rival.director.hears_us:
                 return Reason(Why.BOTH_SERVE, (rival.stance.source,))
-            missing = (other.stance.source for other in others if other.stance.misses_adverts)
-            return next((Reason(Why.ADVERTS_NOT_TAKEN, (source,)) for source in missing), None)
-        if machine.defers and any(other.stance.master or other.stance.follows for other in others):
+            return next((Reason(Why.ADVERTS_NOT_TAKEN, (stance.source,)) for stance in stances if stance.misses_adverts), None)
+        if machine.defers and any(stance.master or stance.follows for stance in stances):
             return Reason(Why.ADVERTS_MISSING, (machine.master_address,))
-        master = self.others.rival(router) or self.others.lost.get(router.instance.name)
+        master = rival or self.others.lost.get(router.instance.name)
         if machine.state is State.BACKUP and master is not None and master.is_deaf:
             return Reason(Why.DEAF_MASTER, (master.stance.source,))
         return None
@@ -184,27 +189,30 @@ class SecondWay:
     # -- decisions ---------------------------------------------------------------------------------------------
 
     def _precedence(self, router: Router, rival: Other) -> Precedence:
-        if self._counterpart(router) is None:
+        if self._counterpart(router) is None:  # nothing is cut
             return Precedence.BY_PRIORITY
-        result = precedence(self._stance(router), rival.stance, hears_us=rival.director.hears_us)
-        yields = self._situation.configuration.directors.yields_without_proof
-        return Precedence.BY_PRIORITY if result is Precedence.BOTH and yields and rival.director.hears_us else result
+        serves = precedence(self._stance(router), rival.stance, hears_us=rival.director.hears_us)
+        if serves is Precedence.BOTH and rival.director.hears_us and self._situation.configuration.directors.yields_without_proof:
+            return Precedence.BY_PRIORITY  # the file would rather have the wrong master than two
+        return serves
 
     def _judge(self, router: Router, now: float) -> list[Effect]:
         name, machine = router.instance.name, router.machine
-        lost = self.others.lost.get(name)
-        follows_another = lost is not None and lost.is_outlived_by_adverts(router) and router.advert_source != lost.stance.source
-        if lost is not None and (follows_another or machine.state is not State.BACKUP):
-            del self.others.lost[name]
+        if (lost := self.others.lost.get(name)) is not None:
+            follows_another = lost.is_outlived_by_adverts(router) and router.advert_source != lost.stance.source
+            if follows_another or machine.state is not State.BACKUP:  # there is nobody to succeed any more
+                del self.others.lost[name]
         effects = self._judge_master(router, now) if machine.has_addresses else []
-        if not machine.has_addresses:
+        if not machine.has_addresses:  # no `else`: it may have given way just now
             self._contested.pop(name, None)
         return [*effects, *self._judge_backup(router, now)]
 
     def _judge_master(self, router: Router, now: float) -> list[Effect]:
+        """Have a master give way to another one that has precedence, if their adverts have not settled it within the grace."""
         name, rival = router.instance.name, self.others.rival(router)
         if rival is None:
-            if self._contested.pop(name, now + 1) <= now:  # the neighbours may have heard the other one last
+            grace_ends_at = self._contested.pop(name, math.inf)
+            if grace_ends_at <= now:  # there really were two, and the neighbours may have heard the other one last
                 self._announcements.all(router, router.instance.garp.repeat, now)
             return []
         if name not in self._contested:
@@ -212,48 +220,57 @@ class SecondWay:
             self._graces.append(now + GRACE_S)
         if now < self._contested[name]:
             return []
-        result, source = self._precedence(router, rival), rival.stance.source
+        serves, source = self._precedence(router, rival), rival.stance.source
         if router.machine.state is not State.MASTER:  # it has given up, and waits for its successor's advert
             why = Reason(Why.HANDED_OVER, (source,))
-        elif result is Precedence.THEIRS:
+        elif serves is Precedence.THEIRS:
             why = Reason(Why.REACHES_MORE if rival.director.hears_us else Why.DEAF_MASTER, (source,))
-        elif result is Precedence.BY_PRIORITY and outranks(rival.stance, self._stance(router)):
+        elif serves is Precedence.BY_PRIORITY and outranks(rival.stance, self._stance(router)):
             why = Reason(Why.MASTER_HIGHER, (source, str(rival.stance.priority)))
         else:
             return []
-        if result is Precedence.THEIRS:
+        if serves is Precedence.THEIRS:
             self._outreached.add(name)
         return self._routers.feed(router, vrrp.Outranked(source, rival.stance.priority, why), now)
 
     def _judge_backup(self, router: Router, now: float) -> list[Effect]:
         """Tell a router which master lives, whatever its state: it may become backup before the next news."""
-        name, machine, rival = router.instance.name, router.machine, self.others.rival(router)
-        vouched, why = None, None
-        if rival is None:
-            followed = self.others.followed(router)
-            vouched = vrrp.Vouched(followed, 0, firm=machine.defers) if followed else None
-        elif (result := self._precedence(router, rival)) in (Precedence.OURS, Precedence.BOTH):
-            why = Reason(Why.REACHES_LESS if result is Precedence.OURS else Why.NO_SIDE_KNOWN, (rival.stance.source,))
-        else:
-            vouched = vrrp.Vouched(rival.stance.source, rival.stance.priority, firm=result is not Precedence.BY_PRIORITY)
+        name, machine = router.instance.name, router.machine
+        vouched, why_not = self._master_to_wait_for(router)
         if vouched is None or not vouched.firm or machine.state is not State.BACKUP:
             self._outreached.discard(name)
-        if not (machine.defers or name in self._outreached or self.proof.fences) and router.instance.advert_interval_s < BEAT_S:
+        needs_beats = machine.defers or name in self._outreached or self.proof.fences
+        if router.instance.advert_interval_s < BEAT_S and not needs_beats:
             vouched = None  # adverts notice a crash sooner than beats, and must not wait for them
-        effects: list[Effect] = []
-        lost = self.others.lost.get(name)
-        if rival is None and vouched is None and lost is not None:
-            return self._succeed(router, lost, now)
-        if vouched != machine.vouched:
-            effects += self._routers.feed(router, vrrp.SetVouched(vouched), now)
-        if why is not None and machine.defers:
+        has_no_master = vouched is None and self.others.rival(router) is None
+        if has_no_master and name in self.others.lost:
+            return self._succeed(router, self.others.lost[name], now)
+        effects = self._vouch(router, vouched, now)
+        if why_not is not None and machine.defers:
             self.roll_call.expect_clients(now)
-            effects += self._routers.feed(router, vrrp.Released(self._turn_s(router), why), now)
-        elif rival is None and vouched is None and self._has_given_up(router):
+            effects += self._routers.feed(router, vrrp.Released(self._turn_s(router), why_not), now)
+        elif has_no_master and self._has_given_up(router):
             why = Reason(Why.MASTER_GAVE_UP, (machine.master_address, Reason(Why.GAVE_UP_UNTOLD)))
             # A turn later: if its advert with priority 0 arrives after all, that decides.
             effects += self._routers.feed(router, vrrp.Released(self._turn_s(router) + TURN_S, why), now)
         return effects
+
+    def _master_to_wait_for(self, router: Router) -> tuple[vrrp.Vouched | None, Reason | None]:
+        """Return the master that beats tell of; or, if one lives and is no reason to wait, why not."""
+        rival = self.others.rival(router)
+        if rival is None:
+            followed = self.others.followed(router)  # a third director tells its source, and not its priority
+            return (vrrp.Vouched(followed, 0, firm=router.machine.defers) if followed else None), None
+        serves, source = self._precedence(router, rival), rival.stance.source
+        if serves is Precedence.OURS:
+            return None, Reason(Why.REACHES_LESS, (source,))
+        if serves is Precedence.BOTH:
+            return None, Reason(Why.NO_SIDE_KNOWN, (source,))
+        # Firm also while it is OPEN: a higher priority must not preempt before it is known who reaches the clients.
+        return vrrp.Vouched(source, rival.stance.priority, firm=serves is not Precedence.BY_PRIORITY), None
+
+    def _vouch(self, router: Router, master: vrrp.Vouched | None, now: float) -> list[Effect]:
+        return [] if master == router.machine.vouched else [*self._routers.feed(router, vrrp.SetVouched(master), now)]
 
     def _has_given_up(self, router: Router) -> bool:
         """Whether the master of a router says that it is none, and may not have been able to say so by an advert."""
@@ -272,21 +289,24 @@ class SecondWay:
             and (not witnesses or bool(self.roll_call.answers(witnesses)))  # else it is this node that is cut off
         )
         effects: list[Effect] = []
-        if self.proof.fences and (is_gone or machine.defers):
-            effects += self.proof.fence(director.address, witnesses, now)
-        waits = self.proof.fences and not self.proof.is_fenced(director.address)
-        if not self.proof.fences and lost.is_deaf:
+        waits = False  # neither that nor gone: the master-down time decides, as in VRRP
+        if self.proof.fences:  # the script's success is the only proof
+            if is_gone or machine.defers:
+                effects += self.proof.fence(director.address, witnesses, now)
+            is_gone = self.proof.is_fenced(director.address)
+            waits = not is_gone
+        elif lost.is_deaf:
             # Its beats have ended with its ARP entry for this node, but its adverts may go on: it still could not be preempted.
-            waits, is_gone = not machine.defers, machine.defers
-        vouched = vrrp.Vouched(lost.stance.source, lost.stance.priority, firm=True) if waits else None
-        if vouched != machine.vouched:
-            effects += self._routers.feed(router, vrrp.SetVouched(vouched), now)
-        if not waits and (is_gone or self.proof.fences):
+            is_gone = machine.defers
+            waits = not is_gone
+        effects += self._vouch(router, vrrp.Vouched(lost.stance.source, lost.stance.priority, firm=True) if waits else None, now)
+        if is_gone:
             del self.others.lost[name]
             silence = (lost.stance.source, f"{now - director.silent_since:.3g} s", Reason(Why.SILENT_UNTOLD))
             effects += self._routers.feed(router, vrrp.Released(self._turn_s(router), Reason(Why.MASTER_SILENT, silence)), now)
         return effects
 
     def _turn_s(self, router: Router) -> float:
+        """Return how long a released backup leaves to the better ones."""
         ours = self._stance(router)
         return TURN_S * sum(not other.stance.master and outranks(other.stance, ours) for other in self.others.of(router))

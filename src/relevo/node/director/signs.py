@@ -1,7 +1,10 @@
 """Signs of life that a master gives on the link when its beats fail, lest a backup take it for dead.
 
-beats fail                 adverts in a hurry   those of once a second would come after the backup has lost the master
-a backup hears no beats    announcements        its firewall may keep out adverts too, but not ARP
+    when                       the master sends     because
+    beats fail                 adverts in a hurry   those of once a second would come after the backup has lost the master
+    a backup hears no beats    announcements        its firewall may keep out adverts too, but not ARP
+
+Both are ordinary packets, which keepalived and the neighbours take as they take any other.
 """
 
 from __future__ import annotations
@@ -23,6 +26,7 @@ from relevo.node.director.virtual_routers import VirtualRouters
 HURRY_S: Final = 0.5
 """For so long a master hurries: until a backup that began to doubt a beat later has lost it."""
 HURRIED_S: Final = 0.025
+"""Between adverts in a hurry. One that arrives is enough."""
 MISSING: Final = 1.5
 """Advert intervals after which an advert is missing."""
 
@@ -37,8 +41,8 @@ class Signs:
         self._routers = routers
         self._announcements = announcements
         self._others = others
-        self._hurried: tuple[str, ...] = ()  # they go on if a reload ends the beats
-        self._hurry_at: float | None = None
+        self._hurried: tuple[str, ...] = ()  # the routers that hurry; a copy, as they go on if a reload ends the beats
+        self._hurry_at: float | None = None  # when they send next
         self._hurry_until = 0.0
         self._announce_at: float | None = None
 
@@ -53,17 +57,22 @@ class Signs:
 
     def receive(self, claim: AddressClaimed, now: float) -> list[Effect]:
         """Have a backup wait anew that gets neither beats nor adverts of its master, but an announcement."""
+        if not claim.announced:  # the kernel of a master whose daemon is dead still answers ARP, but announces nothing
+            return []
         effects: list[Effect] = []
-        for router in (self._situation.routers[name] for name in self._others.lost if claim.announced):
+        for name in self._others.lost:
+            router = self._situation.routers[name]
             is_unheard = now - router.advert_at > MISSING * router.machine.master_interval_s
             is_its = any(virtual.address == claim.address for virtual in router.instance.addresses)
             if is_unheard and is_its and router.machine.state is State.BACKUP:
-                effects += self._routers.feed(router, vrrp.Order(State.BACKUP), now)
+                effects += self._routers.feed(router, vrrp.Order(State.BACKUP), now)  # to a backup that means: wait anew
         return effects
 
     def deadline(self) -> float | None:
         """Return when ``expire`` must be called next."""
-        return self._hurry_at if self._announce_at is None else earliest((self._hurry_at, self._announce_at))
+        if self._announce_at is None:  # the usual case, and this is called after every input
+            return self._hurry_at
+        return earliest((self._hurry_at, self._announce_at))
 
     def expire(self, now: float) -> list[Effect]:
         """Give the signs that are due."""
@@ -82,5 +91,9 @@ class Signs:
         return [router for router in routers if router is not None and router.machine.state is State.MASTER]
 
     def _unheard_masters(self) -> list[Router]:
-        masters = self._masters(self._others.numbers)
-        return [r for r in masters if any(not (other.director.hears_us or other.stance.master) for other in self._others.of(r))]
+        """Return the masters with a backup that lives, and hears no beats of this node."""
+        return [
+            router
+            for router in self._masters(self._others.numbers)
+            if any(not other.director.hears_us and not other.stance.master for other in self._others.of(router))
+        ]

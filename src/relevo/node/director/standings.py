@@ -39,7 +39,7 @@ class Standings:
         world, virtual = with_static_last(situation.world, situation.configuration.static), situation.virtual()
         effects: list[Effect] = []
         for router in situation.routers.values():
-            backing_off = router.port.fault is not None and router.port.retry_at is not None
+            backing_off = router.port.fault is not None and router.port.retry_at is not None  # it has failed: not again at once
             too_late = situation.stopping and router.spec is None  # a stopping node opens no new socket
             effects += router.match_port(None if backing_off or too_late else router.wanted_spec(world, virtual))
         return effects
@@ -47,26 +47,32 @@ class Standings:
     def judge(self, now: float) -> list[Effect]:
         """Update the FAULT state of every group, and the faults and priority of every router; start those that are ready."""
         situation = self._situation
-        effects: list[Effect] = []
         world, virtual = with_static_last(situation.world, situation.configuration.static), situation.virtual()
         standings = {
             name: router.standing(world, virtual, situation.sources, situation.links, situation.faults)
             for name, router in situation.routers.items()
         }
         failed = self._routers.groups.failed(standings)
+        effects: list[Effect] = []
         for name, group in self._routers.groups.machines.items():
-            before = group.state
-            if not situation.stopping and not self._waits(group):
-                transitions = judge(group, bool(failed[name]), now)[-1:]  # one that starts in FAULT was never BACKUP
-                effects += self._routers.carry_orders(group, transitions, now)
-            if group.state is not before:
-                effects += self._routers.unite(group, now)  # members that joined meanwhile may be master
+            effects += self._match_group(group, now, has_fault=bool(failed[name]))
         for name, router in situation.routers.items():
             faults = standings[name].faults
             if self._routers.groups.others_failed(name, failed):
                 faults += (GROUP_FAULT,)
             effects += self._match_machine(router, faults, self._priority(router.instance, standings), now)
+        # Last: a machine must have its faults before it starts, or it would be BACKUP for a moment.
         effects += self._stop_groups(now) if situation.stopping else self._start(now)
+        return effects
+
+    def _match_group(self, group: sync_group.SyncGroupMachine, now: float, *, has_fault: bool) -> list[Effect]:
+        if self._situation.stopping or self._waits(group):
+            return []
+        before = group.state
+        transitions = judge(group, has_fault, now)[-1:]  # one that starts in FAULT was never BACKUP
+        effects = self._routers.carry_orders(group, transitions, now)
+        if group.state is not before:
+            effects += self._routers.unite(group, now)  # members that joined meanwhile may be master
         return effects
 
     def _waits(self, group: sync_group.SyncGroupMachine) -> bool:
@@ -89,7 +95,7 @@ class Standings:
         machine, name = router.machine, router.instance.name
         effects: list[Effect] = []
         if machine.priority != priority:
-            if machine.state is not State.INIT:
+            if machine.state is not State.INIT:  # the priority that it starts with is no change
                 if router.instance.notify_priority_changes and machine.state in (State.MASTER, State.BACKUP):
                     effects.append(InstanceNoticed(name, f"{machine.state}_PRIORITY", priority))
                 effects.append(Log(f"({name}) Changing effective priority from {machine.priority} to {priority}"))
@@ -111,7 +117,7 @@ class Standings:
         }
         for name, router in starting.items():
             tracker = self._routers.groups.awaited(name, awaited)
-            if tracker and tracker != router.awaited:
+            if tracker and tracker != router.awaited:  # once for each tracker: this runs after every change
                 router.machine.reason = Reason(Why.AWAITS_TRACKER, (tracker,))
                 effects.append(Log(f"({name}) {router.machine.reason}"))
             router.awaited = tracker
