@@ -24,6 +24,7 @@ from relevo.config.services.tls import SSL, tls_client
 from relevo.config.text.diagnostics import Severity
 from relevo.config.text.macros import NOWHERE, Surroundings
 from relevo.config.text.place import Places, Position
+from relevo.config.text.tree import Statement
 from relevo.config.trackers.assembly import declared, used
 from relevo.config.trackers.keywords import SCRIPTS
 from relevo.config.trackers.tracked import track
@@ -56,7 +57,7 @@ def configuration(root: Fields, places: Places, surroundings: Surroundings = NOW
 
     sync_daemon = defaults.given(SYNC_DAEMON) or instances.sync_daemon
     routes = None
-    if BGP.key in root:
+    if BGP.key in root:  # imported late, as is the dashboard: a file without the block does not pay for loading it
         from relevo.config.bgp.assembly import announced, bgp, sysctls
 
         plane = defaults.get("data_plane", "")
@@ -64,6 +65,7 @@ def configuration(root: Fields, places: Places, surroundings: Surroundings = NOW
         virtual_servers = announced(routes, virtual_servers)
         defaults["lvs_sysctls"] = sysctls(routes, plane, defaults.get("lvs_sysctls", ()))
 
+    # Tracking comes last: an instance may track a virtual server, and its sync group decides which weights count.
     groups = sync_groups(root, defaults, {instance.name for instance in built})
     built = with_settings_of_groups(built, instances.blocks, groups)
     built = track(built, instances.blocks, groups, trackers, virtual_servers, places)
@@ -94,19 +96,21 @@ def _web(root: Fields) -> Web | None:
 
 
 def _nothing_to_run(root: Fields) -> None:
-    """Report a file without anything to run, at what was left out if there is something."""
-    pools = (block for block in root.given(SERVICES, []) if not is_empty(block))  # the last server of a pool may be deleted
-    refused: Fields | None = next(iter((*root.given(INSTANCES, []), *pools)), None)
-    unread = root.cursor.statement.block or any(finding.severity is Severity.ERROR for finding in root.findings)
-    if refused is None and unread and not root.origin:
-        message, hint = "nothing to run: no vrrp_instance and no virtual_server", "is this the right file?"
-        root.findings.add(Severity.FATAL, root.cursor.statement.source.place(), message, hint)
-    elif refused is None:
-        message, hint = "nothing to run yet: no vrrp_instance and no virtual_server", "a daemon waits for a reload"
-        root.findings.add(Severity.NOTE, root.cursor.statement.source.place(), message, hint)
-    else:
+    """Report a file without anything to run. That is fatal, unless the file may be meant so and is waiting to be filled."""
+    pools = [block for block in root.given(SERVICES, []) if not is_empty(block)]  # the last server of a pool may be deleted
+    left_out: list[Fields] = [*root.given(INSTANCES, []), *pools]
+    if left_out:
         message = "nothing to run: every vrrp_instance and virtual_server was left out"
-        refused.report(Severity.FATAL, "", message, "see the findings about them")
+        left_out[0].report(Severity.FATAL, "", message, "see the findings about them")
+        return
+    has_content = root.cursor.statement.block or any(finding.severity is Severity.ERROR for finding in root.findings)
+    top = root.cursor.statement.source.place()
+    if has_content and not root.origin:  # not one line of it was understood
+        message = "nothing to run: no vrrp_instance and no virtual_server"
+        root.findings.add(Severity.FATAL, top, message, "is this the right file?")
+    else:
+        message = "nothing to run yet: no vrrp_instance and no virtual_server"
+        root.findings.add(Severity.NOTE, top, message, "a daemon waits for a reload")
 
 
 def _positions(root: Fields) -> Iterator[Position]:
@@ -115,13 +119,19 @@ def _positions(root: Fields) -> Iterator[Position]:
         yield (SSL.key,), root.origin[SSL.key], 0
     for row in (GLOBALS, BGP):
         for keyword, statement in root.given(row, root).origin.items():
-            yield (row.key, keyword), statement, 1 if statement.args else 0
+            yield _at_argument((row.key, keyword), statement)
     for block in root.cursor.statement.block or ():
         if block.keyword in (WEB.key, "bfd_instance"):
-            for line in block.block or ():  # a keyword may stand there several times: its first word tells which
-                for path in (line.args[:1], ()):
-                    yield (block.keyword, *block.args[:1], line.keyword, *path), line, 1 if line.args else 0
+            for line in block.block or ():
+                path = (block.keyword, *block.args[:1], line.keyword)
+                yield _at_argument((*path, *line.args[:1]), line)  # a keyword may stand there several times: this tells which
+                yield _at_argument(path, line)
     blocks: list[Fields] = [fields for row in (SCRIPTS, SYNC_GROUPS) for fields in root.given(row, [])]
     for fields in blocks:
         for keyword in fields.origin:
             yield (fields.block.name, name_of(fields), keyword), *fields.located(keyword)
+
+
+def _at_argument(path: tuple[str, ...], line: Statement) -> Position:
+    """Point at the first argument of a line; at its keyword if it has none."""
+    return path, line, 1 if line.args else 0

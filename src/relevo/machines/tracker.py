@@ -72,22 +72,23 @@ class Standing(msgspec.Struct, frozen=True):
 
 def share_of(tracked: Tracked, value: int | None) -> Share:
     """Return what a source with this value means."""
-    if value is None:
+    if value is None:  # what is not known neither costs nor earns
         return Share(tracked, value)
     if tracked.kind is TrackerKind.FILE:
         return _share_of_file(tracked, value)
     up = bool(value)
     if tracked.weight == 0:
-        bad = up is tracked.reverse
-        return Share(tracked, value, fault=Fault(_FAULTS[tracked.kind][up], tracked.name) if bad else None)
-    counts = up if tracked.weight > 0 else not up
+        if_down, if_up = _FAULTS[tracked.kind]
+        is_fault = up if tracked.reverse else not up
+        return Share(tracked, value, fault=Fault(if_up if up else if_down, tracked.name) if is_fault else None)
+    counts = up if tracked.weight > 0 else not up  # the sign as written says when; `reverse` only turns the amount round
     return Share(tracked, value, _signed(tracked) if counts else 0)
 
 
 def _share_of_file(tracked: Tracked, value: int) -> Share:
     if tracked.weight == 0:
-        bad = bool(value) is not tracked.reverse
-        product = FAULT_SUM if bad else 0
+        is_fault = value == 0 if tracked.reverse else value != 0
+        product = FAULT_SUM if is_fault else 0
     else:
         product = value * _signed(tracked)
     if product <= FAULT_SUM:

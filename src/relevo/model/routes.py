@@ -19,6 +19,7 @@ import msgspec
 DEFAULT_METRIC_IPV6: Final = 1024
 """What the kernel makes of a metric of 0 for IPv6."""
 MAIN_TABLE: Final = 254
+"""``RT_TABLE_MAIN``: where a route goes that names no table."""
 PROTOCOL: Final = 18
 """``RTPROT_KEEPALIVED`` of linux/rtnetlink.h marks what the program sets; iproute2 prints it as "keepalived"."""
 
@@ -29,7 +30,7 @@ class NextHop(msgspec.Struct, frozen=True, kw_only=True):
     gateway: str = ""
     device: str = ""
     weight: int = 1
-    onlink: bool = False
+    onlink: bool = False  # the gateway is taken to be on the link, though it is in none of its subnets
 
 
 class Route(msgspec.Struct, frozen=True, kw_only=True):
@@ -44,14 +45,14 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
     table: int = MAIN_TABLE
     metric: int = 0
     tos: int = 0
-    protocol: int = PROTOCOL
+    protocol: int = PROTOCOL  # who has set it; no protocol of packets
     scope: int | None = None
-    source: str = ""
+    source: str = ""  # `src`: the address that this host prefers for its own packets; it selects no packets
     next_hops: tuple[NextHop, ...] = ()
     metrics: tuple[tuple[str, int], ...] = ()
     locked: tuple[str, ...] = ()
-    congestion_control: str = ""
-    preference: str = ""
+    congestion_control: str = ""  # `congctl`
+    preference: str = ""  # `pref` of IPv6 (RFC 4191): low, medium or high
 
     @property
     def is_ipv6(self) -> bool:
@@ -82,25 +83,25 @@ class Rule(msgspec.Struct, frozen=True, kw_only=True):
     ipv6: bool = False
     action: str = "table"
     table: int = MAIN_TABLE
-    target: int = 0
+    target: int = 0  # the priority at which the action `goto` goes on
     inverted: bool = False
     source: str = ""
     destination: str = ""
     tos: int = 0
     mark: int | None = None
     mask: int = 0xFFFFFFFF
-    incoming: str = ""
-    outgoing: str = ""
-    protocol: int = PROTOCOL
-    ip_protocol: int = 0
+    incoming: str = ""  # `iif`
+    outgoing: str = ""  # `oif`
+    protocol: int = PROTOCOL  # who has set it
+    ip_protocol: int = 0  # `ipproto`: that of the packets, such as 6 for TCP
     source_ports: tuple[int, int] | None = None
     destination_ports: tuple[int, int] | None = None
-    users: tuple[int, int] | None = None
-    tunnel: int = 0
-    realms: int = 0
-    l3mdev: bool = False
-    suppress_prefix_length: int | None = None
-    suppress_group: int | None = None
+    users: tuple[int, int] | None = None  # `uidrange`
+    tunnel: int = 0  # the id of the tunnel that a packet has come through
+    realms: int = 0  # no selector: packets that match get them, for tc and rtacct(8)
+    l3mdev: bool = False  # the table is that of the packet's VRF
+    suppress_prefix_length: int | None = None  # a route that is found is passed over if its prefix is no longer than this
+    suppress_group: int | None = None  # and so if its interface is in this group
 
     def __str__(self) -> str:
         """Format a rule as ip-rule(8) does: ``100: from 10.0.0.0/8 iif eth0 lookup 7``."""

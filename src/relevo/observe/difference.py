@@ -34,11 +34,12 @@ class Difference(msgspec.Struct, frozen=True):
 
     def __str__(self) -> str:
         place = " ".join(self.path)
-        if self.former is None or self.latter is None:
-            sign, value = ("+", self.latter) if self.former is None else ("-", self.former)
-            is_its_name = _name(tuple(value) if isinstance(value, list) else value) == self.path[-1]
-            return f"{sign} {place}" if is_its_name else f"{sign} {place}{_shown(value)}"  # an element of a list is named once
-        return f"~ {place}:{_shown(self.former)} →{_shown(self.latter)}"
+        if self.former is not None and self.latter is not None:
+            return f"~ {place}:{_shown(self.former)} →{_shown(self.latter)}"
+        sign, value = ("+", self.latter) if self.former is None else ("-", self.former)
+        # An element of a list is in the path already. It may have come through JSON, which has lists for tuples.
+        is_its_name = _name(tuple(value) if isinstance(value, list) else value) == self.path[-1]
+        return f"{sign} {place}" if is_its_name else f"{sign} {place}{_shown(value)}"
 
 
 def differences(former: Configuration, latter: Configuration) -> list[Difference]:

@@ -1,6 +1,13 @@
 """The data planes by name: which exist, which one a configuration gets and why, and how each is made.
 
 No other module depends on a plane's name. A plane is imported when it is wanted: a daemon has only its own in memory.
+
+``data_plane auto`` takes the first that applies:
+
+    proxy   the file asks for what only a proxy does, such as the PROXY protocol
+    ipvs    the kernel has it, and the file has no FULLNAT
+    ebpf    the kernel takes its programs
+    proxy   it needs nothing that a system may refuse
 """
 
 from __future__ import annotations

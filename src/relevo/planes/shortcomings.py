@@ -1,4 +1,9 @@
-"""What a configuration asks of a data plane that it cannot do, for check time and for the log."""
+"""What a configuration asks of a data plane that it cannot do, for check time and for the log.
+
+Only ``Capabilities`` is consulted, so the answer holds on every host and needs no plane that runs; what a plane lacks on one host
+is in ``planes.hosts``. Nothing is refused here: each message says what happens instead. A new capability needs its rule here, or
+a file that asks for it passes in silence.
+"""
 
 from __future__ import annotations
 
@@ -26,30 +31,6 @@ def shortcomings(configuration: Configuration, able: Capabilities) -> list[Short
     return list(dict.fromkeys((*of_services, *_of_settings(configuration.global_defs, able))))
 
 
-def _of_service(service: VirtualServer, able: Capabilities) -> Iterator[Shortcoming]:
-    name, plane = service.name, f"data plane '{able.name}'"
-    if service.protocol not in able.transports:
-        message = f"{name}: {plane} does not carry {service.protocol.value}: the virtual server is left out"
-        yield Shortcoming("protocol", message, "write data_plane ipvs")
-    if service.scheduler not in able.schedulers:
-        message = f"{name}: {plane} has no scheduler '{service.scheduler}': wlc is used"
-        yield Shortcoming("lb_algo", message, f"it has {' '.join(sorted(able.schedulers))}")
-    if not able.any_port and any(not (key.endpoint.port or key.mark) for key in service.keys):
-        yield Shortcoming("virtual_server", f"{name}: {plane} cannot serve every port", "name the port")
-    if not able.marks and any(key.mark for key in service.keys):
-        yield Shortcoming("virtual_server", f"{name}: {plane} does not see firewall marks", "name addresses and ports")
-    if service.one_packet:
-        yield from _of_single_packets(service, able)
-    if service.shield.syn_proof is not None and not able.shield:
-        message = f"{name}: {plane} has no shield: syn_proof has no effect"
-        yield Shortcoming("syn_proof", message, "write data_plane ebpf, or turn on net.ipv4.tcp_syncookies where connections end")
-    for keyword, limit in (("src_conn_rate", service.shield.src_conn_rate), ("src_conn_cur", service.shield.src_conn_cur)):
-        if limit and not able.shield:
-            message = f"{name}: {plane} has no limits for sources: {keyword} has no effect"
-            yield Shortcoming(keyword, message, "write data_plane ebpf, or limit them by the firewall of this machine")
-    yield from _of_forwarding(service, able)
-
-
 def refusal(operation: Operation, able: Capabilities) -> Refusal | None:
     """Return why an administrator's change of the table must not reach the plane; ``None`` if it may.
 
@@ -59,6 +40,35 @@ def refusal(operation: Operation, able: Capabilities) -> Refusal | None:
         case AddService(service=entry) | EditService(service=entry) if entry.scheduler not in able.schedulers:
             return Refusal(Kind.NO_SCHEDULER)
     return None
+
+
+def _of_service(service: VirtualServer, able: Capabilities) -> Iterator[Shortcoming]:
+    name, plane = service.name, f"data plane '{able.name}'"
+    if service.protocol not in able.transports:
+        message = f"{name}: {plane} does not carry {service.protocol.value}: the virtual server is left out"
+        yield Shortcoming("protocol", message, "write data_plane ipvs")
+    if service.scheduler not in able.schedulers:
+        message = f"{name}: {plane} has no scheduler '{service.scheduler}': wlc is used"
+        yield Shortcoming("lb_algo", message, f"it has {' '.join(sorted(able.schedulers))}")
+    if not able.any_port and any(key.endpoint.port == 0 and not key.mark for key in service.keys):  # a mark has port 0 too
+        yield Shortcoming("virtual_server", f"{name}: {plane} cannot serve every port", "name the port")
+    if not able.marks and any(key.mark for key in service.keys):
+        yield Shortcoming("virtual_server", f"{name}: {plane} does not see firewall marks", "name addresses and ports")
+    if service.one_packet:
+        yield from _of_single_packets(service, able)
+    if not able.shield:
+        yield from _without_shield(service, plane)
+    yield from _of_forwarding(service, able)
+
+
+def _without_shield(service: VirtualServer, plane: str) -> Iterator[Shortcoming]:
+    if service.shield.syn_proof is not None:
+        message = f"{service.name}: {plane} has no shield: syn_proof has no effect"
+        yield Shortcoming("syn_proof", message, "write data_plane ebpf, or turn on net.ipv4.tcp_syncookies where connections end")
+    for keyword, limit in (("src_conn_rate", service.shield.src_conn_rate), ("src_conn_cur", service.shield.src_conn_cur)):
+        if limit:
+            message = f"{service.name}: {plane} has no limits for sources: {keyword} has no effect"
+            yield Shortcoming(keyword, message, "write data_plane ebpf, or limit them by the firewall of this machine")
 
 
 def _of_single_packets(service: VirtualServer, able: Capabilities) -> Iterator[Shortcoming]:
@@ -72,15 +82,17 @@ def _of_single_packets(service: VirtualServer, able: Capabilities) -> Iterator[S
 
 def _of_forwarding(service: VirtualServer, able: Capabilities) -> Iterator[Shortcoming]:
     name, plane = service.name, f"data plane '{able.name}'"
-    for tunnel in sorted({_formatted(server) for server in service.possible_servers if not _can_wrap(able, server)}):
+    for tunnel in sorted({_tunnel_of(server) for server in service.possible_servers if not _can_wrap(able, server)}):
         kinds = " ".join(sorted(able.tunnels))
         message = f"{name}: {plane} has no tunnel of type {tunnel}: its servers are left out"
         yield Shortcoming("lb_kind", message, f"it has {kinds}, without checksums" if kinds else "choose NAT or DR")
     if not able.translates_versions and service.translates_versions:
         message = f"{name}: {plane} does not translate between IPv4 and IPv6: clients get no server of the other version"
         yield Shortcoming("lb_kind", message, "write data_plane auto, or lb_kind TUN")
-    wanted = {*(server.forwarding for server in service.possible_servers), *filter(None, (service.sorry_forwarding,))}
-    for kind in sorted(wanted - able.forwarding):
+    methods = {server.forwarding for server in service.possible_servers}
+    if service.sorry_forwarding is not None:
+        methods.add(service.sorry_forwarding)
+    for kind in sorted(methods - able.forwarding):
         message = f"{name}: {plane} cannot forward by {kind.value}: it terminates connections"
         yield Shortcoming("lb_kind", message, "servers see the director's address; proxy_protocol sends the client's")
 
@@ -89,10 +101,8 @@ def _of_settings(settings: GlobalDefs, able: Capabilities) -> Iterator[Shortcomi
     plane = f"data plane '{able.name}'"
     for sysctl in settings.lvs_sysctls:
         if sysctl.name not in able.sysctls:
-            known = " ".join(sorted(able.sysctls))
-            yield Shortcoming(
-                "lvs_sysctls", f"{plane} has no setting '{sysctl.name}'", f"it has {known}" if known else "leave it out"
-            )
+            hint = f"it has {' '.join(sorted(able.sysctls))}" if able.sysctls else "leave it out"
+            yield Shortcoming("lvs_sysctls", f"{plane} has no setting '{sysctl.name}'", hint)
     for keyword, file in (("deny_file", settings.deny_file), ("allow_file", settings.allow_file)):
         if file and not able.shield:
             message = f"{plane} has no lists of clients: {keyword} has no effect"
@@ -108,6 +118,6 @@ def _can_wrap(able: Capabilities, server: RealServer) -> bool:
     return server.tunnel.kind in able.tunnels and server.tunnel.checksum in able.tunnel_checksums
 
 
-def _formatted(server: RealServer) -> str:
+def _tunnel_of(server: RealServer) -> str:
     checksum = server.tunnel.checksum
     return server.tunnel.kind.value + ("" if checksum is TunnelChecksum.NONE else f" with {checksum}")

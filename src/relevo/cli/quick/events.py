@@ -61,7 +61,7 @@ def _other_names(names: Collection[str], run_dir: str | None) -> list[str]:
     """Return what events call the things that have these names now: a member of a group goes by its group."""
     if not names:
         return []
-    from relevo.observe.selection import names_in_events
+    from relevo.observe.selection import names_in_events  # most calls name nothing, and need not load it
 
     try:
         snapshot = ask_daemon(run_dir, schema.Status())
@@ -75,7 +75,7 @@ def _events(run_dir: str | None, request: schema.Events, follow: bool) -> Iterat
     answer = ask_daemon(run_dir, request)
     since_at = -math.inf if request.since_at is None else request.since_at
     until_at = math.inf if request.until_at is None else request.until_at
-    last = 0
+    last = 0  # the number of the last event that was seen
     while True:
         # A daemon of a former release knows no periods.
         yield [event for event in answer.events if since_at <= event.at <= until_at]
@@ -103,5 +103,6 @@ def line_of(event: Event) -> str:
     """Format an event: time, name, state and reason."""
     when = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(event.at)) + f".{int(event.at * 1000) % 1000:03d}"
     name = spelled(event.name)
-    name = f"{spelled(event.server, server=True)} of {name}" if event.server else name
+    if event.server:
+        name = f"{spelled(event.server, server=True)} of {name}"
     return f"{when}  {event.kind:<8}  {name}  {state_text(event.state)}" + (f"  {event.reason}" if event.reason else "")

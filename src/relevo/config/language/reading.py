@@ -60,10 +60,10 @@ def evaluate(statements: list[Statement], fields: Fields) -> None:
                 report_unknown(fields.block, statement, fields.findings)
             continue
         known, args = keyword.known, statement.args
-        if len(args) == 1 and args[0] in known and statement.block is None:
+        if len(args) == 1 and args[0] in known and statement.block is None:  # `weight 1` again: no cursor is made
             key = keyword.key
             fields[key], origin[key] = known[args[0]], statement
-        elif keyword.listed:
+        elif keyword.listed:  # `real_server … { … }`: none of the rules of ``_take`` applies to it
             cursor = Cursor(statement, fields.cursor.findings)
             try:
                 value = keyword.argument.read(cursor)
@@ -86,25 +86,26 @@ def _take(keyword: Keyword[Any], statement: Statement, fields: Fields) -> None:
     if keyword.below is not None and not _stands_below(keyword, fields, statement):
         return
     if keyword.again is Again.JOIN and keyword.argument.block is not None and keyword.key in fields:
-        evaluate(statement.block or [], fields[keyword.key])
+        evaluate(statement.block or [], fields[keyword.key])  # a second block goes on where the first has ended
         return
     usual = default_of(fields.block, keyword) if keyword.resets else None
-    cursor, before = Cursor(statement, findings, "" if usual is None else f"{usual:g}"), findings.added
+    cursor = Cursor(statement, findings, "" if usual is None else f"{usual:g}")
+    findings_before = findings.added
     try:
         value = keyword.argument.read(cursor)
-    except Rejected:
+    except Rejected:  # the cursor has recorded why
         if not keyword.resets:
             return
         value = usual
     else:
         if cursor.position < len(statement.args) or (statement.block is not None and not keyword.argument.takes_block):
             _look_behind(keyword, cursor)
-    if keyword.standing is not Standing.WORKS:
+    if keyword.standing is not Standing.WORKS:  # its argument was read all the same, so that a wrong one is reported
         _say_standing(keyword, cursor)
         return
     _store(fields, keyword, value, cursor)
     # ``added`` counts the findings that are beyond the limit of a list too: a value with one has to be read again each time.
-    if len(statement.args) == 1 and findings.added == before:
+    if len(statement.args) == 1 and findings.added == findings_before:
         _remember(keyword, statement.args[0], value)
 
 
@@ -115,6 +116,7 @@ def _remember(keyword: Keyword[Any], word: str, value: Any) -> None:
 
 
 def _store(fields: Fields, keyword: Keyword[Any], value: Any, cursor: Cursor) -> None:
+    """Keep a value by the keyword's rule for a second line, and note the line that counts: later findings point at it."""
     key, again = keyword.key, keyword.again
     if again is Again.EACH:
         fields.setdefault(key, []).append(value)
@@ -175,7 +177,8 @@ def _stands_below(keyword: Keyword[Any], fields: Fields, statement: Statement) -
     other, value = keyword.below
     if other in fields and value in ("", fields[other]):
         return True
-    message = f"'{keyword.name}' counts only below '{f'{other} {value}'.strip()}': ignored, in keepalived too"
+    needed = f"{other} {value}".strip()
+    message = f"'{keyword.name}' counts only below '{needed}': ignored, in keepalived too"
     fields.findings.add(Severity.WARNING, statement.place(), message, "move or remove the line", keyword.name)
     return False
 

@@ -50,8 +50,8 @@ def services(
 ) -> tuple[VirtualServer, ...]:
     """Return the services that can be used. ``groups`` are address groups by name, ``pools`` the source addresses of FULLNAT."""
     usable: dict[frozenset[ServiceKey], VirtualServer] = {}  # by the keys that their blocks declare
-    taken: dict[ServiceKey, str] = {}
-    heads: Counter[tuple[str, int]] = Counter()
+    taken: dict[ServiceKey, str] = {}  # the name of the service that has each key
+    heads: Counter[tuple[str, int]] = Counter()  # how many services have each group or mark: their names must differ
     above = heritage = NO_BLOCKS.with_block(defaults)
     for fields in blocks:
         fields.above = above
@@ -79,8 +79,7 @@ def services(
 def _joined(first: VirtualServer, second: VirtualServer, fields: Fields) -> VirtualServer:
     """Return one service with the servers of two blocks. keepalived takes IPVS's "exists" for success, and so gets the same."""
     message = f"virtual server {first.name} is declared above too: it gets the real servers of both blocks"
-    same = msgspec.structs.replace(second, real_servers=first.real_servers, namesakes=first.namesakes) == first
-    if same:
+    if msgspec.structs.replace(second, real_servers=first.real_servers, namesakes=first.namesakes) == first:  # nothing is lost
         fields.report(Severity.NOTE, "", message)
     else:
         message += ", and scheduler, persistence, quorum, sorry server and sources of the first alone"
@@ -118,7 +117,7 @@ def _service(fields: Fields, heritage: Outer, groups: Mapping[str, Group], pools
     protocol = _protocol(fields)
     if not members:
         return None
-    endpoint = members[0].endpoint
+    endpoint = members[0].endpoint  # the first member stands for a group
     client_ports = {member.endpoint.port for member in members if not member.mark}
     sources, sorry = fields.given(DISCOVER, ()), fields.given(SORRY_SERVER)
     if not fields.given(REAL_SERVERS) and sorry is None and not sources:
@@ -129,9 +128,10 @@ def _service(fields: Fields, heritage: Outer, groups: Mapping[str, Group], pools
     method = fields.effective(KIND)
     sorry_method = fields.given(SORRY_METHOD)
     servers = real_servers(fields, heritage, endpoint, client_ports)
-    template = discovered(fields, endpoint, client_ports) if sources else None
+    template = discovered(fields, endpoint, client_ports) if sources else None  # what each server that is found will be like
     sources = _with_ports(sources, None if "mark" in fields else protocol, template)
     quorum, hysteresis = _quorum(fields, () if sources else servers)
+    # ``into`` takes every other field from the keyword that targets it. Only what depends on several lines is named here.
     return fields.into(
         VirtualServer,
         endpoint=endpoint,
@@ -234,6 +234,7 @@ def _members(fields: Fields, groups: Mapping[str, Group]) -> tuple[Member, ...]:
         message = f"virtual_server_group '{fields['group']}' does not exist or lists nothing: the virtual server is left out"
         fields.report(Severity.ERROR, "", message, "declare it in a block of its own")
         return ()
+    # A mark without an IP version gets that of the first member that has one.
     first = next((member for member in group.members if not member.any_version), None)
     ipv6 = ":" in first.endpoint.address if first else _marks_are_ipv6(fields)
     members = tuple(dict.fromkeys(_mark(member.mark, ipv6=ipv6) if member.any_version else member for member in group.members))
@@ -250,10 +251,11 @@ def _mark(number: int, *, ipv6: bool) -> Member:
 
 
 def _marks_are_ipv6(fields: Fields) -> bool:
-    """A mark itself does not tell the IP version, and IPVS has a service for each."""
-    family = fields.given(IP_FAMILY)
+    """A mark itself does not tell the IP version, and IPVS has a service for each: ``ip_family`` does, or the first server."""
+    if family := fields.given(IP_FAMILY):
+        return bool(family == "inet6")
     servers: list[Fields] = fields.given(REAL_SERVERS, [])
-    return family == "inet6" if family else bool(servers) and ":" in endpoint_of(servers[0]).address
+    return bool(servers) and ":" in endpoint_of(servers[0]).address
 
 
 def _all_may_mix(fields: Fields) -> bool:

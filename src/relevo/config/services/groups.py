@@ -86,7 +86,7 @@ def _end(cursor: Cursor, first: IPv4Address | IPv6Address, text: str) -> int:
     except ValueError:
         part = -1
     if 0 <= part < 1 << bits:
-        return int(first) >> bits << bits | part
+        return (int(first) >> bits << bits) | part  # 192.0.2.96-103: the last byte is replaced
     from ipaddress import ip_address
 
     last = ip_address(cursor.as_address(text, "the end of a range"))
@@ -109,9 +109,9 @@ def _network(cursor: Cursor, word: str) -> list[str]:
 
 
 def _counted(cursor: Cursor, word: str, first: IPv4Address | IPv6Address, count: int) -> list[str]:
-    if count > MAX_MEMBERS:
+    if count > MAX_MEMBERS:  # before any is made: a /64 would never end
         raise cursor.reject(f"{word} is {count} addresses: at most {MAX_MEMBERS}", "use a firewall mark for so many")
-    return [str(first + i) for i in range(count)]
+    return [str(first + offset) for offset in range(count)]
 
 
 def mark(cursor: Cursor) -> int:
@@ -126,10 +126,9 @@ def _service_members(line: Cursor) -> Iterator[Member]:
         family = line.choice(("inet", "inet6"), "an IP version") if line.more() else ""
         yield Member(ServiceKey.of_mark(number, ipv6=family == "inet6").endpoint, number, any_version=not family)
         return
-    listed = addresses(line)
-    ports = _ports(line)
-    if len(listed) * len(ports) > MAX_MEMBERS:
-        message = f"the line has {len(listed) * len(ports)} members: at most {MAX_MEMBERS}"
+    listed, ports = addresses(line), _ports(line)
+    if (count := len(listed) * len(ports)) > MAX_MEMBERS:
+        message = f"the line has {count} members: at most {MAX_MEMBERS}"
         raise line.reject(message, "use a firewall mark for so many, or leave the port out to serve all")
     for address in listed:
         for port in ports:
@@ -157,14 +156,14 @@ def _local_members(line: Cursor) -> Iterator[Member]:
 
 def _group(cursor: Cursor, members: Callable[[Cursor], Iterator[Member]]) -> Located[Group]:
     name = str(cursor.word("a name"))
-    listed: dict[Member, None] = {}
+    listed: dict[Member, None] = {}  # a set that keeps its order: the first member decides the IP version
     for line in entries(cursor):
         try:
             for member in members(line):
                 if member in listed:
                     line.warn(f"{member.mark or member.endpoint} is listed twice: the second is left out", word=1)
                 listed[member] = None
-        except Rejected:
+        except Rejected:  # that line is left out, with its finding, and the group stays
             continue
     if len(listed) > MAX_MEMBERS:
         raise cursor.reject(f"'{name}' has {len(listed)} members: at most {MAX_MEMBERS}", "use a firewall mark for so many")

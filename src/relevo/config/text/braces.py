@@ -34,6 +34,10 @@ class Repair(enum.Enum):
     """It opens a block that belongs further out: the present one lacks its ``}``. keepalived loses what follows there."""
 
 
+_REPAIR_SETS: Final = [allowed for count in range(1, len(Repair) + 1) for allowed in combinations(Repair, count)]
+"""Every set of kinds of repair, the smallest first."""
+
+
 class _Reading(msgspec.Struct):
     """The outcome of one way to read the words."""
 
@@ -45,14 +49,15 @@ class _Reading(msgspec.Struct):
 
     @property
     def faults(self) -> tuple[int, int]:
+        """What readings are compared by: one brace without a partner weighs more than any number of misplaced blocks."""
         return self.unmatched, self.misplaced
 
 
 def repairs(words: Sequence[str], grammar: Grammar) -> dict[int, list[Repair]]:
     """Return the repairs by the index of their word. ``words`` are the braces of a file, and the first word of each statement."""
     best = _read(words, grammar, ())
-    for allowed in (allowed for count in range(len(Repair)) for allowed in combinations(Repair, count + 1)):
-        if not any(best.faults):
+    for allowed in _REPAIR_SETS:
+        if not any(best.faults):  # nearly every file ends here at once, and is read once
             break
         reading = _read(words, grammar, allowed)
         if reading.faults < best.faults:
@@ -61,7 +66,9 @@ def repairs(words: Sequence[str], grammar: Grammar) -> dict[int, list[Repair]]:
 
 
 def _read(words: Sequence[str], grammar: Grammar, allowed: Collection[Repair]) -> _Reading:
-    reading, blocks = _Reading(), [grammar]
+    """Go through the words as the parser would, and make each repair that is ``allowed`` wherever it fits."""
+    reading = _Reading()
+    blocks = [grammar]  # the grammars of the open blocks, the innermost last
     inner: Grammar | None = None  # what a "{" would open here
     for index, (word, following) in enumerate(zip(words, (*words[1:], ""), strict=False)):
         if len(blocks) > MAX_BLOCK_DEPTH:
@@ -75,13 +82,13 @@ def _read(words: Sequence[str], grammar: Grammar, allowed: Collection[Repair]) -
             blocks.pop()
         elif word is CLOSE:
             reading.unmatched += 1
-        elif following is OPEN:
+        elif following is OPEN:  # a keyword with a block
             if Repair.CLOSE_BEFORE in allowed and word not in blocks[-1] and (count := _levels_out(word, blocks)):
                 reading.repairs[index] = [Repair.CLOSE_BEFORE] * count
                 del blocks[-count:]
             inner = blocks[-1].get(word, {})  # an unknown keyword is left out with its block
             continue
-        elif (block := blocks[-1].get(word)) is not None:
+        elif (block := blocks[-1].get(word)) is not None:  # a keyword that should have one
             if Repair.OPEN_BEHIND in allowed and _begins(following, block, blocks[-1]):
                 reading.repairs[index] = [Repair.OPEN_BEHIND]
                 blocks.append(block)

@@ -57,26 +57,27 @@ def track(
     """Return the instances with what they track; ``blocks`` are theirs by name, ``groups`` the sync groups with their blocks."""
     lists = _Lists(known, services)
     by_name = {instance.name: instance for instance in instances}
-    grouped: dict[str, list[Line]] = {}
-    without_weights: set[str] = set()
+    lines_of_group: dict[str, list[Line]] = {}  # by member
+    without_weights: set[str] = set()  # members whose own weights do not count
     for group, fields in groups:
         lines = _of_group([by_name[name] for name in group.members], lists.lines(fields), fields)
         places.record(_positions(lines, "vrrp_sync_group", group.name))
-        grouped.update(dict.fromkeys(group.members, lines))
+        lines_of_group.update(dict.fromkeys(group.members, lines))
         if not fields.effective(TRACKING_WEIGHT):
             without_weights.update(group.members)
-    links = {link.name for instance in instances for link in instance.virtual_links}  # these are down on a backup
+
+    virtual_links = {link.name for instance in instances for link in instance.virtual_links}
     tracking = []
     for instance in instances:
         name, fields = instance.name, blocks[instance.name]
         lines = _without_own_interface(instance, lists.lines(fields), fields)
         if instance.priority == PRIORITY_OWNER or name in without_weights:
             lines = _without_weights(instance, lines, fields, in_group=name in without_weights)
-        routed = [
-            line for line in _of_routes(fields) if line.tracked.name != instance.interface and line.tracked.name not in links
-        ]
+        # A virtual link is down on a backup: whoever tracked it would stay in FAULT.
+        routed = [line for line in _of_routes(fields) if line.tracked.name not in (instance.interface, *virtual_links)]
         places.record(_positions([*lines, *routed], "vrrp_instance", name))
-        own, of_group = (_needed_anyway(instance, listed, routed, fields) for listed in (lines, grouped.get(name, [])))
+        own = _needed_anyway(instance, lines, routed, fields)
+        of_group = _needed_anyway(instance, lines_of_group.get(name, []), routed, fields)
         tracking.append(msgspec.structs.replace(instance, tracked=_joined([*own, *routed], of_group, fields)))
     return tuple(tracking)
 
@@ -122,14 +123,12 @@ class _Lists:
         if kind is TrackerKind.SERVICE:
             services = self._services_named(line.name)
             if not services:
-                message, hint = (
-                    f"virtual server '{line.name}' does not exist: ignored",
-                    "write what follows virtual_server in its own line",
-                )
-                fields.findings.add(Severity.ERROR, at, message, hint, keyword)
+                message = f"virtual server '{line.name}' does not exist: ignored"
+                fields.findings.add(Severity.ERROR, at, message, "write what follows virtual_server in its own line", keyword)
             return [Tracked(kind, name, line.weight or 0, bool(line.reverse)) for name in services]
-        own = Weight(0) if kind is TrackerKind.INTERFACE else self._known.weights[kind].get(line.name)
-        if own is None:
+        # An interface needs no declaration. Any other source has a weight there, which the line may override.
+        declared = Weight(0) if kind is TrackerKind.INTERFACE else self._known.weights[kind].get(line.name)
+        if declared is None:
             message = f"{keyword} '{line.name}' is not declared: ignored, as in keepalived"
             hint = f"declare it: {_DECLARED_BY[kind]} {line.name} {{ … }}"
             fields.findings.add(Severity.ERROR, at, message, hint, keyword)
@@ -137,8 +136,8 @@ class _Lists:
         if kind is not TrackerKind.INTERFACE and self._known.follows(kind, line.name, fields.cursor.statement):
             message = f"{keyword} '{line.name}' is declared further below: it counts here, keepalived ignores this line"
             fields.findings.add(Severity.WARNING, at, message, "move the declaration above", keyword)
-        weight = own.value if line.weight is None else line.weight
-        return [Tracked(kind, line.name, weight, own.reverse if line.reverse is None else line.reverse)]
+        weight = declared.value if line.weight is None else line.weight
+        return [Tracked(kind, line.name, weight, declared.reverse if line.reverse is None else line.reverse)]
 
     def _services_named(self, words: str) -> list[str]:
         if self._named_services is None:
@@ -171,9 +170,8 @@ def _without_own_interface(instance: VrrpInstance, lines: list[Line], fields: Fi
     kept = []
     for line in lines:
         if line.tracked.kind is TrackerKind.INTERFACE and line.tracked.name == instance.interface:
-            line.warn(
-                fields, f"{instance.interface} is the instance's own interface: ignored, as in keepalived", "remove the line"
-            )
+            message = f"{instance.interface} is the instance's own interface: ignored, as in keepalived"
+            line.warn(fields, message, "remove the line")
         else:
             kept.append(line)
     return kept
@@ -193,7 +191,10 @@ def _needed_anyway(instance: VrrpInstance, lines: list[Line], routed: list[Line]
     """Take the weight from interfaces whose loss means FAULT for another reason: a positive one would decide elections."""
     needed = {address.device for address in (*instance.addresses, *instance.excluded_addresses) if address.tracked}
     needed |= {line.tracked.name for line in routed}
-    needed = needed | {instance.interface} if instance.track_primary else needed - {instance.interface}
+    if instance.track_primary:
+        needed.add(instance.interface)
+    else:  # `dont_track_primary`, even if it has the addresses
+        needed.discard(instance.interface)
     kept = []
     for line in lines:
         kind, name = line.tracked.kind, line.tracked.name
@@ -236,9 +237,8 @@ def _of_group(members: Sequence[VrrpInstance], lines: list[Line], fields: Fields
         return lines
     for line in lines:
         if line.tracked.weight:
-            line.warn(
-                fields, "the weight is 0, as in keepalived: a member of the sync group owns its address", "write the weight 0"
-            )
+            message = "the weight is 0, as in keepalived: a member of the sync group owns its address"
+            line.warn(fields, message, "write the weight 0")
     return [line.with_weight(0) for line in lines]
 
 
@@ -248,9 +248,8 @@ def _joined(own: Iterable[Line], of_group: Iterable[Line], fields: Fields) -> tu
     for line in of_group:
         key = (line.tracked.kind, line.tracked.name)
         if key in sources and sources[key].reverse != line.tracked.reverse:
-            message = (
-                f"'{name_of(fields)}' tracks {line.tracked.name} too, and one line has 'reverse': keepalived may mix the two"
-            )
+            name = name_of(fields)
+            message = f"'{name}' tracks {line.tracked.name} too, and one line has 'reverse': keepalived may mix the two"
             fields.findings.add(Severity.NOTE, line.at.place(1), message, "remove one of the lines", line.keyword)
         if key not in sources or sources[key].weight:
             sources[key] = line.tracked

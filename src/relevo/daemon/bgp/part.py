@@ -12,7 +12,7 @@ import socket
 import time
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from relevo.daemon.bgp import ENTRY, worker
 from relevo.daemon.bgp.messages import AnnounceRoutes, Cleared, ExpectRoutes, FromWorker, SpeakerReport, Start, ToWorker
@@ -29,6 +29,17 @@ from relevo.node.balancer.bgp import RouteChanged, Withheld
 from relevo.observe.snapshot import BgpRouteSnapshot, BgpSnapshot
 
 
+class _Verdict(NamedTuple):
+    """The balancer's last word about a prefix, and when it came."""
+
+    change: RouteChanged
+    since_at: float
+
+    @property
+    def is_announced(self) -> bool:
+        return self.change.route is not None
+
+
 class BgpPart(WorkerPart[ToWorker]):
     """Holds the last word of the balancer about each route, and the interface that they lead through (``Lifeline``)."""
 
@@ -37,9 +48,9 @@ class BgpPart(WorkerPart[ToWorker]):
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)
         self._declared = Bgp()
-        self._lifeline: Lifeline | None = None
-        self._verdicts: dict[str, tuple[RouteChanged, float]] = {}  # by prefix, with the time
-        self._speaker = SpeakerReport()
+        self._lifeline: Lifeline | None = None  # ``None`` with ExaBGP, and where the host allows none
+        self._verdicts: dict[str, _Verdict] = {}  # by prefix
+        self._speaker = SpeakerReport()  # the worker's last report
 
     def match(self, configuration: Configuration) -> None:
         self._declared = configuration.bgp or Bgp()
@@ -50,7 +61,7 @@ class BgpPart(WorkerPart[ToWorker]):
         self.send(ExpectRoutes(self._declared.routes))
         gone = self._verdicts.keys() - set(self._prefixes())
         for prefix in gone:
-            if self._verdicts.pop(prefix)[0].route is not None:
+            if self._verdicts.pop(prefix).is_announced:
                 self._alert(prefix, "it is no longer in the file", announced=False)
         if gone:
             self.send(AnnounceRoutes(self._routes()))
@@ -72,7 +83,7 @@ class BgpPart(WorkerPart[ToWorker]):
         self.say(hold_if(Kind.PROCESS_LIMITED, "process bgp", problem))
 
     def _close(self) -> None:
-        """Remove the interface: whoever did not withdraw the routes when he was told does so now."""
+        """Remove the interface: a routing daemon that has not withdrawn the routes when it was told does so now."""
         if self._lifeline is not None:
             self._lifeline.close()
             self._lifeline = None
@@ -119,17 +130,17 @@ class BgpPart(WorkerPart[ToWorker]):
         declared = next((route for route in routes if route.prefix == message.prefix), None)
         if declared is None or message.route not in (None, declared, declared.marked()):
             return  # of a former file; or of a balancer that somebody else controls: routes are text for BIRD and FRR
-        former, announced = self._verdicts.get(message.prefix), message.route is not None
-        self._verdicts[message.prefix] = (message, time.time())
-        self.send(AnnounceRoutes(self._routes()))
-        if (former is not None and former[0].route is not None) is not announced:
-            self._alert(message.prefix, message.text, announced=announced)
+        was_announced = message.prefix in self._verdicts and self._verdicts[message.prefix].is_announced
+        verdict = self._verdicts[message.prefix] = _Verdict(message, time.time())
+        self.send(AnnounceRoutes(self._routes()))  # always all routes: the worker works out what differs
+        if verdict.is_announced is not was_announced:  # another reason for the same state is no alert
+            self._alert(message.prefix, message.text, announced=verdict.is_announced)
 
     def _withdraw(self, why: Withheld, text: str) -> None:
         """Withdraw all routes: nobody looks any more at what they lead to."""
-        for prefix, (verdict, _) in self._verdicts.items():
-            self._verdicts[prefix] = (RouteChanged(prefix, None, why, text), time.time())
-            if verdict.route is not None:
+        for prefix, former in self._verdicts.items():
+            self._verdicts[prefix] = _Verdict(RouteChanged(prefix, None, why, text), time.time())
+            if former.is_announced:
                 self._alert(prefix, text, announced=False)
         self.send(AnnounceRoutes(self._routes()))
 
@@ -153,13 +164,13 @@ class BgpPart(WorkerPart[ToWorker]):
 
     def _route(self, prefix: str) -> BgpRouteSnapshot:
         unknown = RouteChanged(prefix, None, Withheld.STARTING, "the first checks are not done")
-        verdict, since = self._verdicts.get(prefix, (unknown, time.time()))
+        verdict = self._verdicts.get(prefix, _Verdict(unknown, time.time()))
         return BgpRouteSnapshot(
             prefix=prefix,
-            announced=verdict.route is not None,
-            reason=verdict.why,
-            detail=verdict.text,
-            since_at=since,
+            announced=verdict.is_announced,
+            reason=verdict.change.why,
+            detail=verdict.change.text,
+            since_at=verdict.since_at,
             neighbours=self._speaker.present.told.get(prefix, ()),
         )
 
@@ -170,4 +181,4 @@ class BgpPart(WorkerPart[ToWorker]):
         """Return what is announced from now on: nothing while the interface is down through which it would lead."""
         if self._lifeline is not None and not self._lifeline.is_up:
             return ()
-        return tuple(verdict.route for verdict, _ in self._verdicts.values() if verdict.route is not None)
+        return tuple(change.route for change, _ in self._verdicts.values() if change.route is not None)

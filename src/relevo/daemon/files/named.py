@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from relevo.config import Places
 
 Path = tuple[str, ...]
+"""Blocks, their names and a keyword, from the outermost on; no path of a file."""
 
 NOTIFY_KEYWORDS: Final = {"any": "notify", "lower_priority": "notify_master_rx_lower_pri"}
 """Keywords of ``VrrpNotify`` that are not ``notify_`` and the name of the field."""

@@ -41,7 +41,7 @@ class ScheduledReload(Part):
         self._settings = ReloadSettings()
         self._watcher: FileWatcher | None = None
         self._timer: asyncio.TimerHandle | None = None
-        self.at: float | None = None
+        self.at: float | None = None  # the Unix time of the reload that is scheduled
 
     def match(self, configuration: Configuration) -> None:
         """Use these settings from now on, and look at their file."""
@@ -78,7 +78,7 @@ class ScheduledReload(Part):
 
     def _tick(self) -> None:
         if self._watcher is not None:
-            self._watcher.sweep()
+            self._watcher.sweep()  # the directory may have appeared, and can be watched now
         self._update()
 
     def _update(self) -> None:
@@ -103,8 +103,9 @@ class ScheduledReload(Part):
             self.daemon.log(f"Reload time updated from {_text(former)} to {_text(self.at)}", Severity.NOTICE)
 
     def _read(self) -> float | None:
+        """Return the time that the file says. A wrong one is a condition until it is put right: somebody counts on a reload."""
         line = _first_line(self._settings.time_file)
-        if line is None:
+        if line is None:  # no file is the usual state, and how a reload is cancelled
             self.say(Release(Kind.NOT_IN_FORCE))
             return None
         at = reload_time(line, self._clock())
@@ -113,6 +114,7 @@ class ScheduledReload(Part):
         return None if isinstance(at, str) else at
 
     def _fire(self) -> None:
+        """Reload, and remove the file unless it is to count again tomorrow."""
         path, self.at = self._settings.time_file, None
         line = _first_line(path)
         if not self._settings.repeat or (line is not None and "-" in line):  # a date comes but once

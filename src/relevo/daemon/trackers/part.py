@@ -1,6 +1,9 @@
 """The driver of ``relevo.node.trackers`` in the supervisor: runs scripts, reads files, counts processes.
 
 Scripts run here and not in the director, whose timers they must not delay. The others hear what changes.
+
+Nothing is decided here: each result goes to ``Trackers``, and what that returns goes through ``_execute``. Files and processes
+are watched by events of the kernel; where it has none, a sweep looks at them.
 """
 
 from __future__ import annotations
@@ -40,16 +43,19 @@ class TrackersPart(Part):
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)
         self.trackers = Trackers()
-        self._commands: dict[str, Command] = {}
-        self._running: dict[int, asyncio.Task[None]] = {}
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer: asyncio.TimerHandle | None = None  # for their deadline
+        self._stopped = False  # a callback may still be on its way then, and must start nothing
+
+        self._commands: dict[str, Command] = {}  # of the scripts that can run, by name
+        self._running: dict[int, asyncio.Task[None]] = {}  # by the number of the run
+        self._starting = asyncio.Semaphore(STARTS_AT_ONCE)
+
+        # The watchers are made when a configuration first needs them.
         self._files: FileWatcher | None = None
+        self._watched: tuple[TrackFile, ...] = ()
+        self._dirty: set[str] = set()  # paths that have changed, and are read in a moment
         self._processes: ProcessWatcher | None = None
         self._sweeping: asyncio.TimerHandle | None = None
-        self._watched: tuple[TrackFile, ...] = ()
-        self._dirty: set[str] = set()
-        self._stopped = False
-        self._starting = asyncio.Semaphore(STARTS_AT_ONCE)
 
     def observed(self) -> tuple[Observation, ...]:
         """Return the present values of all sources, for a new worker."""
@@ -71,7 +77,7 @@ class TrackersPart(Part):
         match news:
             case QuorumChanged(service=service, up=up) | ServiceFound(service=service, up=up):
                 self._execute(self.trackers.service_changed(service, up))
-            case SessionChanged(name=name, up=up):
+            case SessionChanged(name=name, up=up):  # the director runs BFD and knows; it is only kept for the next one
                 self.trackers.observed[TrackerKind.BFD, name] = int(up)
 
     def _prepare(self, configuration: Configuration) -> dict[str, str]:
@@ -129,9 +135,10 @@ class TrackersPart(Part):
     def _set_timer(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
+            self._timer = None
         due = self.trackers.deadline()
-        delay_s = None if due is None or self._stopped else max(0.0, due - time.monotonic())
-        self._timer = None if delay_s is None else asyncio.get_running_loop().call_later(delay_s, self._expire)
+        if due is not None and not self._stopped:
+            self._timer = asyncio.get_running_loop().call_later(max(0.0, due - time.monotonic()), self._expire)
 
     def _expire(self) -> None:
         self._execute(self.trackers.expire(time.monotonic()))
@@ -140,7 +147,7 @@ class TrackersPart(Part):
         command = self._commands[script.name]
         try:
             result = await run_command(command.argv, limit_s=script.timeout_s, identity=command.identity, starting=self._starting)
-        finally:
+        finally:  # also when it is cancelled; such a run has no result
             del self._running[script.run]
         self._execute(self.trackers.script_ended(script.run, _reason(result), time.monotonic()))
 
@@ -157,14 +164,14 @@ class TrackersPart(Part):
         self._watched = files
         self._files.watch(file.path for file in files)
         loop.add_reader(self._files.fileno(), self._note_changed_files)
-        self._read({file.path for file in files})
+        self._read({file.path for file in files})  # after the watch has begun, so that no change falls between the two
         self._begin_sweeping()
 
     def _note_changed_files(self) -> None:
         assert self._files is not None
-        waiting = bool(self._dirty)
+        is_planned = bool(self._dirty)
         self._dirty.update(self._files.changed())
-        if self._dirty and not waiting:
+        if self._dirty and not is_planned:
             asyncio.get_running_loop().call_later(COALESCE_S, self._read_dirty)
 
     def _read_dirty(self) -> None:

@@ -30,10 +30,10 @@ class Adverts:
         """Whether the source of adverts is not on this machine, so that another node may send from it too."""
         self._machine = machine
         self._encoded: dict[tuple[int, str], bytes] = {}  # by priority and destination: a master says the same again and again
-        self._last: tuple[bytes, Envelope, Advert, State] | None = None  # the last advert that was accepted, and when
+        self._last: tuple[bytes, Envelope, Advert, State] | None = None  # the last that was accepted, and in which state
         self._sequence = 0  # the last number of AH that was sent or received: a new master goes on where its predecessor ended
-        self._identification = 0
-        self._trailer = b""
+        self._identification = 0  # in the IP header of the last packet with AH
+        self._trailer = b""  # the signature of the advert that is being sent
 
     def forget(self) -> None:
         """Discard encoded and decoded adverts, after a change of the declaration or the source address."""
@@ -65,7 +65,8 @@ class Adverts:
             virtual_router_id=instance.virtual_router_id,
             priority=priority,
             interval_s=instance.advert_interval_s,
-            addresses=tuple(a.address for a in instance.addresses if (":" in a.address) is instance.is_ipv6),
+            # With `dual_stack` an instance has addresses of both IP versions, and an advert has room for one.
+            addresses=tuple(virtual.address for virtual in instance.addresses if (":" in virtual.address) is instance.is_ipv6),
             secret=b"" if instance.has_ah else wire.secret_of(instance),
             auth_type=wire.auth_type(instance),
         )
@@ -94,11 +95,18 @@ class Adverts:
 
     def decode(self, payload: bytes, envelope: Envelope | None) -> Advert | AdvertRefusal:
         """Decode and check a packet from this router's socket; return the advert or why it is refused."""
-        instance = self._machine.instance
         if envelope is None:
             return AdvertRefusal.TRUNCATED
-        if self._last is not None and self._last[:2] == (payload, envelope) and self._last[3] is self._machine.state:
-            return self._last[2]
+        if self._last is not None:
+            # A master sends the same bytes again and again. The state counts too, because ``_own_source`` depends on it.
+            last_payload, last_envelope, last_advert, last_state = self._last
+            if payload == last_payload and envelope == last_envelope and self._machine.state is last_state:
+                return last_advert
+        return self._decode_anew(payload, envelope)
+
+    def _decode_anew(self, payload: bytes, envelope: Envelope) -> Advert | AdvertRefusal:
+        instance = self._machine.instance
+        # Without AH there is no number: the next one passes the test below.
         number = ah.verify(payload, envelope, wire.secret_of(instance)) if instance.has_ah else self._sequence + 1
         if isinstance(number, AdvertRefusal):
             return number

@@ -29,6 +29,7 @@ from relevo.node.recorder.notes import Called, Decided, Gap, Input, Note, Noter,
 from relevo.node.recorder.stand_ins import StandIns
 
 FORMAT: Final = 1
+"""Of the kinds of lines. The fields of inputs go by the release, which the first line names too."""
 MAX_SIZE: Final = 64 << 20
 """Bytes of a file. The memory of a recorder has room for a fifth of that."""
 
@@ -78,7 +79,7 @@ def written(memories: Mapping[str, tape.Memory], release: str, node: str, now: f
 def _notes(process: str, memory: tape.Memory, stand_ins: StandIns) -> Iterator[Note]:
     for segment in tape.segments(memory):
         yield Begun(process, segment.number)
-        inputs: list[Note] = []
+        inputs: list[Note] = []  # an input is written once, before the first call that names it by its number
         noter = Noter(inputs.append)
         for call in calls(unpacked(segment.notes)):
             numbers = tuple(noter.number(_without_secrets(observed, stand_ins)) for observed in call.inputs)
@@ -121,7 +122,7 @@ def read(content: bytes, release: str = "") -> list[Segment]:
     if release not in ("", head.release):
         reason = f"it is of Relevo {head.release}, and this is {release}: another release may decide otherwise"
         raise RecordingError(reason, hint=hint)
-    if not isinstance(end, End):
+    if not isinstance(end, End):  # after the head: another format may end otherwise
         raise RecordingError("its end is missing", hint="copy it once more")
     if (end.notes, end.sha256) != (len(lines), hashlib.sha256(b"".join(lines)).hexdigest()):
         raise RecordingError("it is not as it was written", hint="ask for the file itself, and not for a part or a corrected one")
@@ -139,16 +140,18 @@ def _note(line: bytes) -> Note | None:
 def _segments(lines: Iterable[bytes]) -> Iterator[Segment]:
     begun: Begun | None = None
     notes: list[Note] = []
-    for number, line in enumerate((*lines, None), 2):
-        note = None if line is None else _note(line)
-        if line is not None and (note is None or (begun is None and not isinstance(note, Begun))):
+    for number, line in enumerate(lines, 2):  # the first line of the file is its head
+        note = _note(line)
+        if isinstance(note, Begun):
+            if begun is not None:
+                yield _segment(begun, notes)
+            begun, notes = note, []
+        elif note is None or begun is None:
             raise RecordingError(f"line {number} is no note", hint="ask for the file itself")
-        if not isinstance(note, Begun | None):
+        else:
             notes.append(note)
-            continue
-        if begun is not None:
-            yield _segment(begun, notes)
-        begun, notes = note, []
+    if begun is not None:
+        yield _segment(begun, notes)
 
 
 def _segment(begun: Begun, notes: Iterable[Note]) -> Segment:

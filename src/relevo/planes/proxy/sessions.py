@@ -44,12 +44,15 @@ class Session(msgspec.Struct, eq=False):
     assignment: Assignment
     seen: float
     of_service: dict[Address, Session]
+    """The sessions of its service by client, from which it is taken when it ends."""
     tried: tuple[Server, ...]
+    """The servers that this client's questions were sent to before."""
     kind: OrderedDict[Session, None]
+    """The queue that it is in: unanswered, answered, or streams."""
     questions: list[bytes] = []
     """What another server gets if this one refuses; nothing after an answer."""
-    asked: int = 0
-    answered: int = 0
+    asked: int = 0  # datagrams of the client
+    answered: int = 0  # and of the server
 
     @property
     def is_dns(self) -> bool:
@@ -70,6 +73,7 @@ class Sessions:
         self._unanswered: OrderedDict[Session, None] = OrderedDict()
         self._answered: OrderedDict[Session, None] = OrderedDict()
         self._streams: OrderedDict[Session, None] = OrderedDict()
+        # While ``recycling``: ended sessions by the server to which their sockets are connected; under ``None`` those to close.
         self._spare: dict[Server | None, list[Session]] | None = None
         self._read_ports()
 
@@ -125,12 +129,13 @@ class Sessions:
         session.seen = self._loop.now
         if by_server:
             session.answered += 1
-            session.questions.clear()
+            session.questions.clear()  # this server works: no other will need them
         else:
             session.asked += 1
-        kind = self._unanswered if session.answered < session.asked else self._answered
         if session.answered and (session.asked > BRIEF or session.answered > BRIEF) and not session.is_dns:
             kind = self._streams
+        else:
+            kind = self._unanswered if session.answered < session.asked else self._answered
         if kind is session.kind:
             kind.move_to_end(session)
             return
@@ -144,7 +149,8 @@ class Sessions:
         The question is of the kind of which there are more: a flood of answered ones leaves slow answers their time, and one of
         messages that nobody answers, as syslog's, leaves handshakes theirs.
         """
-        kind = (self._answered if len(self._answered) >= len(self._unanswered) else self._unanswered) or self._streams
+        questions = self._answered if len(self._answered) >= len(self._unanswered) else self._unanswered
+        kind = questions or self._streams
         oldest = next(iter(kind), None)
         if oldest is None or (kind is self._streams and self._loop.now - oldest.seen < STREAM_S):
             return False
@@ -162,7 +168,7 @@ class Sessions:
 
     def expire(self, now: float) -> None:
         """Close the sessions that were idle for too long."""
-        self._read_ports()
+        self._read_ports()  # an administrator may widen the range while this runs
         for session in [*self._streams, *self._answered, *self._unanswered]:
             if self.ends_at(session) <= now:
                 self.close(session)
