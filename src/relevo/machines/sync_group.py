@@ -70,7 +70,7 @@ class SyncGroupMachine:
         self.name = name
         self.members = members
         self.state = INIT
-        self.asking: set[str] = set()
+        self.asking: set[str] = set()  # members that hear no master; one that hears it again withdraws
 
     def receive(self, report: Report, now: float) -> list[Effect]:
         """Process a report; return orders."""
@@ -106,6 +106,8 @@ class SyncGroupMachine:
     def expire(self, now: float) -> list[Effect]:
         """Return nothing."""
         return []
+
+    # Each action takes the member that has reported, as the table calls them all alike.
 
     def _ask(self, reporter: str) -> list[Effect]:
         return self._order_all() if self.asking.issuperset(self.members) else []
@@ -145,7 +147,7 @@ class SyncGroupMachine:
         # MASTER: when one member becomes backup, the others follow.
         (MASTER, Symbol.STOP): Rule(_stop, (INIT,)),
         (MASTER, Symbol.FAIL): Rule(_fail, (FAULT,)),
-        (MASTER, Symbol.ASK): Rule(_order_all, (MASTER,)),
+        (MASTER, Symbol.ASK): Rule(_order_all, (MASTER,)),  # a member that is still backup catches up
         (MASTER, Symbol.BACKUP): Rule(_yield, (BACKUP,)),
         **ignored(MASTER, Symbol.RECOVER, Symbol.WITHDRAW, Symbol.MASTER),
         # FAULT: at least one member has a fault of its own. The others have one because of it, and need no orders.

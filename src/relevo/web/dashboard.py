@@ -77,12 +77,13 @@ class Dashboard:
     async def _state(self) -> State:
         snapshot = await self._feed.snapshot()
         at, rates = self._rates
-        if time.monotonic() - at >= RATES_S:
+        if time.monotonic() - at >= RATES_S:  # the daemon has no new sample sooner, however many browsers ask
             rates = (await ask(self._daemon, schema.Rates())).services
             self._rates = (time.monotonic(), rates)
         return State(snapshot, rates, await self._news.latest())
 
     async def _parts(self, view: View) -> tuple[str, dict[str, Markup]]:
+        """Return the heading of a page, and its parts by name. A whole page and its changes both come from here."""
         kind, state = KINDS[view.path], await self._state()
         heading, values = kind.content(view, state)
         values["snapshot"] = state.snapshot
@@ -136,7 +137,7 @@ class Dashboard:
         problem, answer = "", schema.ConnectionList()
         try:
             selection = ConnectionFilter(**query)
-            selection.test()
+            selection.test()  # ``ValueError`` for what is no address: the form is shown again with it
             await self._feed.snapshot()  # for the name of the node
             answer = await ask(self._daemon, schema.Connections(selection, limit=LISTED))
         except (ValueError, ControlError) as error:
@@ -156,6 +157,7 @@ class Dashboard:
             problem = word(request, "This token is not known.")
             return self._frame.plain(request, "Sign in", "login", HTTPStatus.FORBIDDEN, problem=problem, back=back)
         response = RedirectResponse("/" if back.startswith("/login") else back, HTTPStatus.SEE_OTHER)
+        # The cookie is the token itself: no script may read it, and no request that another site causes carries it.
         response.set_cookie(COOKIE, token, httponly=True, samesite="strict", secure=request.url.scheme == "https")
         return response
 
@@ -172,7 +174,7 @@ class Dashboard:
 
     async def _static(self, request: Request) -> Response:
         name = request.path_params["name"]
-        if name not in self._templates.static:
+        if name not in self._templates.static:  # they are in memory: no name from outside ever becomes a path
             return failure(HTTPStatus.NOT_FOUND, "there is no such file")
         kind = {"css": "text/css", "js": "text/javascript", "svg": "image/svg+xml"}[name.rpartition(".")[2]]
         keep = "public, max-age=31536000, immutable" if request.url.query else "no-cache"  # the query is a digest of the content

@@ -120,7 +120,7 @@ def table_in_charge() -> Table:
         run_dir = directory_of_daemon(None)
     except (HostError, ControlError):
         return KernelTable(Kernel())  # there is no daemon, or it is another user's
-    if not listens(run_dir / SOCKET_NAME):
+    if not listens(run_dir / SOCKET_NAME):  # a daemon that was killed leaves its folder behind
         return KernelTable(Kernel())
     try:
         name = ask(run_dir, schema.Plane()).plane
@@ -130,7 +130,7 @@ def table_in_charge() -> Table:
 
 
 def listens(control: Path) -> bool:
-    """Whether a daemon listens on a control socket."""
+    """Whether a daemon may listen on a control socket. Only two errors prove that none does."""
     with socket.socket(socket.AF_UNIX) as probe:
         probe.settimeout(ANSWER_S)
         return probe.connect_ex(str(control)) not in (errno.ENOENT, errno.ECONNREFUSED)

@@ -33,15 +33,18 @@ SMTP_PORT: Final = 25
 _HOST: Final = r"\w[\w-]*(\.\w[\w-]*)*\.?"
 """The name of a host, with underscores and letters of any language: some name servers have them."""
 
+_SPECIALS: Final = frozenset('()<>[]:;@\\,"')
+"""Characters with a meaning in a header: the "specials" of RFC 5322 §3.2.3, but for the dot."""
+
 
 def _recipients(cursor: Cursor) -> tuple[str, ...]:
-    recipients, empty = [], True
+    recipients, is_empty = [], True  # a block whose addresses were all refused has its findings already
     for line in entries(cursor):
         while line.more():
-            word, empty = line.word(), False
+            word, is_empty = line.word(), False
             if _acceptable(line, word, "left out"):
                 recipients.append(word)
-    if empty:
+    if is_empty:
         message = "notification_email has no recipient: it sends no mail"
         cursor.report(Severity.NOTE, message, "list one, or remove the block", word=0)
     return tuple(recipients)
@@ -51,14 +54,14 @@ def _sender(cursor: Cursor) -> str:
     word = cursor.word("a mail address")
     if _acceptable(cursor, word, "the default sender is used"):
         return word
-    cursor.rest()
+    cursor.rest()  # else the words behind it would get a finding of their own
     return ""
 
 
 def _acceptable(cursor: Cursor, word: str, otherwise: str) -> bool:
     """Whether ``word`` can be a recipient. A name without a domain may be known to the mail server, and gets a note."""
     if looks_like_address(word):
-        if not word.rpartition("<")[2].isascii():
+        if not word.rpartition("<")[2].isascii():  # the name before an address can be encoded (RFC 2047), the address cannot
             message = f"'{word}' is not ASCII: it needs a mail server with SMTPUTF8"
             cursor.report(Severity.NOTE, message, "try it with relevo alert test")
         return True
@@ -80,20 +83,20 @@ def looks_like_address(word: str) -> bool:
     bare = bare.rstrip(">") if angle else bare
     name = name.strip()
     if len(name) > 1 and name[0] == name[-1] == '"':
-        name = name[1:-1].translate({ord(c): None for c in "()<>[]:;@,."})  # quotes allow them
+        name = re.sub(r"[()<>\[\]:;@,.]", "", name[1:-1])  # quotes allow them
     # Unquoted, a colon would begin a group, and a comma the next recipient (RFC 5322 §3.4).
-    if any(c in '()<>[]:;@\\,"' for c in name):
+    if not _SPECIALS.isdisjoint(name):
         return False
     local, _, domain = bare.rpartition("@")
-    if any(part == "" for part in (*local.split("."), *domain.split("."))):
+    if "" in (*local.split("."), *domain.split(".")):
         return False  # dots separate words
-    return word.isprintable() and not any(c.isspace() or c in '[]<>(),:;\\"' for c in bare)
+    return word.isprintable() and not any(character.isspace() for character in bare) and (_SPECIALS - {"@"}).isdisjoint(bare)
 
 
 def _server(cursor: Cursor) -> Endpoint:
-    word = cursor.peek()
-    host = cursor.address_with_zone("a mail server") if _looks_numeric(word) else cursor.word("a mail server")
-    if re.fullmatch(_HOST, host) is None and not _looks_numeric(word):
+    is_address = _looks_numeric(cursor.peek())  # a misprinted address must not pass for a name
+    host = cursor.address_with_zone("a mail server") if is_address else cursor.word("a mail server")
+    if not is_address and re.fullmatch(_HOST, host) is None:
         name, colon, port = host.rpartition(":")
         hint = f"write {name} {port}" if colon and port.isdecimal() else "write a name such as mail.example.com, or an address"
         raise cursor.reject(f"'{host}' is not a mail server", hint)

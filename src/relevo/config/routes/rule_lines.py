@@ -34,7 +34,7 @@ class RuleLine(msgspec.Struct, frozen=True):
 _IP_PROTOCOLS: Final = {"icmp": 1, "tcp": 6, "udp": 17, "gre": 47, "esp": 50, "ah": 51, "ipv6-icmp": 58, "vrrp": 112, "sctp": 132}
 
 
-def _end(cursor: Cursor, option: str) -> str:
+def _network(cursor: Cursor, option: str) -> str:
     text = cursor.value_of(option, "a network")
     return "" if text in ("all", "any", "default") else cursor.as_network(text, "a network")
 
@@ -43,7 +43,7 @@ def _mark(cursor: Cursor, option: str) -> tuple[int, int]:
     text = cursor.value_of(option, "a mark")
     mark, slash, mask = text.partition("/")
     try:
-        numbers = int(mark, 0), int(mask, 0) if slash else MAX_UINT
+        numbers = int(mark, 0), (int(mask, 0) if slash else MAX_UINT)  # base 0: marks are often written as 0x10
     except ValueError:
         numbers = -1, -1
     if not all(0 <= value <= MAX_UINT for value in numbers):
@@ -75,12 +75,12 @@ def _realms(cursor: Cursor, option: str) -> int:
     source, destination = (first, last) if slash else ("0", first)
     if not is_decimal(source, 65535) or not is_decimal(destination, 65535):
         raise cursor.reject(f"'{text}' is not a realm: the rule is left out", "write numbers: [SOURCE/]DESTINATION")
-    return int(source) << 16 | int(destination)
+    return int(source) << 16 | int(destination)  # the kernel has both in one attribute
 
 
 _OPTIONS: Final[Options] = {
-    "from": ("source", _end),
-    "to": ("destination", _end),
+    "from": ("source", _network),
+    "to": ("destination", _network),
     **dict.fromkeys(("table", "lookup"), ("table", table)),
     **dict.fromkeys(("preference", "order", "priority", "pref"), ("priority", number)),
     **dict.fromkeys(("tos", "dsfield"), ("tos", up_to(255))),
@@ -112,18 +112,18 @@ def read_rule(cursor: Cursor) -> RuleLine:
     """Read a line."""
     values = _values(cursor)
     table_name, priority = values.pop("table", ""), values.pop("priority", None)
-    if "mark" in values:
+    if "mark" in values:  # one word, two fields
         values["mark"], values["mask"] = values["mark"]
     if "target" in values:
         values["action"] = "goto"
-    if not table_name and "action" not in values and "l3mdev" not in values:
+    looks_up = "action" not in values and "l3mdev" not in values
+    if looks_up and not table_name:
         raise cursor.reject("the rule says nothing to do: it is left out", "write lookup TABLE, or blackhole")
     values["ipv6"] = _is_ipv6(cursor, values)
     if values["ipv6"] and values.get("realms"):
         raise cursor.reject("realms are for IPv4: the rule is left out", "remove the word")
     _write_as_listed(values)
     # Beside another action the kernel lists no table, whatever it was told.
-    looks_up = "action" not in values and "l3mdev" not in values
     return RuleLine(values, table_name if looks_up else "", priority)
 
 

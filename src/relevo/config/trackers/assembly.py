@@ -81,6 +81,7 @@ def declared(root: Fields) -> Declared:
             kind: {name: fields.effective(fields.block.table["weight"]) for name, fields in named.items()}
             for kind, named in blocks.items()
         },
+        # A file without trackers never asks, and may have ten thousand statements.
         order={id(statement): index for index, statement in enumerate(statements)} if any(blocks.values()) else {},
     )
 
@@ -105,7 +106,7 @@ def _script(name: str, fields: Fields) -> VrrpScript:
     assert script is not None  # ``_usable`` has seen to that
     user, group = fields.given(USER, ("", ""))
     tracker = fields.into(VrrpScript, name=name, script=msgspec.structs.replace(script, user=user, group=group))
-    return msgspec.structs.replace(tracker, timeout_s=fields.given(TIMEOUT, tracker.interval_s))
+    return msgspec.structs.replace(tracker, timeout_s=fields.given(TIMEOUT, tracker.interval_s))  # by default until the next run
 
 
 def _file(name: str, fields: Fields) -> TrackFile:

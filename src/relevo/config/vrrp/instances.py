@@ -59,7 +59,7 @@ class Instances:
     def build(self, blocks: Sequence[Fields]) -> tuple[VrrpInstance, ...]:
         """Return the usable instances. Of two with the same name, or the same number on an interface, the first is used."""
         instances: dict[str, VrrpInstance] = {}
-        heard: dict[tuple[str, int, str], tuple[int, str]] = {}
+        heard: dict[tuple[str, int, str], tuple[int, str]] = {}  # where adverts arrive → rank and name of their instance
         self._names = LinkNames.of(self._defaults, blocks)
         for fields in blocks:
             fields.above = NO_BLOCKS.with_block(self._defaults)
@@ -70,16 +70,15 @@ class Instances:
                 continue
             try:
                 instance = self._instance(fields)
-            except Rejected:
+            except Rejected:  # it has its finding; the other instances still run
                 continue
             destinations = adverts.destinations(instance)
-            other = min((heard[destination] for destination in destinations if destination in heard), default=None)
-            if other is not None:
-                number = instance.virtual_router_id
-                message = f"virtual_router_id {number} is used by '{other[1]}' on the same interface: left out"
+            if others := [heard[destination] for destination in destinations if destination in heard]:
+                _, first = min(others)
+                message = f"virtual_router_id {instance.virtual_router_id} is used by '{first}' on the same interface: left out"
                 fields.report(Severity.ERROR, ROUTER_ID.key, message, "give each virtual router its own number")
                 continue
-            heard.update(dict.fromkeys(destinations, (len(instances), name)))  # with its rank, so that a finding names the first
+            heard.update(dict.fromkeys(destinations, (len(instances), name)))
             instances[name] = with_links(instance, fields, self._names)
             self.blocks[name] = fields
             self._places.record(self._positions(fields, name))
@@ -90,6 +89,7 @@ class Instances:
         for keyword in (*fields.origin, ""):
             yield ("vrrp_instance", name, keyword), *fields.located(keyword)
         for address in (*fields.given(ADDRESSES, ()), *fields.given(EXCLUDED, ())):
+            # The word behind `dev` if there is one, as findings about an address's line are about its interface.
             word = address.at.args.index("dev") + 2 if "dev" in address.at.args[:-1] else 1
             for row in (ADDRESSES, EXCLUDED):  # the model excludes what an advert cannot hold, wherever it is written
                 yield ("vrrp_instance", name, row.key, str(address.value), address.value.device), address.at, word
@@ -106,6 +106,7 @@ class Instances:
         if transport.udp_port and not (peers and source):
             raise _refused(fields, "uses UDP without unicast_src_ip and unicast_peer: left out", "name both ends")
         advertised, excluded = adverts.that_fit(fields, advertised, excluded, unicast=bool(peers))
+        # `state MASTER` without a priority means the owner.
         priority = fields.given(PRIORITY, PRIORITY_OWNER if fields.effective(STATE) else default_of(fields.block, PRIORITY))
         starts_as_master = _starts_as_master(fields, password, priority)
         self._note_sync_daemon(fields)

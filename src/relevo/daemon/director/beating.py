@@ -1,11 +1,19 @@
-"""The second way of the director's process: a ``Heartbeat`` with its sockets."""
+"""The second way of the director's process: a ``Heartbeat`` with its sockets.
+
+    off       no ``directors``, no instances, or a key that cannot be read
+    waiting   this machine has none of their addresses yet, or the port is taken: it is tried every second
+    running
+
+The worker's loop calls ``read`` when ``descriptor`` is readable, and ``expire`` at the ``deadline``. In the first two states
+nothing is heard, and the node is left with VRRP alone.
+"""
 
 from __future__ import annotations
 
 import random
 import select
 from collections.abc import Callable, Iterable, Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 from relevo.errors import HostError
 from relevo.host.files.keys import Key
@@ -21,6 +29,11 @@ RETRY_S: Final = 1.0
 """The address of this director may come after the daemon has started."""
 
 
+class _Running(NamedTuple):
+    heartbeat: Heartbeat
+    port: BeatPort
+
+
 class Beating:
     """Runs while a configuration has virtual routers and ``directors``. It passes news to ``give``, and conditions to ``say``."""
 
@@ -29,11 +42,11 @@ class Beating:
         self._epoll = epoll
         self._give = give
         self._say = say
-        self._settings: tuple[tuple[str, ...], bytes] | None = None
-        self._running: tuple[Heartbeat, BeatPort] | None = None
-        self._said = SayStances(())
+        self._settings: tuple[tuple[str, ...], bytes] | None = None  # the directors and their key; ``None`` while it is off
+        self._running: _Running | None = None
+        self._said = SayStances(())  # kept for the next heartbeat: the node says it only when it changes
         self._retry_at: float | None = None
-        self._listen_at: float | None = None
+        self._listen_at: float | None = None  # while the socket rests
 
     def configure(self, configuration: Configuration, keys: Mapping[str, Key], now: float) -> None:
         """Begin anew if the directors or their key are others. The balancer names a key that cannot be read."""
@@ -43,8 +56,9 @@ class Beating:
         if settings == self._settings:
             return
         former, self._running, self._settings = self._running, None, settings
-        self._retry_at, self._listen_at, self.descriptor = None if settings is None else now, None, -1
-        if former is not None:
+        self._retry_at = None if settings is None else now
+        self._listen_at, self.descriptor = None, -1
+        if former is not None:  # last: the node answers the news below at once, and must find the new state
             heartbeat, port = former
             self._epoll.unregister(port.fileno())
             port.close()
@@ -61,7 +75,7 @@ class Beating:
         except HostError as error:
             self._say(Hold(Kind.NOT_IN_FORCE, "the second way", str(error), lasts_s=3 * RETRY_S))
             return
-        self._running = Heartbeat(own, others, key, random.SystemRandom().random(), now), port
+        self._running = _Running(Heartbeat(own, others, key, random.SystemRandom().random(), now), port)
         self._retry_at, self.descriptor = None, port.fileno()
         self._epoll.register(self.descriptor, select.EPOLLIN)
         self.tell(self._said, now)
@@ -70,12 +84,13 @@ class Beating:
         """Tell the others of these virtual routers from now on."""
         self._said = said
         if self._running is not None:
-            self._running[0].say(said.stances, now)
+            self._running.heartbeat.say(said.stances, now)
 
     def hear_hello(self, address: str, now: float) -> None:
         """Note that a director which sends beats is alive."""
-        for condition in self._running[0].hear_hello(address, now) if self._running is not None else ():
-            self._say(condition)
+        if self._running is not None:
+            for condition in self._running.heartbeat.hear_hello(address, now):
+                self._say(condition)
 
     def read(self, now: float) -> None:
         """Read what has come. In a flood the socket rests after each reading: this process runs before all others."""
@@ -93,7 +108,7 @@ class Beating:
         """Return when ``expire`` must be called next."""
         if self._running is None:
             return self._retry_at
-        due = self._running[0].deadline()
+        due = self._running.heartbeat.deadline()
         return due if self._listen_at is None else min(self._listen_at, due or self._listen_at)
 
     def expire(self, now: float) -> None:
@@ -104,13 +119,18 @@ class Beating:
             self._epoll.modify(self.descriptor, select.EPOLLIN)
             self._listen_at = None
         if self._running is not None:
-            self._execute(self._running[0].expire(now))
+            self._execute(self._running.heartbeat.expire(now))
 
     def _execute(self, effects: Iterable[SendBeat | Heard]) -> None:
         for effect in effects:
             if isinstance(effect, Heard):
                 self._give(effect)
-            elif self._running is not None and self._running[1].send(effect.address, effect.payload):
-                heartbeat, port = self._running
-                if heartbeat.is_awaited(effect.address) and port.knock(effect.address):  # a former release would log a knock
-                    self._execute(heartbeat.refuse(effect.address))
+            elif self._running is not None:
+                self._send(effect, *self._running)
+
+    def _send(self, beat: SendBeat, heartbeat: Heartbeat, port: BeatPort) -> None:
+        """Send a beat, and find out whether the other daemon is gone if its host refuses beats."""
+        is_refused = port.send(beat.address, beat.payload)
+        # A former release refuses beats all the time, and would log each knock: only one that has sent beats gets any.
+        if is_refused and heartbeat.is_awaited(beat.address) and port.knock(beat.address):
+            self._execute(heartbeat.refuse(beat.address))

@@ -54,7 +54,7 @@ class DirectorPart(WorkerPart[ToWorker]):
         self.masters: set[str] = set()
         self.handed_over: set[str] = set()
         self._mastery_changed = asyncio.Event()
-        self._placed: frozenset[tuple[int, str, int]] = frozenset()
+        self._placed: frozenset[tuple[int, str, int]] = frozenset()  # the addresses that the worker has set, as it said last
         self._plane_ready = not daemon.configuration.virtual_servers  # with services, no address comes before their plane
         self._synced = False
 
@@ -102,16 +102,18 @@ class DirectorPart(WorkerPart[ToWorker]):
     def take_hello(self, taken: HelloTaken) -> None:
         """Take the hello of another director. Only by that can the worker tell a dead one from one whose beats are cut."""
         self.causes.hear(taken)
-        if taken.hello.beats and taken.hello.ending is None:
+        if taken.hello.beats and taken.hello.ending is None:  # the beats of one that stops are not cut
             self.send(HelloHeard(taken.address))
 
     def take(self, message: Any) -> None:
         """Remember what a successor needs, and tell the others."""
         match message:
             case InstanceChanged(name=name, state=state):
-                (self.masters.add if state == "MASTER" else self.masters.discard)(name)
                 if state == "MASTER":
-                    self.handed_over.discard(name)
+                    self.masters.add(name)
+                    self.handed_over.discard(name)  # it has had to take over after all
+                else:
+                    self.masters.discard(name)
                 self._mastery_changed.set()
                 self._tell_systemd()
                 message = self.causes.of_instance(message)

@@ -1,4 +1,9 @@
-"""What this host's administrator has set up for packets that pass: filters, policy routing, forwarding."""
+"""What this host's administrator has set up for packets that pass: filters, policy routing, forwarding.
+
+``packet_rules`` takes one look, by which ``planes.hosts`` says what a plane does not do here. ``Filters`` is asked again and
+again by the eBPF plane. Neither changes anything, nor works out what the firewall would do with a packet: it is enough to know
+that it has rules at a hook.
+"""
 
 from __future__ import annotations
 
@@ -63,36 +68,38 @@ def packet_rules() -> PacketRules:
     chains, policies = _listed(NETFILTER, nftables.list_chains), _listed(XFRM, xfrm.list_policies)
     addresses = list(rtnetlink.decode_addresses(list(_listed(ROUTE, rtnetlink.list_addresses))))
     links = rtnetlink.decode_links(list(_listed(ROUTE, rtnetlink.list_links)))
-    hooks = set(nftables.hooks_in_use(chains))
-    translated = [
-        nftables.source_of(rule)
-        for chain in chains
-        if nftables.POSTROUTING in nftables.hooks_in_use((chain,))
-        for rule in _listed(NETFILTER, partial(nftables.list_rules, chain))
-    ]
-    with contextlib.closing(Tables()) as tables:
+    routing_rules = (rule for ipv6 in (False, True) for rule in _listed(ROUTE, partial(routes.list_rules, ipv6=ipv6)))
+    hooks, translated = set(nftables.hooks_in_use(chains)), _sources_after_routing(chains)
+    with contextlib.closing(Tables()) as tables:  # legacy iptables has rules of which nftables knows nothing
         hooks |= tables.hooks_in_use("filter") | tables.hooks_in_use("mangle")
         translated += tables.sources("nat", nftables.POSTROUTING)
-    rules = (rule for ipv6 in (False, True) for rule in _listed(ROUTE, partial(routes.list_rules, ipv6=ipv6)))
-    forwards, queues = True, False
-    with contextlib.suppress(OSError):
-        queues = bool(Path("/proc/thread-self/net/netfilter/nfnetlink_queue").read_bytes())
-    with contextlib.suppress(OSError):
-        forwards = Path("/proc/sys/net/ipv4/ip_forward").read_text(encoding="ascii").strip() != "0"
+    may_mark = bool(hooks & {nftables.PREROUTING, nftables.FORWARD})
     return PacketRules(
         filters_forwarded=nftables.FORWARD in hooks,
-        queues=queues,
-        routes_by_mark=any(map(routes.asks_for_mark, rules)),
+        queues=bool(_read("/proc/thread-self/net/netfilter/nfnetlink_queue")),  # a line for each queue that a program reads
+        routes_by_mark=any(map(routes.asks_for_mark, routing_rules)),
         translates_sources=not _are_containers(translated, addresses),
         polices_at=_policing(addresses),
         encrypts=any(xfrm.guarded_networks(policies)),
-        encrypts_by_mark=bool(hooks & {nftables.PREROUTING, nftables.FORWARD})
-        and any(xfrm.guarded_networks(policies, by_mark=True)),
-        forwards=forwards,
+        encrypts_by_mark=may_mark and any(xfrm.guarded_networks(policies, by_mark=True)),
+        forwards=_read("/proc/sys/net/ipv4/ip_forward").strip() != "0",
         vrfs=tuple(link.name for link in links if link.kind == "vrf"),
         alone_at=frozenset() if kernel_version() >= SHARED_SOCKETS else frozenset(address.address for address in addresses),
         cloned_at=_cloned_at(addresses),
     )
+
+
+def _sources_after_routing(chains: Sequence[Message]) -> list[tuple[bytes, bytes] | None]:
+    """Return the source that each rule of nftables matches at the hook where source NAT is."""
+    last = [chain for chain in chains if nftables.POSTROUTING in nftables.hooks_in_use((chain,))]
+    return [nftables.source_of(rule) for chain in last for rule in _listed(NETFILTER, partial(nftables.list_rules, chain))]
+
+
+def _read(path: str) -> str:
+    try:
+        return Path(path).read_text(encoding="ascii")
+    except OSError:  # the kernel is without that part
+        return ""
 
 
 def kernel_version() -> tuple[int, ...]:
@@ -115,28 +122,25 @@ def _are_containers(sources: Sequence[tuple[bytes, bytes] | None], addresses: Se
     networks = [ip_network((own.address, own.prefix_length), strict=False) for own in addresses if own.index in bridges]
 
     def is_within(address: bytes, mask: bytes) -> bool:
-        last = bytes(byte | 255 - fixed for byte, fixed in zip(address, mask, strict=True))
+        last = bytes(byte | (255 - fixed) for byte, fixed in zip(address, mask, strict=True))  # of the source's network
         return any(ip_address(address) in network and ip_address(last) in network for network in networks)
 
     return all(source is not None and is_within(*source) for source in sources)
 
 
 def _policing(addresses: Sequence[rtnetlink.Address]) -> tuple[str, ...]:
-    return tuple(
-        name
-        for index, name in sorted(_names(addresses).items())
-        if any(
-            traffic_control.priority_of(answer) != traffic_control.PRIORITY
-            for answer in _listed(ROUTE, partial(traffic_control.list_filters, index=index))
-        )
-    )
+    """Return the interfaces with filters of ``tc`` other than the eBPF plane's own, which is known by its priority."""
+    policing = []
+    for index, name in sorted(_names(addresses).items()):
+        filters = _listed(ROUTE, partial(traffic_control.list_filters, index=index))
+        if any(traffic_control.priority_of(answer) != traffic_control.PRIORITY for answer in filters):
+            policing.append(name)
+    return tuple(policing)
 
 
 def _cloned_at(addresses: Sequence[rtnetlink.Address]) -> frozenset[str]:
-    try:
-        _, *sockets = map(str.split, Path("/proc/thread-self/net/packet").read_text(encoding="ascii").splitlines())
-    except OSError:
-        return frozenset()
+    # Below a heading, a line for each packet socket: sk RefCnt Type Proto Iface …; interface 0 is any.
+    sockets = [line.split() for line in _read("/proc/thread-self/net/packet").splitlines()[1:]]
     late = kernel_version() >= LATE_LISTENERS
     ethertypes = {ethertype for _, _, _, ethertype, interface, *_ in sockets if late or interface != "0"}
     return frozenset(own.address for own in addresses if ("86dd" if ":" in own.address else "0800") in ethertypes)
@@ -185,7 +189,9 @@ def _source_checks() -> set[str]:
 
 
 def _bans_by_route() -> bool:
-    requests = (partial(routes.list_rules, ipv6=False), *(partial(routes.list_refusing_routes, kind=k) for k in routes.REFUSING))
+    """Whether a rule or route refuses packets: a loose check then drops what comes from there."""
+    requests: list[Callable[[int], bytes]] = [partial(routes.list_rules, ipv6=False)]
+    requests += [partial(routes.list_refusing_routes, kind=kind) for kind in routes.REFUSING]
     return any(routes.refuses(answer) for request in requests for answer in _listed(ROUTE, request))
 
 

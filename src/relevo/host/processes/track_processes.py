@@ -47,7 +47,7 @@ class ProcessWatcher:
     def __init__(self, opened: socket.socket | None = None) -> None:
         self._opened = opened
         self._kinds: tuple[TrackProcess, ...] = ()
-        self._names: dict[int, frozenset[str]] = {}
+        self._names: dict[int, frozenset[str]] = {}  # by process: the names of the kinds that it is of, if of any
         self._socket: socket.socket | None = None
         self._connected = False
 
@@ -62,7 +62,7 @@ class ProcessWatcher:
 
     def open(self) -> None:
         """Ask the kernel for events; without them ``sweep`` has to be called every second."""
-        sock = connector() if self._opened is None else self._opened.dup()
+        sock = connector() if self._opened is None else self._opened.dup()  # a copy: a later watcher needs it again
         if sock is None:
             return
         try:
@@ -77,7 +77,7 @@ class ProcessWatcher:
 
     def close(self) -> None:
         """Hear nothing more."""
-        if self._socket is not None:
+        if self._socket is not None:  # closing a copy would leave the subscription in force
             with contextlib.suppress(OSError):
                 self._socket.setsockopt(SOL_NETLINK, NETLINK_DROP_MEMBERSHIP, proc_connector.CN_IDX_PROC)
             self._socket.close()
@@ -153,7 +153,7 @@ def _read(pid: int, name: str) -> bytes:
     try:
         with open(f"/proc/{pid}/{name}", "rb") as file:
             return file.read(MAX_COMMAND)
-    except OSError:
+    except OSError:  # any process may end at any moment
         return b""
 
 

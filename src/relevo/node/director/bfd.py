@@ -1,4 +1,8 @@
-"""The BFD sessions of a node: which packet is for which, and what the node makes of their ends."""
+"""The BFD sessions of a node: which packet is for which, and what the node makes of their ends.
+
+The protocol itself is ``machines.bfd``. To virtual routers a session is a tracker like any other: its verdict goes into
+``situation.sources``, and they learn of it when the director settles.
+"""
 
 from __future__ import annotations
 
@@ -24,6 +28,8 @@ from relevo.wire.bfd import BfdRefusal
 MAX_TTL: Final = 255
 """What neighbours send with (RFC 5881 §5): each hop takes one away, and nobody can put it back."""
 
+MAX_DISCRIMINATOR: Final = 2**32 - 1
+
 
 class Sessions:
     """All sessions of a configuration. ``draw`` returns random numbers in [0, 1)."""
@@ -33,9 +39,9 @@ class Sessions:
     def __init__(self, situation: Situation, draw: Callable[[], float]) -> None:
         self._situation = situation
         self.machines: dict[str, BfdMachine] = {}
-        self.refused: Counter[str] = Counter()
+        self.refused: Counter[str] = Counter()  # packets, by reason
         self._draw = draw
-        self._suspended: dict[str, str] = {}
+        self._suspended: dict[str, str] = {}  # the conditions that are held, by subject
         self._ends: tuple[BfdEnd, ...] = ()  # what the driver was last asked for
         self._sockets: Refusals[tuple[BfdEnd, ...]] = Refusals()
 
@@ -53,7 +59,7 @@ class Sessions:
         for session in sessions:
             if session.name not in self.machines:
                 self.machines[session.name] = BfdMachine(session, self._discriminator(), self._draw, now)
-        self.machines = {session.name: self.machines[session.name] for session in sessions}
+        self.machines = {session.name: self.machines[session.name] for session in sessions}  # in the order of the file
         return [*effects, *self._match_ports(), *self._tell_of_suspended()]
 
     def _match_ports(self) -> list[Effect]:
@@ -66,9 +72,9 @@ class Sessions:
     def _discriminator(self) -> int:
         """Return a number that no session has; a random one, so that nobody else can end a session by a packet."""
         taken = {machine.discriminator for machine in self.machines.values()}
-        number = 1 + int(self._draw() * (2**32 - 1))
-        while number in taken:
-            number = number % (2**32 - 1) + 1
+        number = 1 + int(self._draw() * MAX_DISCRIMINATOR)  # never 0: that is for "not known yet" (RFC 5880 §4.1)
+        while number in taken:  # not another draw: a test's may always be the same
+            number = number % MAX_DISCRIMINATOR + 1
         return number
 
     def stop(self, now: float) -> list[Effect]:
@@ -104,7 +110,7 @@ class Sessions:
                 continue
             if discriminator not in (0, machine.discriminator):
                 refusal = BfdRefusal.DISCRIMINATOR
-            elif 0 <= session.max_hops < MAX_TTL - received.ttl:
+            elif 0 <= session.max_hops < MAX_TTL - received.ttl:  # a negative limit is none
                 refusal = BfdRefusal.HOPS
             else:
                 return machine
@@ -138,7 +144,7 @@ class Sessions:
                 self._situation.unsettled = True
             else:
                 carried.append(SendBfd(name, wire.encode(effect.packet)))
-        if machine.suspended is not (_subject(machine) in self._suspended):
+        if machine.suspended is not (_subject(machine) in self._suspended):  # only then: this runs for every packet
             carried += self._tell_of_suspended()
         return carried
 

@@ -60,7 +60,7 @@ class Director:
         draw: Callable[[], float] = lambda: 0.5,
         utc: Callable[[], float] = lambda: 0.0,
     ) -> None:
-        self._first = configuration
+        self._first = configuration  # ``start`` applies it as a reload would, to an empty one
         self._hold_s = hold_s
         self.situation = Situation(world, Sources(sources or {}), placed)
         self._announcements = Announcements(self.situation)
@@ -117,8 +117,10 @@ class Director:
     @property
     def promoting_links(self) -> frozenset[int]:
         """The indexes of the links on which the kernel is to promote secondary addresses while this node runs."""
-        links, instances = self.world.links, () if self.finished else self.configuration.vrrp_instances
-        return frozenset(links[i.interface].index for i in instances if i.promote_secondaries and i.interface in links)
+        if self.finished:
+            return frozenset()
+        names = {instance.interface for instance in self.configuration.vrrp_instances if instance.promote_secondaries}
+        return frozenset(self.world.links[name].index for name in names if name in self.world.links)
 
     @property
     def lifetimes(self) -> dict[SetAddress, int]:
@@ -144,7 +146,7 @@ class Director:
             match observed:
                 case observation.Configure(configuration=configuration, world=world):
                     self._hand_out(observation.NetworkObserved(world), now)
-                    if not self.situation.stopping:
+                    if not self.situation.stopping:  # a reload must not start routers again
                         self._configure(configuration, now)
                 case observation.StopRequested():
                     self._stop(now)
@@ -196,10 +198,11 @@ class Director:
     def _finish(self, now: float) -> list[Effect]:
         """End a step: settle if something has changed on which masters, sockets or addresses depend; return all effects."""
         if self.situation.unsettled:
+            # The order matters: each line reads what those above it have decided.
             self._out.add(self._standings.match_ports())
-            self._out.add(self.second_way.proof.match())
+            self._out.add(self.second_way.proof.match())  # may give all routers a fault
             self._out.add(self._standings.judge(now))  # decides who is master
-            self._out.add(self.second_way.match(now))
+            self._out.add(self.second_way.match(now))  # may have a master give way, and decides whom to ask by ARP
             self._out.add(self.hearing.match_claims(self.second_way.roll_call.addresses))
             self._out.add(self.hearing.rivals.match_masters())
             self._out.add(self._interfaces.match_links())  # addresses are set on them

@@ -97,9 +97,8 @@ class Interfaces:
         for router in self._situation.routers.values():
             tracked = [address for address in virtual_addresses(router.instance) if address.tracked]
             resolved = (resolve(address, router.instance, self._situation.world) for address in tracked)
-            if (self._routers.has_addresses(router) or router.placing.tries) and any(
-                address is not None and address.key == refused.key for address in resolved
-            ):
+            has_ordered = self._routers.has_addresses(router) or router.placing.tries
+            if has_ordered and any(address is not None and address.key == refused.key for address in resolved):
                 router.placing.refuse(refused, reason, router.instance, now)
                 self._routers.arm(router)
 
@@ -139,6 +138,7 @@ class Interfaces:
         situation, effects = self._situation, list[Effect]()
         active = [router for router in situation.routers.values() if self._routers.has_addresses(router)]
         static = static_network(situation.configuration)
+        # ``holders`` want their addresses here now. ``instances`` are all: what only the others name is to be removed.
         holders = [*([] if finished else [static]), *(router.instance for router in active)]
         instances = [static, *(router.instance for router in situation.routers.values())]
         for operation in situation.addresses.operations(situation.world, holders, instances):
@@ -158,7 +158,8 @@ class Interfaces:
             put_back = address.key in addresses.lost
             routers = self._announcements.added(address, active, now)
             may_lapse = self._situation.configuration.directors.yields_without_proof
-            text = f"address {address.address} {'has lapsed, or ' * may_lapse}was removed by another program: putting it back"
+            cause = "has lapsed, or was removed by another program" if may_lapse else "was removed by another program"
+            text = f"address {address.address} {cause}: putting it back"
             return [Incident(f"({router.instance.name}) {text}", kind=Mishap.SET_RIGHT) for router in routers if put_back]
         if address.key not in addresses.placed:
             text = f"removing address {address.address}, which this node has not set: it belongs to the master"
@@ -167,7 +168,8 @@ class Interfaces:
 
     def _local_addresses(self, active: list[Router]) -> list[Effect]:
         """Report the virtual addresses on this node if they have changed: the checks and the plane follow them."""
-        addresses = frozenset(a.address for r in active for a in (*r.instance.addresses, *r.instance.excluded_addresses))
+        instances = [router.instance for router in active]
+        addresses = frozenset(virtual.address for i in instances for virtual in (*i.addresses, *i.excluded_addresses))
         local = LocalAddresses(addresses, frozenset(self._situation.addresses.placed))
         if local == self._local:
             return []

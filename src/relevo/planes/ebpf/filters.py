@@ -39,7 +39,8 @@ class Filters:
     def __init__(self, instance: Instance) -> None:
         self._instance = instance
         self._links = instance.path / LINKS
-        self._attached = self._defragments = False
+        self._attached = False  # by this process
+        self._defragments = False
         self._host = HostFilters()
         self._changes = (
             Changes(NETFILTER, nftables.CHANGES, self._ask_at_once),
@@ -62,6 +63,7 @@ class Filters:
         for changes in self._changes:
             changes.follow()
         # Nothing tells of changes of iptables. In a thread: six thousand chains, as Kubernetes has them, take 0.2 s.
+        # ``chains_changed`` last: a change while that thread ran has had the filters asked, and this must not undo it.
         asks = marks or await in_thread(self._host.present) or self._host.chains_changed
         self._ask(asks=asks, marks=marks)
         return self._defragment() if asks and ipv6 else []
@@ -139,7 +141,7 @@ def _link(file: Path, program: int, family: int, hook: int, flags: int = 0) -> N
         try:
             link = syscall.netfilter_link(program, family, hook, priority, flags)
         except OSError as error:
-            if error.errno != errno.EBUSY:
+            if error.errno != errno.EBUSY:  # that priority is taken, perhaps by the former link: try the next
                 raise
         else:
             syscall.pin_in_place(link, str(file))  # this ends the former link, if any, and not before the new one is there

@@ -55,6 +55,7 @@ class ServerLists:
 
     def publish(self, service: Service) -> None:
         """Show the programs the present servers of a service. ``MemoryError`` without room."""
+        # ``value`` is the memory that the programs read: each assignment to it takes effect at once, so their order matters.
         value, numbers = service.value, [server.number for server in service.servers]
         if numbers != service.written:
             former, word = value.server_list, self._store(numbers, "server lists")
@@ -66,7 +67,7 @@ class ServerLists:
         scheduler = known_scheduler(service.entry.scheduler)
         if scheduler in TABLED:
             self._publish_table(service, scheduler)
-        value.scheduler = scheduler  # between the two: without its table, it would refuse every client
+        value.scheduler = scheduler  # after a new table, and before an old one goes: without its table, it refuses every client
         if scheduler not in TABLED:
             self._free(value.table)
             value.table = 0
@@ -130,7 +131,7 @@ class ServerLists:
     def _mapped_to(self, end: int) -> mmap.mmap:
         """Return the array's memory with at least ``end`` entries."""
         if end * ENTRY_BYTES > len(self._memory):
-            self._memory = self._array.mapped(1 << end.bit_length())
+            self._memory = self._array.mapped(1 << end.bit_length())  # the next power of two, so that this is rare
         return self._memory
 
 

@@ -1,10 +1,15 @@
-"""The port to the proxy plane: requests of the balancer to the proxy's process."""
+"""The port to the proxy plane: requests of the balancer to the proxy's process.
+
+The table and the connections are in that process, so they outlive a balancer. There is one request at a time on one connection,
+and replies have no numbers: after any failure the connection is closed, and the next request makes a new one.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import os
 from collections.abc import Sequence
+from typing import Final
 
 from relevo.errors import PlaneError
 from relevo.model import PlaneTimeouts
@@ -26,7 +31,7 @@ from relevo.planes.proxy.messages import (
 from relevo.planes.user_space import IDLE, UserSpace, capabilities_of_user_space
 from relevo.wire.framing import LENGTH_SIZE, body_size
 
-TIMEOUT_S = 5.0
+TIMEOUT_S: Final = 5.0
 """A process that does not answer for this long counts as dead; the next call connects again."""
 
 
@@ -35,10 +40,10 @@ class ProxyPlane(UserSpace):
 
     def __init__(self, path: str, timeouts: PlaneTimeouts = IDLE) -> None:
         self._path = path
-        self._timeouts = _all(timeouts, IDLE)
+        self._timeouts = _completed(timeouts, IDLE)
         self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
         self._lock = asyncio.Lock()
-        self._events: list[PlaneEvent] = []
+        self._events: list[PlaneEvent] = []  # the process sends nothing unasked: they come with the answers to ``observe``
 
     def prepare(self, owner: tuple[int, int]) -> None:
         """Find the socket also when the folders above its own cannot be entered any more; ``PlaneError`` if there is none."""
@@ -58,8 +63,8 @@ class ProxyPlane(UserSpace):
         return reply.services
 
     async def apply(self, operations: Sequence[Operation], spared: Spared | None = None) -> list[Refused]:
-        answer = await self._ask(Apply(tuple(operations), spared))
-        return [Refused(operations[place], reason) for place, reason in answer.refused.items()]
+        reply = await self._ask(Apply(tuple(operations), spared))
+        return [Refused(operations[index], reason) for index, reason in reply.refused.items()]
 
     async def connections(self) -> list[Connection]:
         """Return open connections, datagram sessions and templates."""
@@ -86,7 +91,7 @@ class ProxyPlane(UserSpace):
 
     async def set_timeouts(self, timeouts: PlaneTimeouts) -> str:
         """Set those that are given."""
-        self._timeouts = _all(timeouts, self._timeouts)
+        self._timeouts = _completed(timeouts, self._timeouts)
         await self._ask(SetTimeouts(self._timeouts))
         return ""
 
@@ -130,6 +135,6 @@ class ProxyPlane(UserSpace):
         return reply
 
 
-def _all(wanted: PlaneTimeouts, others: PlaneTimeouts) -> PlaneTimeouts:
-    """Return ``wanted``, with those of ``others`` where it has none."""
-    return PlaneTimeouts(*(getattr(wanted, name) or getattr(others, name) for name in wanted.__struct_fields__))
+def _completed(timeouts: PlaneTimeouts, former: PlaneTimeouts) -> PlaneTimeouts:
+    """Return ``timeouts``, with those of ``former`` where it has none."""
+    return PlaneTimeouts(*(getattr(timeouts, name) or getattr(former, name) for name in timeouts.__struct_fields__))

@@ -52,12 +52,13 @@ def _status_codes(cursor: Cursor) -> tuple[Range, ...]:
     """Read codes and ranges; one that is neither is left out and the others stay, as in keepalived."""
     ranges: list[Range] = []
     if not cursor.more():
-        cursor.word("a status code")
+        cursor.word("a status code")  # which refuses the line, and says what is missing
     while cursor.more():
         word = cursor.word()
         low, dash, high = word.partition("-")
         ends = (low, high if dash else low)
-        if all(len(code) == 3 and is_decimal(code, 599) and code[0] != "0" for code in ends) and ends[0] <= ends[1]:
+        are_codes = all(len(code) == 3 and is_decimal(code, 599) and code[0] != "0" for code in ends)
+        if are_codes and ends[0] <= ends[1]:  # three digits each: they compare as their numbers do
             ranges.append((int(ends[0]), int(ends[1])))
         else:
             message = f"'{word}' is not a status code or range: left out"
@@ -97,7 +98,8 @@ STATUS_CODE: Final = Keyword(
 
 def _regex(cursor: Cursor) -> str:
     """Read an expression as keepalived does: quotes and escapes are those of scripts, and it is one word."""
-    cursor.peek() or cursor.word("an expression")
+    if not cursor.peek():
+        cursor.word("an expression")
     raw = cursor.rest()
     words = script_words(f'"{raw[0]}"') if len(raw) == 1 and isinstance(raw[0], Quoted) else script_words(" ".join(raw))
     if len(words) != 1 or not words[0]:
@@ -108,15 +110,14 @@ def _regex(cursor: Cursor) -> str:
 def _regex_options(cursor: Cursor) -> tuple[str, ...]:
     options = []
     if not cursor.more():
-        cursor.word("an option")  # which says what is missing
+        cursor.word("an option")
     while cursor.more():
         word = cursor.word()
         if word in REGEX_OPTIONS:
             options.append(word)
         else:
-            cursor.report(
-                Severity.ERROR, f"'{word}' is no option of an expression: left out", f"one of {' '.join(REGEX_OPTIONS)}"
-            )
+            message = f"'{word}' is no option of an expression: left out"
+            cursor.report(Severity.ERROR, message, f"one of {' '.join(REGEX_OPTIONS)}")
     return tuple(options)
 
 
@@ -191,7 +192,7 @@ def _url(fields: Fields) -> Url | None:
                 fields.report(Severity.WARNING, row.key, f"'{row.name}' without a regex: ignored", "write regex EXPRESSION")
         return fields.into(Url, path=path, regex_no_match=False, regex_options=(), regex_min_offset=0, regex_max_offset=0)
     first, last = fields.effective(MIN_OFFSET), fields.effective(MAX_OFFSET)
-    if last and first >= last:
+    if last and first >= last:  # a last of 0 is no limit
         message = f"a match cannot begin from byte {first} on and before byte {last}: both are ignored, as in keepalived"
         fields.report(Severity.ERROR, MAX_OFFSET.key, message, "write a greater regex_max_offset")
         first = last = 0
@@ -209,13 +210,17 @@ def _build(fields: Fields, common: Common) -> HttpCheck | None:
         HttpCheck,
         urls=urls,
         tls=tls,
-        verify=tls
-        and fields.given(VERIFY, fields.above.value((("global_defs", AUTHORITY),), False) or default_of(SSL_GET, VERIFY)),
+        verify=tls and _verifies(fields),
         enable_sni=fields.effective(ENABLE_SNI) or "sni_name" in fields,
         timing=common.timing,
         connect=common.connect,
         bind=common.bind,
     )
+
+
+def _verifies(fields: Fields) -> bool:
+    has_authority = fields.above.value((("global_defs", AUTHORITY),), False)  # whoever names one wants it to be used
+    return bool(fields.given(VERIFY, has_authority or default_of(SSL_GET, VERIFY)))
 
 
 register(Kind("HTTP_GET", "up when pages answer as declared", HTTP_GET, _build))
