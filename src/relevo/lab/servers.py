@@ -41,7 +41,7 @@ def nginx() -> str | None:
 def serve(kind: str, name: str, address: str, port: int, folder: Path) -> NoReturn:
     """Run the server in a forked child inside its machine; never returns. ``folder`` is for its files alone."""
     libc.die_with_parent()
-    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C goes to the whole process group, and is for the lab to act on
     binary = nginx() if kind == "http" else None
     if binary is not None:
         file = folder / "nginx.conf"
@@ -50,12 +50,12 @@ def serve(kind: str, name: str, address: str, port: int, folder: Path) -> NoRetu
         os.execv(binary, [binary, "-e", str(folder / "error.log"), "-c", str(file)])
     work = {"http": _web, "smtp": _mail, "inbox": _mail, "udp": _echo}[kind]
     asyncio.run(work(name, address, port, folder))
-    os._exit(0)
+    os._exit(0)  # not ``sys.exit``: a forked child must run none of the lab's clean-up
 
 
 def _listener(address: str, port: int, kind: socket.SocketKind = socket.SOCK_STREAM) -> socket.socket:
     sock = socket.socket(socket.AF_INET, kind)
-    sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # the drill stops a server and starts it again at once
     sock.bind((address, port))
     sock.setblocking(False)
     return sock

@@ -1,4 +1,8 @@
-"""The commands and options of ipvsadm 1.31: their names and arguments, which go together, and the errors of those that do not."""
+"""The commands and options of ipvsadm 1.31: their names and arguments, which go together, and the errors of those that do not.
+
+Scripts read these messages and statuses, so they stay as ipvsadm has them, grammar included. An option has two names: the one
+that is typed (``OPTIONS``), and the one in messages (``NAMES``), which several may share: -t, -u and -f are "service-address".
+"""
 
 from __future__ import annotations
 
@@ -36,7 +40,9 @@ COMMAND_LETTERS: Final = {letter: name for name, letter in COMMANDS.items() if l
 DAEMON_COMMANDS: Final = ("start-daemon", "stop-daemon")
 
 NONE, REQUIRED, OPTIONAL = range(3)
+"""Whether an option takes an argument, as for getopt_long(3)."""
 OPTIONS: Final[dict[str, tuple[str, int]]] = {
+    # long name: its letter if it has one, its argument
     "tcp-service": ("t", REQUIRED),
     "udp-service": ("u", REQUIRED),
     "sctp-service": ("", REQUIRED),
@@ -93,7 +99,9 @@ _SERVICE: Final = frozenset(("scheduler", "persistent", "netmask", "ops", "pe", 
 TUNNEL: Final = frozenset(("tun-type", "tun-port", "tun-nocsum", "tun-csum", "tun-remcsum"))
 _SERVER: Final = frozenset(("forwarding-method", "weight", "u-threshold", "l-threshold")) | TUNNEL
 FORMATS: Final = ("stats", "rate", "thresholds", "persistent-conn", "tun-info")
+"""Options that choose the columns of a listing. Of several, the first one here counts."""
 LIST_KINDS: Final = ("service-address", "connection", "timeout", "daemon")
+"""Options that choose what is listed. They exclude each other."""
 _DAEMON: Final = frozenset(("mcast-interface", "syncid", "mcast-group", "mcast-port", "mcast-ttl", "sync-maxlen"))
 RULES: Final[dict[str, tuple[frozenset[str], frozenset[str]]]] = {
     # command: required options, further options allowed
@@ -121,6 +129,7 @@ TUNNEL_RULES: Final = {
 METHODS: Final = {"masquerading": Method.MASQUERADE, "ipip": Method.TUNNEL, "gatewaying": Method.ROUTE}
 PROTOCOLS: Final = {"tcp-service": wire.TCP, "udp-service": wire.UDP, "sctp-service": wire.SCTP}
 SCHEDULER_FLAGS: Final = {
+    # name: the only scheduler that takes it, which of the kernel's three bits it is
     "sh-fallback": ("sh", 0),
     "sh-port": ("sh", 1),
     "mh-fallback": ("mh", 0),
@@ -152,26 +161,27 @@ class Usage(Exception):
 
 def check(command: str, options: Collection[str]) -> None:
     """Check options against those the command requires and allows, in the order of ``NAMES``; ``Usage`` for the first error."""
-    needed, taken = RULES[command]
-    last = ""
+    required, allowed = RULES[command]
+    kind = ""
     for name in NAMES:
         if name not in options:
-            if name in needed:
+            if name in required:
                 raise Usage(f"You need to supply the '{name}' option for the '{command}' command")
             continue
-        if name not in needed and name not in taken:
+        if name not in required and name not in allowed:
             raise Usage(f"Illegal '{name}' option with the '{command}' command")
         if command == "list" and name in LIST_KINDS:
-            if last:
-                raise Usage(f"The option '{name}' conflicts with the '{last}' option in the '{command}' command")
-            last = name
+            if kind:
+                raise Usage(f"The option '{name}' conflicts with the '{kind}' option in the '{command}' command")
+            kind = name
     if command == "list":
         _check_list(options)
 
 
 def _check_list(options: Collection[str]) -> None:
-    special = any(name in options for name in ("connection", "timeout", "daemon"))
-    formats = any(name in options for name in ("stats", "rate", "thresholds"))
-    bare = any(name in options for name in ("timeout", "daemon"))
-    if (special and formats) or (bare and "persistent-conn" in options):
+    """Refuse columns that the listed things do not have."""
+    lists_settings = "timeout" in options or "daemon" in options
+    lists_services = not lists_settings and "connection" not in options
+    has_counters = any(name in options for name in ("stats", "rate", "thresholds"))
+    if (has_counters and not lists_services) or (lists_settings and "persistent-conn" in options):
         raise Usage("options conflicts in the list command")

@@ -37,20 +37,20 @@ HOLE: Final = re.compile(r"\{(?P<row>[a-z_]+\.[a-z_]+)?\}")
 
 
 class Entry(msgspec.Struct, frozen=True):
-    """A keyword of a block. ``since`` is the release of keepalived that first has it there, if any; ``ours`` marks our own."""
+    """A keyword of a block, in the words that an operator reads. A text that does not apply is empty."""
 
     block: str
     keyword: str
-    syntax: str
+    syntax: str  # of its arguments
     unit: str
     limits: str
     default: str
-    since: str
-    ours: bool
+    since: str  # the release of keepalived that first has it there
+    ours: bool  # whether it is Relevo's own
     meaning: str
-    instead: str
+    instead: str  # the keyword to write, if this is a former name or a misspelling
     standing: Standing
-    why: str
+    why: str  # why it does not work, if its standing says so
 
 
 def blocks() -> Iterator[Block]:

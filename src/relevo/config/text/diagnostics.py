@@ -62,6 +62,9 @@ class Finding(msgspec.Struct, frozen=True):
 MAX_FINDINGS: Final = 1000
 """Findings of one severity that are kept; the rest is counted. A file that is no configuration has one on every line."""
 
+_WINDOW: Final = 160
+"""Characters of a source line in an excerpt; a longer line is cut around the position."""
+
 
 class Findings:
     """The findings of one compilation, in the order of the text; ``sources`` are the lines of every file that was read.
@@ -80,7 +83,7 @@ class Findings:
         self.added = 0
         """Findings so far, those that were only counted among them."""
         self._counts: Counter[Severity] = Counter()
-        self._left_out: dict[Severity, Place] = {}
+        self._left_out: dict[Severity, Place] = {}  # where the first one is that was only counted
 
     def hide_secrets(self) -> None:
         """Mask the secrets of definitions in every finding and in the lines for the excerpts."""
@@ -89,8 +92,8 @@ class Findings:
         secrets = KnownSecrets(self.secrets)
         self.items = [_without(secrets, finding) for finding in self.items]
         for lines in self.sources.values():
-            masked = {line: secrets.masked(line) for line in set(lines)}
-            lines[:] = map(masked.__getitem__, lines)
+            masked = {line: secrets.masked(line) for line in set(lines)}  # once for each: large files repeat their lines
+            lines[:] = [masked[line] for line in lines]
 
     def add(
         self, severity: Severity, place: Place, message: str, hint: str = "", keyword: str = "", *, public: bool = False
@@ -122,7 +125,7 @@ class Findings:
         """Sort by position; files in the order of reading."""
         files = {finding.place.file: None for finding in self.items}
         rank = {name: number for number, name in enumerate(files)}
-        return sorted(self.items, key=lambda f: (rank[f.place.file], f.place.line, f.place.column))
+        return sorted(self.items, key=lambda finding: (rank[finding.place.file], finding.place.line, finding.place.column))
 
 
 def _without(secrets: KnownSecrets, finding: Finding) -> Finding:
@@ -147,22 +150,22 @@ def render(finding: Finding, sources: Mapping[str, list[str]]) -> str:
     ``sources`` maps file names to their lines; a place whose text is not there is formatted without the excerpt.
     """
     place = finding.place
-    out = [f"{place}: {finding.severity.value}: {_printable(finding.message)}"]
+    lines = [f"{place}: {finding.severity.value}: {_printable(finding.message)}"]
     if 0 < place.line <= len(sources.get(place.file, [])):
-        text = masked_line(line_of(sources, place))
-        shown, column = _window(text, place.column)
-        margin = f"{place.line:5d} | "
-        caret = "^" * max(1, min(place.length, len(shown) - column + 1))
-        lead = "".join("\t" if c == "\t" else " " for c in shown[: column - 1])  # a tab is as wide here as in the line above
-        out += [margin + shown, " " * (len(margin) - 2) + "| " + lead + caret]
-    out += [f"      = {step}" for step in place.chain]
+        lines += _excerpt(masked_line(line_of(sources, place)), place)
+    lines += [f"      = {step}" for step in place.chain]
     if finding.hint:
-        out.append(f"      = hint: {finding.hint}")
-    return visible("\n".join(out))
+        lines.append(f"      = hint: {finding.hint}")
+    return visible("\n".join(lines))
 
 
-_WINDOW: Final = 160
-"""Characters of a source line in an excerpt; a longer line is cut around the position."""
+def _excerpt(line: str, place: Place) -> list[str]:
+    """Return a line behind its number, and below it the carets."""
+    shown, column = _window(line, place.column)
+    number = f"{place.line:5d}"
+    indent = "".join("\t" if character == "\t" else " " for character in shown[: column - 1])  # a tab is as wide as above
+    carets = "^" * max(1, min(place.length, len(shown) - column + 1))
+    return [f"{number} | {shown}", f"{' ' * len(number)} | {indent}{carets}"]
 
 
 def line_of(sources: Mapping[str, list[str]], place: Place) -> str:
@@ -172,10 +175,12 @@ def line_of(sources: Mapping[str, list[str]], place: Place) -> str:
 
 
 def _printable(text: str) -> str:
+    """Replace each control character by one other: a file must not steer the terminal, and the carets must stay in place."""
     return "".join(c if c.isprintable() or c == "\t" else "\N{REPLACEMENT CHARACTER}" for c in text)
 
 
 def _window(text: str, column: int) -> tuple[str, int]:
+    """Return the part of a line that is shown, and the column in that."""
     printable = _printable(text)
     if len(printable) <= _WINDOW:
         return printable, column

@@ -32,7 +32,7 @@ class _Line(msgspec.Struct, frozen=True):
     """An event of the daemon that started at ``run``. A later line with the same number has a better reason."""
 
     run: float
-    boot: str
+    boot: str  # the beginning of ``BOOT`` then; empty if it could not be read
     event: Event
 
 
@@ -59,7 +59,7 @@ class EventFiles:
             older, present = self._paths(name)
             with open(present, "a+b", opener=_private) as file:
                 size = file.tell()
-                is_torn = size > 0 and os.pread(file.fileno(), 1, size - 1) != b"\n"
+                is_torn = size > 0 and os.pread(file.fileno(), 1, size - 1) != b"\n"  # half a line would spoil the next too
                 size += file.write(b"".join([b"\n" if is_torn else b"", *lines]))
             if size >= MAX_FILE:
                 present.replace(older)
@@ -91,13 +91,17 @@ class EventFiles:
 
     def _lines(self, name: str) -> Iterator[_Line]:
         """Yield the lines of former daemons. Where a file cannot be opened, ``append`` fails too, and that is said."""
-        for path in self._paths(name):
-            with contextlib.suppress(OSError), open(path, "rb", opener=without_waiting) as file:
-                while file.tell() < 8 * MAX_FILE and (text := file.readline(MAX_FILE)):
-                    with contextlib.suppress(ValueError, RecursionError):
-                        if (line := _decode(text)).run != self._run:
-                            yield line
+        return (line for path in self._paths(name) for line in _read(path) if line.run != self._run)
+
+
+def _read(path: Path) -> Iterator[_Line]:
+    with contextlib.suppress(OSError), open(path, "rb", opener=without_waiting) as file:
+        # A file grows little beyond its limit. One that has is none of ours, and must take neither time nor memory.
+        while file.tell() < 8 * MAX_FILE and (text := file.readline(MAX_FILE)):
+            with contextlib.suppress(ValueError, RecursionError):
+                yield _decode(text)
 
 
 def _private(path: str, flags: int) -> int:
+    """Open for the owner alone; follow no link, and do not wait for a pipe that somebody has put there."""
     return os.open(path, flags | os.O_NOFOLLOW | os.O_NONBLOCK, 0o600)

@@ -8,6 +8,7 @@ One socket receives for all sessions of a port, and each session sends by its ow
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import select
 import socket
@@ -25,10 +26,12 @@ MULTIHOP_PORT: Final = 4784
 SOURCE_PORTS: Final = range(49_152, 65_536)
 """Packets leave by one of these ports, the same for a whole session (RFC 5881 §4)."""
 MAX_PACKET: Final = 512
+"""Bytes that are read of one. Its length field is a byte (RFC 5880 §4.1)."""
 MAX_AT_ONCE: Final = 64
 """Packets that are read before timers are looked at again."""
 _ANCILLARY: Final = 64
-_IP_RECVTTL: Final = 12
+"""Bytes for what the kernel says of a packet: its TTL."""
+_IP_RECVTTL: Final = 12  # linux/in.h
 _TTL: Final = struct.Struct("@i")
 
 
@@ -45,8 +48,8 @@ class BfdPort:
     def __init__(self) -> None:
         self._epoll = select.epoll()  # one descriptor for the loop of the director, however many receivers there are
         self._receivers: dict[int, tuple[socket.socket, Kind]] = {}  # by descriptor
-        self._senders: dict[str, tuple[socket.socket, BfdEnd]] = {}
-        self._opened = 0
+        self._senders: dict[str, tuple[socket.socket, BfdEnd]] = {}  # by session
+        self._opened = 0  # senders so far: the next one tries the port of this number first
 
     def fileno(self) -> int:
         """Descriptor to poll for packets."""
@@ -59,35 +62,36 @@ class BfdPort:
         """
         kinds = {Kind(":" in end.neighbour, end.multihop) for end in ends}
         self._close_others(kinds, frozenset(ends))
-        problems = []
-        for kind in sorted(kinds - {present for _, present in self._receivers.values()}):
-            try:
-                receiver = _receiver(MULTIHOP_PORT if kind.multihop else PORT, ipv6=kind.ipv6)
-            except OSError as error:
-                hint = ": does another program speak BFD here?" if error.errno == errno.EADDRINUSE else ""
-                problems.append(f"BFD cannot receive: {error.strerror}{hint}")
-                continue
-            self._receivers[receiver.fileno()] = (receiver, kind)
-            self._epoll.register(receiver.fileno(), select.EPOLLIN)
-        for end in ends:
-            if end.session not in self._senders:
-                try:
-                    self._senders[end.session] = (_sender(end, self._opened), end)
-                    self._opened += 1
-                except OSError as error:
-                    source = end.source or "any address"
-                    problems.append(f"bfd_instance {end.session} cannot send from {source}: {error.strerror}")
-        if problems:
-            raise HostError("; ".join(problems))
+        present = {kind for _, kind in self._receivers.values()}
+        problems = [self._open_receiver(kind) for kind in sorted(kinds - present)]
+        problems += [self._open_sender(end) for end in ends if end.session not in self._senders]
+        if any(problems):
+            raise HostError("; ".join(filter(None, problems)))
+
+    def _open_receiver(self, kind: Kind) -> str:
+        try:
+            receiver = _receiver(MULTIHOP_PORT if kind.multihop else PORT, ipv6=kind.ipv6)
+        except OSError as error:
+            hint = ": does another program speak BFD here?" if error.errno == errno.EADDRINUSE else ""
+            return f"BFD cannot receive: {error.strerror}{hint}"
+        self._receivers[receiver.fileno()] = (receiver, kind)
+        self._epoll.register(receiver.fileno(), select.EPOLLIN)
+        return ""
+
+    def _open_sender(self, end: BfdEnd) -> str:
+        try:
+            self._senders[end.session] = (_sender(end, self._opened), end)
+        except OSError as error:
+            return f"bfd_instance {end.session} cannot send from {end.source or 'any address'}: {error.strerror}"
+        self._opened += 1
+        return ""
 
     def send(self, session: str, payload: bytes) -> None:
         """Send a packet. One that cannot leave is as good as lost: the session goes down by it."""
         if session in self._senders:
             sock, end = self._senders[session]
-            try:
+            with contextlib.suppress(OSError):
                 sock.sendto(payload, (end.neighbour, MULTIHOP_PORT if end.multihop else PORT))
-            except OSError:
-                return
 
     def receive(self) -> Iterator[BfdReceived]:
         """Yield the packets that have arrived."""

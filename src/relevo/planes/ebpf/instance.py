@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+import math
 import os
 import threading
 from collections.abc import Iterator, Sequence
@@ -71,8 +72,8 @@ class Sizes(msgspec.Struct, frozen=True):
 
     connections: int = 524_288
     services: int = 4096
-    servers: int = 16_384
-    server_lists: int = 1 << 20
+    servers: int = 16_384  # of all services together
+    server_lists: int = 1 << 20  # entries of all their lists and hash tables
     snat_addresses: int = 256
     sync_ring: int = 1 << 20
     """Bytes of the ring, a power of two: about 22 000 IPv4 connections."""
@@ -109,6 +110,7 @@ class Instance:
     maps: dict[str, Map]
     programs: dict[str, int]
     adopted: bool
+    # These two are the memory of their maps, not copies: the programs see each assignment.
     settings: Settings = field(init=False)
     census: Census = field(init=False)
     _switching: threading.Lock = field(init=False, default_factory=threading.Lock)
@@ -121,9 +123,8 @@ class Instance:
 
     def sweep(self) -> int:
         """Delete expired entries, and count the connections of sources that have limits; return how many were deleted."""
-        buckets = self.maps["buckets"].max_entries
-        runs = -(-buckets // SWEEP_BUCKETS)
-        self.census.begun = self.census.done + 1 & 0xFFFFFFFF  # first: what packets open and end from now on counts for it, too
+        runs = math.ceil(self.maps["buckets"].max_entries / SWEEP_BUCKETS)
+        self.census.begun = (self.census.done + 1) & 0xFFFFFFFF  # first: what packets open and end from now on counts for it, too
         data = syscall.test_run(self.programs["relevo_sweep"], bytes(SweepRequest()), repeat=runs).data
         self.census.at = self.jiffies()
         self.census.done = self.census.begun
@@ -139,8 +140,9 @@ class Instance:
         return bool(DeleteRequest.from_buffer_copy(data).done)
 
     def insert(self, connections: Sequence[bytes]) -> list[tuple[Outcome, int]]:
-        """Insert or update connections that no packet opened (``Connection`` as bytes, ``expires`` in jiffies from now); return
-        the outcome and slot of each.
+        """Insert or update connections that no packet opened; return the outcome and slot of each.
+
+        Each is a ``Connection`` as bytes, with ``expires`` in jiffies from now.
         """
         results: list[tuple[Outcome, int]] = []
         size = ctypes.sizeof(InsertRequest)
@@ -155,12 +157,13 @@ class Instance:
         return results
 
     def export_connections(self, first: int, limit: int, which: SyncExport) -> int | None:
-        """Write the table's entries into the sync ring, from bucket ``first`` on, until about ``limit`` are exported (the run
-        stops within 64 buckets after that). Return the bucket to continue with, or ``None`` at the end of the table.
+        """Write entries into the sync ring from bucket ``first`` on; return the bucket to go on with, ``None`` at the end.
+
+        It stops after about ``limit`` entries: within ``SWEEP_BUCKETS`` more buckets.
         """
         buckets = self.maps["buckets"].max_entries
         request = SyncExportRequest(next=first, limit=limit, which=which)
-        runs = -(-(buckets - first) // SWEEP_BUCKETS)
+        runs = math.ceil((buckets - first) / SWEEP_BUCKETS)
         data = syscall.test_run(self.programs["relevo_sync_export"], bytes(request), repeat=runs).data
         reached = int(SyncExportRequest.from_buffer_copy(data).next)
         return reached if reached < buckets else None
@@ -219,7 +222,7 @@ class Instance:
         """Yield the slot and a copy of every connection and template, also of those that have expired."""
         for number, bucket in self.buckets():
             for slot, tag in enumerate(bucket.tag):
-                if tag:
+                if tag:  # 0 is a free slot
                     yield number * BUCKET_SLOTS + slot, bucket.slot[slot]
 
     def reasons(self) -> list[int]:

@@ -35,6 +35,9 @@ FLAGS: Final = {
     "flag-2": _FLAG_2,
     "flag-3": _FLAG_3,
 }
+"""The kernel has three bits that mean something else to each scheduler."""
+
+# The way back.
 _PROTOCOL_OF: Final = {number: protocol for protocol, number in PROTOCOLS.items()}
 _FORWARDING_OF: Final[dict[int, Forwarding]] = {
     Method.LOCAL: Forwarding.NAT,  # of another program: the kernel gives this method to no server by itself
@@ -54,7 +57,7 @@ def identity_of(key: ServiceKey) -> Identity:
 
 def service_of(entry: ServiceEntry) -> Service:
     """Return the kernel's record of a service."""
-    flags = sum({FLAGS[name] for name in entry.scheduler_flags if name in FLAGS})
+    flags = sum({FLAGS[name] for name in entry.scheduler_flags if name in FLAGS})  # a set: two names may be one bit
     flags |= wire.PERSISTENT if entry.persistence_timeout_s else 0
     flags |= wire.ONE_PACKET if entry.one_packet else 0
     return Service(

@@ -20,16 +20,16 @@ from relevo.planes.proxy.objects import MACHINES, object_file
 from relevo.planes.servers import Server
 from relevo.planes.table import Assignment
 
-# As in relay.c: structs, and how many of each the buffers hold
-_REPORT: Final = struct.Struct("@iIQQd")
+# As in relay.c: structs, and how many of each the buffers hold. Whoever changes one side must change the other.
+_REPORT: Final = struct.Struct("@iIQQd")  # the client's descriptor, what has happened, bytes up and down, when it was last used
 _REPORTS: Final = 1024
-_CLIENT: Final = struct.Struct("@iHH16s")
+_CLIENT: Final = struct.Struct("@iHH16s")  # descriptor, family, port, address
 _CLIENTS: Final = 64
-_ORDER: Final = struct.Struct("@iHH28s108s")
+_ORDER: Final = struct.Struct("@iHH28s108s")  # the client's descriptor, two lengths, the server's address, the preface
 _ORDERS: Final = 512
 # Above the events of epoll_wait(2), which come in the same field.
 _OPEN, _CONNECTED, _HALF_CLOSED, _FAILED, _ENDED = (1 << bit for bit in range(16, 21))
-_ERROR_SHIFT: Final = 24
+_ERROR_SHIFT: Final = 24  # with _FAILED, the error number is above them
 
 _POINTER, _INT, _DOUBLE = ctypes.c_void_p, ctypes.c_int, ctypes.c_double
 _FUNCTIONS: Final = {
@@ -118,11 +118,12 @@ class CompiledMover:
         self.library = library
         self.relays: dict[int, CompiledRelay] = {}  # by the client's descriptor
         self._wait = library.relevo_wait
+        # The library keeps pointers to these three buffers, so they must live as long as ``loop``.
         reports = ctypes.create_string_buffer(_REPORTS * _REPORT.size)
         clients = ctypes.create_string_buffer(_CLIENTS * _CLIENT.size)
         self._reports, self._clients = memoryview(reports).cast("B"), memoryview(clients).cast("B")
         self.orders = ctypes.create_string_buffer(_ORDERS * _ORDER.size)
-        self.ordered = 0
+        self.ordered = 0  # orders that wait for ``flush``
         self.loop = library.relevo_open(epoll, reports, clients, self.orders)
         if not self.loop:
             raise MemoryError
@@ -178,7 +179,7 @@ class CompiledMover:
 
     def count(self) -> None:
         """Bring ``seen`` of all relays, and the bytes that their servers have counted, up to date."""
-        following = ctypes.c_int(0)
+        following = ctypes.c_int(0)  # a buffer of reports at a time: where to go on, and -1 after the last relay
         while following.value >= 0:
             self.take(self.library.relevo_review(self.loop, ctypes.byref(following)))
 
@@ -190,11 +191,7 @@ class CompiledMover:
 @lru_cache(maxsize=4096)
 def _packed(address: str, port: int) -> bytes:
     """Return an address as the kernel takes it (ip(7), ipv6(7))."""
+    # The family is in the host's byte order, the rest in the network's. Flow label, scope and padding are zeros.
     if ":" in address:
-        return (
-            struct.pack("=H", socket.AF_INET6)
-            + struct.pack("!HI", port, 0)
-            + socket.inet_pton(socket.AF_INET6, address)
-            + bytes(4)
-        )
-    return struct.pack("=H", socket.AF_INET) + struct.pack("!H", port) + socket.inet_aton(address) + bytes(8)
+        return struct.pack("=H", socket.AF_INET6) + struct.pack("!H4x16s4x", port, socket.inet_pton(socket.AF_INET6, address))
+    return struct.pack("=H", socket.AF_INET) + struct.pack("!H4s8x", port, socket.inet_aton(address))

@@ -68,9 +68,9 @@ class UdpListener:
         self.socket: socket.socket | None = None
         self._sessions = host.sessions
         self._by_client: dict[Address, Session] = {}
-        self._readable: list[Session | None] = []
+        self._readable: list[Session | None] = []  # in this turn of the loop; ``None`` is the service's own socket
         self._unsent: list[tuple[Session, bytes]] = []
-        self._dropped = 0
+        self._dropped = 0  # the kernel's counter at the last look
 
     def open(self) -> None:
         """Bind; ``OSError`` when the address cannot be bound."""
@@ -102,12 +102,12 @@ class UdpListener:
 
     def _receive(self, listener: socket.socket) -> None:
         datagrams = []
-        with contextlib.suppress(OSError):
+        with contextlib.suppress(OSError):  # as a rule EAGAIN: there are no more
             for _ in range(DATAGRAMS):
                 datagrams.append(listener.recvfrom(MAX_DATAGRAM))
         with self._sessions.recycling():
             for data, address in datagrams:
-                self._forward(address[:2], data)
+                self._forward(address[:2], data)  # an address of IPv6 has two more parts
             self._flush()
 
     def _forward(self, client: Address, data: bytes, tried: tuple[Server, ...] = ()) -> None:
@@ -120,7 +120,7 @@ class UdpListener:
         if not session.answered and session.asked <= BRIEF and len(data) <= KEPT_SIZE:
             session.questions.append(data)
         entry = session.assignment.server.entry
-        if entry.proxy_protocol:
+        if entry.proxy_protocol:  # before every datagram, and after it was kept: the next server may want none
             data = header(entry.proxy_protocol, Endpoint(*client), self.service.entry.key.endpoint, stream=False) + data
         self._unsent.append((session, data))
 
@@ -135,6 +135,7 @@ class UdpListener:
                 pass  # the buffer is full: UDP may lose datagrams
 
     def _open(self, client: Address, tried: tuple[Server, ...]) -> Session | None:
+        """Return a new session with a server that was not ``tried``; ``None`` after counting why there is none."""
         host, sessions, service = self.host, self._sessions, self.service
         if sessions.count >= sessions.max_sessions and not sessions.make_room():
             host.refuse(service, PickRefusal.NO_PORT, service.entry.key.endpoint)
@@ -203,6 +204,7 @@ class UdpListener:
             self.loop.later(lambda: self._pass_on(session))
 
     def _pass_on(self, session: Session) -> None:
+        """Send the questions of a refused session to another server, so that the client need not wait for its time-out."""
         tried = (*session.tried, session.assignment.server)
         if self.socket is None or not session.questions or len(tried) == MAX_TRIES:
             self.service.refused[PickRefusal.CONNECT_FAILED] += 1
@@ -217,7 +219,7 @@ class UdpListener:
         assert self.socket is not None
         with contextlib.suppress(OSError, struct.error):  # a kernel in a sandbox may not tell
             (dropped,) = _DROPS.unpack(self.socket.getsockopt(socket.SOL_SOCKET, _SO_MEMINFO, _DROPS.size))
-            lately, self._dropped = (dropped - self._dropped) % 2**32, dropped
+            lately, self._dropped = (dropped - self._dropped) % 2**32, dropped  # it has 32 bits, and wraps
             if lately:
                 self.service.refused[PickRefusal.TOO_BUSY] += lately
             if lately >= MANY_DROPS:
