@@ -327,7 +327,8 @@ class Ipvsadm:
     def run(self, *words: str, given: str = "") -> tuple[int, str, str]:
         """Return exit status, output and errors; now and then of a process."""
         self.count += 1
-        if self.count % PROCESS_EVERY == 0:
+        # Waiting counts too, so any command may get the turn; and a process adds to -C that the daemon will undo it.
+        if self.count % PROCESS_EVERY == 0 and words != ("-C",):
             return self.run_process(*words, given=given)
         out, err = io.StringIO(), io.StringIO()
         status = Program(table_in_charge, io.StringIO(given), out, err).run(words)
