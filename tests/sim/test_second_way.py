@@ -10,6 +10,7 @@ from relevo.node.director.effects import InstanceChanged
 from relevo.node.director.observation import HandOverRequested, NeighboursListed, SetAddress
 from relevo.sim.host import Host
 from relevo.sim.lan import Simulation
+from relevo.wire.beats import Reach
 from tests.recordings import decisions, segments
 
 VIP, ROUTER = "10.0.0.240", "10.0.0.254"
@@ -277,6 +278,40 @@ def test_the_one_that_reaches_the_clients_serves_when_the_lan_splits(how, cut, s
     assert cluster.two_s <= 0.3
     cluster.lan.cut = set()
     assert (cluster.run(14.0), cluster.lan.owners[VIP], cluster.said("a"), cluster.said("b")) == ("a", "a", [], [])
+
+
+def without_an_address_at_b(more=KEY):
+    """Return a pair with a cable whose backup has no address on the LAN, from which it could ask by ARP."""
+    cluster = knowing_the_router(Cluster(cable=True, more=more), "gateway")
+    b, file = cluster.hosts["b"], cluster.files["b"]
+    b.reload(replace(file, vrrp_instances=(replace(file.vrrp_instances[0], source_address="10.0.1.2"),)))
+    b.kernel.remove(SetAddress(b.kernel.links["eth0"].index, "10.0.0.2", 24))
+    b.observe()
+    assert cluster.run(5.0) == "a"
+    return cluster
+
+
+def test_a_backup_that_cannot_ask_does_not_take_a_daemon_that_stands_still_for_dead():
+    cluster = without_an_address_at_b()
+    cluster.hosts["a"].deadline, cluster.hosts["a"].expire = lambda: None, lambda: None
+    assert (cluster.run(2.5), cluster.takeovers()) == ("a", 0)
+    cluster.run(1.2)
+    assert cluster.takeovers() == 1
+
+
+def test_a_backup_that_cannot_ask_takes_over_from_a_master_that_reaches_nobody():
+    cluster = without_an_address_at_b()
+    cluster.lan.cut = {"a"}
+    assert "b" in cluster.run(5.0)
+    assert cluster.hosts["b"].director.second_way.roll_call.reach("eth0") is Reach.NOT_ASKED
+
+
+def test_a_witness_that_cannot_be_asked_is_named_and_makes_no_master_yield():
+    cluster = without_an_address_at_b(f"without_proof yield\nwitness {ROUTER}")
+    cluster.crash("a")
+    cluster.run(5.0)
+    assert (cluster.run(10.0), cluster.none_s) == ("b", 0)
+    assert "not_in_force" in [condition.kind for condition in cluster.hosts["b"].conditions()]
 
 
 def test_one_that_hears_its_successor_and_reaches_nobody_does_not_preempt_it():

@@ -30,7 +30,7 @@ class Reach(enum.IntEnum):
 
     NOBODY = 0
     NOT_ASKED = 1
-    """It knows of nobody there."""
+    """It knows of nobody there, or has no address to ask from."""
     NEIGHBOUR = 2
     WITNESS = 3
     """The ``witness``, or without one the default gateway."""

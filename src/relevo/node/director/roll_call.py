@@ -6,6 +6,7 @@ No firewall for IP filters ARP, and a kernel answers it whatever its programs do
     reach(interface)    whether this node reaches the clients' side: a witness, or else a neighbour that its kernel knows
 
 Both are ``None`` until the answers are in: that must never be taken for "no". A change of an answer unsettles the director.
+A node without an IPv4 address of its own on an interface cannot ask there: no answer ever comes in, and its reach is NOT_ASKED.
 """
 
 from __future__ import annotations
@@ -55,6 +56,7 @@ class RollCall:
         self._calls: dict[Host, _Call] = {}
         self._listed: dict[str, NeighboursListed] = {}  # by interface: whom the kernel knows there
         self._list_at: dict[str, float] = {}  # by interface without a declared witness: when to look for neighbours
+        self._unasked: frozenset[Host] = frozenset()  # for want of a source
         self._hasty_until = 0.0
         self._virtual: frozenset[str] = frozenset()
         self._of_cluster: frozenset[str] = frozenset()  # virtual addresses and directors: to reach those is not to reach clients
@@ -65,9 +67,10 @@ class RollCall:
         return frozenset(address for _, address in self._calls)
 
     def witnesses(self, interfaces: Iterable[str]) -> list[Host]:
-        """Return the declared witnesses that are in a subnet of one of these interfaces: ARP gets no further."""
+        """Return the declared witnesses that can be asked on one of these interfaces. ARP gets no further than its subnets."""
         declared = self._situation.configuration.directors.witnesses
-        return [(interface, witness) for interface in interfaces for witness in declared if self._is_near(interface, witness)]
+        near = [(interface, witness) for interface in interfaces for witness in declared if self._is_near(interface, witness)]
+        return [host for host in near if self._questions(*host, self._situation.virtual())]
 
     def _is_near(self, interface: str, address: str) -> bool:
         world = self._situation.world
@@ -92,7 +95,12 @@ class RollCall:
         for interface in interfaces:
             witnesses, neighbours = self._evidence(interface)
             called += witnesses + neighbours
-        self._calls = {host: self._calls.get(host) or _Call(now) for host in called}
+        self._unasked = frozenset(host for host in called if not self._questions(*host, self._virtual))
+        self._calls = {host: self._calls.get(host) or _Call(now) for host in called if host not in self._unasked}
+
+    def can_ask(self, hosts: Iterable[Host]) -> bool:
+        """Return whether it is worth waiting for what ``answers`` says of these hosts."""
+        return self._unasked.isdisjoint(hosts)
 
     def doubt(self, now: float) -> None:
         """Ask anew those that have answered: that may have been before what has just happened. The silent stay silent."""
@@ -122,6 +130,8 @@ class RollCall:
     def reach(self, interface: str) -> Reach | None:
         """Return the best of those who answer on an interface; ``None`` while that is not known."""
         witnesses, neighbours = self._evidence(interface)
+        if not self.can_ask(witnesses + neighbours):
+            return Reach.NOT_ASKED
         for hosts, reach in ((witnesses, Reach.WITNESS), (neighbours, Reach.NEIGHBOUR)):
             answers = self.answers(hosts)
             if answers is None:  # a neighbour's answer must wait for the witness's, or it would understate the reach
@@ -157,7 +167,7 @@ class RollCall:
         for (interface, address), call in self._calls.items():
             if call.ask_at <= now:
                 self._count_question(call, now)
-                effects += self._ask(interface, address)
+                effects += self._questions(interface, address, self._virtual)
         for interface, due in self._list_at.items():
             if due <= now:
                 self._list_at[interface] = now + (HASTY_S if now < self._hasty_until else AGAIN_S)
@@ -172,7 +182,8 @@ class RollCall:
         call.unanswered += 1
         call.ask_at = now + (AGAIN_S if call.answers is False else TRY_S)  # a silent host is still asked: it may come back
 
-    def _ask(self, interface: str, address: str) -> list[Effect]:
+    def _questions(self, interface: str, address: str, virtual: frozenset[str]) -> list[Effect]:
+        """Return the question to a host, or none if it cannot be asked."""
         world = self._situation.world
         if (link := world.links.get(interface)) is None:
             return []
@@ -180,7 +191,7 @@ class RollCall:
             return [AskWhoHas(link, address)]
         # A question without a source would make a booting host believe that its address is taken (``wire.arp.probe``); one
         # from a virtual address would tell the neighbours that this node has it.
-        sources = [own for own in world.usable(link.index) if ":" not in own and own not in self._virtual]
+        sources = [own for own in world.usable(link.index) if ":" not in own and own not in virtual]
         return [AskWhoHas(link, address, sources[0])] if sources else []
 
     def _list_neighbours(self, interface: str) -> list[Effect]:

@@ -167,7 +167,9 @@ class SecondWay:
         if counterpart is None:
             return stance
         if hosts := self._hosts_of(router, counterpart):
-            return replace(stance, reach=self.roll_call.reach(router.instance.interface), together=self.roll_call.answers(hosts))
+            # With ``None`` both would wait for ever. False claims nothing: the other's answer decides, or else the reach.
+            together = self.roll_call.can_ask(hosts) and self.roll_call.answers(hosts)
+            return replace(stance, reach=self.roll_call.reach(router.instance.interface), together=together)
         # Without a LAN there are no two sides of one: directors that hear each other are together.
         return replace(stance, reach=Reach.NOT_ASKED, together=bool(self.others.of(router)))
 
