@@ -303,7 +303,7 @@ class Host(Station):
                 return observation.OperationFailed(address, adding=True, reason=error) if error else None
             case do.AddAddress(address=address):
                 self.operations.append((self.simulation.now, effect))
-                error = self.kernel.add(address)
+                error = self.kernel.add(address, marked=True)
                 return None if error in DONE else observation.OperationFailed(address, adding=True, reason=error)
             case do.RemoveAddress(address=address, survivors=survivors):
                 self.operations.append((self.simulation.now, effect))

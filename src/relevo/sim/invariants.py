@@ -16,7 +16,7 @@ from typing import Final
 import msgspec
 
 from relevo.machines.vrrp import State
-from relevo.model.vrrp import PRIORITY_LAST_RESORT, PRIORITY_OWNER, VrrpInstance
+from relevo.model.vrrp import PRIORITY_LAST_RESORT, VrrpInstance
 from relevo.node.director.director import startup_hold_s
 from relevo.node.director.effects import InstanceChanged
 from relevo.sim.cluster import Cluster, VirtualRouter
@@ -153,8 +153,6 @@ class Judge:
         self._check_address(node, router, change.state, now)
 
     def _check_address(self, node: str, router: VirtualRouter, told: str, now: float) -> None:
-        if told != State.MASTER and router.instances[node].priority == PRIORITY_OWNER:
-            return  # an address that an owner finds at its start is the interface's own, and stays
         if self._stage.holds(node, router) is not (told == State.MASTER):
             self.violate(Invariant.SCRIPTS, now, f"{router.name} on {node} is said to be {told}, and its address is otherwise")
 

@@ -127,14 +127,14 @@ class Kernel:
 
     # -- addresses ----------------------------------------------------------------------------------------------
 
-    def add(self, address: SetAddress) -> str:
+    def add(self, address: SetAddress, *, marked: bool = False) -> str:
         """Add an address; return the error, or an empty string."""
         if self.link_at(address.index) is None:
             return "No such device"
         if any(present.set.key == address.key for present in self.addresses):
             return "File exists"
         secondary = any(not present.secondary and _in_same_subnet(present.set, address) for present in self.addresses)
-        self.addresses.append(ObservedAddress(address, secondary))
+        self.addresses.append(ObservedAddress(address, secondary, marked=marked))
         return ""
 
     def remove(self, address: SetAddress, survivors: tuple[SetAddress, ...] = ()) -> str:
@@ -153,7 +153,7 @@ class Kernel:
                 self.addresses.remove(secondary)
             for secondary in dependent:
                 if secondary.set.key in kept:
-                    self.add(secondary.set)
+                    self.add(secondary.set, marked=secondary.marked)
         return ""
 
     def flush(self, name: str) -> None:

@@ -67,7 +67,7 @@ OPTIONS: Final = DEPRECATED | HOME | MANAGE_TEMPORARY | NO_PREFIX_ROUTE | AUTO_J
 
 _ADDRESS = struct.Struct("=BBBBI")
 """``ifaddrmsg``: family, prefix length, flags, scope, link."""
-_IFA_ADDRESS, _IFA_LOCAL, _IFA_LABEL, _IFA_BROADCAST, _IFA_CACHEINFO, _IFA_FLAGS = 1, 2, 3, 4, 6, 8
+_IFA_ADDRESS, _IFA_LOCAL, _IFA_LABEL, _IFA_BROADCAST, _IFA_CACHEINFO, _IFA_FLAGS, _IFA_PROTO = 1, 2, 3, 4, 6, 8, 11
 _FOREVER: Final = 0xFFFFFFFF
 
 _LINK = struct.Struct("=BxHiII")
@@ -119,6 +119,8 @@ class Address(msgspec.Struct, frozen=True):
     flags: int
     peer: str = ""
     """The other end of a point-to-point link."""
+    protocol: int = 0
+    """Who has set it. Linux keeps that since 5.18, and passes over it before."""
 
 
 class Link(msgspec.Struct, frozen=True):
@@ -169,6 +171,8 @@ def _address(address: Address, lifetime_s: int) -> bytes:
         body += text(_IFA_LABEL, address.label)
     if address.broadcast and ":" not in address.address:
         body += attribute(_IFA_BROADCAST, ip_address(address.broadcast).packed)
+    if address.protocol:
+        body += attribute(_IFA_PROTO, bytes((address.protocol,)))
     preferred_s = 0 if address.flags & DEPRECATED else lifetime_s  # the kernel sets this flag by the lifetimes alone
     if preferred_s != _FOREVER:
         body += attribute(_IFA_CACHEINFO, struct.pack("=IIII", preferred_s, lifetime_s, 0, 0))
@@ -223,6 +227,7 @@ def _decode_address(payload: memoryview) -> Address | None:
         scope=scope,
         flags=read_u32(attrs.get(_IFA_FLAGS), "flags", default=flags),
         peer=_address_text(family, other) if other != local else "",
+        protocol=int.from_bytes(attrs.get(_IFA_PROTO, b"")),
     )
 
 

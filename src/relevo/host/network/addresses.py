@@ -16,6 +16,7 @@ from typing import Final
 
 from relevo.errors import HostError
 from relevo.host.network.netlink import ROUTE, NetlinkError, NetlinkSocket
+from relevo.model.routes import PROTOCOL
 from relevo.node.director.observation import ObservedAddress, SetAddress
 from relevo.wire import rtnetlink
 from relevo.wire.netlink import Malformed
@@ -52,10 +53,10 @@ class AddressTable:
         except (OSError, Malformed) as error:
             raise HostError(f"cannot list addresses: {error}") from error
 
-    def add(self, address: SetAddress) -> None:
-        """Add an address; one that exists already is no error."""
+    def add(self, address: SetAddress, protocol: int = PROTOCOL) -> None:
+        """Add an address, marked as ours like a route; one that exists already is no error."""
         action = f"add {address.address}/{address.prefix_length}"
-        self._change(action, rtnetlink.add_address, _wire(address, _flags(address)), harmless=(errno.EEXIST,))
+        self._change(action, rtnetlink.add_address, _wire(address, _flags(address), protocol), harmless=(errno.EEXIST,))
 
     def renew(self, address: SetAddress, lifetime_s: int | None) -> None:
         """Have the kernel remove an address in so many seconds from now, or with ``None`` never."""
@@ -76,7 +77,7 @@ class AddressTable:
         except (OSError, Malformed):
             self._remove(address)
             for survivor in survivors:
-                self.add(survivor)
+                self.add(survivor, protocol=0)  # it may be the host's own
             return
         try:
             self._remove(address)
@@ -141,7 +142,7 @@ def _flags(address: SetAddress) -> int:
     return address.flags | (rtnetlink.NODAD if ":" in address.address else 0)
 
 
-def _wire(address: SetAddress, flags: int) -> rtnetlink.Address:
+def _wire(address: SetAddress, flags: int, protocol: int = PROTOCOL) -> rtnetlink.Address:
     return rtnetlink.Address(
         address.index,
         address.address,
@@ -151,6 +152,7 @@ def _wire(address: SetAddress, flags: int) -> rtnetlink.Address:
         address.scope,
         flags,
         address.peer,
+        protocol,
     )
 
 
@@ -169,6 +171,7 @@ def _observed(address: rtnetlink.Address, link: str) -> ObservedAddress:
         ),
         secondary=not ipv6 and bool(address.flags & rtnetlink.SECONDARY),  # for IPv6 this bit is IFA_F_TEMPORARY
         tentative=ipv6 and bool(address.flags & rtnetlink.TENTATIVE) and not address.flags & rtnetlink.OPTIMISTIC,
+        marked=address.protocol == PROTOCOL,
     )
 
 

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from relevo.model import VrrpInstance
 from relevo.node.director.effects import AddAddress
-from relevo.node.director.network import Operation, left_over, reconcile, wanted_addresses
+from relevo.node.director.network import Operation, left_over, reconcile, set_for_owners, wanted_addresses
 from relevo.node.director.observation import OperationFailed, SetAddress, World
 from relevo.node.director.refusals import Refusals
 
@@ -37,7 +37,7 @@ class Addresses:
         declared = left_over(instances, world)
         # An address that is wanted and exists already belongs to this node from now on, also after a reload.
         existing = {observed.set.key for observed in world.addresses}
-        self.placed |= {key for key in existing & wanted.keys() if key[:2] in declared}
+        self.placed |= {key for key in existing & wanted.keys() if key[:2] in declared} | set_for_owners(instances, world)
         operations = reconcile(wanted, world, self.placed, declared)
         return [operation for operation in operations if operation.address not in self.refused]
 

@@ -51,7 +51,7 @@ def wanted_addresses(instances: Iterable[VrrpInstance], world: World) -> dict[tu
 def left_over(instances: Iterable[VrrpInstance], world: World) -> frozenset[tuple[int, str]]:
     """Return (interface index, address) of every configured virtual address: a previous run may have left it there.
 
-    An address owner (priority 255) is skipped, because its addresses are the interface's own.
+    An address owner (priority 255) is skipped, because its addresses may be the interface's own.
     """
     declared: set[tuple[int, str]] = set()
     for instance in instances:
@@ -62,6 +62,12 @@ def left_over(instances: Iterable[VrrpInstance], world: World) -> frozenset[tupl
             if link is not None:
                 declared.add((link.index, address.address))
     return frozenset(declared)
+
+
+def set_for_owners(instances: Iterable[VrrpInstance], world: World) -> set[tuple[int, str, int]]:
+    """Return the keys of those addresses of owners that are not the interface's own: this run or a previous one has set them."""
+    owned = wanted_addresses((instance for instance in instances if instance.priority == PRIORITY_OWNER), world)
+    return {observed.set.key for observed in world.addresses if observed.marked and observed.set.key in owned} if owned else set()
 
 
 def reconcile(
@@ -90,7 +96,8 @@ def reconcile(
     for key, address in desired.items():
         if key not in present:
             operations.append(AddAddress(address))
-        elif present[key].set != address:  # an attribute has changed, and the kernel refuses a second address with this key
+        elif present[key].set != address and (key in ours or key[:2] in declared):  # an owner's own address stays as it is
+            # An attribute has changed, and the kernel refuses a second address with this key.
             operations += [removal(present[key], kept), AddAddress(address)]
     return operations + [removal(observed, kept) for observed in surplus]
 

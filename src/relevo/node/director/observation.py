@@ -71,6 +71,8 @@ class ObservedAddress(msgspec.Struct, frozen=True):
     """Whether the kernel removes it together with the primary address of its subnet."""
     tentative: bool = False
     """Whether IPv6 duplicate address detection is still running or has failed. Such an address cannot be used."""
+    marked: bool = False
+    """Whether the kernel says that a Relevo has set it."""
 
 
 class World(msgspec.Struct, frozen=True):

@@ -12,6 +12,7 @@ import pytest
 
 from relevo.errors import HostError
 from relevo.host.network.addresses import AddressTable, local_addresses, local_networks
+from relevo.host.network.packet_rules import kernel_version
 from relevo.node.director.observation import SetAddress
 from relevo.wire import rtnetlink
 from relevo.wire.netlink import Fault, Malformed
@@ -24,6 +25,17 @@ def table(lone_host: None) -> Iterator[tuple[AddressTable, int]]:
     opened = AddressTable()
     yield opened, socket.if_nametoindex("eth0")
     opened.close()
+
+
+@pytest.mark.skipif(kernel_version() < (5, 18), reason="this kernel keeps no protocol of an address")
+@pytest.mark.parametrize(("ours", "foreign"), [("10.9.0.1", "10.9.0.2"), ("fd09::1", "fd09::2")])
+def test_an_address_that_a_daemon_has_set_is_told_from_others(table: tuple[AddressTable, int], ours: str, foreign: str) -> None:
+    addresses, index = table
+    subprocess.run(["ip", "address", "add", f"{foreign}/24", "dev", "eth0"], check=True)
+    for address in (ours, foreign):
+        addresses.add(SetAddress(index, address, 24))
+    addresses.renew(SetAddress(index, ours, 24), 600)
+    assert [observed.set.address for observed in addresses.addresses({}) if observed.marked] == [ours]
 
 
 @pytest.mark.parametrize(

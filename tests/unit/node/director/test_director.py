@@ -171,11 +171,19 @@ def test_a_backup_whose_source_address_goes_away_does_not_become_a_second_master
     assert ("eth0", "10.0.0.9") not in addresses(host)
 
 
-def test_an_owner_s_own_address_is_never_removed():
+def test_an_owner_removes_the_address_that_a_killed_daemon_has_set():
+    host = started(instance(priority=255, starts_as_master=True))
+    host.crash()
+    assert ("eth0", "10.0.0.9") in addresses(host)
+    host.start(file(instance(priority=255)))
+    assert (machine(host).state, addresses(host)) == (State.BACKUP, OWN)
+
+
+@pytest.mark.parametrize(("length", "broadcast"), [(24, ""), (24, "+"), (32, "")])
+def test_an_owner_s_own_address_is_never_removed(length, broadcast):
     host = made()
-    host.start(
-        file(instance(priority=255, starts_as_master=True, addresses=(VirtualAddress(address="10.0.0.1", prefix_length=24),)))
-    )
+    own = VirtualAddress(address="10.0.0.1", prefix_length=length, broadcast=broadcast)
+    host.start(file(instance(priority=255, starts_as_master=True, addresses=(own,))))
     assert machine(host).state is State.MASTER
     host.kernel.set_up("eth0", False)
     host.observe()
