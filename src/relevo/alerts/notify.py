@@ -38,9 +38,9 @@ class Notifier:
         self._globals = GlobalDefs()
         self._queues: dict[str, deque[tuple[Script | None, tuple[str, ...]]]] = {}  # ``None``: a new state begins
         self._failed: dict[str, Script] = {}  # by subject
-        self._waiting = 0
+        self._waiting = 0  # entries of all queues
         self._slots = asyncio.Semaphore(MAX_RUNNING)
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks: set[asyncio.Task[None]] = set()  # one for each queue; both end when that is empty
 
     def configure(self, global_defs: GlobalDefs) -> None:
         """Use the script user, the time limit and ``enable_script_security`` of ``global_defs`` from now on."""

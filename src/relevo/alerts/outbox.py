@@ -57,12 +57,12 @@ class Outbox(ABC):
         self.dropped = 0
         self._say = say
         self._changed = changed
-        self._timer: asyncio.TimerHandle | None = None
-        self._delivery: asyncio.Task[None] | None = None
-        self._disk_errors = 0
+        self._timer: asyncio.TimerHandle | None = None  # while the machine waits: for the next try, or for more alerts
+        self._delivery: asyncio.Task[None] | None = None  # the last one; there is one at a time
+        self._disk_errors = 0  # the spool's count at the last look
         self._disk_error = ""
         self._syncing: asyncio.Task[None] | None = None
-        self._looking: asyncio.Task[None] | None = None
+        self._looking: asyncio.Task[None] | None = None  # for other credentials, after the server has refused these
 
     @property
     def waiting(self) -> int:
@@ -105,12 +105,7 @@ class Outbox(ABC):
             return
         host = socket.gethostname() or "localhost"
         # Every try has the same identification: a mail whose server was cut off after it took it comes twice, and is known by it.
-        self.keep(
-            [
-                StoredAlert(at, alert.subject, alert.body, f"<{time.time_ns():x}.{os.urandom(6).hex()}@{host}>")
-                for alert, at in alerts
-            ]
-        )
+        self.keep([StoredAlert(at, alert.subject, alert.body, _identification(host)) for alert, at in alerts])
 
     def keep(self, alerts: Sequence[StoredAlert]) -> None:
         """Queue alerts that came together."""
@@ -220,6 +215,10 @@ class Outbox(ABC):
         except Exception as error:  # without an outcome the machine would wait for ever, and with it all that follows
             outcome = Failed(first, f"{type(error).__name__}: {error}")
         self._receive(outcome)
+
+
+def _identification(host: str) -> str:
+    return f"<{time.time_ns():x}.{os.urandom(6).hex()}@{host}>"
 
 
 def _read(text: bytes, number: int) -> StoredAlert:

@@ -35,7 +35,9 @@ def stop(keep_plane: bool, for_restart: bool, timeout: int, run_dir: str | None)
     keeps its connections for the next daemon, so that they survive an upgrade or a restart. When no daemon is running, this
     command removes the connections that were kept.
     """
-    at_stop = PlaneAtStop.KEEP if keep_plane else PlaneAtStop.KEEP_CONNECTIONS if for_restart else PlaneAtStop.REMOVE
+    at_stop = PlaneAtStop.KEEP_CONNECTIONS if for_restart else PlaneAtStop.REMOVE
+    if keep_plane:  # it includes the connections
+        at_stop = PlaneAtStop.KEEP
     folder = directory_of_daemon(run_dir)
     daemon = RunningDaemon.at(folder)
     if daemon is None and is_taken(folder):

@@ -30,7 +30,7 @@ class NetworkNamespaces:
             libc.unshare(libc.CLONE_NEWNET)
         except OSError as error:
             raise LabError(f"cannot make a network namespace: {error}") from error
-        self._descriptors[name] = _own_namespace()
+        self._descriptors[name] = _own_namespace()  # the only way to make one is to enter it
         libc.setns(self._home, libc.CLONE_NEWNET)
 
     def descriptor(self, name: str) -> int:
@@ -125,7 +125,7 @@ def unavailable_reason() -> str:
             with netlink() as ip:
                 ip.link("add", ifname="t0", kind="veth", peer={"ifname": "t1"})
                 ip.link("add", ifname="br0", kind="bridge")
-        except BaseException as error:
+        except BaseException as error:  # whatever it is, the child must not return into the parent's code
             os.write(writer, str(error).encode()[:200] or b"refused")
         os._exit(0)  # its namespace goes with it, and the links in there
     os.close(writer)  # else there would be no end to read to

@@ -45,11 +45,13 @@ class PickRefusal(enum.StrEnum):
     NO_DESTINATION = "no_destination"
     """The service has no server, or all have weight 0 or are overloaded."""
     NO_SERVICE = "no_service"
+    """No service has the address and port."""
     TOO_MANY = "too_many_connections"
     """This node has no descriptor for it."""
     NO_PORT = "no_port"
     NO_MEMORY = "no_memory"
     NO_ROUTE = "no_route"
+    """These three are what this node lacks for its own connection to the server."""
     TOO_BUSY = "too_busy"
     """More datagrams came than the plane could read."""
     CONNECT_FAILED = "connect_failed"
@@ -64,12 +66,15 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
     schedulers: frozenset[str]
     forwarding: frozenset[Forwarding]
     any_port: bool
+    """Whether a service can have port 0, and so serve every port."""
     any_address: bool = False
     """Whether it serves addresses that this node does not have."""
     translates_versions: bool = False
     """Whether clients of one IP version can have servers of the other without a tunnel."""
     marks: bool
+    """Whether a service can be chosen by a firewall mark."""
     one_packet: bool
+    """Whether each datagram can be scheduled by itself (``ops``)."""
     tunnels: frozenset[TunnelKind]
     tunnel_checksums: frozenset[TunnelChecksum] = frozenset((TunnelChecksum.NONE,))
     keeps_connections: bool

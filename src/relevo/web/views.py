@@ -260,8 +260,9 @@ def _rates(samples: Sequence[Sample], field: str) -> list[tuple[float, float]]:
     for former, later in pairwise(samples):
         count, seconds = getattr(later, field), later.at - former.at
         grown = count - getattr(former, field)
-        rate = (grown if grown >= 0 else count) / seconds if seconds > 0 else 0.0  # a clock may be set back
-        rates.append((later.at, rate))
+        if grown < 0:
+            grown = count
+        rates.append((later.at, grown / seconds if seconds > 0 else 0.0))  # a clock may be set back
     return rates
 
 

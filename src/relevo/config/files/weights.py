@@ -42,18 +42,18 @@ def that_move_nothing(own: VrrpInstance, other: VrrpInstance) -> Iterator[Remark
     for tracked in weighted:
         # A backup preempts a lower priority, and not an equal one (RFC 9568 §6.4.2).
         if (left := _priority(own, failing=(tracked,))) >= theirs:
-            message = (
-                f"when '{tracked.name}' fails{' alone' * together}, '{own.name}' has priority {left} and the other node {theirs}: "
-                "the address stays"
-            )
+            when = f"when '{tracked.name}' fails alone" if together else f"when '{tracked.name}' fails"
+            message = f"{when}, '{own.name}' has priority {left} and the other node {theirs}: the address stays"
             hint = f"the weight must be greater than the difference of the priorities; or {REMEDY}"
             yield _remark(Severity.NOTE if together else Severity.WARNING, message, hint, own, tracked)
 
 
 def _not_preempted(own: VrrpInstance, other: VrrpInstance) -> Iterator[Remark]:
-    for tracked in () if other.preempt else _weighted(own):
+    if other.preempt:
+        return
+    for tracked in _weighted(own):
         left, theirs = _priority(own, failing=(tracked,)), _priority(other, failing=())
-        if other.preempt_failing_master and left == PRIORITY_LAST_RESORT < theirs:
+        if other.preempt_failing_master and left == PRIORITY_LAST_RESORT < theirs:  # the one case in which it takes over
             continue
         message = (
             f"the weight of '{tracked.name}' moves nothing beside nopreempt: "

@@ -30,6 +30,7 @@ from relevo.model.configuration import KERNEL_TIMEOUTS
 # -- lvs_sync_daemon -------------------------------------------------------------------------------------------------
 
 _NUMBERS: Final = {
+    # word: its field of ``SyncDaemon``, least, most, its name in messages
     "id": ("sync_id", 0, 255, "a sync id"),
     "maxlen": ("max_length", 1, 65_507, "a length"),
     "port": ("port", 1, 65_535, "a UDP port"),
@@ -66,7 +67,7 @@ def _sync_option(cursor: Cursor, options: dict[str, Any]) -> None:
     elif "instance" not in options:
         options["instance"] = word
     else:
-        cursor.position -= 1
+        cursor.position -= 1  # read the word again, as a number
         options["sync_id"] = cursor.integer(0, 255, "a sync id", lenient=False)
 
 
@@ -104,7 +105,7 @@ def _timeouts(cursor: Cursor) -> PlaneTimeouts:
     """Read pairs of a word and a time-out. One that cannot be used is left out; 0 leaves a time-out as it is."""
     timeouts = {}
     if not cursor.more():
-        cursor.word("tcp, tcpfin or udp and a time-out")
+        cursor.word("tcp, tcpfin or udp and a time-out")  # which refuses the line, and says what is missing
     while cursor.more():
         try:
             field = _TIMEOUTS[cursor.choice(_TIMEOUTS, "a time-out")]
@@ -129,16 +130,18 @@ def _sysctls(cursor: Cursor) -> tuple[Sysctl, ...]:
     usable: dict[str, Sysctl] = {}
     for line in cursor.statement.block or []:
         numbers = tuple(int(word) for word in line.args if is_decimal(word, MAX_UINT))
-        sysctl = Sysctl(str(line.keyword), numbers if len(numbers) == len(line.args) else ())
+        sysctl = Sysctl(str(line.keyword), numbers if len(numbers) == len(line.args) else ())  # one bad word spoils all
         fault = sysctls.fault(sysctl)
         if fault is None:
             usable[sysctl.name] = sysctl
         else:
-            cursor.findings.add(Severity.ERROR, line.place(0), f"{fault[0]}: left out", fault[1], "lvs_sysctls")
+            message, hint = fault
+            cursor.findings.add(Severity.ERROR, line.place(0), f"{message}: left out", hint, "lvs_sysctls")
     return tuple(usable.values())
 
 
 def _flush_on_stop(cursor: Cursor) -> bool:
+    """Return whether the services of others go too. ``VS`` asks for the own ones alone, which go in any case."""
     if not cursor.more():
         return True
     cursor.choice(("VS",), "VS")

@@ -48,7 +48,9 @@ def _hand_down_methods(service: Fields, servers: list[Fields]) -> None:
             service.setdefault(SORRY_METHOD.key, method)
         elif method is not None:
             methods[line] = method
-    for server in servers if methods else ():
+    if not methods:  # as in most files, which may have ten thousand servers
+        return
+    for server in servers:
         if server.cursor.statement in methods:
             server.setdefault(METHOD.key, methods[server.cursor.statement])
 

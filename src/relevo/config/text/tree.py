@@ -2,7 +2,10 @@
 
 A statement is a keyword with the other words of its line, and the block that follows, if any. The brace may close the
 line or open the next one; ``{ a b }`` on one line is a block of one statement; several closing braces may share a line.
-A file whose braces do not match is read a second time, brace by brace, with the repairs that ``braces`` finds.
+
+A line takes one of three ways, which must give the same statements: ``_run`` is the quick one for plain lines in a row, ``_line``
+is for those that the preprocessor has made, and ``_take`` goes brace by brace. A file whose braces do not match is read a second
+time, all of it the third way, with the repairs that ``braces`` finds.
 """
 
 from __future__ import annotations
@@ -70,7 +73,7 @@ def parse(
     """Parse ``text`` and its includes; malformed parts are reported and left out. With a ``grammar``, braces are repaired."""
     parser = _Parser(findings)
     parser.read(Preprocessor(reader, findings, surroundings).parts(text, file))
-    if (parser.faults or parser.open) and parser.count <= MAX_STATEMENTS:
+    if (parser.faults or parser.open) and parser.count <= MAX_STATEMENTS:  # one that was cut off there has open blocks anyway
         pieces = list(_pieces_of_all(parser.parts))
         repaired = {} if grammar is None else repairs([words[start] for _, words, start, _ in pieces], grammar())
         parser = _Parser(findings)
@@ -110,8 +113,8 @@ class _Parser:
         self.findings = findings
         self.top: list[Statement] = []
         self.open: list[tuple[list[Statement], Statement]] = []  # (enclosing list, statement whose block is open)
-        self.current = self.top
-        self.count = 0
+        self.current = self.top  # the list that the next statement joins
+        self.count = 0  # of statements
         self.closed: list[tuple[Statement, str]] = []  # of a second reading: blocks and their last lines, if both begin a line
         self.unclosed: list[Statement] = []  # blocks that a repair has closed
         self.parts: list[Run | Read] = []  # for a second reading
@@ -158,7 +161,7 @@ class _Parser:
                 if self.count > MAX_STATEMENTS:
                     break
         self.current = current
-        self.count += sum(map(_is_single, run.words))
+        self.count += sum(map(_is_single, run.words))  # in one go: the loop above runs for every line of a large file
         return number
 
     def _line(self, line: Line, words: Words) -> None:
@@ -219,7 +222,7 @@ class _Parser:
             self._report(line, index, "'}' closes nothing", "remove it, or look above for a block closed too early")
             return
         self.current, opener = self.open.pop()
-        if index == 0 and opener.first == 0:
+        if index == 0 and opener.first == 0:  # only then does their indentation say anything (``finish``)
             self.closed.append((opener, line.text))
 
     def finish(self) -> None:

@@ -53,8 +53,10 @@ def link_delays(root: Fields, instances: Sequence[VrrpInstance]) -> tuple[LinkDe
     """Return the delays of each interface; the last line about one counts."""
     delays: dict[str, LinkDelay] = {}
     lines = root.given(LINK_DELAYS, ())
+    if not lines:
+        return ()
     waits: dict[str, float] = {}  # how long the most impatient backup waits at least, by interface
-    for instance in instances if lines else ():
+    for instance in instances:
         wait_s = (instance.down_timer_adverts - 1) * instance.advert_interval_s
         waits[instance.interface] = min(wait_s, waits.get(instance.interface, wait_s))
     for line in lines:

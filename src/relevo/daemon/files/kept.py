@@ -39,11 +39,13 @@ class Version(msgspec.Struct, frozen=True):
     """A configuration that was in use: ``copies`` has, in place of each text, the name of the file that has it."""
 
     copies: Texts
-    meaning: str
-    used_at: float
+    meaning: str  # a digest of its model: the same whatever the comments and the layout are
+    used_at: float  # when that meaning came into use
 
 
 class _Format(msgspec.Struct, frozen=True):
+    """All that is read first of an index: the rest of a later release's may have another shape."""
+
     format: int = FORMAT
 
 
@@ -119,7 +121,7 @@ class KeptConfigurations:
     def _write(self, before: _Index, index: _Index) -> None:
         if index == before:
             return
-        write_at_once(self.folder / _INDEX, msgspec.json.encode(index), 0o600)
+        write_at_once(self.folder / _INDEX, msgspec.json.encode(index), 0o600)  # first: no index may name a copy that is gone
         needed = {copy.text for version in (index.present, index.former) if version for copy in version.copies.files}
         for name in set(os.listdir(self.folder)) - needed - {_INDEX}:
             (self.folder / name).unlink()

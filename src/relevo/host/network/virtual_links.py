@@ -89,7 +89,7 @@ class VirtualLinks:
             raise
 
     def _change_base(self, name: str, base: int, base_link: Message) -> None:
-        if base in self._former:
+        if base in self._former:  # an earlier link has changed them: what is there now is not what to put back
             return
         former = {setting: rtnetlink.ipv4_setting(base_link, setting) for setting in OF_BASE}
         if former != OF_BASE:
@@ -103,11 +103,10 @@ class VirtualLinks:
 
     def _remove(self, name: str, index: int) -> None:
         self._ask(f"remove {name}", lambda number: rtnetlink.delete_link(number, index), harmless=_GONE)
-        base = self._on.pop(name, 0)
+        base = self._on.pop(name, 0)  # no interface has the index 0
         if base in self._former and base not in self._on.values():
             former = self._former.pop(base)
-            action = "put ARP back as it was"
-            self._ask(action, lambda number: rtnetlink.set_ipv4(number, base, former), harmless=_GONE)
+            self._ask("put ARP back as it was", lambda number: rtnetlink.set_ipv4(number, base, former), harmless=_GONE)
 
     def _look(self, name: str, index: int) -> Message:
         (*_, answer) = self._ask(f"look at {name}", lambda number: rtnetlink.get_link(number, index))

@@ -24,6 +24,8 @@ _EVERY_TYPE: Final = 3
 """ETH_P_ALL. A socket for IPv4 or IPv6 alone would cost real servers on this node their clients (``PacketRules.cloned_at``).
 A raw socket would be behind the firewall, and firewalld drops IPv6 packets from an address that the host has itself."""
 _SOL_PACKET, _IGNORE_OUTGOING = 263, 23
+_PROTOCOL_AT: Final = 9
+"""The byte of an IPv4 header that names its protocol."""
 
 
 class _Listener:
@@ -71,7 +73,8 @@ class ClaimListener(_Listener):
 
     def listen_for(self, addresses: Collection[str]) -> None:
         """Receive what others say of these addresses from now on; ``HostError`` if the kernel refuses."""
-        self._filter((accept_advertisements if self._ipv6 else accept_claims)(sorted(addresses)))
+        accept = accept_advertisements if self._ipv6 else accept_claims
+        self._filter(accept(sorted(addresses)))
 
     def receive(self) -> list[tuple[str, arp.Claim]]:
         """Return the claims that have come, each with the name of its interface."""
@@ -95,8 +98,9 @@ class OwnerListener(_Listener):
 
     def receive(self) -> list[tuple[str, Arrived]]:
         """Return the adverts that have come, each behind the name of its interface."""
-        return [
-            (interface, Arrived(packet.payload, Envelope(packet.source, packet.destination, packet.ttl)))
-            for interface, message in self._messages()
-            if (packet := decode_ipv4(message)) is not None and message[9] == PROTOCOL  # others came before the filter
-        ]
+        adverts = []
+        for interface, message in self._messages():
+            packet = decode_ipv4(message)
+            if packet is not None and message[_PROTOCOL_AT] == PROTOCOL:  # others came before the filter was attached
+                adverts.append((interface, Arrived(packet.payload, Envelope(packet.source, packet.destination, packet.ttl))))
+        return adverts

@@ -62,7 +62,8 @@ class RawPort:
 
     def __init__(self, spec: PortSpec, link: Link) -> None:
         self._ipv6 = ":" in spec.source
-        self._receive = _receive6 if self._ipv6 else _receive_ah if spec.ah else _receive4
+        receive4 = _receive_ah if spec.ah else _receive4
+        self._receive = _receive6 if self._ipv6 else receive4
         # Two sockets: the sender is bound to ``spec.source``, and such a socket receives no multicast (raw_v4_match() in
         # net/ipv4/raw.c). With a macvlan, adverts also leave and arrive by different links.
         self._receiver = _raw_socket(spec, link)

@@ -54,7 +54,8 @@ class LinkDelays:
                 continue  # it was made anew: whatever was on the former one is gone
             if link.kind and before.raised is not link.raised:
                 continue  # this node has set it up or down
-            at = pending[name][0] if name in pending else now + (delay.up_s if link.up else delay.down_s)
+            delay_s = delay.up_s if link.up else delay.down_s
+            at = pending[name][0] if name in pending else now + delay_s  # a second look does not begin the delay anew
             if at > now:
                 self._pending[name] = (at, link)
                 links[name] = before

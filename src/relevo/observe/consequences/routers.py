@@ -17,7 +17,8 @@ def shared(keyword: str) -> Rule:
 
 def interval(change: Change, situation: Situation) -> list[Consequence]:
     """Judge ``advert_int``. An advert of version 3 tells backups how long to wait (RFC 9568 §6.1); version 2 drops another."""
-    return list((shared("advert_int") if change.around(VrrpInstance).version == 2 else unnoticed)(change, situation))
+    rule = shared("advert_int") if change.around(VrrpInstance).version == 2 else unnoticed
+    return list(rule(change, situation))
 
 
 def comes_or_goes(change: Change, _: Situation) -> list[Consequence]:
