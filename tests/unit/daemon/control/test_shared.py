@@ -10,7 +10,10 @@ from relevo.daemon.control import shared
 from relevo.daemon.control.shared import Shared
 
 
-def test_who_asks_together_gets_the_same_and_who_asks_later_something_newer() -> None:
+@pytest.mark.parametrize(("hangs_s", "later_get"), [(3600.0, 2), (0.0, 1)])
+def test_who_asks_together_gets_the_same_and_who_asks_later_something_newer_unless_it_hung(monkeypatch, hangs_s, later_get):
+    monkeypatch.setattr(shared, "HANGS_S", hangs_s)
+
     async def work() -> None:
         begun, gate = 0, asyncio.Event()
 
@@ -31,7 +34,8 @@ def test_who_asks_together_gets_the_same_and_who_asks_later_something_newer() ->
         assert begun == 1
         gate.set()
         assert await asyncio.gather(*first) == [1] * 5
-        assert await asyncio.gather(*later) == [2] * 5
+        assert await asyncio.gather(*later) == [later_get] * 5
+        assert await snapshots.get() == later_get + 1
 
     asyncio.run(work())
 
