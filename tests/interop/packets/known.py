@@ -129,6 +129,12 @@ def _syn_to_drained_server(difference: Difference) -> bool:
     return any((earlier.client, earlier.act) == (step.client, Act.SYN) for earlier in before)
 
 
+def _half_closed_and_silent(difference: Difference) -> bool:
+    """Only the client has closed: to IPVS that is CLOSE_WAIT, whose time-out nobody can set."""
+    acts = [step.act for step in difference.before]
+    return Act.SILENCE in acts and Act.FIN in acts[: acts.index(Act.SILENCE)] and difference.shows("segment", "reset")
+
+
 def _after_extension_header(difference: Difference) -> bool:
     """``set_tcp_state`` in ip_vs_proto_tcp.c takes the flags from behind the first header of IPv6."""
     version, protocol = difference.dialogue.version, difference.dialogue.protocol
@@ -145,6 +151,7 @@ REASONS: Final = (
     Reason("a connection whose server was removed", _of_removed_server, lasts=True),
     Reason("a closed connection whose port is used again", _port_used_again, lasts=True),
     Reason("a SYN on a half-closed connection whose server has weight 0", _syn_to_drained_server, lasts=True),
+    Reason("half-closed connections", _half_closed_and_silent, lasts=True),
     Reason("TCP behind extension headers of IPv6", _after_extension_header, lasts=True),
 )
 
