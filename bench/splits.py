@@ -82,6 +82,7 @@ class Rig:
         self.program, self.spaces, self.daemons = program, NetworkNamespaces(), dict[str, subprocess.Popen]()
         self.folder = Path(tempfile.mkdtemp(prefix="splits-"))
         self.folder.chmod(0o755)
+        self._early_takeovers = 0
         self._wire()
         key = self.folder / "key"
         key.touch(0o600)
@@ -178,7 +179,8 @@ class Rig:
         return "".join(name for name in "ab" if any(a.set.address == VIP for a in self.tables[name].addresses({})))
 
     def takeovers(self) -> int:
-        return (self.folder / "b.log").read_text().count("Entering MASTER STATE")
+        """Return those of b since the pair has settled: on a busy machine it may have started first."""
+        return (self.folder / "b.log").read_text().count("Entering MASTER STATE") - self._early_takeovers
 
     def said(self, name: str) -> str:
         argv = [sys.executable, "-m", "relevo", "status", "--problems", "--run-dir", f"{self.folder / name}.run"]
@@ -218,6 +220,7 @@ class Rig:
         for client in ("c1", "c2"):
             self.ip(client, "neighbour flush all")
         self.watch(calm_s + random.random())
+        self._early_takeovers += self.takeovers()
 
     def __enter__(self) -> Rig:
         for name in "ab":
@@ -292,31 +295,29 @@ def crashes(program: str, rounds: int = 30) -> dict[str, str]:
 def loss(program: str, seconds: float) -> dict[str, str]:
     with Rig(program) as rig:
         rig.settle()
-        before = rig.takeovers()
         with rig.dropping("s1 s2", "numgen random mod 100 < 30"):
             time.sleep(seconds)
-        return {f"takeovers in {seconds:g} s at 30 % loss": str(rig.takeovers() - before)}
+        return {f"takeovers in {seconds:g} s at 30 % loss": str(rig.takeovers())}
 
 
 def pauses(program: str, seconds: float) -> dict[str, str]:
     with Rig(program) as rig:
         rig.settle()
-        before, count = rig.takeovers(), round(seconds)
+        count = round(seconds)
         for number in range(count):
             with rig.paused("ab"[number % 2]):
                 time.sleep(0.25)
             time.sleep(random.uniform(0.5, 1.0))
-        return {f"takeovers in {count} pauses of 250 ms, a and b in turn": str(rig.takeovers() - before)}
+        return {f"takeovers in {count} pauses of 250 ms, a and b in turn": str(rig.takeovers())}
 
 
 def busy(program: str, seconds: float) -> dict[str, str]:
     with Rig(program) as rig, contextlib.ExitStack() as burners:
         rig.settle()
-        before = rig.takeovers()
         for _ in range(os.cpu_count() or 1):
             burners.callback(burners.enter_context(subprocess.Popen([sys.executable, "-c", "while True: pass"])).kill)
         time.sleep(seconds)
-        return {f"takeovers in {seconds:g} s with busy processors": str(rig.takeovers() - before)}
+        return {f"takeovers in {seconds:g} s with busy processors": str(rig.takeovers())}
 
 
 def cost(program: str, seconds: float = 60.0) -> dict[str, str]:

@@ -287,7 +287,7 @@ SITUATIONS: dict[str, Situation] = {
     "connections missing": Situation(backup_without_connections, Kind.SYNC_INCOMPLETE, "RelevoNotRedundant"),
     "certificate ends": Situation(certificate_ends, Kind.CERTIFICATE_ENDS, "RelevoCertificateEnds"),
     "nothing configured": Situation(lambda scene: scene.rewritten(0, only_web), Kind.NOTHING_CONFIGURED, other="misses it"),
-    "adverts lost one way": Situation(adverts_lost_one_way, Kind.TWO_MASTERS, "RelevoTwoMasters"),
+    "adverts lost one way": Situation(adverts_lost_one_way, Kind.ADVERTS_CUT),
     "printer has the address": Situation(lambda scene: printer_has(scene, "192.168.6.240"), Kind.TWO_MASTERS, "RelevoTwoMasters"),
     "clone of the node": Situation(lambda scene: printer_has(scene, scene.directors[0].address), Kind.ADDRESS_TAKEN),
     "notify_master fails": Situation(notify_master_fails, Kind.NOTIFY_FAILED),

@@ -26,9 +26,8 @@ pytestmark = [
 def test_a_killed_daemon_is_noticed_by_beats_and_the_recording_replays_it(tmp_path):
     with Rig("relevo") as rig:
         rig.settle(0.5)
-        before = rig.takeovers()  # on a busy machine b may have started first
         rig.kill("a")
-        wait_until(lambda: rig.takeovers() > before, 10, "b takes over")
+        wait_until(rig.takeovers, 10, "b takes over")
         subprocess.run(relevo("record", str(tmp_path / "b"), "--run-dir", f"{rig.folder}/b.run"), check=True, timeout=60)
     _, state, reason = replayed(tmp_path / "b")[-1]
     assert state == "MASTER"

@@ -134,21 +134,21 @@ def test_a_dead_host_of_five_hundred_services_hides_none_of_four_other_problems(
         assert len(scene.relevo("status", "--problems").stdout.splitlines()) <= 11
 
 
-def test_a_split_outlives_the_worker_that_holds_it_and_ends_with_its_cause(scene: Scene) -> None:
+def test_a_cut_outlives_the_worker_that_holds_it_and_ends_with_its_cause(scene: Scene) -> None:
     def held() -> list[float | None]:
-        return [held.since_at for held in scene.cluster.snapshot(scene.directors[0]).conditions if held.kind is Kind.TWO_MASTERS]
+        return [held.since_at for held in scene.cluster.snapshot(scene.directors[0]).conditions if held.kind is Kind.ADVERTS_CUT]
 
     def sent() -> int:
         return sum(router.adverts_sent for router in scene.cluster.snapshot(scene.directors[0]).director.instances)
 
     with adverts_lost_one_way(scene):
-        wait_until(held, LIMIT_S, "two masters")
+        wait_until(held, LIMIT_S, "the master says that its adverts are lost")
         since = held()
         os.kill(scene.cluster.worker_pid(scene.directors[0], "director"), signal.SIGKILL)
         wait_until(lambda: sent() < 5, LIMIT_S, "another worker")
         wait_until(lambda: held() != since or sent() > 30, LIMIT_S, "longer than a dead worker's word counts")
         assert held() == since
-    wait_until(lambda: not held(), 15, "one master")
+    wait_until(lambda: not held(), 15, "they arrive again")
 
 
 def problems(scene: Scene) -> tuple[Condition, ...]:
