@@ -212,8 +212,8 @@ class Run:
             return
         add, director = kernel.add, self.director
 
-        def add_unless_virtual(address: SetAddress) -> str:
-            return "Permission denied" if address.address in director.situation.virtual() else add(address)
+        def add_unless_virtual(address: SetAddress, *, marked: bool = False) -> str:
+            return "Permission denied" if address.address in director.situation.virtual() else add(address, marked=marked)
 
         kernel.add = add_unless_virtual  # type: ignore[method-assign]
         self.refused = True

@@ -913,7 +913,7 @@ def test_an_address_that_the_kernel_refuses_is_logged_once_and_retried():
     address = next(each.set for each in host.kernel.addresses if each.set.address == "10.0.0.9")
     host.kernel.remove(address)
     add, tries = host.kernel.add, []
-    host.kernel.add = lambda wanted: tries.append(wanted) or "Invalid argument"
+    host.kernel.add = lambda wanted, **_: tries.append(wanted) or "Invalid argument"
     host.observe()
     for _ in range(3):
         host.observe()
@@ -940,7 +940,7 @@ def on_one_segment(count):
 def refusing(host, address="10.0.0.9"):
     """Have the kernel of a host refuse an address."""
     add = host.kernel.add
-    host.kernel.add = lambda wanted: "Permission denied" if wanted.address == address else add(wanted)
+    host.kernel.add = lambda wanted, **how: "Permission denied" if wanted.address == address else add(wanted, **how)
     return add
 
 
@@ -1011,7 +1011,7 @@ def test_a_master_without_an_address_is_better_than_none():
 def test_an_address_that_the_kernel_takes_at_a_later_try_is_announced():
     host = made()
     add = host.kernel.add
-    host.kernel.add = lambda wanted: "Invalid argument"
+    host.kernel.add = lambda wanted, **_: "Invalid argument"
     host.start(file(instance(garp=GarpPolicy(delay_s=0.0, refresh_s=1.7))))
     wait(host, 20.0)
     host.kernel.add = add
