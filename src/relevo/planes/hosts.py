@@ -40,6 +40,7 @@ class Feature(msgspec.Struct, frozen=True):
 _WORKS, _KERNEL, _LACKS = Way.WORKS, Way.KERNEL, Way.LACKS
 
 FEATURES: Final = (
+    # key, text, and then the planes: ipvs, ebpf, proxy. ``lacking`` has the sentence for a host where a plane does not.
     Feature("input-ban", "a firewall that bans clients, in `input`", _WORKS, _KERNEL, _WORKS, filters=True),
     Feature("prerouting-ban", "the same in `prerouting`", _WORKS, _KERNEL, _WORKS, filters=True),
     Feature("allow-list", "a firewall that drops all but some clients", _WORKS, _KERNEL, _WORKS, filters=True),
@@ -100,20 +101,24 @@ FEATURES: Final = (
 def lacking(plane: str, rules: PacketRules, configuration: Configuration | None = None, problem: str = "") -> Iterator[str]:
     """Yield a sentence for each thing that a plane does not do on this host.
 
-    ``problem`` is why the eBPF plane has no program behind the host's firewall. Without a configuration, assume any.
+    ``problem`` is why the eBPF plane has no program behind the host's firewall. Without a configuration, assume any that has
+    IPv4 alone: most hosts forward no IPv6, and need not.
     """
-    uses_nat = configuration is None or any(server.forwarding is Forwarding.NAT for server in configuration.possible_servers())
+    nat_versions = {4} if configuration is None else _versions_by_nat(configuration)
     if rules.vrfs:
         yield f"clients and servers in the VRF {' or '.join(rules.vrfs)} may not be reached: no data plane follows VRFs"
     if plane == "ipvs":
-        if not rules.forwards and uses_nat:
+        # IPVS translates answers at the hook FORWARD, which the kernel only reaches if it forwards their IP version.
+        if 4 in nat_versions and not rules.forwards:
             yield "net.ipv4.ip_forward is 0: IPVS then loses the answers of servers by lb_kind NAT"
+        if 6 in nat_versions and not rules.forwards_ipv6:
+            yield "net.ipv6.conf.all.forwarding is 0: IPVS then loses the answers of servers by lb_kind NAT"
         if rules.encrypts:
             yield "IPsec policies do not apply to what IPVS sends to servers"
         return
     if plane == "ebpf":
         yield from _of_own_servers(rules, configuration)
-        yield from _past_the_kernel(rules, uses_nat)
+        yield from _past_the_kernel(rules, uses_nat=bool(nat_versions))
     if plane == "proxy" and configuration is None:
         yield "no firewall marks, DR or TUN: it terminates connections"
     if problem:
@@ -125,6 +130,11 @@ def lacking(plane: str, rules: PacketRules, configuration: Configuration | None 
         yield "rules of the firewall's forward hook do not apply to answers of servers: the balancer sends them itself"
     if rules.routes_by_mark:
         yield "ip rules for firewall marks (fwmark) do not apply to answers of servers"
+
+
+def _versions_by_nat(configuration: Configuration) -> set[int]:
+    by_nat = (server for server in configuration.possible_servers() if server.forwarding is Forwarding.NAT)
+    return {6 if ":" in server.endpoint.address else 4 for server in by_nat}
 
 
 def _of_own_servers(rules: PacketRules, configuration: Configuration | None) -> Iterator[str]:
@@ -144,8 +154,8 @@ def _past_the_kernel(rules: PacketRules, uses_nat: bool) -> Iterator[str]:
     """Return what follows from the eBPF plane sending packets itself, and giving others to the kernel by ``lo``."""
     if rules.translates_sources and uses_nat:
         yield "the host's source NAT (MASQUERADE, SNAT) does not apply to lb_kind NAT: servers that need it need lb_kind FULLNAT"
-    if rules.polices_at:
-        yield f"filters of tc at the ingress of {rules.polices_at[0]} do not see open connections: they are not policed or shaped"
+    if interfaces := " and ".join(rules.polices_at):
+        yield f"filters of tc at the ingress of {interfaces} do not see open connections: they are not policed or shaped"
     if rules.queues:
         yield "a program at NFQUEUE, such as Suricata, sees the first packet of a connection and not its data: ipvs shows it all"
     if rules.encrypts and rules.filters_forwarded:

@@ -54,6 +54,7 @@ class PacketRules(msgspec.Struct, frozen=True, kw_only=True):
     """One demands it for every packet with a mark, and the firewall has rules that might set it."""
     forwards: bool = True
     """This host forwards IPv4."""
+    forwards_ipv6: bool = True
     vrfs: tuple[str, ...] = ()
     """Names of its VRFs."""
     alone_at: frozenset[str] = frozenset()
@@ -83,6 +84,7 @@ def packet_rules() -> PacketRules:
         encrypts=any(xfrm.guarded_networks(policies)),
         encrypts_by_mark=may_mark and any(xfrm.guarded_networks(policies, by_mark=True)),
         forwards=_read("/proc/sys/net/ipv4/ip_forward").strip() != "0",
+        forwards_ipv6=_read("/proc/sys/net/ipv6/conf/all/forwarding").strip() != "0",
         vrfs=tuple(link.name for link in links if link.kind == "vrf"),
         alone_at=frozenset() if kernel_version() >= SHARED_SOCKETS else frozenset(address.address for address in addresses),
         cloned_at=_cloned_at(addresses),

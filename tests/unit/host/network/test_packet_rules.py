@@ -55,8 +55,9 @@ def set_up(line: str) -> None:
 )
 def test_rules_for_packets_that_pass(line: str, noticed: dict[str, bool]) -> None:
     before = packet_rules()
+    kernel = PacketRules(forwards=before.forwards, forwards_ipv6=before.forwards_ipv6, alone_at=before.alone_at)
     set_up(line)
-    assert packet_rules() == replace(PacketRules(forwards=before.forwards, alone_at=before.alone_at), **noticed)
+    assert packet_rules() == replace(kernel, **noticed)
 
 
 @pytest.mark.parametrize("program", ["{}-legacy", "{}-nft"])
@@ -89,8 +90,10 @@ def test_what_the_kernel_does_by_itself(
     monkeypatch: pytest.MonkeyPatch, forward: str, version: tuple[int, int], alone: bool
 ) -> None:
     FORWARD.write_text(forward)
+    Path("/proc/sys/net/ipv6/conf/all/forwarding").write_text("1" if forward == "0" else "0")
     monkeypatch.setattr(module, "kernel_version", lambda: version)
     rules = packet_rules()
+    assert rules.forwards_ipv6 is not rules.forwards
     assert (rules.forwards, "127.0.0.1" in rules.alone_at) == (forward == "1", alone)
 
 
