@@ -22,8 +22,9 @@ from relevo.observe.remaining import ordered, remaining
 from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot
 
 POLL_S: Final = 0.5
-REACHING: Final = ("FIN_WAIT", "CLOSE_WAIT", "UDP")
-"""States of connections that are not active, but by which data may still come: one end is closed, or there is no end.
+HALF_CLOSED: Final = ("FIN_WAIT", "CLOSE_WAIT")
+REACHING: Final = {"TCP": HALF_CLOSED, "UDP": ("UDP",)}
+"""By protocol: inactive states in which data may still come, as only one end is closed, or there is no end.
 
 In other inactive states, such as TIME_WAIT, a connection only waits for its timer, and nobody has to wait for that.
 """
@@ -36,7 +37,7 @@ In other inactive states, such as TIME_WAIT, a connection only waits for its tim
 @click.argument("weight", type=click.IntRange(0, 65_535), required=False)
 @click.option("-m", "--reason", "--message", default="", help="Why, for everybody who sees the server: at most 200 characters.")
 @click.option("--keep", is_flag=True, help="Over restarts of the daemon too, not only over reloads.")
-@click.option("--wait", is_flag=True, help="With drain and maint: wait until no connection is left.")
+@click.option("--wait", is_flag=True, help="With drain, maint and weight 0: wait until no connection is left.")
 @click.option("--timeout", default=3600.0, show_default=True, help="Longest wait in seconds; exit 1 if any is left then.")
 @run_dir_option
 def server(
@@ -64,7 +65,7 @@ def server(
     Nothing is asked before. The answer says what remains: the weight in service and the open connections. An order is of this
     node alone. Exit 1 too if the disk refuses what a restart has to know: the order counts all the same.
     """
-    if (weight is not None) is not (mode == ServerMode.WEIGHT):
+    if (weight is not None) != (mode == ServerMode.WEIGHT):
         raise click.UsageError("'weight' needs a number, and nothing else has one")
     request = schema.Server(service, server, ServerMode(mode), weight or 0, keep, reason)
     answer = ask_daemon(run_dir, request)
@@ -75,8 +76,10 @@ def server(
         echo(f"relevo: not kept: {answer.not_kept}", err=True)
         echo("  the order is in force now, and a restart would undo it; it is written as soon as the disk takes it", err=True)
     _say_what_remains(run_dir, orders, takes_away=mode != ServerMode.READY)
-    if wait and mode in (ServerMode.DRAIN, ServerMode.MAINT):
+    if wait and (mode in (ServerMode.DRAIN, ServerMode.MAINT) or weight == 0):
         _wait(run_dir, orders, timeout)
+    elif wait:
+        echo("relevo: --wait has no effect: the server goes on getting connections", err=True)
     if answer.not_kept:
         sys.exit(1)
 
@@ -117,10 +120,10 @@ def _connections(run_dir: str | None, orders: list[ServerOrder]) -> int:
     if active := sum(server.active for _, server in servers):
         return active
     # Only at the end: to count the inactive ones that matter, the data plane goes through its whole table.
-    return sum(_half_open(run_dir, service, server) for service, server in servers if server.inactive)
+    return sum(_reaching(run_dir, service, server) for service, server in servers if server.inactive)
 
 
-def _half_open(run_dir: str | None, service: ServiceSnapshot, server: ServerSnapshot) -> int:
+def _reaching(run_dir: str | None, service: ServiceSnapshot, server: ServerSnapshot) -> int:
     """Return how many connections of a service to a server are in one of ``REACHING``."""
     matching = ConnectionFilter(
         virtual="" if service.mark else service.address,
@@ -129,5 +132,7 @@ def _half_open(run_dir: str | None, service: ServiceSnapshot, server: ServerSnap
         server_port=server.port,
         templates=False,
     )
-    requests = (schema.Connections(msgspec.structs.replace(matching, state=state), limit=1) for state in REACHING)
+    # DNS has two services at one address and port, and each must count its own. A mark is for both protocols.
+    states = (*HALF_CLOSED, "UDP") if service.mark else REACHING.get(service.protocol, ())
+    requests = (schema.Connections(msgspec.structs.replace(matching, state=state), limit=1) for state in states)
     return sum(ask_daemon(run_dir, request).total for request in requests)

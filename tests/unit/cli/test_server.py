@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pwd
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -43,6 +44,8 @@ class Daemon:
         self.asked.append(request)
         if isinstance(request, schema.Server):
             return schema.ServersSet([ServerOrder(NAME, name, request.mode) for name in request.server.split(",")], self.not_kept)
+        if isinstance(request, schema.Connections):
+            return SimpleNamespace(total=3 if request.filter.state == "UDP" else 0)
         if self.shown is None:
             raise ControlError("no answer")
         return self.shown
@@ -106,10 +109,22 @@ def test_an_order_that_is_not_kept_fails_and_says_what_is_in_force(monkeypatch: 
     assert done.stderr.startswith("relevo: not kept: orders.json: No space left on device\n  the order is in force now")
 
 
-def test_a_server_of_every_port_is_waited_for_too(monkeypatch: pytest.MonkeyPatch) -> None:
-    shown = node(service(DRAINED, real(2)))
-    _, done = run(monkeypatch, shown, SERVICE, "10.0.0.1:0", "drain", "--wait", "--timeout", "0")
+@pytest.mark.parametrize("order", [("10.0.0.1:0", "drain"), (SERVER, "weight", "0")])
+def test_a_server_of_every_port_and_one_of_weight_0_are_waited_for_too(order, monkeypatch):
+    _, done = run(monkeypatch, node(service(DRAINED, real(2))), SERVICE, *order, "--wait", "--timeout", "0")
     assert (done.exit_code, done.stdout.splitlines()[-1]) == (1, "7 connections left")
+
+
+def test_to_wait_for_a_server_in_service_is_said_to_have_no_effect(monkeypatch):
+    _, done = run(monkeypatch, node(service(DRAINED, real(2))), SERVICE, SERVER, "weight", "1", "--wait")
+    assert (done.exit_code, "--wait has no effect" in done.stderr) == (0, True)
+
+
+@pytest.mark.parametrize(("changes", "left"), [({}, 0), ({"protocol": "UDP"}, 3), ({"mark": 7}, 3)])
+def test_sessions_of_udp_do_not_hold_up_the_tcp_service_at_their_port(changes, left, monkeypatch):
+    shown = node(service(replace(DRAINED, active=0, inactive=9), real(2), **changes))
+    _, done = run(monkeypatch, shown, SERVICE, SERVER, "drain", "--wait", "--timeout", "0")
+    assert done.stdout.splitlines()[-1] == f"{left} connections left"
 
 
 UNSET = str(caller.NOBODY)
