@@ -49,7 +49,7 @@ class Engine(Generic[K]):
         self._loop = asyncio.get_running_loop()
         # asyncio watches only the epoll set, which is readable when any socket in it is ready.
         self._loop.add_reader(self._epoll.fileno(), self._begin_ticking)
-        self._tick: asyncio.TimerHandle | None = None
+        self._tick: asyncio.TimerHandle | None = None  # the next poll, while asyncio does not watch
         self._waiting: dict[K, NetworkCheck] = {}
         self._running: dict[K, Conversation[K]] = {}
         self._by_descriptor: dict[int, Conversation[K]] = {}
@@ -57,10 +57,10 @@ class Engine(Generic[K]):
         self._by_limit: dict[float, deque[Conversation[K]]] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._results: dict[K, Result] = {}
-        self._reporting: asyncio.Handle | None = None
+        self._reporting: asyncio.Handle | None = None  # the call that passes them on
 
     def start(self, key: K, check: NetworkCheck) -> None:
-        """Run ``check`` once, as soon as there is room."""
+        """Run ``check`` once, as soon as there is room. No probe with this key may be under way."""
         if len(self._running) < MAX_PROBES:
             self.run(key, begin(check))
         else:
@@ -116,7 +116,6 @@ class Engine(Generic[K]):
             conversation = self._by_descriptor[descriptor]
             self._step(conversation, events)
             more_ready |= conversation.has_more
-        self._report()
         if more_ready:
             self._tick = self._loop.call_later(0.0, self._read)
         elif ready:
@@ -124,6 +123,7 @@ class Engine(Generic[K]):
         else:
             self._tick = None
             self._loop.add_reader(self._epoll.fileno(), self._begin_ticking)
+        self._report()  # last: if the receiver raises, polling must go on, or every later check would time out
 
     def _step(self, conversation: Conversation[K], events: int) -> None:
         interest = conversation.interest

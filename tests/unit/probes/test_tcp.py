@@ -79,6 +79,26 @@ def test_a_process_that_was_kept_waiting_does_not_blame_the_servers(answers: boo
     assert {result.failure for result in results} == {None if answers else Failure.TIMEOUT}
 
 
+def test_checks_go_on_after_the_receiver_of_a_result_has_raised() -> None:
+    async def work(target: Endpoint) -> list[Result]:
+        results: asyncio.Queue[Result] = asyncio.Queue()
+
+        def receive(batch: list[tuple[int, Result]]) -> None:
+            results.put_nowait(batch[0][1])
+            raise RuntimeError
+
+        asyncio.get_running_loop().set_exception_handler(lambda *_: None)
+        running, seen = Engine(receive), []
+        for key in range(2):
+            running.start(key, tcp(target, 2.0))
+            seen.append(await results.get())
+        running.close()
+        return seen
+
+    with socket.create_server((ADDRESS, 0)) as listener:
+        assert asyncio.run(work(Endpoint(*listener.getsockname()))) == [Result()] * 2
+
+
 def test_bindto_is_the_address_that_the_server_sees() -> None:
     seen: list[str] = []
     listener = socket.create_server((ADDRESS, 0))
