@@ -51,7 +51,8 @@ class Frr:
             if entry not in running:
                 new_entries += [entry, "exit"]
         for attributes in sorted({frr.attributes_of(route) for route in routes} - numbers.keys(), key=repr):
-            numbers[attributes] = next(number for number in range(1, frr.MAX_TAGS) if number not in numbers.values())
+            taken = {*entries, *numbers.values()}  # ``numbers`` has only one of two entries that set the same
+            numbers[attributes] = next(number for number in range(1, frr.MAX_TAGS) if number not in taken)
             new_entries += frr.entry_of(numbers[attributes], attributes)
 
         next_hop = self._interface or "blackhole"

@@ -84,6 +84,15 @@ def test_a_refused_entry_of_the_route_map_keeps_no_withdrawal_away(play):
     play(story)
 
 
+def test_the_number_of_a_doubled_entry_is_not_taken_for_free(play):
+    async def story(speaker, bgpd, _):
+        bgpd.lines += ["route-map relevo permit 1", "route-map relevo permit 2"]
+        await speaker.announce({THIRD})
+        assert "route-map relevo permit 3" in bgpd.lines
+
+    play(story)
+
+
 def test_since_frr_9_static_routes_are_told_to_mgmtd(play, tmp_path):
     async def story(speaker, _, staticd):
         mgmtd = FakeDaemon()
