@@ -88,6 +88,13 @@ PAIR = "vrrp_instance V {{\ninterface eth0\nvirtual_router_id 51\npriority {}\nv
 SKEW_S = (256 - 100) / 256
 
 
+def test_two_nodes_on_one_cable_are_in_one_subnet_whatever_other_links_they_have():
+    tracking = PAIR.replace("priority {}", "priority {}\ntrack_interface {{\nbond0\n}}")
+    files = {"a": compile_text(PAIR.format(150), "a").configuration, "b": compile_text(tracking.format(100), "b").configuration}
+    a, b = (node.ports for node in cluster_of(files).nodes.values())
+    assert a["eth0"].gateway == b["eth0"].gateway != b["bond0"].gateway
+
+
 def history_of(*events):
     """Run events on a pair with the usual timers, whose master is ``a``."""
     files = {name: compile_text(PAIR.format(priority), name).configuration for name, priority in (("a", 150), ("b", 100))}

@@ -194,13 +194,17 @@ def _ports(node: str, files: Mapping[str, Configuration], routers: tuple[Virtual
     links = sorted(name for name, is_virtual in links_to_observe(files[node], World()).items() if not is_virtual)
     # A source that was copied from an earlier file is that node's.
     taken = {instance.source_address for name in list(files)[: number - 1] for instance in files[name].vrrp_instances}
-    for index, link in enumerate(links):
+    segments = sorted({router.segment for router in routers})
+    for position, link in enumerate(links):
+        segment, has_routers = _segment_of(node, link, routers), bool(_routers_on(node, link, routers))
+        # A made-up subnet goes by the segment: the links of two nodes on one cable need not sort alike.
+        index = segments.index(segment) if has_routers else len(segments) + position
         named = [instance.source_address for instance in files[node].vrrp_instances if instance.interface == link]
         named += [_known_to_peers(node, router) for router in _routers_on(node, link, routers)]
         own = [_with_length(address) for address in dict.fromkeys(named) if address and address not in taken]
         # RFC 2544 and RFC 3849 keep these for tests and documents.
         spare = [(f"198.18.{index}.{number}", 24), (f"fe80::{index + 1}:{number}", 64), (f"2001:db8:{index + 1}::{number}", 64)]
-        yield link, Port(_segment_of(node, link, routers), tuple(dict.fromkeys((*own, *spare))), f"198.18.{index}.254")
+        yield link, Port(segment, tuple(dict.fromkeys((*own, *spare))), f"198.18.{index}.254")
 
 
 def _known_to_peers(node: str, router: VirtualRouter) -> str:

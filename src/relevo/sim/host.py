@@ -161,12 +161,12 @@ class Host(Station):
             self._give(observation.NetworkObserved(self.look(self.director.configuration)))
 
     def observe_source(
-        self, observation: Observation | observation.PlaneReady | observation.Synced | observation.HandOverRequested
+        self, observed: Observation | observation.PlaneReady | observation.Synced | observation.HandOverRequested
     ) -> None:
         """Give the director a message of the supervisor: a tracker's value, the state of the plane, or an order."""
-        if isinstance(observation, Observation):
-            self.sources[observation.kind, observation.name] = observation.value
-        self._give(observation)
+        if isinstance(observed, Observation):
+            self.sources[observed.kind, observed.name] = observed.value
+        self._give(observed)
 
     def stop(self) -> None:
         """Stop gracefully."""
