@@ -77,7 +77,7 @@ class Proof:
         former, self._misplaced = self._misplaced, " ".join(w for w in declared.witnesses if all(w != a for _, a in witnesses))
         if former == self._misplaced:
             return []
-        why = self._misplaced and f"{self._misplaced} is no other host in a subnet of an instance's interface"
+        why = self._misplaced and f"{self._misplaced} is no other host in the subnet of an own address of an instance's interface"
         return [hold_if(Kind.NOT_IN_FORCE, "witness", why)]
 
     def is_fenced(self, address: str) -> bool:

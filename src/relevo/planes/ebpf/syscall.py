@@ -25,7 +25,8 @@ _NO_CALL: Final = -1
 _MACHINE: Final = os.uname().machine
 _libc = ctypes.CDLL(None, use_errno=True)
 
-_MAP_CREATE, _RING_BUFFER = 0, 27
+# enum bpf_cmd
+_MAP_CREATE = 0
 _MAP_LOOKUP, _MAP_UPDATE, _MAP_DELETE, _MAP_NEXT = 1, 2, 3, 4
 _OBJ_PIN, _OBJ_GET = 6, 7
 _TEST_RUN = 10
@@ -33,20 +34,24 @@ _INFO, _QUERY = 15, 16
 _LOOKUP_BATCH, _UPDATE_BATCH, _DELETE_BATCH = 24, 26, 27
 _LINK_CREATE, _LINK_UPDATE = 28, 29
 
+_RING_BUFFER: Final = 27
+"""BPF_MAP_TYPE_RINGBUF."""
+
+# The members of ``union bpf_attr``, each with its fields as linux/bpf.h calls them.
 _PIN: Final = Struct("<QI")
-"""path, descriptor"""
+"""pathname, bpf_fd"""
 _ELEMENT: Final = Struct("<I4xQQ")
-"""map, key, and value or next key"""
+"""map_fd, key, value or next_key"""
 _KEY: Final = Struct("<I4xQ")
-"""map, key"""
+"""map_fd, key"""
 _BATCH: Final = Struct("<QQQQII")
-"""place to go on from, place where it ended, keys, values, number of both, map"""
+"""in_batch, out_batch, keys, values, count, map_fd"""
 _RUN: Final = Struct("<IIIIQQIIIIQ")
-"""program, its result, bytes in and out, packet, packet afterwards, repeats, duration, context's bytes in and out, context"""
+"""prog_fd, retval, data_size_in, data_size_out, data_in, data_out, repeat, duration, ctx_size_in, ctx_size_out, ctx_in"""
 _OBJECT_INFO: Final = Struct("<IIQ")
-"""descriptor, bytes of the buffer, buffer"""
+"""bpf_fd, info_len, info"""
 _HOOK: Final = Struct("<IIIIQI")
-"""interface, attach type, two flags, numbers of programs, how many"""
+"""target_ifindex, attach_type, query_flags, attach_flags, prog_ids, prog_cnt"""
 
 NETFILTER_PROGRAM: Final = 32
 NETFILTER_ATTACH: Final = 45
@@ -122,7 +127,10 @@ def possible_cpus() -> int:
 
 
 class Map:
-    """A map by descriptor, which it owns. Keys and values are bytes. Thread-safe."""
+    """A map by descriptor, which it owns. Keys and values are bytes. Thread-safe.
+
+    The methods for many entries at once are not for per-CPU maps: their buffers have room for one value a key.
+    """
 
     key_size: int
     value_size: int
@@ -208,7 +216,7 @@ class Map:
                 _execute(_LOOKUP_BATCH, attr, "batch look-up")
             except FileNotFoundError:  # these are the last ones
                 ended = True
-            count = _BATCH.unpack_from(attr.raw)[4]
+            *_, count, _ = _BATCH.unpack_from(attr.raw)
             yield ctypes.string_at(keys, count * self.key_size), ctypes.string_at(values, count * self.value_size)
             before = ctypes.addressof(place)
 
@@ -329,7 +337,8 @@ def attached_programs(interface: int, attach_type: int) -> list[int]:
     numbers = (ctypes.c_uint32 * MOST_AT_A_HOOK)()
     attr = _attributes(_HOOK.pack(interface, attach_type, 0, 0, ctypes.addressof(numbers), MOST_AT_A_HOOK))
     _execute(_QUERY, attr, "query")
-    return list(numbers[: _HOOK.unpack_from(attr.raw)[5]])
+    *_, count = _HOOK.unpack_from(attr.raw)
+    return list(numbers[:count])
 
 
 # -- what the system allows --------------------------------------------------------------------------------------------
