@@ -45,8 +45,8 @@ from relevo.daemon.trackers.part import TrackersPart
 
 PARTS: Final = (
     Entry("PID files", PidFiles),
+    Entry("control socket", ControlPart),  # refuses a second daemon before it does anything; answers while the others end
     Entry("scripts", Scripts),  # startup_script runs before all the others start, shutdown_script after they have ended
-    Entry("control socket", ControlPart),  # answers while the others end
     Entry("events", KeptEvents),  # the director begins with what former daemons have kept
     Entry("dumps", Dumps),
     Entry("alerts", AlertsPart, roles=(mail.ROLE,)),  # what the others say at their end is sent too

@@ -15,9 +15,11 @@ from relevo.api import schema
 from relevo.api.client import ask
 from relevo.daemon.plane import PlaneChooser
 from relevo.errors import NoAnswer
+from relevo.host.files.folders import take
 from relevo.model import Configuration
 from relevo.model.problems import Kind
 from relevo.planes.catalogue import Choice
+from tests.forked import in_child
 from tests.unit.running import FIRST, Running, following, instance, service, until
 
 SERVED = "global_defs {\ndata_plane memory\n}\n" + service(4180, FIRST, check="")
@@ -53,13 +55,18 @@ main()
     assert subprocess.run([sys.executable, "-c", script, "run", "--run-dir", tmp_path], check=False).returncode == 7
 
 
+def test_a_command_says_that_a_daemon_without_a_socket_is_starting(tmp_path: Path) -> None:
+    with pytest.raises(NoAnswer, match="is starting"):
+        in_child(lambda: take(tmp_path) and ask(tmp_path, schema.Status(), timeout_s=0.1))
+
+
 def test_signals_and_commands_that_come_early_are_acted_on_when_the_daemon_is_ready(tmp_path: Path) -> None:
     with Running(tmp_path, held_up(tmp_path)) as daemon:
         until((tmp_path / "waits").exists, "the script")
         for number in (signal.SIGHUP, signal.SIGUSR1):
             os.kill(daemon.pid, number)
         with following("status", "--run-dir", daemon.run_dir) as lines:
-            with pytest.raises(NoAnswer, match="is starting"):
+            with pytest.raises(NoAnswer, match="no answer in time"):
                 ask(daemon.run_dir, schema.Status(), timeout_s=0.4)
             (tmp_path / "go").touch()
             until(lambda: any("data plane memory" in line for line in lines()), "the answer")
@@ -95,3 +102,11 @@ def test_an_instance_that_waits_for_a_script_says_so_and_since_when(tmp_path: Pa
         assert snapshot.director.instances[0].since_at > snapshot.started_at - 1
         ran = daemon.relevo("status", "--problems")
         assert (ran.status, f"V {Kind.STARTING.sentence}" in ran.out) == (3, True)
+
+
+def test_a_second_daemon_is_refused_before_it_runs_a_script(tmp_path: Path) -> None:
+    scripts = "".join(f'{name}_script "/bin/touch {tmp_path}/ran"\n' for name in ("startup", "shutdown"))
+    with Running(tmp_path, SERVED) as daemon:
+        daemon.shows(lambda snapshot: snapshot.balancer)
+        second = Running(tmp_path, f"{SERVED}global_defs {{\n{scripts}}}\n")
+        assert (second.ended(), "another Relevo" in second.log(), (tmp_path / "ran").exists()) == (1, True, False)

@@ -45,7 +45,7 @@ class RunningDaemon:
         """Wait for the end; return whether it has come."""
         if self._process is not None:
             return bool(select.select([self._process], [], [], limit_s)[0])
-        # The socket goes before shutdown_script runs; the lock of the folder lasts to the end.
+        # The socket goes before the PID files; the lock of the folder lasts to the end.
         deadline = time.monotonic() + limit_s
         while is_taken(self.folder) or (self.folder / SOCKET_NAME).exists():
             if time.monotonic() >= deadline:
