@@ -34,7 +34,6 @@ class Start(msgspec.Struct, frozen=True):
     options: Options
     configuration: Configuration
     background: bool = False
-    umask: int | None = None
     core_dumps: bool = False
     texts: Texts = msgspec.field(default_factory=Texts)
 
@@ -89,8 +88,6 @@ def _become_daemon(program: str, child: int, sock: socket.socket) -> NoReturn:
         _end_like(os.waitstatus_to_exitcode(status))
     start = msgspec.msgpack.decode(data, type=Start, dec_hook=_decode_path)
     del data  # this function lasts as long as the daemon
-    if start.umask is not None:
-        os.umask(start.umask)
     if start.core_dumps:
         _, hard = resource.getrlimit(resource.RLIMIT_CORE)
         resource.setrlimit(resource.RLIMIT_CORE, (hard, hard))

@@ -53,6 +53,8 @@ class Options(msgspec.Struct, frozen=True):
     """Whether a worker that died is started again. Else its death is a stop."""
     net_namespace: str = ""
     """Comes before that of the file."""
+    umask: int | None = None
+    """Comes before that of the file."""
     facility: str = ""
     """Of syslog; empty for daemon."""
     log_file: str = ""
@@ -86,8 +88,11 @@ def with_own_folders(options: Options) -> Options:
 
 def part_of(configuration: Configuration, options: Options) -> Configuration:
     """Return the part of a configuration that the command line asks for."""
-    if options.net_namespace:
-        processes = msgspec.structs.replace(configuration.global_defs.processes, net_namespace=options.net_namespace)
+    if options.net_namespace or options.umask is not None:
+        processes = configuration.global_defs.processes
+        umask = processes.umask if options.umask is None else options.umask
+        namespace = options.net_namespace or processes.net_namespace
+        processes = msgspec.structs.replace(processes, net_namespace=namespace, umask=umask)
         global_defs = msgspec.structs.replace(configuration.global_defs, processes=processes)
         configuration = msgspec.structs.replace(configuration, global_defs=global_defs)
     match options.scope:

@@ -60,3 +60,9 @@ def test_only_a_daemon_with_a_name_evades_another_and_then_holds_its_own_folders
         [tmp_path / runtime, tmp_path / state],
         [False, False],
     )  # a folder is held to the end of the process
+
+
+@pytest.mark.parametrize(("option", "umask"), [(None, 0o077), (0o027, 0o027), (0, 0)])
+def test_the_umask_of_the_command_line_comes_before_that_of_the_file(option: int | None, umask: int) -> None:
+    configuration = compile_text("global_defs {\numask 077\n}\n", "file").configuration
+    assert part_of(configuration, Options("file", Path(), Path(), umask=option)).global_defs.processes.umask == umask

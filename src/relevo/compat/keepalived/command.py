@@ -163,14 +163,10 @@ def _prepare_start(arguments: Arguments, file: str, config_id: str | None) -> St
         _fail(f"daemon is already running with PID {running}", EXIT_FATAL)
     if arguments.has("dump-conf"):
         sys.stderr.write(msgspec.json.format(msgspec.json.encode(without_secrets(reading.configuration))).decode() + "\n")
-    umask = _mask(arguments.value("umask")) if arguments.has("umask") else None
-    if umask is not None:
-        os.umask(umask)  # for the folders that ``_options`` makes; the daemon is another process, and sets its own
     return Start(
         _options(arguments, file, config_id, reading, pid_files),
         reading.configuration,
         background=not arguments.has("dont-fork"),
-        umask=umask,
         core_dumps=arguments.has("core-dump") or arguments.has("core-dump-pattern"),
         texts=reading.texts,
     )
@@ -190,6 +186,9 @@ def _read_or_exit(file: str, config_id: str | None) -> Reading:
 
 def _options(arguments: Arguments, file: str, config_id: str | None, reading: Reading, pid_files: dict[str, Path]) -> Options:
     """Translate keepalived's options into the daemon's, and make the daemon's folders."""
+    umask = _mask(arguments.value("umask")) if arguments.has("umask") else None
+    if umask is not None:
+        os.umask(umask)  # for the folders below; the daemon is another process, and sets its own
     processes = reading.configuration.global_defs.processes
     name = _own_name(arguments, processes, pid_files["main"])
     runtime, state = _folders(processes, name)
@@ -206,6 +205,7 @@ def _options(arguments: Arguments, file: str, config_id: str | None, reading: Re
         at_stop=PlaneAtStop.KEEP if arguments.has("dont-release-ipvs") else PlaneAtStop.KEEP_CONNECTIONS,
         respawn=not arguments.has("dont-respawn"),
         net_namespace=arguments.value("namespace"),
+        umask=umask,
         facility=arguments.value("log-facility"),
         in_place_of_keepalived=True,
         apart=name,
