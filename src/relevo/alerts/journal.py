@@ -23,7 +23,7 @@ from relevo.severity import Severity
 
 _SOCKET: Final = "/dev/log"
 _FACILITY_DAEMON: Final = 3
-_FACILITIES: Final = {
+FACILITIES: Final = {
     "user": 1,
     "daemon": _FACILITY_DAEMON,
     **{f"local{number}": 16 + number for number in range(8)},
@@ -57,7 +57,7 @@ class Journal:
         self.file_error = ""
         self._file = file
         self._as_keepalived = as_keepalived
-        self._facility = _FACILITIES.get(facility, _FACILITY_DAEMON)
+        self._facility = FACILITIES.get(facility, _FACILITY_DAEMON)
         self._socket: socket.socket | None = None
         self._in_journal = _stderr_is_journal()
         # The journal behind standard error takes no facility and no tag (sd-daemon(3)); its socket for syslog does.

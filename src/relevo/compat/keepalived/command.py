@@ -18,6 +18,7 @@ from typing import Final, NoReturn, TextIO
 import msgspec
 
 from relevo import __version__
+from relevo.alerts.journal import FACILITIES
 from relevo.compat.keepalived.options import SIGNALS, UNNEEDED, Arguments, BadOption, read
 from relevo.daemon.files.reading import Reading, read_apart
 from relevo.daemon.launch import Start, hand_over, split
@@ -93,6 +94,8 @@ def main() -> None:
 
 def run(arguments: Arguments) -> int:
     """Do what the options say. Return the exit status, unless the options start a daemon."""
+    if arguments.has("log-facility") and (facility := arguments.value("log-facility")) not in FACILITIES:
+        sys.stderr.write(f"Invalid log facility '{facility}'\n")  # and it goes on with daemon, as keepalived does
     if arguments.has("version"):
         sys.stderr.write(f"Keepalived v{KEEPALIVED_VERSION} (Relevo {__version__} in its place)\n")
         return 0

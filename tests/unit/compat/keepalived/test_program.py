@@ -80,6 +80,8 @@ def keepalived(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.Ca
         ("-t -f missing", "", 4, "", "missing"),
         ("-tno/folder", "", 1, "", "Unable to open config-test log file no/folder 2 - "),
         ("-f missing", "", 6, "", "missing"),
+        ("-t -S local7", "", 0, "", ""),
+        ("-t -S local8", "", 0, "", "Invalid log facility 'local8'"),
         ("-u 9z", "", 1, "", "Invalid umask '9z'"),
     ],
 )
