@@ -50,10 +50,12 @@ class Journal:
 
     ``file`` gets every line besides; ``file_error`` says why it has not got the last one. With the settings of a daemon
     ``as_keepalived``, lines have that program's tags and go its way, by syslog: rules of rsyslog and ``journalctl -t`` select by
-    them.
+    them. With ``echo``, standard error gets what syslog gets.
     """
 
-    def __init__(self, *, console: bool, facility: str = "", file: str = "", as_keepalived: Processes | None = None) -> None:
+    def __init__(
+        self, *, console: bool, echo: bool = False, facility: str = "", file: str = "", as_keepalived: Processes | None = None
+    ) -> None:
         self.file_error = ""
         self._file = file
         self._as_keepalived = as_keepalived
@@ -64,6 +66,8 @@ class Journal:
         self._by_stderr = console
         if self._in_journal:
             self._by_stderr = as_keepalived is None and (console or not facility)
+        self._echo = echo and not self._in_journal  # which would have each line twice
+        self._sent: _Line | None = None  # syslog has it, and its echo may still wait
         self._waiting: deque[_Line] = deque()
         self._lost = 0
 
@@ -103,10 +107,13 @@ class Journal:
         if self._by_stderr:
             return _write_to_stderr(_for_journal(line) if self._in_journal else _for_people(line))
         try:
-            return self._send(line)
+            if line is not self._sent and not self._send(line):
+                return False
         except OSError:  # there is no syslog, or no longer
             # A daemon in the background has nothing there: its lines wait for a syslog that starts later.
             return not _stderr_is_null() and _write_to_stderr(_for_people(line))
+        self._sent = line
+        return not self._echo or _write_to_stderr(_for_people(line))
 
     def _send(self, line: _Line) -> bool:
         """Send a line to syslog; return whether it was taken. ``OSError`` if nobody is there."""

@@ -38,6 +38,8 @@ class Options(msgspec.Struct, frozen=True):
     """The folder of what survives a restart."""
     console: bool = True
     """Whether the log goes to standard error, also where there is a journal or syslog."""
+    echo: bool = False
+    """Whether standard error gets the lines that syslog gets."""
     strict: bool = False
     """Whether a file with findings is refused."""
     left_out: str = ""

@@ -153,7 +153,11 @@ class Daemon:
         self.parts: dict[Entry, Part] = {}
         as_keepalived = self.configuration.global_defs.processes if options.in_place_of_keepalived else None
         self._journal = Journal(
-            console=options.console, facility=options.facility, file=options.log_file, as_keepalived=as_keepalived
+            console=options.console,
+            echo=options.echo,
+            facility=options.facility,
+            file=options.log_file,
+            as_keepalived=as_keepalived,
         )
         self._log_timer: asyncio.TimerHandle | None = None
         self._tasks: set[asyncio.Task[Any]] = set()

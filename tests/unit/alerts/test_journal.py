@@ -5,6 +5,7 @@ from __future__ import annotations
 import fcntl
 import os
 import re
+import select
 import socket
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -128,6 +129,22 @@ def test_in_place_of_keepalived_lines_have_its_tags_also_under_systemd(
     Journal(console=False, as_keepalived=Processes(net_namespace="blue", instance="a")).write("hello", process="director")
     tags = [line.partition("[")[0].split()[-1] for line in syslog.lines()]
     assert tags == ["Keepalived_vrrp", "Keepalived_healthcheckers", "Keepalived", "Keepalived", "Keepalived_vrrp_blue_a"]
+
+
+def test_an_echo_has_each_line_once_and_takes_none_from_syslog(
+    syslog: Syslog, pipe: tuple[int, int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    log = Journal(console=False, echo=True)
+    assert log.write("alone")
+    syslog.start()
+    assert not log.write("both")  # the pipe is full
+    assert re.findall(rb"Relevo: (.*)", os.read(pipe[0], 4096)) == [b"alone"]
+    assert log.flush()
+    stream = os.fstat(pipe[1])
+    assert re.findall(rb"Relevo: (.*)", os.read(pipe[0], 4096)) == [b"both"]
+    monkeypatch.setenv("JOURNAL_STREAM", f"{stream.st_dev}:{stream.st_ino}")
+    assert Journal(console=False, echo=True, as_keepalived=Processes()).write("under systemd")
+    assert (syslog.texts(), select.select([pipe[0]], [], [], 0)[0]) == (["both", "under systemd"], [])
 
 
 def test_a_full_pipe_stops_nobody_and_what_is_lost_is_counted(pipe: tuple[int, int], monkeypatch: pytest.MonkeyPatch) -> None:

@@ -102,7 +102,7 @@ def test_messages_of_a_check_are_appended_to_a_log_file_but_not_through_a_link(k
 @pytest.mark.parametrize(
     ("words", "differences"),
     [
-        ("-n -l -P -u 027", {"background": False, "console": True, "scope": Scope.VRRP, "umask": 0o027}),
+        ("-n -l -P -u 027", {"background": False, "echo": True, "scope": Scope.VRRP, "umask": 0o027}),
         ("-m -G -C -u 0x17", {"core_dumps": True, "console": True, "scope": Scope.SERVICES, "umask": 0o027}),
         ("-M -I -u 535", {"core_dumps": True, "at_stop": PlaneAtStop.KEEP, "umask": 0o027}),
         ("-R -i lb1 -S local3", {"respawn": False, "config_id": "lb1", "facility": "local3"}),
