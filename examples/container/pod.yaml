@@ -13,8 +13,8 @@ spec:
         capabilities:
           drop: [ALL]
           # NET_ADMIN and NET_RAW for VRRP, NET_BIND_SERVICE for the proxy's ports, BPF and PERFMON for the ebpf plane.
-          # With the other five each process has a user of its own; without them all are root, and as weak.
-          add: [NET_ADMIN, NET_RAW, NET_BIND_SERVICE, BPF, PERFMON, CHOWN, DAC_OVERRIDE, SETGID, SETUID, SETPCAP]
+          # With the other six each process has a user of its own; without them all are root, and as weak.
+          add: [NET_ADMIN, NET_RAW, NET_BIND_SERVICE, BPF, PERFMON, CHOWN, DAC_OVERRIDE, KILL, SETGID, SETUID, SETPCAP]
       startupProbe:
         exec: { command: [relevo, status, --json] }
       livenessProbe:

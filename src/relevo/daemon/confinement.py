@@ -156,11 +156,12 @@ def kept_by_supervisor(roles: Iterable[Role]) -> frozenset[int]:
 _TO_CHANGE: Final = {
     "CAP_CHOWN": privileges.CAP_CHOWN,
     "CAP_DAC_OVERRIDE": privileges.CAP_DAC_OVERRIDE,
+    "CAP_KILL": privileges.CAP_KILL,
     "CAP_SETGID": privileges.CAP_SETGID,
     "CAP_SETUID": privileges.CAP_SETUID,
     "CAP_SETPCAP": privileges.CAP_SETPCAP,
 }
-"""What it takes to start a process as another user, with files of its own."""
+"""What it takes to start a process as another user, with files of its own, and to end it."""
 
 
 def identity(role: Role) -> tuple[int, int]:
@@ -202,7 +203,7 @@ def _is_mapped(role: Role) -> bool:
 def give(role: Role, *paths: Path) -> None:
     """Make files and folders those of a role, where they are; never what a link refers to. Nothing without root."""
     owner = identity(role)
-    if owner != (os.geteuid(), os.getegid()):
+    if os.geteuid() == 0 and "CAP_CHOWN" not in _lacking():  # also if the role stays root: a former daemon's may not have
         for path in paths:
             with contextlib.suppress(FileNotFoundError):
                 os.chown(path, *owner, follow_symlinks=False)

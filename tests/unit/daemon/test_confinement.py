@@ -20,9 +20,11 @@ from relevo import config, model
 from relevo.daemon import confinement, mail
 from relevo.daemon.confinement import Role, confine, identity
 from relevo.daemon.files.reading import COMPILER
-from relevo.daemon.parts import ROLES
-from relevo.host.processes import landlock, seccomp
+from relevo.daemon.parts import ROLES, SUPERVISOR
+from relevo.host import libc
+from relevo.host.processes import landlock, privileges, seccomp
 from relevo.host.processes.landlock import READ
+from tests.forked import in_child
 from tests.intruder import attempts, files_in
 
 NOT_COMPILED = ("relevo.config.files.formatting", "relevo.config.files.pair", "relevo.config.files.edits")
@@ -175,3 +177,16 @@ def test_every_codec_that_the_program_names_is_there_before_files_are_out_of_rea
     )
     done = subprocess.run([sys.executable, "-c", script, *sorted(named)], capture_output=True, text=True, check=False)
     assert done.stderr == ""
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="not root: workers keep this user")
+def test_workers_that_could_not_be_killed_keep_this_user_and_get_their_files(tmp_path: Path) -> None:
+    def without_cap_kill() -> tuple[int, list[str]]:
+        libc.keep_capabilities(SUPERVISOR - {privileges.CAP_KILL})
+        confinement._lacking.cache_clear()
+        confinement.give(mail.ROLE, tmp_path)
+        return identity(mail.ROLE)[0], confinement.shortcomings(ROLES)[:1]
+
+    os.chown(tmp_path, USER, USER)
+    assert in_child(without_cap_kill) == (0, ["workers keep this user: the daemon lacks CAP_KILL"])
+    assert tmp_path.stat().st_uid == 0

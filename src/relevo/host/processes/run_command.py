@@ -223,8 +223,8 @@ async def _wait(process: asyncio.subprocess.Process, limit_s: float) -> CommandR
         await asyncio.shield(end_session(process))  # a second cancellation must not leave the command running
         raise
     if status is None:
-        await end_session(process)
-        return CommandResult(Outcome.TIMED_OUT, reason=f"killed: it ran longer than {limit_s:g} s")
+        fate = "killed" if await end_session(process) else "not killed, as the daemon lacks CAP_KILL"
+        return CommandResult(Outcome.TIMED_OUT, reason=f"{fate}: it ran longer than {limit_s:g} s")
     if status < 0:
         return CommandResult(Outcome.SIGNALLED, -status, f"ended by signal {-status}")
     return CommandResult(Outcome.EXITED, status, f"exited with status {status}" if status else "")
@@ -240,15 +240,18 @@ async def _status(process: asyncio.subprocess.Process, limit_s: float) -> int | 
     return None
 
 
-async def end_session(process: asyncio.subprocess.Process) -> None:
-    """Send TERM to a command and its children, then KILL, also where only the command itself has ended."""
+async def end_session(process: asyncio.subprocess.Process) -> bool:
+    """Send TERM to a command and its children, then KILL, also where only the command has ended; return whether it may."""
     for number in (signal.SIGTERM, signal.SIGKILL):
         try:
             os.killpg(process.pid, number)  # no other process gets this number while there is somebody in the group
         except ProcessLookupError:
-            return
+            break
+        except PermissionError:  # they are another user's
+            return False
         try:
             async with asyncio.timeout(KILL_AFTER_S):
                 await process.wait()
         except TimeoutError:
             continue
+    return True

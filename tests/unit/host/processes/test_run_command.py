@@ -16,11 +16,14 @@ from typing import Any
 
 import pytest
 
+from relevo.host import libc
+from relevo.host.processes import privileges
 from relevo.host.processes import run_command as module
 from relevo.host.processes.run_command import CommandResult, Outcome, output_of, run_command, wait_by_descriptors
 from relevo.host.processes.scripts import Command, Identity, find_identity, prepare, problem_of
 from relevo.model import GlobalDefs, Script
 from relevo.octets import text_of
+from tests.forked import in_child
 
 LIMIT_S = 60.0
 ROOT_ONLY = pytest.mark.skipif(os.geteuid() != 0, reason="not root: commands keep this user")
@@ -245,6 +248,16 @@ def test_a_command_runs_as_its_identity_without_other_groups() -> None:
     assert identity == Identity(nobody.pw_uid, nobody.pw_gid)
     assert run("/bin/sh", "-c", 'test "$(id -u):$(id -g)" = "0:0"').succeeded
     assert find_identity("nobody", "root") == Identity(nobody.pw_uid, 0)
+
+
+@ROOT_ONLY
+def test_a_command_that_may_not_be_killed_has_timed_out_all_the_same() -> None:
+    def without_cap_kill() -> CommandResult:
+        libc.keep_capabilities(frozenset((privileges.CAP_SETUID, privileges.CAP_SETGID)))
+        return run("/bin/sleep", "2", limit_s=0.01, identity=find_identity("nobody"))
+
+    result = in_child(without_cap_kill)
+    assert (result.outcome, "lacks CAP_KILL" in result.reason) == (Outcome.TIMED_OUT, True)
 
 
 def test_what_a_command_leaves_behind_ends_with_its_output(tmp_path: Path) -> None:
