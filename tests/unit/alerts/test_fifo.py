@@ -254,3 +254,19 @@ def test_a_pipe_that_cannot_get_its_owner_is_closed(tmp_path: Path, monkeypatch:
 
     monkeypatch.setattr(os, "fchown", refuse)
     assert run(work) == [f"{tmp_path}/pipe gets no events to its reader: cannot use the pipe: Operation not permitted"]
+
+    async def without_a_user(office: Office) -> None:
+        office.configure(vrrp=NotifyFifo(path=str(tmp_path / "other")))
+
+    assert run(without_a_user) == []
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="not root: pipes keep this user")
+@pytest.mark.parametrize(("user", "owner"), [("", "nobody"), ("daemon", "daemon")])
+def test_a_pipe_belongs_to_the_user_of_its_line_or_else_of_scripts(tmp_path: Path, user: str, owner: str) -> None:
+    async def work(office: Office) -> None:
+        fifos = NotifyFifos(vrrp=NotifyFifo(path=str(tmp_path / "pipe"), user=user))
+        office.fifos.configure(GlobalDefs(fifos=fifos, script_user="nobody"))
+        assert (tmp_path / "pipe").owner() == owner
+
+    assert run(work) == []

@@ -53,16 +53,8 @@ class Command(msgspec.Struct, frozen=True):
 
 
 def prepare(script: Script, defaults: GlobalDefs) -> Command:
-    """Find the program and the user of a script; ``HostError`` if it cannot or must not run.
-
-    A user on the script's own line overrides both ``script_user`` and its group.
-    """
-    user = script.user or defaults.script_user
-    group = script.group or (defaults.script_group if not script.user else "")
-    try:
-        identity = find_identity(user, group, supplementary=defaults.processes.supplementary_groups)
-    except KeyError as error:
-        raise HostError(f"no such user or group: {error}") from None
+    """Find the program and the user of a script; ``HostError`` if it cannot or must not run."""
+    identity = identity_of(script.user, script.group, defaults)
     program = script.argv[0]
     if program in ("<", ">"):  # a blank may follow the sign
         program = "".join(script.argv[:2])
@@ -80,6 +72,16 @@ def prepare(script: Script, defaults: GlobalDefs) -> Command:
             if danger := insecure(path, identity):
                 raise HostError(danger)
     return Command((program, *script.argv[1:]), identity)
+
+
+def identity_of(user: str, group: str, defaults: GlobalDefs) -> Identity | None:
+    """Return whose a script or a pipe is, or raise ``HostError``. A user on its line overrides all of ``script_user``."""
+    if not user:
+        user, group = defaults.script_user, group or defaults.script_group
+    try:
+        return find_identity(user, group, supplementary=defaults.processes.supplementary_groups)
+    except KeyError as error:
+        raise HostError(f"no such user or group: {error}") from None
 
 
 def is_redirection(program: str) -> bool:
