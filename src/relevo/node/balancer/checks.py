@@ -197,7 +197,7 @@ class Checks:
                     elif self._keep(existing, server, check, now):
                         abandoned.append(key)
         removed = [key for key, runner in former.items() if key not in self.runners and runner.running]
-        self._assign_leaders(now)
+        self._assign_leaders(now, added=self.runners.keys() - former.keys())
         return [*removed, *abandoned]
 
     def _add(self, key: CheckKey, server: RealServer, check: Check, verdict: bool | None, now: float) -> None:
@@ -256,7 +256,7 @@ class Checks:
 
     # -- leaders and followers ---------------------------------------------------------------------------------
 
-    def _assign_leaders(self, now: float) -> None:
+    def _assign_leaders(self, now: float, added: Collection[CheckKey] = ()) -> None:
         """Choose a leader for each group of equal checks, and make the others follow it."""
         leaders = self._choose_leaders()
         for runner in self.runners.values():
@@ -265,6 +265,8 @@ class Checks:
                 self._stop_following(runner, now)
             else:
                 self._follow(runner, leader)
+                if runner.machine.last is None and leader.has_result:
+                    self._catch_up(runner, leader, now, is_new=runner.key in added)
 
     def _choose_leaders(self) -> dict[Check, CheckRunner]:
         """Return the leader for each distinct check. All lists of followers are cleared."""
@@ -292,17 +294,18 @@ class Checks:
         if leader.followers is None:
             leader.followers = []
         leader.followers.append(runner)
-        if runner.machine.last is None and leader.has_result:
-            self._catch_up(runner, leader)
 
-    def _catch_up(self, runner: CheckRunner, leader: CheckRunner) -> None:
-        """Give a new follower the leader's state. If it already has a verdict, advance the leader's next probe instead."""
-        if runner.machine.is_unproven:
+    def _catch_up(self, runner: CheckRunner, leader: CheckRunner, now: float, *, is_new: bool) -> None:
+        """Give a follower without a result the leader's state, or else advance the leader's next probe.
+
+        Only the pool of a new check reads its state; any other learns of a change by the verdict that a result brings.
+        """
+        if is_new and runner.machine.is_unproven:
             runner.machine, runner.weight, runner.has_result = leader.machine.copy(), leader.weight, True
             return
         due = runner.machine.deadline()
         if due is not None and not leader.running:
-            leader.machine.reconfigure(leader.check.timing, due)
+            leader.machine.reconfigure(leader.check.timing, max(due, now))
             self._schedule(leader)
 
 

@@ -744,6 +744,18 @@ def test_a_suspended_check_does_not_ask_for_others():
     assert probes(balancer, 1.0) == ["[192.0.2.1]:tcp:2"]
 
 
+@pytest.mark.parametrize(("alpha", "result", "servers"), [(False, Result(Failure.REFUSED), 0), (True, Result(), 1)])
+def test_a_service_that_resumes_gets_the_verdict_of_a_check_that_another_one_has_asked(alpha, result, servers):
+    balancer, shared = Balancer(lambda: 0.0), server(1, tcp(1, alpha=alpha))
+    balancer.receive(LocalAddresses(frozenset(), frozenset()), 0.0)
+    balancer.receive(UseConfiguration(floating(elsewhere(1, shared, ha_suspend=True), elsewhere(2, shared))), 0.0)
+    for now in (1.0, 2.0):
+        for probe in balancer.expire(now):
+            balancer.receive(ProbeFinished(probe.key, result), now)
+        balancer.receive(LocalAddresses(frozenset({"192.0.2.1"}), frozenset()), now)
+    assert [len(desired.servers) for desired in balancer.table.desired()] == [servers, servers]
+
+
 def test_without_vrrp_and_for_addresses_of_no_instance_nothing_is_suspended():
     for local, configuration in ((None, file), (frozenset(), file), (None, floating)):
         balancer = Balancer(lambda: 0.0)
