@@ -21,6 +21,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator
 from copy import copy
 from heapq import heappop, heappush
+from itertools import count
 from typing import Final, NamedTuple
 
 import msgspec
@@ -35,6 +36,9 @@ from relevo.model.reason import Reason, Why
 
 FIRST_CHECK_S: Final = 1.0
 """The first check comes this long after the start, plus a random part of the warm-up (keepalived's rule)."""
+
+EDITED_PER_S: Final = 1000
+"""How many edited checks are repeated ahead of their time in a second: one line of a file may change ten thousand."""
 
 SLOTS_PER_S: Final = 200
 """The resolution of the schedule. Without slots, each of ten thousand checks would wake the process."""
@@ -186,6 +190,7 @@ class Checks:
         former, self.runners = self.runners, {}
         self._by_source = {}
         abandoned: list[CheckKey] = []
+        turns = count(now, 1 / EDITED_PER_S)
         for service in services:
             for server in service.real_servers:
                 verdict = passing.get((service.name, server.endpoint))
@@ -194,7 +199,7 @@ class Checks:
                     existing = former.get(key)
                     if existing is None:
                         self._add(key, server, check, verdict, now)
-                    elif self._keep(existing, server, check, now):
+                    elif self._keep(existing, server, check, now, turns):
                         abandoned.append(key)
         removed = [key for key, runner in former.items() if key not in self.runners and runner.running]
         self._assign_leaders(now, added=self.runners.keys() - former.keys())
@@ -205,7 +210,7 @@ class Checks:
         runner = self.runners[key] = CheckRunner(key, server, check, machine)
         self._start(runner, now)
 
-    def _keep(self, runner: CheckRunner, server: RealServer, check: Check, now: float) -> bool:
+    def _keep(self, runner: CheckRunner, server: RealServer, check: Check, now: float, turns: Iterator[float]) -> bool:
         """Carry a check over a reload; return whether a probe with its old settings is running, and must be cancelled."""
         self.runners[runner.key] = runner
         runner.server = server
@@ -214,7 +219,7 @@ class Checks:
                 self._by_source.setdefault(check.source, []).append(runner)
             return False
         runner.check, runner.has_result = check, False
-        runner.machine.reconfigure(check.timing, self._first_at(check, now))
+        runner.machine.reconfigure(check.timing, next(turns) + min(FIRST_CHECK_S, check.timing.delay_loop_s))
         abandoned, runner.running = runner.running, False
         self._start(runner, now)
         return abandoned

@@ -193,6 +193,14 @@ def test_an_edited_check_keeps_its_verdict_until_its_next_result_which_comes_soo
     assert story.table() == {at(1): 1, at(2): 1}
 
 
+def test_edited_checks_wait_for_no_warm_up_and_do_not_all_begin_at_once():
+    balancer, slow = Balancer(lambda: 0.9), {"delay_loop_s": 60.0, "warmup_s": 60.0}
+    for retry in (1, 2):
+        servers = [server(number, tcp(number, retry=retry, **slow)) for number in range(1, 101)]
+        balancer.receive(UseConfiguration(file(service(*servers))), 0.0)
+    assert [len(probes(balancer, now)) for now in (1.0, 1.1)] == [1, 99]
+
+
 def test_a_probe_by_former_settings_is_abandoned():
     balancer = Balancer(lambda: 0.0)
     balancer.receive(UseConfiguration(file(service(server(1)))), 0.0)
