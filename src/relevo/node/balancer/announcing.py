@@ -66,7 +66,6 @@ class Announcing:
             traffic = sum(state.traffic.packets_in + state.traffic.bytes_in for state in observed)
             effects += self._routes.observe_traffic(traffic, now)
         silent = self._silent_since is not None and now - self._silent_since >= PLANE_PATIENCE_S
-        # A source that has not answered yet withdraws no route: a service without servers has no quorum.
         undiscovered = {
             name for name, pool in services.pools.items() if pool.service.discovery is not None and not pool.service.real_servers
         }
@@ -75,7 +74,8 @@ class Announcing:
             ready=self._table.ready,
             plane_error=self._table.error if silent else "",
             elsewhere=AddressIndex((address, address) for address in away),
-            awaited=undiscovered.union(services.first_round.awaited),
+            awaited=services.first_round.awaited,
+            undiscovered=undiscovered,
             pools=services.pools,
             refused=self._refused,
             different=self._cluster.differing(now),

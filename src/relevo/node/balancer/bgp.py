@@ -97,6 +97,8 @@ class Serving(msgspec.Struct, frozen=True):
     """The virtual addresses that VRRP has on another node."""
     awaited: Collection[str]
     """The services whose first checks are not done."""
+    undiscovered: Collection[str]
+    """The services whose sources have named no server yet."""
     pools: Mapping[str, PoolMachine]
     refused: Mapping[str, str]
     """The services that the data plane has refused, each with the reason."""
@@ -123,9 +125,12 @@ class Serving(msgspec.Struct, frozen=True):
         down = [name for name in services if name in self.refused or self.pools[name].state is not State.UP]
         if not down or (announcement.any_service and len(down) < len(services)):
             return announcement.route
+        failed = [name for name in down if name not in self.undiscovered]
+        if not failed:  # a source that has not answered yet withdraws no route
+            return Withholding(Withheld.FIRST_CHECKS, f"{down[0]} has no servers yet")
         if all(self.pools[name].uses_sorry for name in down):  # neighbours are to prefer a node that has real servers
             return announcement.route.marked()
-        return Withholding(Withheld.QUORUM, f"{down[0]} has no quorum")
+        return Withholding(Withheld.QUORUM, f"{failed[0]} has no quorum")
 
 
 class _RouteState(msgspec.Struct):

@@ -123,6 +123,17 @@ def test_a_new_service_whose_source_has_not_answered_withdraws_no_route():
     assert routes(story.wait(5.0)) == []
 
 
+def test_a_service_whose_source_has_not_answered_leaves_the_route_to_the_others():
+    other = service(endpoint=Endpoint("192.0.2.1", 443), discovery=Discovery(sources=()))
+    for any_service, at_first in ((False, []), (True, [ROUTE])):
+        bgp = Bgp(announcements=(Announcement(ROUTE, (other.name, NAME), any_service=any_service),))
+        story = Story(service(server(1), wait_for_checks=True), other, bgp=bgp)
+        assert routes(story.wait(3.0)) == at_first
+        story.dead = {at(1)}
+        assert story.wait(8.0).texts()[-1].endswith(f"{PREFIX}: {NAME} has no quorum")
+        assert routes(story) == [Withheld.QUORUM]
+
+
 def test_an_address_that_vrrp_has_elsewhere_is_not_announced():
     instance = VrrpInstance(name="VI", interface="eth0", virtual_router_id=5, addresses=(VirtualAddress(address="192.0.2.1"),))
     story = announced(bgp=BGP).wait(2.0)
