@@ -4,8 +4,8 @@
     drain                    no new connections
     down # disk is full      out of service; what follows ``#`` is the reason
 
-Words are separated by blanks, tabs or commas. ``failed`` and ``stopped`` mean the same as ``down``; an administrator says
-``ready``, ``drain`` or ``maint``.
+Words are separated by blanks, tabs or commas. ``fail``, ``failed`` and ``stopped`` mean the same as ``down``; an administrator
+says ``ready``, ``drain`` or ``maint``.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from relevo.probes.exchange import Exchange, Opening, Step, exchange_for
 
 MAX_LINE: Final = 1024
 """Longest line in bytes. HAProxy's buffer takes 16 KiB, of which it uses a few words."""
-_DOWN: Final = frozenset(("down", "failed", "stopped", "maint"))
+_DOWN: Final = frozenset(("down", "fail", "failed", "stopped", "maint"))
 _IN_SERVICE: Final = frozenset(("up", "ready"))
 _PERCENTAGE: Final = re.compile(r"[0-9]{1,3}%")
 

@@ -337,6 +337,7 @@ def share(percent: int, said: str) -> Result:
         (b"UP maxconn:30 120%\n", share(120, "UP maxconn:30 120%")),
         (b"down\n", Result(Failure.AGENT, "down")),
         (b"up 50% stopped # out of disk\n", Result(Failure.AGENT, "up 50% stopped # out of disk")),
+        (b"fail\n", Result(Failure.AGENT, "fail")),
         (b"maint\n", Result(Failure.AGENT, "maint")),
         (b"hello\n", Result(Failure.REPLY, "the agent says 'hello'")),
         (b"", Result(Failure.RESET, "the server closed the connection")),
