@@ -143,9 +143,10 @@ class Cluster(msgspec.Struct):
         self._beats = bool(configuration.vrrp_instances)
         addresses = configuration.directors.addresses
         self.silent = {address: state for address, state in self.silent.items() if address in addresses}
+        self.peers = {address: peer for address, peer in self.peers.items() if address in addresses}
+        self._reported.intersection_update(addresses)
         if not addresses:
             self._next_at = None
-            self.peers.clear()
             return
         self.services = declared_digest(configuration)
         self._tables.patience_s = max(TABLE_PATIENCE_S, slowest_notice_s(configuration) + FILE_PATIENCE_S)

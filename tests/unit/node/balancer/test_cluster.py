@@ -207,6 +207,18 @@ def test_a_director_says_hello_by_the_name_that_its_file_gives_it_now():
     assert names == ["lb1", "paris", "host"]
 
 
+def test_a_director_that_a_reload_removes_is_not_missed_until_another_one_brings_it_back():
+    cluster, told = Cluster("a", 50.0), []
+    three = ("10.0.0.1", "10.0.0.2", "10.0.0.3")
+    for now, addresses in ((100.0, three), (110.0, three[:1]), (120.0, three)):
+        cluster.configure(Configuration(global_defs=GlobalDefs(directors=Directors(addresses))), now)
+        cluster.await_others(addresses[1:], now)
+        if now == 100.0:
+            cluster.hear("10.0.0.2", Hello("b", 50.0, 1, "", "", 0, (), 0), now + 5)
+        told.append([effect.address for effect in cluster.expire([], now + 5) if isinstance(effect, DirectorChanged)])
+    assert told == [["10.0.0.3"], [], ["10.0.0.2", "10.0.0.3"]]
+
+
 def test_a_director_that_falls_silent_is_told_once_and_so_is_its_return():
     """One that was never heard is told too: its daemon may not run, or a firewall keeps it out."""
     cluster, now = Cluster("a", 50.0), 100.0
