@@ -16,6 +16,8 @@ from collections.abc import Iterable, Sequence
 from copy import copy
 from typing import ClassVar, Final
 
+from msgspec.structs import replace
+
 from relevo.machines.events import Log
 from relevo.machines.said import Symptom, hold_if
 from relevo.model import Configuration, PlaneTimeouts, ServiceKey, Sysctl
@@ -61,6 +63,7 @@ class PlaneTable:
         """Return a copy for ``relevo plan``, which can be reconfigured without affecting this table."""
         twin = copy(self)
         twin._services = services
+        twin.manual = replace(self.manual, services=set(self.manual.services))
         twin._ours = None if self._ours is None else set(self._ours)
         return twin
 
@@ -142,7 +145,8 @@ class PlaneTable:
         """
         declared = {item.service.key for item in desired}
         if not shared:  # everything is ours, except the services that were added by hand
-            return [state for state in observed if state.service.key in declared or state.service.key not in self.manual.services]
+            self.manual.services -= declared  # from now on they go with their blocks
+            return [state for state in observed if state.service.key not in self.manual.services]
         observed = list(observed)
         if self._ours is None:
             flushes = self._services.configuration.global_defs.lvs_flush

@@ -365,6 +365,17 @@ def test_manual_services_of_a_plane_of_our_own_stay():
     assert balancer.table.operations([state(OTHER), state()], shared=False) == [DeleteService(service().keys[0])]
 
 
+@pytest.mark.parametrize("only_planned", [False, True])
+def test_a_manual_service_that_the_file_has_declared_goes_with_its_block(only_planned):
+    balancer = Balancer(lambda: 0.0)
+    balancer.table.manual.note(AddService(state().service), "")
+    declaring = balancer.copy() if only_planned else balancer
+    declaring.receive(UseConfiguration(file(service(server(1)))), 0.0)
+    declaring.table.operations([state()], shared=False)
+    balancer.receive(UseConfiguration(file()), 1.0)
+    assert balancer.table.operations([state()], shared=False) == ([] if only_planned else [DeleteService(service().keys[0])])
+
+
 def test_the_plane_is_ready_once_and_each_problem_is_logged_once():
     balancer = Balancer(lambda: 0.0)
     operation = AddService(ServiceEntry(key=OTHER))
