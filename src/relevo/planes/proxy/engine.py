@@ -91,13 +91,13 @@ class Engine(Loop):
         self._match_listeners()
         return refused
 
-    def set_local(self, addresses: frozenset[str], elsewhere: frozenset[str] = frozenset()) -> None:
+    def set_local(self, addresses: frozenset[str], elsewhere: frozenset[str]) -> None:
         """Set the virtual addresses that are on this node, and those that VRRP has on another one.
 
-        ``elsewhere`` matters only for loopback addresses: two directors on one machine both have them, and only one may listen.
+        Nothing listens on a loopback address that is ``elsewhere``: two directors on one machine both have it.
         """
         departed = dict.fromkeys((self.local or frozenset()) - addresses, self.clock())
-        self._away = departed | {address: at for address, at in self._away.items() if address not in addresses}
+        self._away = {address: at for address, at in (self._away | departed).items() if address in elsewhere}
         self.local, self._elsewhere = addresses, elsewhere
         self._match_listeners()
 

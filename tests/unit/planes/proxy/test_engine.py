@@ -233,12 +233,12 @@ def test_connections_of_an_address_that_has_gone_to_another_node_do_not_wait_for
     with bench.dial(key) as client:
         assert bench.read(client, 10) == b"A\n"
         for local in (frozenset({VIRTUAL}), frozenset[str](), frozenset({VIRTUAL})):  # away and back in time
-            bench.engine.set_local(local)
+            bench.engine.set_local(local, frozenset({VIRTUAL}) - local)
             bench.clock.now += AWAY_TCP_S - 10
             bench.turn()
         client.sendall(b"still here")
         assert bench.read(client, 100) == b"still here"
-        bench.engine.set_local(frozenset())
+        bench.engine.set_local(frozenset(), frozenset({VIRTUAL}))
         bench.clock.now += AWAY_TCP_S + 1
         bench.turn()
         with pytest.raises(ConnectionResetError):
@@ -246,12 +246,24 @@ def test_connections_of_an_address_that_has_gone_to_another_node_do_not_wait_for
     assert counts(bench.service()) == [(0, 0)]
 
 
+def test_an_address_that_vrrp_no_longer_moves_has_not_gone(bench: Bench, backend: Make) -> None:
+    key = bench.serve(backend(echo("A")).entry)
+    with bench.dial(key) as client:
+        assert bench.read(client, 10) == b"A\n"
+        bench.engine.set_local(frozenset({VIRTUAL}), frozenset())
+        bench.engine.set_local(frozenset(), frozenset({VIRTUAL}))  # the director has reloaded before the balancer
+        bench.engine.set_local(frozenset(), frozenset())
+        bench.clock.now += AWAY_TCP_S + 1
+        bench.turn()
+        assert bench.states() == ["ESTABLISHED"]
+
+
 def test_connections_of_an_address_that_has_gone_go_on_while_they_are_used(bench: Bench, backend: Make) -> None:
     key = bench.serve(backend(echo("A")).entry)
     with bench.dial(key) as client:
         assert bench.read(client, 10) == b"A\n"
         for local in ({VIRTUAL, "192.0.2.1"}, {"192.0.2.1"}, set[str]()):  # another address goes later
-            bench.engine.set_local(frozenset(local))
+            bench.engine.set_local(frozenset(local), frozenset({VIRTUAL, "192.0.2.1"} - local))
             bench.clock.now += AWAY_TCP_S - 10
             bench.turn()
             client.sendall(b"still here")
