@@ -96,6 +96,8 @@ class PoolMachine:
         now: float,
         down: Iterable[tuple[Endpoint, CheckName, Reason]] = (),
         weights: Mapping[Endpoint, Mapping[CheckName, Weight]] = NO_WEIGHTS,
+        *,
+        had_quorum: bool = False,
     ) -> None:
         self.service = service
         self.servers = {
@@ -109,7 +111,8 @@ class PoolMachine:
         # Updated with every change, not summed each time: ten thousand servers may fail one after the other.
         self._live_weight = sum(health.live_weight for health in self.servers.values())
         self.state = State.DOWN
-        if self._symbol() is Symbol.ENOUGH:  # the hysteresis counts at a start too, as in keepalived
+        # The hysteresis counts at a start too, as in keepalived.
+        if self._symbol() is Symbol.ENOUGH or (had_quorum and self._symbol() is Symbol.BETWEEN):
             self.state = State.UP
         self.since = now
         self._growing: dict[Endpoint, ServerHealth] = {}

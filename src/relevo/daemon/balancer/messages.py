@@ -18,9 +18,10 @@ from relevo.model.access import AccessPart, Listings
 from relevo.model.checks import AskedCheck
 from relevo.model.table import SyncState
 from relevo.node.balancer.bgp import Drained, RouteChanged
+from relevo.node.balancer.checks import CheckKey
 from relevo.node.balancer.cluster import HelloTaken, Parting, Standing
 from relevo.node.balancer.effects import ServerFound, ServiceFound
-from relevo.node.balancer.inputs import Input, Leave, Masters, Orders, UseConfiguration
+from relevo.node.balancer.inputs import Input, Leave, Masters, Orders, Recalled, UseConfiguration
 from relevo.node.balancer.shields import ShieldChanged
 from relevo.node.director.effects import DirectorChanged, LocalAddresses
 from relevo.node.director.observation import Observation, PlaneReady, Synced
@@ -45,6 +46,7 @@ class Start(msgspec.Struct, frozen=True):
     removed: frozenset[ServiceKey] | None = None
     parting: Parting = Parting()
     """For the first hello already: it may be the one for which a successor waits."""
+    recalled: Recalled | None = None
 
     def inputs(self) -> Iterator[Input]:
         """Yield what a balancer must hear before its first configuration, to go on where the former one was."""
@@ -52,6 +54,8 @@ class Start(msgspec.Struct, frozen=True):
         yield from self.observed
         yield Orders(self.orders)
         yield self.parting
+        if self.recalled is not None:
+            yield self.recalled
         if self.local is not None:
             yield LocalAddresses(self.local, frozenset())
         if self.left:
@@ -65,6 +69,13 @@ class ShutdownNotice(msgspec.Struct, frozen=True, tag=True):
     """The balancer is stopping; ``services`` are those with ``omega``, whose down-notifiers must run, with their live servers."""
 
     services: dict[str, tuple[str, ...]]
+
+
+class ResultsChanged(msgspec.Struct, frozen=True, tag=True):
+    """How ``Services.results`` differs from what the supervisor keeps for the next balancer."""
+
+    changed: tuple[tuple[CheckKey, Result], ...]
+    gone: tuple[CheckKey, ...]
 
 
 class Report(Answer, frozen=True, tag=True):
@@ -122,6 +133,7 @@ FromWorker = (
     | Drained
     | Synced
     | ShutdownNotice
+    | ResultsChanged
     | Report
     | PlaneAnswer
     | StepsTaken

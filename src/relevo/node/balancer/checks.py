@@ -236,6 +236,16 @@ class Checks:
             runner.machine.receive(result, now)
             runner.weight = result.weight
 
+    def recall(self, key: CheckKey, result: Result, now: float) -> None:
+        """Begin a check with a result that a former balancer had. Its first probe is not put off."""
+        runner = self.runners.get(key)
+        if runner is None or (first_at := runner.machine.deadline()) is None:
+            return
+        runner.machine.receive(result, now)
+        runner.machine.reconfigure(runner.check.timing, first_at)
+        runner.weight = result.weight
+        self._schedule(runner)
+
     def _first_at(self, check: Check, now: float) -> float:
         return now + min(FIRST_CHECK_S, check.timing.delay_loop_s) + self._draw() * check.timing.warmup_s
 

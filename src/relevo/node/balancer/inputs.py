@@ -36,6 +36,13 @@ class Orders(msgspec.Struct, frozen=True, tag=True):
     orders: tuple[ServerOrder, ...] = ()
 
 
+class Recalled(msgspec.Struct, frozen=True):
+    """What the former balancer of this daemon knew: its ``Services.results``, and the services that had their quorum."""
+
+    results: tuple[tuple[CheckKey, Result], ...]
+    with_quorum: frozenset[str]
+
+
 class ProbeFinished(msgspec.Struct, frozen=True):
     """The probe that ``StartProbe`` asked for has a result."""
 
@@ -96,6 +103,7 @@ Input = (
     UseConfiguration
     | Masters
     | Orders
+    | Recalled
     | LocalAddresses
     | Observation
     | ProbeFinished

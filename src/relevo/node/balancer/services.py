@@ -17,20 +17,21 @@ from copy import copy
 from typing import ClassVar
 
 from relevo.machines import check as checking
-from relevo.machines.check import Weight
+from relevo.machines.check import Result, Weight
 from relevo.machines.events import Log
 from relevo.machines.machine import earliest
 from relevo.machines.pool import CheckVerdict, CheckWeight, Grown, PoolMachine, State
 from relevo.machines.pool import Effect as PoolEffect
 from relevo.machines.said import Symptom
 from relevo.model import Configuration, Endpoint, ServerOrder, VirtualServer
+from relevo.model.checks import ObservedCheck
 from relevo.model.diff import CheckName, changes
 from relevo.model.problems import Kind
 from relevo.model.reason import Reason
-from relevo.node.balancer.checks import CheckRunner, Checks
+from relevo.node.balancer.checks import CheckKey, CheckRunner, Checks
 from relevo.node.balancer.effects import AbandonProbe, Effect, MatchTable, ServerFound, ServiceFound, StartProbe
 from relevo.node.balancer.first_round import FirstRound
-from relevo.node.balancer.inputs import Input, Orders, ProbeFinished
+from relevo.node.balancer.inputs import Input, Orders, ProbeFinished, Recalled
 from relevo.node.balancer.outages import Outages
 from relevo.node.director.effects import LocalAddresses
 from relevo.node.director.observation import Observation
@@ -44,7 +45,7 @@ Weights = dict[str, dict[Endpoint, dict[CheckName, Weight]]]
 class Services:
     """All virtual servers of a configuration. ``draw`` returns a number in [0, 1), for spreading checks in time."""
 
-    INPUTS: ClassVar[tuple[type, ...]] = (ProbeFinished, Observation, Orders, LocalAddresses)
+    INPUTS: ClassVar[tuple[type, ...]] = (ProbeFinished, Observation, Orders, LocalAddresses, Recalled)
 
     def __init__(self, draw: Callable[[], float]) -> None:
         self.configuration = Configuration()
@@ -55,6 +56,7 @@ class Services:
         self.orders: tuple[ServerOrder, ...] = ()
         self.local: frozenset[str] | None = None
         """The virtual addresses that this node holds; ``None`` without VRRP, where it holds all."""
+        self._recalled: Recalled | None = None  # until the first configuration
         self._may_have_suspended = False  # false only if no check is suspended: it saves a scan of all checks
         self._growing: frozenset[str] = frozenset()  # the services in which a slow start may be under way
 
@@ -69,6 +71,21 @@ class Services:
     def shutdown_notice(self) -> dict[str, tuple[str, ...]]:
         """Return the ``omega`` services with their servers in the plane, for the notifications at a stop."""
         return {name: pool.names_in_plane() for name, pool in self.pools.items() if pool.service.omega}
+
+    def results(self) -> dict[CheckKey, Result]:
+        """Return the results with which a successor has the same table. Left out are those that it would assume by itself."""
+        results = {}
+        for key, runner in self.checks.runners.items():
+            machine = runner.machine
+            if machine.is_unproven or isinstance(runner.check, ObservedCheck):
+                continue
+            # A server that ``max_unavailable`` keeps counts as up: it will fail again, and be kept again.
+            if machine.up or self.pools[key.service].servers[key.server].kept_since is not None:
+                if machine.timing.alpha or runner.weight is not None:
+                    results[key] = Result(weight=runner.weight)
+            elif machine.last is not None:
+                results[key] = machine.last
+        return results
 
     # -- inputs ------------------------------------------------------------------------------------------------
 
@@ -88,6 +105,9 @@ class Services:
             case LocalAddresses(addresses=addresses):
                 self.local = addresses
                 return self._suspend(now)
+            case Recalled():
+                self._recalled = observed
+                return []
         raise AssertionError(observed)
 
     def _finish_probe(self, finished: ProbeFinished, now: float) -> list[Effect]:
@@ -188,6 +208,8 @@ class Services:
         # The checks first: the pools start from their verdicts.
         verdicts = self._verdicts(services)
         effects: list[Effect] = [AbandonProbe(key) for key in self.checks.configure(services, verdicts, now)]
+        for key, result in self._recalled.results if self._recalled else ():
+            self.checks.recall(key, result, now)
         suspended = self._suspend(now)
 
         for service in changes(previous.virtual_servers, services).removed:
@@ -203,8 +225,9 @@ class Services:
         effects += [Log(f"VS {name} takes no connections before each of its checks has had a result") for name in waiting]
         effects += [_ready_line(name) for name in ready if name in self.pools]
         effects += self._follow_orders(now)
-        if starting and configuration.global_defs.rs_init_notifies:
+        if starting and configuration.global_defs.rs_init_notifies and self._recalled is None:
             effects += self._initial_servers()
+        self._recalled = None
         return [*effects, *suspended, *self._tracked_states(previous, old_pools)]
 
     def _verdicts(self, services: tuple[VirtualServer, ...]) -> dict[tuple[str, Endpoint], bool]:
@@ -227,7 +250,8 @@ class Services:
             self.pools[service.name] = pool
             return [] if pool.service == service else self._pass_on(pool, pool.reconfigure(service, down, now, check_weights))
         reasons = [(endpoint, name, reason) for endpoint, names in down.items() for name, reason in names.items()]
-        pool = self.pools[service.name] = PoolMachine(service, now, reasons, check_weights)
+        had_quorum = self._recalled is not None and service.name in self._recalled.with_quorum
+        pool = self.pools[service.name] = PoolMachine(service, now, reasons, check_weights, had_quorum=had_quorum)
         if orders := {order.server: order for order in self.orders if order.service == service.name}:
             for endpoint in pool.servers:
                 if str(endpoint) in orders:  # the effects are dropped: ``begin`` reports the initial state, orders included

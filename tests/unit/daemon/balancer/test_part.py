@@ -3,19 +3,27 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from pathlib import Path
 from typing import Any, cast
 
 import msgspec
 
 from relevo.config import compile_text
-from relevo.daemon.balancer.messages import Orders
+from relevo.daemon.balancer.messages import FromWorker, Orders
 from relevo.daemon.balancer.part import BalancerPart
+from relevo.daemon.balancer.worker import BalancerWorker
 from relevo.daemon.bgp.messages import SpeakerReport
+from relevo.machines.check import Failure, Result
+from relevo.machines.events import QuorumChanged
 from relevo.model import Configuration, Endpoint, Protocol, RealServer, ServerMode, ServerOrder, VirtualServer
 from relevo.node.balancer.inputs import UseConfiguration
+from relevo.node.recorder.tape import SIZE
 from relevo.planes.catalogue import Choice
+from relevo.planes.memory import MemoryPlane
+from tests import recordings
 from tests.unit.daemon.house import House, Told
+from tests.unit.node.balancer.test_balancer import at, file, server, service, tcp
 
 CONF = """
 virtual_server 192.0.2.1 80 {
@@ -73,6 +81,33 @@ def test_a_next_balancer_knows_which_services_reloads_have_removed(tmp_path: Pat
     assert cast(Any, part.body()).args[0].removed == {*SERVICE.keys, *other.keys}
     part.match(Configuration(virtual_servers=(other,)))
     assert cast(Any, part.body()).args[0].removed == {*SERVICE.keys}
+
+
+def test_a_next_balancer_has_the_table_of_the_dead_one_and_so_has_its_replay(tmp_path: Path) -> None:
+    house = House(tmp_path, Others())
+    house.configuration = file(service(*(server(n, tcp(n, alpha=n < 3, retry=0)) for n in (1, 2, 3)), quorum=2, hysteresis=1))
+    part = BalancerPart(house)
+
+    async def live(*rounds: set[Endpoint]) -> tuple[list[Endpoint], list[bool]]:
+        """Run a worker for some rounds of checks, each with its dead servers; return its table and its replayed quorums."""
+        start, told, plane, memory = cast(Any, part.body()).args[0], Told(), MemoryPlane(), bytearray(SIZE)
+        worker = BalancerWorker(start, cast(Any, told), plane, memory)
+        for observed in (*start.inputs(), UseConfiguration(start.configuration)):
+            worker._feed(observed)
+        for dead in rounds:
+            probes = worker._recorder.expire(time.monotonic() + 60)  # they are not sent
+            worker._finish_probes([(p.key, Result(Failure.REFUSED if p.key.server in dead else None)) for p in probes])
+            await worker._reconcile()
+        await worker._reconcile()
+        cast(Any, worker._timer).cancel()
+        worker._engine.close()
+        for message in told.sent:
+            part.take(msgspec.msgpack.decode(msgspec.msgpack.encode(message), type=FromWorker))
+        quorums = recordings.decisions(recordings.segments(balancer=memory), QuorumChanged)
+        return sorted(s.server.endpoint for s in (await plane.observe())[0].servers), [quorum.up for quorum in quorums]
+
+    assert asyncio.run(live({at(3)}, set(), {at(2)})) == ([at(1), at(3)], [True])
+    assert asyncio.run(live()) == ([at(1), at(3)], [True])
 
 
 def test_a_server_under_maintenance_that_its_source_no_longer_names_does_not_serve_before_it_is_gone(tmp_path: Path) -> None:

@@ -47,7 +47,7 @@ from relevo.model.table import (
 )
 from relevo.node.balancer.balancer import Balancer
 from relevo.node.balancer.effects import AbandonProbe, MatchTable, ServerFound, StartProbe
-from relevo.node.balancer.inputs import Masters, Orders, PlaneFailed, ProbeFinished, TableMatched, UseConfiguration
+from relevo.node.balancer.inputs import Masters, Orders, PlaneFailed, ProbeFinished, Recalled, TableMatched, UseConfiguration
 from relevo.node.director.effects import LocalAddresses
 from relevo.node.director.observation import Observation, PlaneReady
 from relevo.sim.services import ServiceHost
@@ -346,6 +346,25 @@ def test_a_balancer_that_replaces_a_dead_one_removes_what_a_reload_removed_meanw
     balancer.table.recall(frozenset(service().keys))
     balancer.receive(UseConfiguration(file(global_defs=GlobalDefs(lvs_flush=True))), 0.0)
     assert balancer.table.operations([state(OTHER), state()], shared=True) == [DeleteService(service().keys[0])]
+
+
+@pytest.mark.parametrize("alpha", [False, True])
+@pytest.mark.parametrize(
+    ("dead", "changes"),
+    [((), {}), ((1,), {}), ((1, 2, 3), {}), ((1,), {"quorum": 2, "hysteresis": 1}), ((1, 2), {"max_unavailable": 34})],
+)
+def test_a_balancer_that_replaces_a_dead_one_goes_on_with_its_verdicts(alpha, dead, changes):
+    declared = service(*(server(number, tcp(number, alpha=alpha)) for number in (1, 2, 3)), sorry_server=at(9), **changes)
+    story = Story(declared, global_defs=GlobalDefs(rs_init_notifies=True)).wait(2.0)
+    story.dead = {at(number) for number in dead}
+    former, successor = story.wait(10.0).host.balancer, Balancer(lambda: 0.0)
+    had_quorum = former.pools[NAME].state is State.UP
+    successor.receive(Recalled(tuple(former.services.results().items()), frozenset([NAME] if had_quorum else [])), 20.0)
+    effects = successor.receive(UseConfiguration(former.configuration), 20.0)
+    assert successor.table.desired() == former.table.desired()
+    assert [effect.up for effect in effects if isinstance(effect, QuorumChanged)] == [had_quorum]
+    assert not any(isinstance(effect, ServerFound) for effect in effects)
+    assert len(probes(successor, 21.0)) == 3
 
 
 def test_with_lvs_flush_they_are_ours_and_with_flush_on_stop_at_the_end():
