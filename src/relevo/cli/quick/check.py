@@ -9,7 +9,7 @@ from typing import Final
 from relevo.cli.files import compiled_or_exit
 from relevo.cli.output import echo, json_of
 from relevo.config import Compiled, Finding, Places, Severity, exit_status, render
-from relevo.config.files.pitfalls import pitfalls, unlike_keepalived, unsynchronised
+from relevo.config.files.pitfalls import pitfalls, plain_sorry_servers, unlike_keepalived, unsynchronised
 from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION
 
 STATUS_FINDINGS: Final = 5
@@ -48,6 +48,7 @@ def check(
     findings = compiled.findings.in_order()
     status = exit_status(findings) or (STATUS_FINDINGS if strict and findings else 0)  # without --strict, notes are no failure
     notices += [*unsynchronised(compiled.configuration, plane), *unlike_keepalived(compiled.configuration)]
+    notices += plain_sorry_servers(compiled.configuration)
     for remark in notices:  # after the status: not even --strict fails for them
         remark.add_to(compiled.findings, places, file)
     findings = compiled.findings.in_order()

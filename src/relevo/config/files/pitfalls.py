@@ -54,6 +54,15 @@ def unsynchronised(configuration: Configuration, plane: str) -> Iterator[Remark]
     yield Remark(Severity.NOTE, message, hint, ("vrrp_instance", instance.name), "lvs_sync_daemon")
 
 
+def plain_sorry_servers(configuration: Configuration) -> Iterator[Remark]:
+    """Yield a note for each sorry server that stands in for servers with a PROXY header. It may well expect none."""
+    for service in configuration.virtual_servers:
+        if service.sorry_server is not None and any(server.proxy_protocol for server in service.possible_servers):
+            message = f"{service.name}: the sorry server gets no PROXY header, unlike the real servers"
+            hint = "give it a port on which it expects none"
+            yield Remark(Severity.NOTE, message, hint, ("virtual_server", service.name, "sorry_server"))
+
+
 def unlike_keepalived(configuration: Configuration) -> Iterator[Remark]:
     """Yield a note for each kind of line that is right as it is, and does more than in keepalived. They fail no check either."""
     host = configuration.global_defs.mail.server

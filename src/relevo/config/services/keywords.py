@@ -298,7 +298,7 @@ _SERVICE_ROWS: tuple[Keyword[Any], ...] = (
     Keyword("alpha", flag(), "servers are out of service until their checks succeed"),
     Keyword("inhibit_on_failure", flag(), "weight 0 rather than removal when a check fails"),
     Keyword("weight", integer(1, MAX_WEIGHT, "a weight"), "weight of servers without their own"),
-    Keyword("proxy_protocol", PROXY_PROTOCOL, "PROXY header sent to the servers", since=OURS),
+    Keyword("proxy_protocol", PROXY_PROTOCOL, "PROXY header sent to the real servers; the sorry server gets none", since=OURS),
     Keyword("smtp_alert", boolean(), "mail changes of the quorum", inherits=("global_defs.smtp_alert_checker", "global_defs.smtp_alert")),
     Keyword("omega", flag(), "run the down-notifiers when stopping"),
     QUORUM,

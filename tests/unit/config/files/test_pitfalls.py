@@ -107,6 +107,14 @@ def test_that_note_changes_no_exit_status(tmp_path: Path, options: tuple[str, ..
     assert (checked.exit_code, checked.stdout.endswith(": 1 note\n")) == (0, True)
 
 
+@pytest.mark.parametrize(("version", "notes"), [("v2", 1), ("off", 0)])
+def test_a_sorry_server_beside_proxy_protocol_gets_a_note_that_fails_no_check(tmp_path: Path, version: str, notes: int) -> None:
+    lines = f"protocol TCP\nproxy_protocol {version}\nsorry_server 10.0.0.9 80\nreal_server 10.0.0.1 80 {{\n}}\n"
+    (file := tmp_path / "file").write_text(f"virtual_server 192.0.2.1 80 {{\nlb_algo rr\nlb_kind NAT\n{lines}}}\n")
+    checked = CliRunner().invoke(check, ["--offline", "--strict", str(file)])
+    assert (checked.exit_code, checked.stderr.count("the sorry server gets no PROXY header")) == (0, notes)
+
+
 def test_a_database_that_would_ban_all_its_clients_at_once_gets_a_note_whatever_the_port_in_front(tmp_path: Path) -> None:
     (note,) = found(tmp_path, "global_defs {\ndata_plane proxy\n}\n" + SERVICE % (6446, "NAT", 3306, ""), "--offline")
     assert (note["severity"], "max_connect_errors shuts everybody out" in note["message"]) == ("note", True)
