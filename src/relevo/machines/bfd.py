@@ -143,6 +143,8 @@ class BfdMachine:
     def reconfigure(self, session: BfdSession, now: float) -> None:
         """Change the intervals. In a running session the neighbour must confirm them (RFC 5880 §6.8.3)."""
         former, self.session = self.session, session
+        if former.passive and not session.passive and self._timers.get(Symbol.TRANSMIT_TIMER) is None:
+            self._schedule(now, now)  # it has waited for its neighbour, which may be passive too
         if (former.min_tx_s, former.min_rx_s) != (session.min_tx_s, session.min_rx_s) and self.state is UP:
             self._polling = True
             # Until then, use the safe values: send at least as often as before, and wait at least as long.

@@ -115,6 +115,12 @@ def test_a_passive_end_waits_for_its_neighbour():
     assert sent(machine.receive(packet(DOWN, yours=0), 0.5))[0].state is INIT
 
 
+def test_an_end_that_is_passive_no_more_begins_to_send():
+    machine = fresh(passive=True)
+    machine.reconfigure(fresh().session, 1.0)
+    assert sent(machine.expire(1.0))
+
+
 def test_a_neighbour_that_wants_no_packets_gets_none():
     machine = reached(DOWN, INIT)
     machine.receive(packet(UP, required_min_rx_s=0.0), 1.0)
