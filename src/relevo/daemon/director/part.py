@@ -158,9 +158,7 @@ class DirectorPart(WorkerPart[ToWorker]):
         self.masters.clear()
         try:
             with contextlib.closing(AddressTable()) as table:
-                observed = {address.set.key: address.set for address in table.addresses({})}
-                for key in self._placed & observed.keys():
-                    table.remove(observed[key])
+                table.remove_all(self._placed)
         except HostError as error:
             self.say(Symptom(str(error), severity=Severity.ERROR, kind=Kind.PROCESS_SILENT))
         self._placed = frozenset()

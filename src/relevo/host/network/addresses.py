@@ -9,7 +9,7 @@ import contextlib
 import errno
 import os
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import partial
 from ipaddress import IPv4Network, IPv6Network, ip_network
 from typing import Final
@@ -17,6 +17,7 @@ from typing import Final
 from relevo.errors import HostError
 from relevo.host.network.netlink import ROUTE, NetlinkError, NetlinkSocket
 from relevo.model.routes import PROTOCOL
+from relevo.node.director.network import removal
 from relevo.node.director.observation import ObservedAddress, SetAddress
 from relevo.wire import rtnetlink
 from relevo.wire.netlink import Malformed
@@ -84,6 +85,15 @@ class AddressTable:
         finally:
             if not previous:
                 self._set_promotion(address.index, previous)
+
+    def remove_all(self, keys: Collection[tuple[int, str, int]]) -> None:
+        """Remove the addresses with these keys that exist, and no others with them."""
+        listed = self.addresses({})
+        others = [observed for observed in listed if observed.set.key not in keys]
+        # Secondary ones first: else one of them would be promoted, and take the others with it.
+        for observed in sorted(listed, key=lambda observed: not observed.secondary):
+            if observed.set.key in keys:
+                self.remove(observed.set, removal(observed, others).survivors)
 
     def _remove(self, address: SetAddress) -> None:
         self._change(f"remove {address.address}/{address.prefix_length}", rtnetlink.delete_address, _wire(address, 0), _GONE)

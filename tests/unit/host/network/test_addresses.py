@@ -27,6 +27,17 @@ def table(lone_host: None) -> Iterator[tuple[AddressTable, int]]:
     opened.close()
 
 
+def test_the_addresses_of_a_dead_director_go_without_the_host_s_own(table: tuple[AddressTable, int]) -> None:
+    addresses, index = table
+    Path("/proc/sys/net/ipv4/conf/all/promote_secondaries").write_text("0")
+    Path("/proc/sys/net/ipv4/conf/eth0/promote_secondaries").write_text("0")
+    *virtual, own = (SetAddress(index, f"10.9.0.{number}", 24) for number in (1, 2, 3))
+    for address in (*virtual, own):
+        addresses.add(address)
+    addresses.remove_all({address.key for address in virtual})
+    assert [address for address in local_addresses() if address.startswith("10.9.")] == [own.address]
+
+
 @pytest.mark.skipif(kernel_version() < (5, 18), reason="this kernel keeps no protocol of an address")
 @pytest.mark.parametrize(("ours", "foreign"), [("10.9.0.1", "10.9.0.2"), ("fd09::1", "fd09::2")])
 def test_an_address_that_a_daemon_has_set_is_told_from_others(table: tuple[AddressTable, int], ours: str, foreign: str) -> None:
