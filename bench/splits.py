@@ -53,6 +53,22 @@ vrrp_instance V {{
     }}
 }}
 """
+FAST = FILE.replace("    priority", "    version 3\n    advert_int 0.1\n    priority")
+INSIDE = """vrrp_instance INSIDE {{
+    interface eth1
+    virtual_router_id 52
+    priority {priority}
+    virtual_ipaddress {{
+        10.72.0.9/24
+    }}
+}}
+vrrp_sync_group G {{
+    group {{
+        V
+        INSIDE
+    }}
+}}
+"""
 RTM_SETLINK, IFLA_PROTINFO = 19, 12
 DISABLED, FORWARDING = 0, 3
 """States of a port of a bridge. Its machine keeps the carrier."""
@@ -78,7 +94,7 @@ class Seen:
 class Rig:
     """The network, with ``program`` on both directors. ``beats`` is the network of ``directors``: ``lan``, ``cable`` or none."""
 
-    def __init__(self, program: str, beats: str = "lan", more: str = "") -> None:
+    def __init__(self, program: str, beats: str = "lan", more: str = "", file: str = FILE) -> None:
         self.program, self.spaces, self.daemons = program, NetworkNamespaces(), dict[str, subprocess.Popen]()
         self.folder = Path(tempfile.mkdtemp(prefix="splits-"))
         self.folder.chmod(0o755)
@@ -90,7 +106,7 @@ class Rig:
         net = "10.72.0" if beats == "cable" else "10.71.0"
         directors = f"directors {net}.1 {net}.2\ndirectors_key file:{key}\n{more}" if beats and program == "relevo" else ""
         for name, priority in (("a", 150), ("b", 100)):
-            (self.folder / f"{name}.conf").write_text(FILE.format(directors=directors, priority=priority))
+            (self.folder / f"{name}.conf").write_text(file.format(directors=directors, priority=priority))
         self.tables, self.sockets, self.switches = {}, {}, {}
         for name in (*PORTS, "s1", "s2"):
             with self.spaces.inside(name):
@@ -180,7 +196,7 @@ class Rig:
 
     def takeovers(self) -> int:
         """Return those of b since the pair has settled: on a busy machine it may have started first."""
-        return (self.folder / "b.log").read_text().count("Entering MASTER STATE") - self._early_takeovers
+        return (self.folder / "b.log").read_text().count("(V) Entering MASTER STATE") - self._early_takeovers
 
     def said(self, name: str) -> str:
         argv = [sys.executable, "-m", "relevo", "status", "--problems", "--run-dir", f"{self.folder / name}.run"]
@@ -237,8 +253,9 @@ class Rig:
 
 YIELD = "witness 10.71.0.52\nwithout_proof yield"
 VRRP = "ip protocol 112"
+THIRD = "numgen random mod 3 0"
 Fault = Callable[[Rig], contextlib.AbstractContextManager[None]]
-SPLITS: dict[tuple[str, str], dict[str, Fault]] = {
+SPLITS: dict[tuple[str, ...], dict[str, Fault]] = {
     ("lan", ""): {
         "only multicast is lost": lambda rig: rig.dropping("s1 s2", "ip daddr 224.0.0.0/4"),
         "a firewall at b drops VRRP": lambda rig: rig.dropping("b", VRRP),
@@ -247,11 +264,13 @@ SPLITS: dict[tuple[str, str], dict[str, Fault]] = {
         "one at both drops beats": lambda rig: rig.dropping("a b", "udp dport 8850"),
         "a's side does not reach b's": lambda rig: rig.dropping("s1", ""),
         "b's side does not reach a's": lambda rig: rig.dropping("s2", ""),
+        "a third of the packets is lost": lambda rig: rig.dropping("s1 s2", THIRD),
         "b's machine is paused": lambda rig: rig.paused("b"),
         "a's machine is paused": lambda rig: rig.paused("a"),
         "a's daemon alone stands still": lambda rig: rig.stalled("a"),
         "the trunk is dead": lambda rig: rig.dropping("s1 s2", ""),
     },
+    ("lan", "", FAST): {"a third is lost; advert_int 0.1": lambda rig: rig.dropping("s1 s2", THIRD)},
     ("lan", YIELD): {
         "the trunk is dead; yield, client 2 is witness": lambda rig: rig.dropping("s1 s2", ""),
         "a's machine is paused; yield": lambda rig: rig.paused("a"),
@@ -262,6 +281,7 @@ SPLITS: dict[tuple[str, str], dict[str, Fault]] = {
         "a's port is dead; cable": lambda rig: rig.unplugged("a"),
         "b's port is dead; cable": lambda rig: rig.unplugged("b"),
     },
+    ("cable", "witness 10.71.0.52", FILE + INSIDE): {"the same for a; sync group, witness": lambda rig: rig.unplugged("a")},
 }
 
 
