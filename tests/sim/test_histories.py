@@ -49,6 +49,18 @@ def test_the_invariants_hold(part, beats):
         pytest.fail(f"seed {seed}: {history.violation}\n{timeline}{random_files(seed, ours=True, beats=beats)['lb1']}")
 
 
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(5021, id="failover --back while adverts are dropped"),
+        pytest.param(5079, id="a third director answers on the network that is cut"),
+        pytest.param(7089, id="a delay has begun before the master is known to reach more"),
+    ],
+)
+def test_the_invariants_hold_in_rare_histories(seed):
+    assert first_violation([seed], beats=True) is None
+
+
 def test_random_files_have_no_errors_and_every_trouble_is_drawn():
     for seed in range(40):
         for node, text in random_files(seed, ours=True).items():

@@ -36,7 +36,7 @@ STEP_S = 0.01
 class Cluster:
     """Directors a, b … and a router on a LAN. With ``cable`` their beats have a network of their own."""
 
-    def __init__(self, priorities=(150, 100), *, more=KEY, instance="", cable=False, seed=0):
+    def __init__(self, priorities=(150, 100), *, more=KEY, instance="", cable=False, seed=0, file=FILE):
         self.simulation = Simulation(seed)
         self.lan, self.cable = self.simulation.segment("lan"), self.simulation.segment("cable")
         self.router = self._host("router", 254)
@@ -44,7 +44,7 @@ class Cluster:
         directors = " ".join(f"10.0.{int(cable)}.{number + 1}" for number in range(len(priorities)))
         self.files = {}
         for (name, host), priority in zip(self.hosts.items(), priorities, strict=True):
-            text = FILE.format(directors=directors, more=more, priority=priority, instance=instance)
+            text = file.format(directors=directors, more=more, priority=priority, instance=instance)
             self.files[name] = compile_text(text, name).configuration
             host.start(self.files[name])
             self.run(0.033)
@@ -380,6 +380,83 @@ def test_a_takeover_waits_until_the_fence_script_succeeds():
     cluster.crash("a")
     assert (cluster.run(5.0), cluster.said("b")) == ("", [("not_fenced", "text")])
     assert (cluster.run(1.0), runs, cluster.said("b")) == ("b", ["10.0.0.1"] * 2, [])
+
+
+def with_a_fence(**how):
+    cluster, runs = Cluster(more="fence_script /sbin/power-off", **how), []
+    cluster.hosts["b"].fence = lambda address: runs.append(address) or "exit status 1"
+    return cluster, runs
+
+
+def test_a_backup_that_lost_the_master_while_in_fault_fences_it_when_it_has_recovered():
+    cluster, runs = with_a_fence()
+    b = cluster.hosts["b"]
+    b.kernel.set_up("eth0", False)
+    b.observe()
+    cluster.lan.cut = {"a"}
+    assert (cluster.run(5.0), runs) == ("a", [])
+    b.kernel.set_up("eth0", True)
+    b.observe()
+    assert (cluster.run(10.0), set(runs)) == ("a", {"10.0.0.1"})
+
+
+@pytest.mark.parametrize(("then", "serves", "fenced"), [("lower priority", "b", False), ("cut", "a", True)])
+def test_where_beats_alone_are_cut_a_master_is_preempted_and_a_silent_one_is_fenced(then, serves, fenced):
+    cluster, runs = with_a_fence(cable=True)
+    cluster.cable.cut = {"a"}
+    cluster.run(5.0)
+    if then == "cut":
+        cluster.lan.cut = {"a"}
+    else:
+        file = cluster.files["a"]
+        cluster.hosts["a"].reload(replace(file, vrrp_instances=(replace(file.vrrp_instances[0], priority=50),)))
+    assert (cluster.run(10.0), bool(runs)) == (serves, fenced)
+
+
+def test_the_order_of_addresses_may_differ_between_the_files():
+    cluster = Cluster(instance="virtual_ipaddress {\n10.0.0.241/24\n}")
+    file = cluster.files["b"]
+    (instance,) = file.vrrp_instances
+    assert len(instance.addresses) == 2
+    cluster.hosts["b"].reload(replace(file, vrrp_instances=(replace(instance, addresses=instance.addresses[::-1]),)))
+    cluster.lan.deaf = {"b"}
+    assert (cluster.run(8.0), cluster.takeovers()) == ("a", 0)
+
+
+def test_a_witness_in_the_subnet_of_a_virtual_address_alone_is_none_for_the_master_either():
+    cluster = Cluster(more="witness 192.0.2.254\nwithout_proof yield", instance="virtual_ipaddress {\n192.0.2.10/24\n}")
+    assert cluster.said("a") == cluster.said("b") == [("not_in_force", "text")]
+    cluster.lan.cut = {"b"}
+    cluster.run(20.0)
+    assert cluster.takeovers() == 1
+
+
+INSIDE = """
+vrrp_sync_group G {{
+    group {{
+        V
+        INSIDE
+    }}
+}}
+vrrp_instance INSIDE {{
+    interface eth1
+    virtual_router_id 52
+    priority {priority}
+    virtual_ipaddress {{
+        10.0.1.240/24
+    }}
+}}
+"""
+
+
+@pytest.mark.parametrize(("how", "cut", "serves"), [("cut", "a", "b"), ("cut_out", "a", "b"), ("cut", "b", "a")])
+def test_a_sync_group_goes_to_the_one_that_reaches_the_clients_though_its_other_network_works(how, cut, serves):
+    cluster = Cluster(file=FILE + INSIDE, cable=True, more=f"witness {ROUTER}")
+    setattr(cluster.lan, how, {cut})
+    assert cluster.run(6.0) == serves
+    assert (cluster.run(30.0), cluster.takeovers(), cluster.lan.owners[VIP]) == (serves, 2 * (serves == "b"), serves)
+    setattr(cluster.lan, how, set())
+    assert (cluster.run(14.0), cluster.said("a"), cluster.said("b")) == ("a", [], [])
 
 
 def test_beats_without_a_key_do_not_decide_on_signed_adverts():

@@ -13,6 +13,8 @@ from __future__ import annotations
 
 import enum
 
+from msgspec.structs import replace
+
 from relevo.wire.beats import Reach, Stance
 from relevo.wire.vrrp import address_rank
 
@@ -31,6 +33,7 @@ class Precedence(enum.Enum):
 
 def precedence(ours: Stance, theirs: Stance, *, hears_us: bool) -> Precedence:
     """Return who serves; ``hears_us`` is whether the other director gets the beats of this one."""
+    ours, theirs = _towards(ours, theirs), _towards(theirs, ours)
     if not hears_us:
         return _of_deaf(ours, theirs)
     if ours.together or theirs.together:  # one answer is proof: it has gone there and back
@@ -42,6 +45,11 @@ def precedence(ours: Stance, theirs: Stance, *, hears_us: bool) -> Precedence:
     if ours.reach is theirs.reach:
         return Precedence.BY_PRIORITY
     return Precedence.OURS if ours.reach > theirs.reach else Precedence.THEIRS
+
+
+def _towards(stance: Stance, other: Stance) -> Stance:
+    """Return a stance without what it says of a third director: that one's answer proves nothing of these two."""
+    return stance if stance.counterpart in ("", other.source) else replace(stance, together=False)
 
 
 def _of_deaf(ours: Stance, theirs: Stance) -> Precedence:

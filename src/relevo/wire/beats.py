@@ -21,7 +21,7 @@ PORT: Final = 8850
 """UDP port. That of hellos is the balancer's, which may be busy for seconds."""
 MAX_STANCES: Final = 64
 """Virtual routers that a beat tells of: each is encoded and decoded ten times a second."""
-MAX_BEAT: Final = 8192
+MAX_BEAT: Final = 10_240
 """Bytes of a datagram that are read. ``MAX_STANCES`` with the longest IPv6 addresses must fit."""
 
 
@@ -48,10 +48,12 @@ class Stance(msgspec.Struct, frozen=True, array_like=True):
     """It would have taken over, but for the beats of the master."""
     follows: str = ""
     """The source of a master whose beats it hears."""
-    # These two are known only while something is cut.
+    # These are known only while something is cut.
     reach: Reach | None = None
     together: bool | None = None
-    """Whether the director with which something is cut answers on its link."""
+    """Whether the ``counterpart`` answers on its link."""
+    counterpart: str = ""
+    """The source of the director with which something is cut."""
 
 
 class Beat(msgspec.Struct, frozen=True, array_like=True):
@@ -76,8 +78,8 @@ _decode = msgspec.msgpack.Decoder(Beat).decode
 
 def router_of(instance: VrrpInstance) -> int:
     """Return the number by which directors know a virtual router: its name and its interface may differ between them."""
-    first = instance.addresses[0].address if instance.addresses else ""
-    return zlib.crc32(f"{instance.virtual_router_id} {first}".encode())
+    least = min((virtual.address for virtual in instance.addresses), default="")  # and so may the order of its addresses
+    return zlib.crc32(f"{instance.virtual_router_id} {least}".encode())
 
 
 def are_sound(stances: tuple[Stance, ...]) -> bool:

@@ -76,9 +76,11 @@ class RollCall:
         world = self._situation.world
         if interface not in world.links:
             return False
+        virtual = self._situation.virtual()
         return any(
             address != own.address and ip_address(address) in ip_network((own.address, own.prefix_length), strict=False)
             for own in world.on(world.links[interface].index)
+            if own.address not in virtual  # else it would be a witness for the master alone, which would then yield to itself
         )
 
     def call(self, hosts: Collection[Host], interfaces: Collection[str], directors: Iterable[str], now: float) -> None:

@@ -62,6 +62,7 @@ class SecondWay:
         self._contested: dict[str, float] = {}  # by router: when the grace for its two masters ends
         self._graces: list[float] = []  # those of these times that are to come
         self._outreached: set[str] = set()  # backups whose master reaches more: they must not preempt it, though they hear it
+        self._passed_on: set[str] = set()  # members of sync groups that this part has handed over, until that is done
         self._said: tuple[Stance, ...] = ()  # what the beats of this node say
         self._cut: dict[str, Reason] = {}  # by router: the conditions that are held
 
@@ -109,6 +110,7 @@ class SecondWay:
             return []
         routers = [self._situation.routers[name] for name in self.others.numbers]
         effects = [effect for router in routers for effect in self._judge(router, now)]
+        effects += self._judge_groups(now)
         self._call_roll(routers, now)
         self.signs.match(now)
         stances = tuple(self._stance(router) for router in routers if router.machine.own_address)
@@ -166,6 +168,7 @@ class SecondWay:
         )
         if counterpart is None:
             return stance
+        stance = replace(stance, counterpart=counterpart.source)
         if hosts := self._hosts_of(router, counterpart):
             # With ``None`` both would wait for ever. False claims nothing: the other's answer decides, or else the reach.
             together = self.roll_call.can_ask(hosts) and self.roll_call.answers(hosts)
@@ -202,9 +205,12 @@ class SecondWay:
         name, machine = router.instance.name, router.machine
         if (lost := self.others.lost.get(name)) is not None:
             follows_another = lost.is_outlived_by_adverts(router) and router.advert_source != lost.stance.source
-            if follows_another or machine.state is not State.BACKUP:  # there is nobody to succeed any more
+            # A node in FAULT succeeds nobody now. But when it has recovered, it must not take over without the script.
+            may_succeed = not machine.has_addresses if self.proof.fences else machine.state is State.BACKUP
+            if follows_another or not may_succeed:
                 del self.others.lost[name]
-        effects = self._judge_master(router, now) if machine.has_addresses else []
+        effects = self._end_hand_over(router, now) if name in self._passed_on else []
+        effects += self._judge_master(router, now) if machine.has_addresses else []
         if not machine.has_addresses:  # no `else`: it may have given way just now
             self._contested.pop(name, None)
         return [*effects, *self._judge_backup(router, now)]
@@ -234,6 +240,38 @@ class SecondWay:
         if serves is Precedence.THEIRS:
             self._outreached.add(name)
         return self._routers.feed(router, vrrp.Outranked(source, rival.stance.priority, why), now)
+
+    def _judge_groups(self, now: float) -> list[Effect]:
+        """Hand a sync group over to a backup that reaches more on one of its networks, and less on none.
+
+        That backup cannot take over by itself, as it hears this master on the other networks.
+        """
+        effects: list[Effect] = []
+        for group in self._routers.groups.machines.values():
+            members = [self._situation.routers[name] for name in group.members]
+            if len(members) < 2 or any(member.machine.state is not State.MASTER for member in members):
+                continue
+            verdicts = {serves for member in members for serves in self._against_backups(member)}
+            if Precedence.THEIRS in verdicts and verdicts.isdisjoint((Precedence.OURS, Precedence.OPEN)):
+                self._passed_on.update(group.members)
+                effects += [effect for member in members for effect in self._routers.feed(member, vrrp.HandOver(), now)]
+        return effects
+
+    def _end_hand_over(self, router: Router, now: float) -> list[Effect]:
+        """Let a member preempt again once beats tell of its successor: precedence then keeps it backup while the cut lasts."""
+        name, state = router.instance.name, router.machine.state
+        if state is State.HANDING_OVER or (state is State.BACKUP and self.others.rival(router) is None):
+            return []
+        self._passed_on.remove(name)
+        self._outreached.add(name)  # its successor's adverts may still come
+        return self._routers.feed(router, vrrp.Restore(), now)
+
+    def _against_backups(self, router: Router) -> list[Precedence]:
+        """Return who should serve, for each backup that misses the adverts of this master and could take over."""
+        if router.instance.name not in self.others.numbers:
+            return [Precedence.OPEN]  # beats do not tell of it
+        backups = (other for other in self.others.of(router) if other.director.is_mutual and other.stance.misses_adverts)
+        return [precedence(self._stance(router), backup.stance, hears_us=True) for backup in backups if backup.stance.priority]
 
     def _judge_backup(self, router: Router, now: float) -> list[Effect]:
         """Tell a router which master lives, whatever its state: it may become backup before the next news."""
@@ -283,6 +321,12 @@ class SecondWay:
     def _succeed(self, router: Router, lost: Other, now: float) -> list[Effect]:
         """Take over from a master that is lost, if nothing else says that it lives."""
         name, director, machine = router.instance.name, lost.director, router.machine
+        firmly = vrrp.Vouched(lost.stance.source, lost.stance.priority, firm=True)
+        if machine.state is not State.BACKUP:  # whoever cannot serve switches nobody off
+            return self._vouch(router, firmly, now)
+        if self.proof.fences and lost.is_outlived_by_adverts(router) and not machine.defers:
+            # Only the beats are cut. Adverts tell its priority, and may have it preempted; when they end, this router defers.
+            return self._vouch(router, vrrp.Vouched(lost.stance.source, 0), now)
         witnesses = self.roll_call.witnesses((router.instance.interface,))
         is_gone = (
             director.hears_us  # else it has hurried long ago
@@ -301,7 +345,7 @@ class SecondWay:
             # Its beats have ended with its ARP entry for this node, but its adverts may go on: it still could not be preempted.
             is_gone = machine.defers
             waits = not is_gone
-        effects += self._vouch(router, vrrp.Vouched(lost.stance.source, lost.stance.priority, firm=True) if waits else None, now)
+        effects += self._vouch(router, firmly if waits else None, now)
         if is_gone:
             del self.others.lost[name]
             silence = (lost.stance.source, f"{now - director.silent_since:.3g} s", Reason(Why.SILENT_UNTOLD))
