@@ -139,6 +139,6 @@ def test_any_bytes_are_refused_without_an_error(body):
 
 
 def test_a_beat_of_a_later_release_is_read():
-    body = msgspec.msgpack.encode([1.0, 2.0, 0.0, True, False, [[1, A, 150, True, False, "", None, None, "new"]], "new"])
+    body = msgspec.msgpack.encode([1.0, 2.0, 0.0, True, False, [[1, A, 150, True, False, "", None, None, "", "new"]], "new"])
     message = signed_hello.seal(body, KEY, A, f"{B}:{beats.PORT}")
     assert beats.decode(message, KEY, A, B) == Beat(1.0, 2.0, 0.0, True, False, MASTER)
