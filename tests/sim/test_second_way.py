@@ -382,8 +382,8 @@ def test_a_takeover_waits_until_the_fence_script_succeeds():
     assert (cluster.run(1.0), runs, cluster.said("b")) == ("b", ["10.0.0.1"] * 2, [])
 
 
-def with_a_fence(**how):
-    cluster, runs = Cluster(more="fence_script /sbin/power-off", **how), []
+def with_a_fence(more="", **how):
+    cluster, runs = Cluster(more=f"fence_script /sbin/power-off\n{more}", **how), []
     cluster.hosts["b"].fence = lambda address: runs.append(address) or "exit status 1"
     return cluster, runs
 
@@ -397,12 +397,14 @@ def test_a_backup_that_lost_the_master_while_in_fault_fences_it_when_it_has_reco
     assert (cluster.run(5.0), runs) == ("a", [])
     b.kernel.set_up("eth0", True)
     b.observe()
-    assert (cluster.run(10.0), set(runs)) == ("a", {"10.0.0.1"})
+    assert (cluster.run(3.0), runs) == ("a", [])  # the port of its switch may not forward yet
+    assert (cluster.run(7.0), set(runs)) == ("a", {"10.0.0.1"})
 
 
 @pytest.mark.parametrize(("then", "serves", "fenced"), [("lower priority", "b", False), ("cut", "a", True)])
-def test_where_beats_alone_are_cut_a_master_is_preempted_and_a_silent_one_is_fenced(then, serves, fenced):
-    cluster, runs = with_a_fence(cable=True)
+@pytest.mark.parametrize("more", ["", f"witness {ROUTER}"])
+def test_where_beats_alone_are_cut_a_master_is_preempted_and_a_silent_one_is_fenced(more, then, serves, fenced):
+    cluster, runs = with_a_fence(more, cable=True)
     cluster.cable.cut = {"a"}
     cluster.run(5.0)
     if then == "cut":
@@ -411,6 +413,63 @@ def test_where_beats_alone_are_cut_a_master_is_preempted_and_a_silent_one_is_fen
         file = cluster.files["a"]
         cluster.hosts["a"].reload(replace(file, vrrp_instances=(replace(file.vrrp_instances[0], priority=50),)))
     assert (cluster.run(10.0), bool(runs)) == (serves, fenced)
+
+
+def test_a_master_that_has_come_back_by_its_adverts_alone_is_fenced_too():
+    cluster, runs = with_a_fence(cable=True)
+    cluster.cable.cut = {"a"}
+    for back, serves in ((False, "b"), (True, "a")):
+        cluster.run(2.0)
+        cluster.hosts["a"].observe_source(HandOverRequested("V", back=back))
+        assert cluster.run(6.0) == serves
+    cluster.lan.cut = {"a"}
+    assert (cluster.run(10.0), set(runs)) == ("a", {"10.0.1.1"})
+
+
+def test_a_master_whose_adverts_are_dropped_is_not_fenced_sooner_for_standing_still():
+    cluster, runs = with_a_fence()
+    cluster.lan.deaf = {"b"}
+    cluster.run(8.0)
+    cluster.hosts["a"].deadline, cluster.hosts["a"].expire = lambda: None, lambda: None
+    assert (cluster.run(3.0), runs) == ("a", [])
+    assert (cluster.run(1.0), runs) == ("a", ["10.0.0.1"])
+
+
+@pytest.mark.parametrize(("more", "cable_too"), [(f"witness {ROUTER}", True), ("", False)])
+def test_a_backup_that_is_cut_off_from_the_clients_fences_nobody_for_its_other_instance(more, cable_too):
+    cluster, runs = with_a_fence(more, file=FILE + INSIDE, cable=cable_too)
+    cluster.lan.cut, cluster.cable.cut = {"b"}, {"b"} if cable_too else set()
+    assert (cluster.run(15.0), runs) == ("a", [])
+
+
+def test_a_fence_script_has_no_master_preempted_that_would_not_hear_it():
+    cluster, runs = with_a_fence()
+    a = cluster.hosts["a"]
+    a.observe_source(HandOverRequested("V"))
+    cluster.run(2.0)
+    cluster.lan.cut_out = {"a"}
+    cluster.run(1.0)
+    a.observe_source(HandOverRequested("V", back=True))
+    cluster.run(8.0)
+    a.beats.filtered = True
+    assert (cluster.run(15.0), runs) == ("b", [])
+
+
+def test_a_hand_over_waits_for_the_skew_time_of_a_long_interval():
+    cluster = Cluster(instance="version 3\nadvert_int 2")
+    cluster.run(5.0)
+    cluster.hosts["a"].observe_source(HandOverRequested("V"))
+    assert cluster.run(2.0) == "b"
+
+
+def test_beats_tell_of_a_master_again_whose_hand_over_has_failed():
+    cluster = Cluster(cable=True)
+    a, b = cluster.hosts.values()
+    b.kernel.set_up("eth0", False)
+    b.observe()
+    a.observe_source(HandOverRequested("V"))
+    assert cluster.run(1.5) == "a"
+    assert b.director.second_way.others.rival(b.director.routers["V"]) is not None
 
 
 def test_the_order_of_addresses_may_differ_between_the_files():

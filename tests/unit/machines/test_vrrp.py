@@ -14,6 +14,7 @@ from relevo.machines.vrrp import (
     Away,
     Claimed,
     Contested,
+    Deferral,
     HandOver,
     LowerPriority,
     Order,
@@ -1007,7 +1008,7 @@ def test_restore_allows_preemption_again():
 def test_without_a_successor_it_stays_master_with_a_warning(end):
     machine = handing_over()
     effects = machine.expire(1.0) if end == "timer" else machine.receive(Restore(), 0.5)
-    assert acts(effects) == [SendAdvert(100)]
+    assert acts(effects) == [SendAdvert(100), Deferral()]
     assert "no other router takes over" in str(logs(effects))
     assert machine.state is MASTER
     assert machine.deadline() is not None

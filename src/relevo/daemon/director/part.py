@@ -36,7 +36,7 @@ from relevo.observe.history import EventKind
 from relevo.severity import Severity
 
 HAND_OVER_S: Final = 3.0
-"""Seconds that a successor may take; a master waits for it a second at most."""
+"""Seconds that a successor may take, or two advert intervals if that is more: a master waits for a second, or for one."""
 
 
 class DirectorPart(WorkerPart[ToWorker]):
@@ -178,14 +178,16 @@ class DirectorPart(WorkerPart[ToWorker]):
         """Have another node take an instance over, because ``who`` asks for it; ``ControlError`` if none does."""
         self.causes.hand_over(instance, who)
         self.send(HandOverRequested(instance))
+        intervals = (i.advert_interval_s for i in self.daemon.configuration.vrrp_instances if i.name == instance)
+        limit_s = max(HAND_OVER_S, 2 * max(intervals, default=0.0))
         try:
-            async with asyncio.timeout(HAND_OVER_S):
+            async with asyncio.timeout(limit_s):
                 while instance in self.masters:
                     self._mastery_changed.clear()
                     await self._mastery_changed.wait()
         except TimeoutError:
             self.causes.stay()
-            text = f"no other node took {instance} over within {HAND_OVER_S:g} s: it is still master here"
+            text = f"no other node took {instance} over within {limit_s:g} s: it is still master here"
             raise ControlError(text) from None
         self.handed_over.add(instance)
 

@@ -238,7 +238,7 @@ class Contested(msgspec.Struct, frozen=True):
 
 
 class Deferral(msgspec.Struct, frozen=True):
-    """``VrrpMachine.defers`` has changed, without a transition."""
+    """What beats say of this router has changed without a transition: whether it ``defers``, or a hand-over has failed."""
 
 
 Effect = Deferral | SendAdvert | Announce | Transition | AskGroup | LowerPriority | Contested | Log

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Mapping
 from typing import NamedTuple
 
 from relevo.machines.heartbeat import LATE_S, Heard, Hearing
 from relevo.machines.precedence import outranks
+from relevo.machines.vrrp import State
 from relevo.model import Configuration
 from relevo.node.director.router import Router
 from relevo.wire.beats import MAX_STANCES, Stance, router_of
@@ -31,6 +33,10 @@ class Other(NamedTuple):
     def is_outlived_by_adverts(self, router: Router) -> bool:
         """Whether an advert has come since its beats ended, later than one that it can have sent just before a crash."""
         return router.advert_at > self.director.silent_since + LATE_S
+
+    def still_advertises(self, router: Router) -> bool:
+        """Whether a backup goes on getting its adverts, though its beats have ended."""
+        return router.machine.state is State.BACKUP and self.is_outlived_by_adverts(router) and not router.machine.defers
 
 
 class Others:
@@ -89,6 +95,18 @@ class Others:
             if other.stance.master and (best is None or outranks(other.stance, best.stance)):
                 best = other
         return best
+
+    def hears_adverts_of(self, director: Heard, routers: Mapping[str, Router]) -> bool:
+        """Whether adverts of a lost director come on any network. Then this node is as likely to be the one that is cut off."""
+        its = {name: lost for name, lost in self.lost.items() if lost.director.address == director.address}
+        return any(lost.still_advertises(routers[name]) for name, lost in its.items())
+
+    def unheard_master(self, router: Router, now: float) -> Other | None:
+        """Return the master that a backup follows by adverts, if that is a director whose beats were lost before."""
+        if router.machine.state is not State.BACKUP or now - router.advert_at > router.machine.master_interval_s:
+            return None
+        lost = (other for other in self.of(router, lost_too=True) if other.director.hearing is Hearing.LOST)
+        return next((o for o in lost if o.stance.source == router.advert_source and o.is_outlived_by_adverts(router)), None)
 
     def followed(self, router: Router) -> str:
         """Return the source of a master that a third director hears; empty if there is none."""

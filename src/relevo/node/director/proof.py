@@ -64,9 +64,9 @@ class Proof:
         heard = sum(self._directors[a].hearing in hearing for a in declared.addresses if a in self._directors)
         return declared.yields_without_proof and 2 * (1 + heard) <= len(declared.addresses)
 
-    def witnesses_to_ask(self) -> list[Host]:
-        """Return the witnesses if their answer may soon be the only proof."""
-        return self._witnesses() if self._is_outnumbered(Hearing.HEARD) else []
+    def witnesses_to_ask(self, *, has_lost: bool) -> list[Host]:
+        """Return the witnesses if their answer may soon be the only proof, or be needed before a lost master is fenced."""
+        return self._witnesses() if self._is_outnumbered(Hearing.HEARD) or (has_lost and self.fences) else []
 
     def match(self) -> list[Effect]:
         """Give all routers a fault if this node must yield, and name a witness that cannot be asked."""
@@ -84,12 +84,18 @@ class Proof:
         """Whether the script has succeeded since the director was last heard."""
         return self._fenced.get(address, False)
 
-    def fence(self, address: str, witnesses: list[Host], now: float) -> list[Effect]:
+    def fence(self, address: str, now: float) -> list[Effect]:
         """Have the script run, unless it has just been. A node that does not reach its witness switches nobody off."""
+        witnesses = self._witnesses()  # of all interfaces: the script is for the whole machine, whichever instance wants it
         if address in self._fenced or (witnesses and not self._roll_call.answers(witnesses)):
             return []
         self._fenced[address] = False
         return [Fence(address)]
+
+    def forget(self, address: str) -> None:
+        """Count no run of the script for a director any more: it lives."""
+        self._fenced.pop(address, None)
+        self._again_at.pop(address, None)
 
     def receive(self, observed: Fenced | Heard, now: float) -> list[Effect]:
         """Take the result of the script. It counts until the director is heard again."""
@@ -100,8 +106,7 @@ class Proof:
         if isinstance(observed, Heard):
             if observed.hearing is not Hearing.HEARD:
                 return []
-            del self._fenced[address]
-            self._again_at.pop(address, None)
+            self.forget(address)
         elif observed.failure:
             self._again_at[address] = now + FENCE_AGAIN_S
             return [Hold(Kind.NOT_FENCED, subject, observed.failure, Level.CRITICAL, lasts_s=self._patience_s())]

@@ -60,7 +60,7 @@ class SecondWay:
         self._routers = routers
         self._announcements = announcements
         self._contested: dict[str, float] = {}  # by router: when the grace for its two masters ends
-        self._graces: list[float] = []  # those of these times that are to come
+        self._wake_at: set[float] = set()  # when a grace or a wait ends, and all is judged again
         self._outreached: set[str] = set()  # backups whose master reaches more: they must not preempt it, though they hear it
         self._passed_on: set[str] = set()  # members of sync groups that this part has handed over, until that is done
         self._said: tuple[Stance, ...] = ()  # what the beats of this node say
@@ -95,12 +95,12 @@ class SecondWay:
 
     def deadline(self) -> float | None:
         """Return when ``expire`` must be called next."""
-        return self._graces[0] if self._graces else None
+        return min(self._wake_at, default=None)
 
     def expire(self, now: float) -> list[Effect]:
-        """Have two masters judged whose grace is over."""
-        if self._graces and self._graces[0] <= now:
-            self._graces = [at for at in self._graces if at > now]
+        """Have the routers judged again if a time is over."""
+        if over := {at for at in self._wake_at if at <= now}:
+            self._wake_at -= over
             self._situation.unsettled = True
         return []
 
@@ -131,7 +131,7 @@ class SecondWay:
         interfaces = dict.fromkeys(interface for interface, _ in hosts)
         sources = (stance.source for director in self.others.directors.values() for stance in director.stances)
         directors = chain(self._situation.configuration.directors.addresses, sources)
-        self.roll_call.call([*hosts, *self.proof.witnesses_to_ask()], interfaces, directors, now)
+        self.roll_call.call([*hosts, *self.proof.witnesses_to_ask(has_lost=bool(self.others.lost))], interfaces, directors, now)
 
     def _counterpart(self, router: Router) -> Stance | None:
         """Return the same router at the director with which something is cut; ``None`` if all is well, as far as it matters."""
@@ -140,7 +140,7 @@ class SecondWay:
             if rival is not None and (machine.defers or name in self._outreached or not rival.director.hears_us):
                 return rival.stance
             lost = self.others.lost.get(name)
-            return lost.stance if lost is not None and not lost.is_outlived_by_adverts(router) else None
+            return lost.stance if lost is not None and not lost.still_advertises(router) else None
         if machine.state is not State.MASTER:
             return None
         if rival is not None:
@@ -209,6 +209,9 @@ class SecondWay:
             may_succeed = not machine.has_addresses if self.proof.fences else machine.state is State.BACKUP
             if follows_another or not may_succeed:
                 del self.others.lost[name]
+        elif self.proof.fences and (master := self.others.unheard_master(router, now)):
+            self.others.lost[name] = master
+            self.proof.forget(master.director.address)  # if it was switched off, it is back
         effects = self._end_hand_over(router, now) if name in self._passed_on else []
         effects += self._judge_master(router, now) if machine.has_addresses else []
         if not machine.has_addresses:  # no `else`: it may have given way just now
@@ -225,7 +228,7 @@ class SecondWay:
             return []
         if name not in self._contested:
             self._contested[name] = now + GRACE_S
-            self._graces.append(now + GRACE_S)
+            self._wake_at.add(now + GRACE_S)
         if now < self._contested[name]:
             return []
         serves, source = self._precedence(router, rival), rival.stance.source
@@ -324,7 +327,7 @@ class SecondWay:
         firmly = vrrp.Vouched(lost.stance.source, lost.stance.priority, firm=True)
         if machine.state is not State.BACKUP:  # whoever cannot serve switches nobody off
             return self._vouch(router, firmly, now)
-        if self.proof.fences and lost.is_outlived_by_adverts(router) and not machine.defers:
+        if self.proof.fences and lost.still_advertises(router) and not lost.is_deaf:
             # Only the beats are cut. Adverts tell its priority, and may have it preempted; when they end, this router defers.
             return self._vouch(router, vrrp.Vouched(lost.stance.source, 0), now)
         witnesses = self.roll_call.witnesses((router.instance.interface,))
@@ -337,8 +340,10 @@ class SecondWay:
         effects: list[Effect] = []
         waits = False  # neither that nor gone: the master-down time decides, as in VRRP
         if self.proof.fences:  # the script's success is the only proof
-            if is_gone or machine.defers:
-                effects += self.proof.fence(director.address, witnesses, now)
+            has_listened = machine.since <= director.silent_since  # else this node may have been the deaf one, and still be
+            is_due = (is_gone and has_listened) or self._is_overdue(router, director, now)
+            if is_due and not self.others.hears_adverts_of(director, self._situation.routers):
+                effects += self.proof.fence(director.address, now)
             is_gone = self.proof.is_fenced(director.address)
             waits = not is_gone
         elif lost.is_deaf:
@@ -351,6 +356,13 @@ class SecondWay:
             silence = (lost.stance.source, f"{now - director.silent_since:.3g} s", Reason(Why.SILENT_UNTOLD))
             effects += self._routers.feed(router, vrrp.Released(self._turn_s(router), Reason(Why.MASTER_SILENT, silence)), now)
         return effects
+
+    def _is_overdue(self, router: Router, director: Heard, now: float) -> bool:
+        """Whether both ways have been silent for the master-down time. Adverts may have been dropped long before the beats."""
+        due = director.silent_since + router.machine.master_down_s()
+        if router.machine.defers and now < due:
+            self._wake_at.add(due)
+        return router.machine.defers and now >= due
 
     def _turn_s(self, router: Router) -> float:
         """Return how long a released backup leaves to the better ones."""
