@@ -7,6 +7,8 @@ servers is down, they fail one after the other, and come back one after the othe
     it answers, and fails     refused, status, script     as soon as another server or a sorry server is there
     it does not answer        time-out, unreachable       when it fails again, and in between another one has passed
 
+A server that starts as down (``alpha``) may have connections of a former daemon: it is spared until a check fails.
+
 Whom an administrator removes is never spared. The planes ``ebpf`` and ``proxy`` reset the connections of a removed server that is
 not spared, or no longer; IPVS resets none.
 """
@@ -24,7 +26,7 @@ from relevo.machines.pool_entries import at_port
 from relevo.machines.server_health import ServerHealth
 from relevo.model import Endpoint, Protocol, ServerMode
 from relevo.model.table import Spared
-from relevo.node.balancer.checks import CheckKey
+from relevo.node.balancer.checks import CheckKey, CheckRunner
 
 SILENT: Final = frozenset((Failure.TIMEOUT, Failure.UNREACHABLE, Failure.LOCAL))
 """The failures that a broken link causes too. That of a script is none: it may say that a database is no longer the primary,
@@ -94,27 +96,35 @@ class Outages:
         if not absent:
             del self._outages[service]
 
-    def spared(self, pools: Mapping[str, PoolMachine]) -> Spared:
+    def spared(self, pools: Mapping[str, PoolMachine], runners: Mapping[CheckKey, CheckRunner]) -> Spared:
         """Return the servers whose connections stay now."""
         return frozenset(
             (key, at_port(endpoint, key))
-            for name, outage in self._outages.items()
-            for endpoint in _spared_of(pools[name], outage)
-            for key in pools[name].service.keys
+            for name, pool in pools.items()
+            for endpoint in _spared_of(pool, self._outages.get(name), runners)
+            for key in pool.service.keys
             if key.protocol is Protocol.TCP  # datagrams lose nothing at another server
         )
 
 
-def _spared_of(pool: PoolMachine, outage: Outage) -> list[Endpoint]:
-    has_alternative = pool.live_weight() or pool.uses_sorry
+def _spared_of(pool: PoolMachine, outage: Outage | None, runners: Mapping[CheckKey, CheckRunner]) -> list[Endpoint]:
     spared = [
         endpoint
-        for endpoint, absence in outage.absent.items()
-        if (absence.is_silent or not has_alternative) and not _is_in_maintenance(pool.servers[endpoint])
+        for endpoint, health in pool.servers.items()
+        if health.failing
+        and all(_has_no_result(runners.get(CheckKey(pool.service.name, endpoint, check))) for check in health.failing)
     ]
+    if outage is not None:
+        has_alternative = pool.live_weight() or pool.uses_sorry
+        spared += [endpoint for endpoint, absence in outage.absent.items() if absence.is_silent or not has_alternative]
+    spared = [endpoint for endpoint in spared if not _is_in_maintenance(pool.servers[endpoint])]
     if spared and pool.uses_sorry:  # it also replaces servers that have not failed yet, or are back before the others
         spared += [endpoint for endpoint, health in pool.servers.items() if health.up]
     return spared
+
+
+def _has_no_result(runner: CheckRunner | None) -> bool:
+    return runner is not None and runner.machine.last is None
 
 
 def _is_in_maintenance(health: ServerHealth) -> bool:

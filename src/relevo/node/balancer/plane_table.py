@@ -136,7 +136,7 @@ class PlaneTable:
         """Return the removed servers that keep their connections. ``sysctls`` are those that the plane has."""
         if EXPIRES.name in sysctls and EXPIRES in self._services.configuration.global_defs.lvs_sysctls:
             return frozenset()
-        return self._services.outages.spared(self._services.pools)
+        return self._services.outages.spared(self._services.pools, self._services.checks.runners)
 
     def ours(self, observed: Iterable[ServiceState], desired: Sequence[Desired], *, shared: bool) -> list[ServiceState]:
         """Return the observed services that this daemon may change or remove.

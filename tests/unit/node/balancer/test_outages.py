@@ -113,3 +113,18 @@ def test_whom_an_administrator_removes_loses_them_at_once() -> None:
 )
 def test_datagrams_do_not_wait_nor_anybody_where_the_file_says_so(changes: dict[str, Any]) -> None:
     assert len(Pool(lambda _, now: Failure.TIMEOUT if now > 20 else None, **changes).run(60)) == 3
+
+
+@pytest.mark.parametrize("changes", [{}, {"sorry_server": SORRY, "quorum": 3}], ids=["alone", "sorry-server"])
+def test_servers_that_start_as_down_keep_a_former_daemons_connections_until_they_fail(changes: dict[str, Any]) -> None:
+    pool = Pool(lambda number, _: Failure.STATUS if number == 1 else None, timing={"alpha": True}, **changes)
+    runners = pool.balancer.services.checks.runners
+    for tenth in range(60):
+        pool.run(tenth / 10)
+        spared = {endpoint for _, endpoint in pool.balancer.table.spared(frozenset())}
+        unasked = {key.server for key, runner in runners.items() if runner.machine.last is None}
+        if unasked:
+            kept = spared | {entry.endpoint for entry in pool.balancer.table.desired()[0].servers}
+            assert kept - {SORRY} == {at(2), at(3)} | unasked
+    assert not unasked
+    assert not spared
