@@ -276,3 +276,15 @@ def test_a_plane_that_cannot_be_opened_is_in_the_snapshot(monkeypatch: pytest.Mo
     monkeypatch.setattr(plane, "observe", fail)
     monkeypatch.setattr(plane, "drop_counters", fail)
     assert asyncio.run(asked()) == "it cannot be loaded"
+
+
+def test_without_vrrp_the_plane_hears_that_no_address_is_elsewhere(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It may have services that a former daemon, a backup, had closed."""
+    plane, elsewhere = MemoryPlane(), list[frozenset[str]]()
+
+    async def set_local(local: frozenset[str], floating: frozenset[str]) -> None:
+        elsewhere.append(floating - local)
+
+    monkeypatch.setattr(plane, "set_local", set_local)
+    asyncio.run(reload(plane))
+    assert set(elsewhere) == {frozenset()}
