@@ -77,8 +77,14 @@ class ServerLists:
         former, numbers = service.value.table, self._hash_table(service.servers, scheduler)
         if former and numbers == self._read(former):
             return  # as after most changes of a weight to 0: mh keeps the slots of such a server
-        service.value.table = self._store(numbers, "hash tables")
-        self._free(former)
+        try:
+            service.value.table = self._store(numbers, "hash tables")
+        except MemoryError:  # not beside the former one: in its place, though new clients are refused for ``READING_S``
+            service.value.table = 0
+            self._free(former)
+            service.value.table = self._store(numbers, "hash tables")
+        else:
+            self._free(former)
 
     def drop(self, service: Service) -> None:
         """Leave a service without servers, and free its ranges."""

@@ -124,7 +124,7 @@ class Table:
         for key, endpoint in spared_before - self._spared:  # afterwards: one that is back has been added
             if key in self.services and endpoint in self.services[key].spared:
                 self._free_server(self.services[key], self.services[key].spared.pop(endpoint))
-        for service in self.services.values():
+        for service in sorted(self.services.values(), key=lambda service: not service.written):  # who has room may free some
             if service.dirty:
                 self._publish(service)
         self._set_flags()
@@ -450,6 +450,10 @@ class Table:
         if any(self._shields.refuses(service.number, service.value.flags) for service in self.services.values()):
             self._shields.look_for_offenders()
         return [self._service_state(service) for service in self.services.values()]
+
+    def without_room(self) -> list[ServiceKey]:
+        """Return the services of which the programs know no server. Each ``apply`` tries again: nothing else makes room."""
+        return [key for key, service in self.services.items() if service.dirty]
 
     def _service_state(self, service: Service) -> ServiceState:
         traffic = [self._traffic(server.number) for server in service.servers]

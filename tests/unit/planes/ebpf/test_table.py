@@ -194,3 +194,26 @@ def test_the_next_daemon_ends_the_connections_of_a_spared_server(memory: Instanc
     assert (value.generation, value.weight) == (generation, 0)
     table_of(memory)
     assert value.generation != generation
+
+
+def test_a_table_without_room_for_a_second_one_is_written_in_its_own_place() -> None:
+    memory = instance(server_lists=300)
+    table = table_of(memory)
+    table.apply([AddService(ServiceEntry(key=KEY, scheduler="mh")), AddServer(KEY, SERVER)])
+    assert table.apply([AddServer(KEY, fullnat(12).server)]) == []
+    assert served_by(table, KEY) == 2
+    assert table.services[KEY].value.table
+    memory.close()
+
+
+def test_a_service_without_room_is_named_until_a_later_one_makes_some() -> None:
+    memory = instance(server_lists=300)
+    table, later = table_of(memory), ServiceKey.of_mark(7)
+    table.apply([AddService(ServiceEntry(key=KEY, scheduler="rr")), AddServer(KEY, SERVER)])
+    table.apply([AddService(ServiceEntry(key=later, scheduler="mh")), AddServer(later, SERVER)])
+    with pytest.raises(MemoryError):
+        table.apply([EditService(ServiceEntry(key=KEY, scheduler="mh"))])
+    assert table.without_room() == [KEY]
+    table.apply([EditService(ServiceEntry(key=later, scheduler="rr"))])
+    assert (table.without_room(), served_by(table, KEY)) == ([], 1)
+    memory.close()
