@@ -16,6 +16,7 @@ from relevo.model.table import AddServer, AddService, ServerEntry, ServiceEntry
 from relevo.planes.ebpf import attach
 from relevo.planes.ebpf.devices import Device, devices
 from tests.ebpf.rig import PORT, VIRTUAL, Network, Plane, running
+from tests.unit.running import until
 
 pytestmark = pytest.mark.usefixtures("ebpf")
 
@@ -154,3 +155,18 @@ def test_a_card_keeps_a_program_that_lets_everything_pass_until_the_next_start(
         monkeypatch.setattr(attach, "is_card", lambda name: False)
         plane._run(plane.plane.remove)
         assert programs()["outside"] == 0
+
+
+def test_hooks_tc_takes_xdp_from_an_interface_that_has_had_it(network: Network) -> None:
+    def has_xdp() -> bool:
+        with network.inside("director"):
+            return any(device.xdp_program for device in devices())
+
+    with running(network, "former-xdp", hooks="xdp") as plane:
+        plane.observe()
+        assert has_xdp()
+        plane._run(plane.plane.close)
+        plane.plane._hooks = "tc"
+        plane.observe()
+        assert not any("xdp" in line for line in plane.plane.attachments())
+        until(lambda: not has_xdp())  # the kernel frees a link a moment after its pin

@@ -200,11 +200,12 @@ class Attacher:
     def _attach_xdp(self, device: Device) -> str:
         """Attach XDP; return an empty string, or why it is not attached."""
         file = self._links / f"xdp-{device.index}"
+        if self._hooks == "tc":
+            file.unlink(missing_ok=True)  # of a former daemon: a card keeps its link over every stop
+            return "XDP is disabled by ebpf_hooks"
         if self._has_xdp(device):
             self._allow_redirects(device)
             return ""
-        if self._hooks == "tc":
-            return "XDP is disabled by ebpf_hooks"
         reason = no_xdp(device)
         if reason and (
             device.xdp_program or self._hooks != "xdp"
