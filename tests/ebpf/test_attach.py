@@ -9,11 +9,13 @@ import pytest
 from scapy.layers.inet import IP, UDP
 from scapy.layers.l2 import Ether
 
+from relevo.cli import stop
 from relevo.host.network.netlink import NetlinkError
 from relevo.lab.namespaces import bring_up, index_of, netlink
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.table import AddServer, AddService, ServerEntry, ServiceEntry
-from relevo.planes.ebpf import attach
+from relevo.planes import catalogue
+from relevo.planes.ebpf import attach, clsact
 from relevo.planes.ebpf.devices import Device, devices
 from tests.ebpf.rig import PORT, VIRTUAL, Network, Plane, running
 from tests.unit.running import until
@@ -170,3 +172,48 @@ def test_hooks_tc_takes_xdp_from_an_interface_that_has_had_it(network: Network) 
         plane.observe()
         assert not any("xdp" in line for line in plane.plane.attachments())
         until(lambda: not has_xdp())  # the kernel frees a link a moment after its pin
+
+
+@pytest.fixture
+def without_tcx(monkeypatch: pytest.MonkeyPatch) -> None:
+    """As before Linux 6.6."""
+    monkeypatch.setattr(attach, "TCX_INGRESS", 9999)
+
+
+def is_filtered(network: Network, index: int) -> bool:
+    with network.inside("director"):
+        return clsact.PRIORITY in clsact.filters(index)
+
+
+@pytest.mark.usefixtures("without_tcx")
+def test_an_interface_that_becomes_a_port_loses_its_filter(network: Network) -> None:
+    with running(network, "port") as plane:
+        index = make(network, "port")
+        plane.observe()
+        assert is_filtered(network, index)
+        with network.inside("director"), netlink() as ip:
+            ip.link("add", ifname="above", kind="bridge")
+            ip.link("set", index=index, master=index_of(ip, "above"))
+        plane.observe()
+        assert not is_filtered(network, index)
+        remove(network, "port")
+        remove(network, "above")
+
+
+@pytest.mark.usefixtures("without_tcx")
+def test_a_stop_without_a_daemon_removes_its_filters_and_no_others(network: Network, monkeypatch: pytest.MonkeyPatch) -> None:
+    def stop_without_daemon(plane: Plane) -> None:
+        plane._run(plane.plane.close)
+        monkeypatch.setattr(catalogue, "pin_folder", lambda _: plane.path)
+        with network.inside("director"):
+            assert stop._remove_kept_connections(plane.path)
+
+    with running(network, "former") as former, running(network, "latter") as latter:
+        with network.inside("director"), netlink() as ip:
+            index = index_of(ip, "outside")
+        former.observe()
+        latter.observe()  # its filter replaces the former's
+        stop_without_daemon(former)
+        assert is_filtered(network, index)
+        stop_without_daemon(latter)
+        assert not is_filtered(network, index)

@@ -66,10 +66,12 @@ def _wait(daemon: RunningDaemon, timeout_s: float) -> None:
 def _remove_kept_connections(folder: Path) -> bool:
     """Remove what the kernel keeps of the ebpf plane when its process has ended; return whether there was anything."""
     from relevo.planes.catalogue import pin_folder  # the planes take longer to load than this command needs
+    from relevo.planes.ebpf.attach import remove_filters
     from relevo.planes.ebpf.pins import remove_pins
 
     pins = pin_folder(folder)
     if not pins.exists():
         return False
+    remove_filters(pins)
     remove_pins(pins)
     return True

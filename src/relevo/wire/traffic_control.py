@@ -12,7 +12,22 @@ import struct
 import sys
 from typing import Final
 
-from relevo.wire.netlink import ADD, ASK, CREATE, LIST, REPLACE, Fault, Malformed, Message, message, nested, text, u32
+from relevo.wire.netlink import (
+    ADD,
+    ASK,
+    CREATE,
+    LIST,
+    REPLACE,
+    Fault,
+    Malformed,
+    Message,
+    attributes,
+    message,
+    nested,
+    read_u32,
+    text,
+    u32,
+)
 
 NEW_QDISC: Final = 36
 NEW_FILTER: Final = 44
@@ -31,7 +46,7 @@ _HANDLE: Final = 1
 """Number of our filter in its priority, so that a second one replaces it."""
 
 _TCA_KIND, _TCA_OPTIONS = 1, 2
-_TCA_BPF_CLASSID, _TCA_BPF_FD, _TCA_BPF_NAME, _TCA_BPF_FLAGS = 3, 6, 7, 8
+_TCA_BPF_CLASSID, _TCA_BPF_FD, _TCA_BPF_NAME, _TCA_BPF_FLAGS, _TCA_BPF_ID = 3, 6, 7, 8, 11
 _DIRECT_ACTION: Final = 1
 """What the program returns is the fate of the packet, not the number of a class."""
 
@@ -67,6 +82,14 @@ def priority_of(answer: Message) -> int:
     if len(answer.payload) < _HEAD.size:
         raise Malformed(Fault.TRUNCATED, "filter")
     return int(_HEAD.unpack_from(answer.payload)[4]) >> 16
+
+
+def program_of(answer: Message) -> int:
+    """Return the number of the program of a ``bpf`` filter in the answer to ``list_filters``; 0 for any other."""
+    values = attributes(answer.payload[_HEAD.size :])
+    if bytes(values.get(_TCA_KIND, b"")) != b"bpf\0" or _TCA_OPTIONS not in values:
+        return 0
+    return read_u32(attributes(values[_TCA_OPTIONS]).get(_TCA_BPF_ID))
 
 
 def _head(index: int, priority: int, handle: int) -> bytes:

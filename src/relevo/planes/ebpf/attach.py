@@ -15,6 +15,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
+from pathlib import Path
 from typing import Final
 
 import msgspec
@@ -116,7 +117,8 @@ class Attacher:
 
     def _forget(self, index: int) -> None:
         """Clean up after a removed interface, whose index may be reused."""
-        del self.attachments[index]
+        if "tc" in self.attachments.pop(index).hooks:  # it may still be there, as a port of a bridge or bond
+            clsact.remove_filter(index)
         for file in self._links.glob(f"*-{index}"):
             file.unlink(missing_ok=True)
         self._exits.delete(_u32(index))
@@ -248,6 +250,22 @@ class Attacher:
                 syscall.link_update(link, self._programs["relevo_pass"])
             finally:
                 os.close(link)
+
+
+def remove_filters(pins: Path) -> None:
+    """Delete the filters that run programs of the instance at ``pins``: unlike links, they do not go with the pins."""
+    numbers = set()
+    for file in pins.glob("programs-*/*"):
+        with contextlib.suppress(OSError):
+            program = syscall.get(str(file))
+            try:
+                numbers.add(syscall.program_number(program))
+            finally:
+                os.close(program)
+    for device in devices() if numbers else ():
+        with contextlib.suppress(OSError):  # the interface has just gone
+            if numbers & clsact.programs(device.index):
+                clsact.remove_filter(device.index)
 
 
 def _has_filter(device: Device) -> bool:

@@ -12,6 +12,7 @@ from typing import Final
 
 from relevo.host.network.netlink import ROUTE, NetlinkError, NetlinkSocket
 from relevo.wire import traffic_control
+from relevo.wire.netlink import Message
 
 PRIORITY: Final = traffic_control.PRIORITY
 
@@ -22,12 +23,20 @@ def _netlink() -> Iterator[NetlinkSocket]:
         yield sock
 
 
-def filters(index: int) -> set[int]:
-    """Return the priorities of an interface's filters for incoming packets."""
+def _listing(index: int) -> list[Message]:
     with _netlink() as sock:
         sequence = sock.next_sequence()
-        answers = sock.converse(traffic_control.list_filters(sequence, index), sequence)
-    return {traffic_control.priority_of(answer) for answer in answers}
+        return sock.converse(traffic_control.list_filters(sequence, index), sequence)
+
+
+def filters(index: int) -> set[int]:
+    """Return the priorities of an interface's filters for incoming packets."""
+    return {traffic_control.priority_of(answer) for answer in _listing(index)}
+
+
+def programs(index: int) -> set[int]:
+    """Return the numbers of the programs that these filters run."""
+    return {traffic_control.program_of(answer) for answer in _listing(index)} - {0}
 
 
 def remove_filter(index: int) -> None:
