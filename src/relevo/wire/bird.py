@@ -39,7 +39,7 @@ _FILTER: Final = (
     "if roa_check({table}, net, 2) = ROA_VALID then bgp_community.add((65535, 0)); accept;"
 )
 """The import filter. BIRD runs it again by itself a second after the table of a ``roa_check`` has changed."""
-_SWITCH: Final = re.compile(rf"(?:{'|'.join(PROTOCOLS.values())})_(?:off|last)_[0-9]")
+_SWITCH: Final = re.compile(rf"(?:{'|'.join(PROTOCOLS.values())})_(?:off|last)_[0-9a-f_]+_[0-9]+$")
 _VERSION: Final = "Routes of Relevo, version "
 HEADER: Final = '# Written by Relevo: changes are lost. bird.conf needs: include "{}";\n'
 

@@ -128,9 +128,10 @@ def test_bird_has_another_version_to_read_only_for_another_route():
     assert len({*same, *others}) == 4
 
 
-def test_switches_of_bird_are_turned_where_they_are_not_as_wanted():
+@pytest.mark.parametrize("prefix", ["2001:db8::80/128", "fd00::80/128", "::/0"])
+def test_switches_of_bird_are_turned_where_they_are_not_as_wanted(prefix):
     up, down = bird.Protocol("Static", up=True), bird.Protocol("Static", up=False)
-    one, other = bird.switch_of("192.0.2.80/32"), bird.mark_of("2001:db8::80/128")
+    one, other = bird.switch_of("192.0.2.80/32"), bird.mark_of(prefix)
     names = {"relevo4": up, "relevo4_office": up, one: down, other: up}
     assert bird.switch_commands({one}, names) == [f"enable {one}", f"disable {other}"]
     assert bird.switch_commands({other}, names) == []
