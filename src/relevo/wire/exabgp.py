@@ -101,4 +101,5 @@ def _attributes(text: str) -> dict[str, list[str]]:
 def peers_of(answer: Iterable[str]) -> dict[str, bool]:
     """Return the neighbours of an answer to ``PEERS``, and whether each is connected."""
     rows = (line.split() for line in answer)
-    return {row[0]: row[3] == "established" for row in rows if len(row) > 3 and row[0] != "Peer"}
+    # The time before the state is a ``timedelta``, of three words after a day (exabgp/reactor/api/command/neighbor.py).
+    return {row[0]: "established" in row[3:] for row in rows if len(row) > 3 and row[0] != "Peer"}

@@ -321,8 +321,9 @@ def test_neighbours_of_exabgp():
         "Peer            AS        up/down state       |     #sent     #recvd",
         "10.0.0.2        64501     0:00:08 established           3          1",
         "10.0.0.3        64501        down active                0          0",
+        "10.0.0.4        64501   1 day, 0:00:00 established           3          1",
     ]
-    assert exabgp.peers_of(rows) == {"10.0.0.2": True, "10.0.0.3": False}
+    assert exabgp.peers_of(rows) == {"10.0.0.2": True, "10.0.0.3": False, "10.0.0.4": True}
 
 
 @given(st.lists(st.text(max_size=120), max_size=5))
