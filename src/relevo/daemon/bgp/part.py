@@ -56,6 +56,7 @@ class BgpPart(WorkerPart[ToWorker]):
         self._declared = configuration.bgp or Bgp()
         if configuration.bgp is None:
             self._close()
+            self._note(SpeakerReport())
         else:
             self._match_lifeline()
         self.send(ExpectRoutes(self._declared.routes))
@@ -111,9 +112,12 @@ class BgpPart(WorkerPart[ToWorker]):
     def take(self, message: Any) -> None:
         if isinstance(message, Cleared):
             self._raise_lifeline()
-        else:
-            self._speaker = message
-            self.daemon.tell(message)
+        elif self.needed:  # a worker that ends with the ``bgp`` block still reports, and nobody would take that back
+            self._note(message)
+
+    def _note(self, report: SpeakerReport) -> None:
+        self._speaker = report
+        self.daemon.tell(report)
 
     def _raise_lifeline(self) -> None:
         """Let the routes come, where no others can come with them."""

@@ -1,9 +1,11 @@
 """What the supervisor tells the BGP worker."""
 
+import asyncio
+
 import pytest
 
 from relevo.daemon.bgp import part as module
-from relevo.daemon.bgp.messages import AnnounceRoutes, Cleared, ExpectRoutes
+from relevo.daemon.bgp.messages import AnnounceRoutes, Cleared, ExpectRoutes, SpeakerReport
 from relevo.daemon.bgp.part import BgpPart
 from relevo.daemon.processes import GivenUp
 from relevo.model import Configuration
@@ -111,3 +113,18 @@ def test_a_route_is_announced_as_the_file_has_it_or_not_at_all(tmp_path):
         part.hear(RouteChanged(strange.prefix, strange))
     assert len(worker.sent) == sent
     assert len(alerts.told) == told
+
+
+def test_an_error_of_the_speaker_ends_with_the_block(tmp_path):
+    house = House(tmp_path, Alerts())
+    part = BgpPart(house)
+    house.configuration = declared(ONE)
+    part.match(house.configuration)
+    part.take(SpeakerReport("refused"))
+    assert asyncio.run(part.snapshot())["bgp"].error == "refused"
+    house.configuration = Configuration()
+    part.match(house.configuration)
+    assert house.news == [SpeakerReport("refused"), SpeakerReport()]
+    part.take(SpeakerReport("refused again"))  # by the worker, as it ends
+    assert asyncio.run(part.snapshot())["bgp"].error == ""
+    assert house.news[-1] == SpeakerReport()
