@@ -57,7 +57,7 @@ class BgpPart(WorkerPart[ToWorker]):
         if configuration.bgp is None:
             self._close()
             self._note(SpeakerReport())
-        else:
+        elif self.process is None:  # a running worker would neither use a new interface nor have it set up
             self._match_lifeline()
         self.send(ExpectRoutes(self._declared.routes))
         gone = self._verdicts.keys() - set(self._prefixes())

@@ -8,6 +8,7 @@ from relevo.daemon.bgp import part as module
 from relevo.daemon.bgp.messages import AnnounceRoutes, Cleared, ExpectRoutes, SpeakerReport
 from relevo.daemon.bgp.part import BgpPart
 from relevo.daemon.processes import GivenUp
+from relevo.errors import HostError
 from relevo.model import Configuration
 from relevo.model.bgp import Announcement, Bgp, BgpRoute, RoutingDaemon
 from relevo.node.balancer.bgp import RouteChanged
@@ -94,8 +95,10 @@ def test_no_route_is_announced_before_those_of_a_former_daemon_are_gone(tmp_path
     """They would come back with the interface, which has the same name."""
     monkeypatch.setattr(module, "Lifeline", Line)
     part = BgpPart(House(tmp_path, Alerts()))
+    configuration = Configuration(bgp=Bgp(announcements=(Announcement(ONE, ("a service",)),)))
+    part.match(configuration)
     part.process = worker = Told()
-    part.match(Configuration(bgp=Bgp(announcements=(Announcement(ONE, ("a service",)),))))
+    part.match(configuration)
     assert worker.sent == [ExpectRoutes((ONE,))]
     part.hear(RouteChanged(ONE.prefix, ONE))
     assert worker.sent[-1] == AnnounceRoutes(())
@@ -128,3 +131,21 @@ def test_an_error_of_the_speaker_ends_with_the_block(tmp_path):
     part.take(SpeakerReport("refused again"))  # by the worker, as it ends
     assert asyncio.run(part.snapshot())["bgp"].error == ""
     assert house.news[-1] == SpeakerReport()
+
+
+def test_a_worker_that_began_without_an_interface_keeps_its_routes_over_a_reload(tmp_path, monkeypatch):
+    def refuse(_purpose):
+        raise HostError("no /dev/net/tun")
+
+    monkeypatch.setattr(module, "Lifeline", refuse)
+    configuration = Configuration(bgp=Bgp(announcements=(Announcement(ONE, ("a service",)),)))
+    part = BgpPart(House(tmp_path, Alerts()))
+    part.match(configuration)
+    part.process = worker = Told()
+    part.take(Cleared())
+    monkeypatch.setattr(module, "Lifeline", Line)
+    part.match(configuration)
+    part.hear(RouteChanged(ONE.prefix, ONE))
+    assert worker.sent[-1] == AnnounceRoutes((ONE,))
+    assert part.body().args[0].interface == "relevo-1", "the next worker has one"
+    part.match(Configuration())
