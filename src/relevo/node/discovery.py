@@ -148,7 +148,7 @@ class Discovered:
             return self._accept(service, source, servers, now, defect)
 
         state = service.sources[source]
-        state.held_back, state.accept_at = servers, accept_at
+        state.held_back, state.defect, state.accept_at = servers, defect, accept_at
         log = self._add_provisionally(service, source, servers, now)
         return log + self._warn(service, source, f"{defect}; {problem}" if defect else problem, now)
 
@@ -216,9 +216,9 @@ class Discovered:
         state = service.sources[source]
         if now < state.warned_at + PEAK_S:
             state.counts.clear()  # compare the next answer with this one, not with the peak before it
-            return self._accept(service, source, servers, now)
+            return self._accept(service, source, servers, now, state.defect)
         state.problem = ""
-        return self._consider(service, source, tuple(servers.values()), now)
+        return self._consider(service, source, PartialAnswer(tuple(servers.values()), state.defect), now)
 
     @staticmethod
     def _warn(service: _Service, source: Source, problem: str, now: float, *, accepted: bool = False) -> list[Log]:
@@ -261,7 +261,7 @@ class Discovered:
             service.leaving = {key: (server, until) for key, (server, until) in service.leaving.items() if until > now}
             for source, state in service.sources.items():
                 if state.held_back is not None and state.accept_at is not None and state.accept_at <= now:
-                    log += self._consider(service, source, tuple(state.held_back.values()), now)
+                    log += self._consider(service, source, PartialAnswer(tuple(state.held_back.values()), state.defect), now)
         return log
 
     # -- results -----------------------------------------------------------------------------------------------
@@ -350,6 +350,8 @@ class SourceState(msgspec.Struct):
     remark: str = ""
     held_back: Servers | None = None
     """The last answer, if it would remove too many servers."""
+    defect: str = ""
+    """What was wrong with the answer of ``held_back``."""
     accept_at: float | None = None
     """When ``held_back`` is judged again; ``None`` if only a reload can confirm it."""
     replaced_at: float | None = None

@@ -486,3 +486,23 @@ def test_a_remark_is_logged_once_and_is_no_problem():
     lines = [story.say(answer, ETCD) for answer in (PartialAnswer(ten, "", "a lock"), ten, PartialAnswer(ten, "", "a lock"))]
     assert lines == [[f"VS {NAME}: {ETCD}: a lock"], [], []]
     assert [state.problem for *_, state in story.discovered.sources()] == [""]
+
+
+def test_a_held_back_answer_keeps_its_defect():
+    story = with_ten_of(CONSUL)
+    story.say(PartialAnswer(found(11, 12), "no leader"), CONSUL)
+    story.now = PEAK_S
+    story.reload()
+    story.expire(2 * PEAK_S - 1)
+    assert story.discovered.deadline() is None
+    assert discovered_in_service(story) == 10
+    story.reload()
+    assert discovered_in_service(story) == 2
+    assert [state.problem for *_, state in story.discovered.sources()] == ["no leader"]
+
+
+def test_also_when_time_accepts_it():
+    story = with_ten_of(CONSUL)
+    story.say(PartialAnswer(found(*range(21, 31)), "no leader"), CONSUL)
+    story.expire(PEAK_S)
+    assert [state.problem for *_, state in story.discovered.sources()] == ["no leader"]
