@@ -19,10 +19,11 @@ only keeps dead servers, which their health checks remove anyway.
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from copy import deepcopy
 from functools import lru_cache
+from hashlib import sha256
 from ipaddress import ip_address
 from itertools import islice
 from typing import Final
@@ -95,12 +96,15 @@ class Discovered:
         """Return a service whose sources start with their servers from before the reload, or from before the restart."""
         assert declared.discovery is not None
         service = _Service(declared, leaving=before.leaving)
-        remembered = self._known.get(declared.name, {}) if is_new else _by_text(before.sources.items())
+        removed = {source: state for source, state in before.sources.items() if source not in declared.discovery.sources}
+        remembered = self._known.get(declared.name, {}) if is_new else _by_text(removed)
+        heirs = {str(source): source for source in declared.discovery.sources}  # of commands with one text, the last
         for source in declared.discovery.sources:
             if source in before.sources:
                 service.sources[source] = before.sources[source]
             else:
-                servers, _ = _usable(remembered.get(str(source), ()))
+                inherited = remembered.get(str(source), ()) if heirs[str(source)] == source else ()
+                servers, _ = _usable(remembered.get(_exact_text(source), inherited))
                 service.sources[source] = SourceState(servers)
             if not is_new and (source not in before.sources or source in before.awaited):
                 service.awaited.add(source)
@@ -296,7 +300,7 @@ class Discovered:
 
     def remembered(self) -> dict[str, dict[str, tuple[FoundServer, ...]]]:
         """Return the servers by virtual server and source, to be stored for the next start."""
-        return {name: _by_text(service.sources.items()) for name, service in self._services.items()}
+        return {name: _by_text(service.sources) for name, service in self._services.items()}
 
 
 class _Service(msgspec.Struct):
@@ -401,9 +405,20 @@ class SourceState(msgspec.Struct):
         self.held_back = self.accept_at = self.replaced_at = self.shrunk_at = None
 
 
-def _by_text(sources: Iterable[tuple[Source, SourceState]]) -> dict[str, tuple[FoundServer, ...]]:
+def _by_text(sources: Mapping[Source, SourceState]) -> dict[str, tuple[FoundServer, ...]]:
     """Return the servers by the text of their source, which stays the same when only an option of the source changes."""
-    return {str(source): tuple(state.servers.values()) for source, state in sources}
+    uses = Counter(map(str, sources))
+    return {
+        _exact_text(source) if uses[str(source)] > 1 else str(source): tuple(state.servers.values())
+        for source, state in sources.items()
+    }
+
+
+def _exact_text(source: Source) -> str:
+    """Return a text that tells the commands of one program apart, by a digest: their arguments may hold secrets."""
+    if source.command is None:
+        return str(source)
+    return f"{source} {sha256(ascii(source.command.argv).encode()).hexdigest()[:8]}"
 
 
 # -- validation --------------------------------------------------------------------------------------------------------

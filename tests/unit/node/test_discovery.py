@@ -506,3 +506,32 @@ def test_also_when_time_accepts_it():
     story.say(PartialAnswer(found(*range(21, 31)), "no leader"), CONSUL)
     story.expire(PEAK_S)
     assert [state.problem for *_, state in story.discovered.sources()] == ["no leader"]
+
+
+def with_commands(*arguments, known=None):
+    story = Story()
+    story.discovered = Discovered(known)
+    story.reload(f"discover {DNS}\n    discover {FILE}", "\n".join(f'discover command "/bin/list {word}"' for word in arguments))
+    return story
+
+
+def by_source(story):
+    return [tuple(state.servers.values()) for *_, state in story.discovered.sources()]
+
+
+def test_commands_that_differ_in_their_arguments_keep_their_own_servers():
+    story = with_commands("secret", "other")
+    for number, (_, source, _) in enumerate(story.discovered.sources(), 1):
+        story.discovered.take(source, found(number), 0.0)
+    stored = story.discovered.remembered()
+    assert "secret" not in str(stored)
+    assert by_source(with_commands("other", "secret", known=stored)) == [found(2), found(1)]
+
+
+def test_servers_stored_under_the_program_alone_go_to_one_command():
+    known = {NAME: {"command /bin/list": found(1)}}
+    assert by_source(with_commands("a", "b", known=known)) == [(), found(1)]
+    story = with_commands("a", known=known)
+    assert story.discovered.remembered() == known
+    story.reload("max_leaving", 'discover command "/bin/list b"\nmax_leaving')
+    assert by_source(story) == [found(1), ()]
