@@ -69,14 +69,15 @@ class Discovered:
         self._services: dict[str, _Service] = {}
         self._answers: dict[Source, Answer] = {}
 
-    def configure(self, configuration: Configuration, now: float) -> list[Log]:
-        """Follow a new configuration. A reload also confirms the answers that were held back shortly before."""
+    def configure(self, configuration: Configuration, now: float, running: Configuration | None = None) -> list[Log]:
+        """Follow a new configuration in place of the ``running`` one. That confirms answers that were held back just before."""
+        previous = {service.name: service for service in running.virtual_servers} if running else {}
         former, self._services = self._services, {}
         log: list[Log] = []
         for declared in configuration.virtual_servers:
             if declared.discovery is None:
                 continue
-            before = former.get(declared.name) or _Service(declared)
+            before = former.get(declared.name) or _without_source(declared, previous.get(declared.name))
             servers_before = before.servers()
             service = self._services[declared.name] = self._carried_over(declared, before, is_new=declared.name not in former)
             kept = {key for state in service.sources.values() for key in state.servers}
@@ -106,14 +107,14 @@ class Discovered:
                 inherited = remembered.get(str(source), ()) if heirs[str(source)] == source else ()
                 servers, _ = _usable(remembered.get(_exact_text(source), inherited))
                 service.sources[source] = SourceState(servers)
-            if not is_new and (source not in before.sources or source in before.awaited):
+            if source in before.awaited or not (is_new or source in before.sources):
                 service.awaited.add(source)
         return service
 
-    def rehearsed(self, configuration: Configuration, now: float) -> Configuration:
+    def rehearsed(self, configuration: Configuration, now: float, running: Configuration | None = None) -> Configuration:
         """Return the result of ``applied`` after a reload with this configuration, without changing anything."""
         copy = deepcopy(self)
-        copy.configure(configuration, now)
+        copy.configure(configuration, now, running)
         return copy.applied(configuration)
 
     # -- answers -----------------------------------------------------------------------------------------------
@@ -311,7 +312,7 @@ class _Service(msgspec.Struct):
     awaited: set[Source] = set()
     """The sources that a reload has added, and that have not answered yet."""
     former: Servers = {}
-    """The servers of sources that a reload has removed. They stay in use while a source is ``awaited``."""
+    """The servers that a reload has removed, with their source or from the file. They stay while a source is ``awaited``."""
     leaving: dict[Key, tuple[FoundServer, float]] = {}
     """The servers that are being drained, each with the time of its removal."""
 
@@ -403,6 +404,19 @@ class SourceState(msgspec.Struct):
     def drop_held_back(self) -> None:
         """Forget the held-back answer, because a newer one has come."""
         self.held_back = self.accept_at = self.replaced_at = self.shrunk_at = None
+
+
+def _without_source(declared: VirtualServer, previous: VirtualServer | None) -> _Service:
+    """Return the state of a service that gets its first sources: the written servers that they replace await their answers."""
+    assert declared.discovery is not None
+    service, kept = _Service(declared), {server.endpoint for server in declared.real_servers}
+    for server in previous.real_servers if previous else ():
+        if server.endpoint not in kept:
+            key = server.endpoint.address, server.endpoint.port or (0 if declared.group else declared.endpoint.port)
+            service.former[key] = FoundServer(*key, server.weight)
+    if service.former:
+        service.awaited.update(declared.discovery.sources)
+    return service
 
 
 def _by_text(sources: Mapping[Source, SourceState]) -> dict[str, tuple[FoundServer, ...]]:

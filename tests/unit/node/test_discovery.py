@@ -535,3 +535,17 @@ def test_servers_stored_under_the_program_alone_go_to_one_command():
     assert story.discovered.remembered() == known
     story.reload("max_leaving", 'discover command "/bin/list b"\nmax_leaving')
     assert by_source(story) == [found(1), ()]
+
+
+def test_written_servers_stay_until_the_source_that_replaces_them_has_answered():
+    story = Story()
+    written = "".join(f"real_server 10.0.0.{number} 80 {{\n}}\n" for number in (1, 2, 9))
+    running = compile_text(f"virtual_server 192.0.2.1 80 {{\nprotocol TCP\n{written}}}\n", "a.conf").configuration
+    story.discovered = Discovered()
+    story.discovered.configure(story.configuration, 0.0, running)
+    story.say("no answer")
+    story.reload()
+    assert story.weights() == {"10.0.0.9": 1, "10.0.0.1": 1, "10.0.0.2": 1}
+    story.say(found(2, 3))
+    story.say(found(3), FILE)
+    assert story.weights() == {"10.0.0.9": 1, "10.0.0.1": 0, "10.0.0.2": 7, "10.0.0.3": 7}

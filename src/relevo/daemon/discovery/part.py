@@ -80,9 +80,9 @@ class DiscoveryPart(WorkerPart[ToWorker]):
     def complete(self, configuration: Configuration, *, rehearsed: bool = False) -> Configuration:
         """Return a configuration with the discovered servers added; start and stop commands to match it."""
         if rehearsed:
-            return self._discovered.rehearsed(configuration, time.monotonic())
+            return self._discovered.rehearsed(configuration, time.monotonic(), self.daemon.configuration)
         self._declared = configuration
-        self._log_all(self._discovered.configure(configuration, time.monotonic()))
+        self._log_all(self._discovered.configure(configuration, time.monotonic(), self.daemon.configuration))
         commands = {source for source in self._sources() if source.kind is SourceKind.COMMAND}
         for source in self._running.keys() - commands:
             self._running.pop(source).cancel()

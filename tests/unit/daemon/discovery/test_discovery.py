@@ -285,3 +285,15 @@ def test_an_answer_that_is_believed_later_is_said(monkeypatch, tmp_path):
         assert "it names 2 servers" in rig.house.lines
 
     asyncio.run(story())
+
+
+def test_a_reload_from_written_servers_to_a_source_leaves_the_pool_its_servers(tmp_path):
+    async def story():
+        house = House(tmp_path)
+        house.configuration = compile_text(CONF.replace("discover %s", "").replace("*", "10.0.0.1"), "a.conf").configuration
+        discovery, new = DiscoveryPart(house), compile_text(CONF % "file /etc/servers", "a.conf").configuration
+        for rehearsed in (True, False):
+            (service,) = discovery.complete(new, rehearsed=rehearsed).virtual_servers
+            assert [(str(server.endpoint), server.weight) for server in service.real_servers] == [("10.0.0.1:80", 1)]
+
+    asyncio.run(story())
