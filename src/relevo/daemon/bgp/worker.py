@@ -65,6 +65,7 @@ class BgpWorker:
         self._odd: set[str] = set()
         self._failed: _FailedAttempt | None = None
         self._report = SpeakerReport()
+        self._has_reported = False  # until then the supervisor has the last report of the worker before
         self._unexported: dict[str, float] = {}  # the prefixes that no neighbour gets, and since when
         self._wake = asyncio.Event()
 
@@ -171,7 +172,8 @@ class BgpWorker:
             self.channel.send(Symptom(error, kind=Kind.ROUTES_FAIL))
         elif previous.error and not error:
             self.channel.send(Log(f"{self.speaker.name} takes our routes again"))
-        if self._report != previous:
+        if self._report != previous or not self._has_reported:
+            self._has_reported = True
             self.channel.send(self._report)
         if not error:
             self._check_neighbours(previous.present, present)

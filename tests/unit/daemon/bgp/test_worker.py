@@ -171,3 +171,16 @@ def test_a_line_that_is_not_understood_is_named_once(rig):
             assert sum("'odd'" in line for line in made.lines) == 1
 
     asyncio.run(story())
+
+
+def test_a_worker_with_nothing_to_report_still_ends_the_error_of_the_one_before(rig):
+    async def told(_routes):
+        return {}, {}
+
+    async def story():
+        made = rig()
+        made.speaker.told = told
+        async with made:
+            await made.until(lambda: made.reports == [SpeakerReport()])
+
+    asyncio.run(story())
