@@ -54,5 +54,11 @@ class Names(msgspec.Struct, frozen=True, tag=True):
     answer: SourceAnswer
 
 
+class Forget(msgspec.Struct, frozen=True, tag=True):
+    """A source of ``Names`` has left the file. If it comes back, its first answer is new."""
+
+    source: Source
+
+
 FromWorker = Ready | Said | SourceAnswer
-ToWorker = Tokens | Names | Stop
+ToWorker = Tokens | Names | Forget | Stop

@@ -21,7 +21,7 @@ import msgspec
 
 from relevo.daemon.balancer.part import BalancerPart
 from relevo.daemon.discovery import ENTRY, worker
-from relevo.daemon.discovery.messages import FromWorker, Names, SourceAnswer, Start, Tokens, ToWorker
+from relevo.daemon.discovery.messages import Forget, FromWorker, Names, SourceAnswer, Start, Tokens, ToWorker
 from relevo.daemon.part import Daemon
 from relevo.daemon.processes import WorkerPart
 from relevo.discovery.listing import read_listing
@@ -86,6 +86,7 @@ class DiscoveryPart(WorkerPart[ToWorker]):
         commands = {source for source in self._sources() if source.kind is SourceKind.COMMAND}
         for source in self._running.keys() - commands:
             self._running.pop(source).cancel()
+            self.send(Forget(source))
         for source in commands - self._running.keys():
             self._running[source] = asyncio.create_task(self._poll_command(source), name=str(source))
         self._arm()

@@ -13,7 +13,7 @@ from typing import Final
 from relevo.daemon import confinement
 from relevo.daemon.channel import AsyncChannel
 from relevo.daemon.discovery import ROLE
-from relevo.daemon.discovery.messages import Names, SourceAnswer, Start, Tokens, ToWorker
+from relevo.daemon.discovery.messages import Forget, Names, SourceAnswer, Start, Tokens, ToWorker
 from relevo.daemon.messages import Ready, Stop
 from relevo.discovery.names import with_addresses
 from relevo.discovery.port import RETRY_S, Token, Watch, checked
@@ -33,7 +33,7 @@ class DiscoveryWorker:
         self._tokens = tokens
         self._channel = channel
         self._named: dict[Source, asyncio.Queue[Answer]] = {}  # answers with names, of sources that the supervisor asks
-        self._watching: list[asyncio.Task[None]] = []
+        self._watching: dict[Source, asyncio.Task[None]] = {}
 
     async def run(self) -> None:
         """Run until ``Stop`` arrives or the supervisor ends."""
@@ -46,13 +46,16 @@ class DiscoveryWorker:
                 self._tokens = message.tokens
             elif isinstance(message, Names):
                 self._hear(message.answer)
+            elif isinstance(message, Forget) and message.source in self._named:
+                del self._named[message.source]
+                self._watching.pop(message.source).cancel()
             elif isinstance(message, Stop):
                 break
-        for watching in self._watching:
+        for watching in self._watching.values():
             watching.cancel()
 
     def _begin(self, source: Source, watch: Watch) -> None:
-        self._watching.append(asyncio.create_task(self._watch(source, watch), name=str(source)))
+        self._watching[source] = asyncio.create_task(self._watch(source, watch), name=str(source))
 
     def _hear(self, message: SourceAnswer) -> None:
         """Hear what the supervisor has heard, as if it were a source of this process."""

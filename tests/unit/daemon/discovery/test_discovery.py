@@ -297,3 +297,35 @@ def test_a_reload_from_written_servers_to_a_source_leaves_the_pool_its_servers(t
             assert [(str(server.endpoint), server.weight) for server in service.real_servers] == [("10.0.0.1:80", 1)]
 
     asyncio.run(story())
+
+
+def test_a_command_with_host_names_is_heard_again_when_it_is_put_back(monkeypatch, tmp_path):
+    async def output_of(*_):
+        return b"web.example"
+
+    async def getaddrinfo(*_, **__):
+        return [(0, 0, 0, "", ("10.0.0.1", 0))]
+
+    monkeypatch.setattr(part, "prepare", lambda *_: None)
+    monkeypatch.setattr(part, "output_of", output_of)
+
+    async def story():
+        monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", getaddrinfo)
+        ours, theirs = socket.socketpair()
+        supervisor = AsyncChannel(ours, FromWorker)
+        await supervisor.open()
+        running = asyncio.create_task(DiscoveryWorker({}, {}, AsyncChannel(theirs, ToWorker)).run())
+        rig = Rig(tmp_path, 'command "/bin/true"')
+        monkeypatch.setattr(rig.part, "send", supervisor.send)
+        answers = (message async for message in supervisor.messages() if isinstance(message, SourceAnswer))
+        async with asyncio.timeout(5):
+            first = await anext(answers)
+            rig.part.complete(compile_text(CONF % "file /etc/servers", "a.conf").configuration)
+            rig.part.complete(rig.configuration)
+            assert await anext(answers) == first
+            supervisor.send(Stop())
+            await running
+        await rig.part.end()
+        supervisor.close()
+
+    asyncio.run(story())
