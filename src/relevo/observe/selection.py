@@ -1,7 +1,8 @@
 """Filters a snapshot by a name, for ``relevo status NAME`` and ``/health?name=``, which judge the result.
 
 The result has the named instances, services and routes with their conditions, and the conditions of what they depend on: the data
-plane, and a worker that does not answer. A field that ``verdict`` newly reads must be emptied in ``_select``.
+plane, the routing daemon, sources of servers, and a worker that does not answer. A field that ``verdict`` newly reads must be
+emptied in ``_select``.
 """
 
 from __future__ import annotations
@@ -161,9 +162,14 @@ def _conditions(whole: Snapshot, selected: Snapshot, matches: Matcher) -> tuple[
         if condition.kind not in OF_SERVERS and (condition.kind, condition.subject) not in derived
     ]
     subjects = set(_subjects(selected))
+    services = {virtual.name for virtual in selected.balancer.services}  # as the log spells them
 
     def concerns(condition: Condition) -> bool:
         if condition.kind in OF_PLANE and selected.balancer.services:
+            return True
+        if condition.kind is Kind.ROUTES_FAIL and selected.bgp.routes:
+            return True
+        if condition.kind is Kind.SOURCE_UNUSABLE and condition.subject.rpartition(" of ")[2] in services:
             return True
         parts = condition.subject.split(" of ")  # that of a real server's script is "SERVER of SERVICE"
         return matches(condition.subject) or not subjects.isdisjoint(parts)

@@ -10,7 +10,16 @@ from relevo.model.problems import Kind, Level
 from relevo.observe.explain import explain
 from relevo.observe.names import is_part, is_same, similar
 from relevo.observe.selection import select
-from relevo.observe.snapshot import CheckSnapshot, DirectorSnapshot, SilentDirectorSnapshot, TrackerSnapshot, WorkerSnapshot
+from relevo.observe.snapshot import (
+    BgpRouteSnapshot,
+    BgpSnapshot,
+    CheckSnapshot,
+    DirectorSnapshot,
+    SilentDirectorSnapshot,
+    SourceSnapshot,
+    TrackerSnapshot,
+    WorkerSnapshot,
+)
 from relevo.observe.verdict import verdict
 from tests.unit.observe.test_verdict import ENDED, MISSING, NOW, STUCK, instance, node, server, service
 
@@ -137,3 +146,17 @@ def test_a_director_is_known_by_each_of_its_names_and_has_its_own_problem_alone(
     assert selected is not None
     assert [problem.kind for problem in verdict(selected).problems] == ["director_silent"]
     assert [(name, str(said)) for name, (said,) in explain(shown, subject)] == [("director lb2", "SILENT for 1 min 0 s.")]
+
+
+def test_a_route_goes_with_its_speaker_and_a_service_with_its_sources() -> None:
+    virtual = replace(service(server(1)), name="[192.0.2.80]:tcp:80")
+    route = BgpRouteSnapshot(prefix="198.51.100.1/32", announced=True, reason="", detail="", since_at=NOW, neighbours=())
+    sources = tuple(
+        SourceSnapshot(service=name, source="dns web", servers=1, changed_at=NOW, problem="no answer")
+        for name in (virtual.name, "[192.0.2.81]:tcp:80")
+    )
+    shown = node(virtual, bgp=BgpSnapshot(daemon="BIRD", error="refused", routes=(route,)), sources=sources)
+    assert kinds(select(shown, route.prefix)) == ["routes_fail"]
+    (problem,) = verdict(select(shown, "TCP 192.0.2.80:80")).problems
+    assert problem.subject == f"dns web of {virtual.name}"
+    assert kinds(select(shown, "VI_1")) == []
