@@ -367,3 +367,21 @@ def test_a_url_with_a_list_and_a_token(relevo: Callable[[str], Daemon]) -> None:
     listed.append("10.0.0.3")
     daemon.wait_for({"10.0.0.1": 7, "10.0.0.2": 7, "10.0.0.3": 7}, 5)
     api.server.shutdown()
+
+
+def test_a_file_is_read_in_the_folder_that_replaces_its_own(tmp_path: Path) -> None:
+    with tempfile.TemporaryDirectory() as name:
+        top = Path(name)
+        for folder, servers in ((top / "lists", "10.0.0.1\n"), (top / "next", "10.0.0.1\n10.0.0.2\n")):
+            folder.mkdir()
+            (folder / "web").write_text(servers)
+        for path in (top, *top.rglob("*")):
+            path.chmod(0o755)  # the worker has a user of its own
+        daemon = Daemon(tmp_path, f"file {top}/lists/web")
+        try:
+            daemon.wait_for({"10.0.0.1": 7})
+            (top / "lists").rename(top / "former")
+            (top / "next").rename(top / "lists")
+            daemon.wait_for({"10.0.0.1": 7, "10.0.0.2": 7})
+        finally:
+            daemon.stop()

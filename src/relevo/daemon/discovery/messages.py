@@ -60,5 +60,9 @@ class Forget(msgspec.Struct, frozen=True, tag=True):
     source: Source
 
 
-FromWorker = Ready | Said | SourceAnswer
+class FolderReplaced(msgspec.Struct, frozen=True, tag=True):
+    """A file is in another folder than the one that this worker may read: only a new worker can read it."""
+
+
+FromWorker = Ready | Said | SourceAnswer | FolderReplaced
 ToWorker = Tokens | Names | Forget | Stop

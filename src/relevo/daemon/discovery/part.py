@@ -21,7 +21,7 @@ import msgspec
 
 from relevo.daemon.balancer.part import BalancerPart
 from relevo.daemon.discovery import ENTRY, worker
-from relevo.daemon.discovery.messages import Forget, FromWorker, Names, SourceAnswer, Start, Tokens, ToWorker
+from relevo.daemon.discovery.messages import FolderReplaced, Forget, FromWorker, Names, SourceAnswer, Start, Tokens, ToWorker
 from relevo.daemon.part import Daemon
 from relevo.daemon.processes import WorkerPart
 from relevo.discovery.listing import read_listing
@@ -71,6 +71,7 @@ class DiscoveryPart(WorkerPart[ToWorker]):
         self._discovered = Discovered(self._servers)
         self._running: dict[Source, asyncio.Task[None]] = {}  # the loop of each command
         self._named: set[Source] = set()  # the commands whose output has ever had a host name
+        self._replaced_folders = 0
         self._heard = asyncio.Event()  # set at every answer
         self._tokens: dict[str, str] = {}  # by file
         self._token_timer: asyncio.TimerHandle | None = None
@@ -100,8 +101,8 @@ class DiscoveryPart(WorkerPart[ToWorker]):
             self.daemon.begin(self._await_first_answers(balancer), "first answers")
 
     def depends_on(self) -> object:
-        """Return the worker's sources: it is replaced when a reload changes them."""
-        return self._worker_sources()
+        """Return the worker's sources: it is replaced when a reload changes them, or when it has lost a folder."""
+        return self._worker_sources(), self._replaced_folders
 
     async def _await_first_answers(self, balancer: BalancerPart) -> None:
         """Wait up to ``FIRST_S`` for the missing answers, then start the balancer."""
@@ -117,8 +118,12 @@ class DiscoveryPart(WorkerPart[ToWorker]):
         balancer.awaits_servers = False
         balancer.start()
 
-    def take(self, message: SourceAnswer) -> None:
+    def take(self, message: SourceAnswer | FolderReplaced) -> None:
         """Process a source's answer. The update of the configuration is deferred, so that several answers share one."""
+        if isinstance(message, FolderReplaced):
+            self._replaced_folders += 1
+            self.reloaded()
+            return
         now, before = time.monotonic(), self._discovered.changes
         self._log_all(self._discovered.take(message.source, message.answer, now))
         self._heard.set()

@@ -13,7 +13,7 @@ from typing import Final
 from relevo.daemon import confinement
 from relevo.daemon.channel import AsyncChannel
 from relevo.daemon.discovery import ROLE
-from relevo.daemon.discovery.messages import Forget, Names, SourceAnswer, Start, Tokens, ToWorker
+from relevo.daemon.discovery.messages import FolderReplaced, Forget, Names, SourceAnswer, Start, Tokens, ToWorker
 from relevo.daemon.messages import Ready, Stop
 from relevo.discovery.names import with_addresses
 from relevo.discovery.port import RETRY_S, Token, Watch, checked
@@ -31,6 +31,7 @@ class DiscoveryWorker:
     def __init__(self, watches: Mapping[Source, Watch], tokens: Mapping[str, str], channel: AsyncChannel[ToWorker]) -> None:
         self._watches = watches
         self._tokens = tokens
+        self._folders = {source: _identities(source) for source in watches}
         self._channel = channel
         self._named: dict[Source, asyncio.Queue[Answer]] = {}  # answers with names, of sources that the supervisor asks
         self._watching: dict[Source, asyncio.Task[None]] = {}
@@ -77,6 +78,8 @@ class DiscoveryWorker:
             while True:
                 try:
                     async for answer in with_addresses(watch(source, lambda: self._tokens.get(source.token_file, ""))):
+                        if isinstance(answer, str) and not _identities(source) <= self._folders.get(source, set()):
+                            self._channel.send(FolderReplaced())
                         latest[:] = [answer]
                         changed.set()
                 except Exception as error:  # a fault in one source must not end the others, nor itself
@@ -109,13 +112,24 @@ def serve(start: Start, sock: socket.socket) -> None:
     channel: AsyncChannel[ToWorker] = AsyncChannel(sock, ToWorker, worker=True)
     sources = start.sources
     watches = {source: import_module(f"relevo.discovery.{source.kind}").watch for source in sources}
-    lists = [source.at for source in sources if source.kind is SourceKind.FILE]
-    authorities = [source.authority for source in sources if source.authority]
-    files = [(folder, READ) for folder in {folder for path in (*lists, *authorities) for folder in _folders(path)}]
+    files = [(folder, READ) for folder in {folder for source in sources for path in _files(source) for folder in _folders(path)}]
     if any(source.kind is SourceKind.DNS for source in sources):
         import_module("dns.rdata").load_all_types()  # the modules cannot be read later
     channel.send(limited("discovery", confinement.confine(ROLE, (*files, *confinement.names_elsewhere()))))
     asyncio.run(DiscoveryWorker(watches, start.tokens, channel).run())
+
+
+def _files(source: Source) -> list[str]:
+    return [path for path in (source.at if source.kind is SourceKind.FILE else "", source.authority) if path]
+
+
+def _identities(source: Source) -> set[tuple[int, int]]:
+    """Return device and inode of the folders with the present files of a source: Landlock allows those, not their names."""
+    try:
+        statuses = [folder.stat() for path in _files(source) if os.path.exists(path) for folder in _folders(path)]
+    except OSError:
+        return set()
+    return {(status.st_dev, status.st_ino) for status in statuses}
 
 
 def _folders(path: str) -> Iterator[Path]:
