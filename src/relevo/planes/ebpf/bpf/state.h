@@ -99,8 +99,8 @@ INLINE __u32 expiry(const struct settings *s, __u8 state, __u32 now)
 
 /*
  * States after the end of the connection, where the entry remains only for stray segments. Such an entry no longer keeps its
- * template: the template expires one persistence time-out after the client's last connection, two minutes earlier than in
- * IPVS.
+ * template, though it does in IPVS: the template expires one persistence time-out after the client's last connection has
+ * begun, or now if that time is over.
  */
 INLINE int is_closed_state(__u8 state)
 {
