@@ -54,6 +54,7 @@ def test_the_invariants_hold(part, beats):
     [
         pytest.param(5021, id="failover --back while adverts are dropped"),
         pytest.param(5079, id="a third director answers on the network that is cut"),
+        pytest.param(7043, id="a group is handed over to priority 1, whose skew time is a whole interval"),
         pytest.param(7089, id="a delay has begun before the master is known to reach more"),
     ],
 )

@@ -1007,7 +1007,7 @@ def test_restore_allows_preemption_again():
 @pytest.mark.parametrize("end", ["timer", "order"])
 def test_without_a_successor_it_stays_master_with_a_warning(end):
     machine = handing_over()
-    effects = machine.expire(1.0) if end == "timer" else machine.receive(Restore(), 0.5)
+    effects = machine.expire(1.2) if end == "timer" else machine.receive(Restore(), 0.5)
     assert acts(effects) == [SendAdvert(100), Deferral()]
     assert "no other router takes over" in str(logs(effects))
     assert machine.state is MASTER

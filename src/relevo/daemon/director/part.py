@@ -36,7 +36,7 @@ from relevo.observe.history import EventKind
 from relevo.severity import Severity
 
 HAND_OVER_S: Final = 3.0
-"""Seconds that a successor may take, or two advert intervals if that is more: a master waits for a second, or for one."""
+"""Seconds that a successor may take, or two advert intervals if that is more: a master waits for the longest skew time."""
 
 
 class DirectorPart(WorkerPart[ToWorker]):

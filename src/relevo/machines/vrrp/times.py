@@ -28,6 +28,8 @@ LISTEN: Final = 1.25
 """Advert intervals for which a backup listens after it stood still itself: one, and a margin for a late advert."""
 MAX_ABSENCES: Final = 3
 """How often that prolongs one wait. A node that stalls all the time must still take over from a dead master."""
+ROUND_TRIP_S: Final = 0.2
+"""For an advert with priority 0 and the successor's first one, on a slow network."""
 
 
 def skew_s(version: int, priority: int, advert_interval_s: float) -> float:
