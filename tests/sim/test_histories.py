@@ -56,10 +56,16 @@ def test_the_invariants_hold(part, beats):
         pytest.param(5079, id="a third director answers on the network that is cut"),
         pytest.param(7043, id="a group is handed over to priority 1, whose skew time is a whole interval"),
         pytest.param(7089, id="a delay has begun before the master is known to reach more"),
+        pytest.param(20254, id="a group comes back from a backup that is cut off too"),
+        pytest.param(22849, id="a delay has begun before beats tell of a higher priority"),
+        pytest.param(850500690, id="each node of a group cannot send on another network"),
+        pytest.param(850500613, id="a group goes to a director whose beats are cut"),
+        pytest.param(850500901, id="a delay between a higher and a lower master"),
     ],
 )
-def test_the_invariants_hold_in_rare_histories(seed):
-    assert first_violation([seed], beats=True) is None
+@pytest.mark.parametrize("beats", [False, True])
+def test_the_invariants_hold_in_rare_histories(seed, beats):
+    assert first_violation([seed], beats) is None
 
 
 def test_random_files_have_no_errors_and_every_trouble_is_drawn():

@@ -47,12 +47,17 @@ class Preemption:
         self.synced = False
         self.plane_ready = True
         self.waiting: Waiting | None = None
-        self._lower_since: float | None = None  # when ``preempt_delay`` began
+        self.lower_since: float | None = None  # when ``preempt_delay`` began
         self._sync_since: float | None = None  # when the wait for connections began
 
     def reset(self) -> None:
         """Restart the delays: there is no lower master any more."""
-        self.waiting, self._lower_since, self._sync_since = None, None, None
+        self.waiting, self.lower_since, self._sync_since = None, None, None
+
+    def end_delay(self) -> None:
+        """Have a delay that runs begin anew later: something else is in the way now."""
+        if self.waiting is Waiting.DELAY:
+            self.reset()
 
     def consider(self, master: str, priority: int, now: float) -> Verdict:
         """Decide about an advert of lower ``priority`` that was received from ``master``."""
@@ -72,9 +77,9 @@ class Preemption:
             return Waiting.PLANE
         if self._waits_for_connections(now):
             return Waiting.SYNC
-        if self._lower_since is None:  # the delay begins when nothing else is in the way
-            self._lower_since = now
-        return Waiting.DELAY if now < self._lower_since + self.instance.preempt_delay_s else None
+        if self.lower_since is None:  # the delay begins when nothing else is in the way
+            self.lower_since = now
+        return Waiting.DELAY if now < self.lower_since + self.instance.preempt_delay_s else None
 
     def _waits_for_connections(self, now: float) -> bool:
         limit_s = self.instance.preempt_when_synced_s

@@ -215,7 +215,7 @@ class _Run:
         return 0.0
 
     def _phase(self) -> tuple[object, ...] | None:
-        """Return all on which the next change of state depends, with times counted from now; ``None`` if a delay runs."""
+        """Return all on which the next change of state depends, with times counted from now; ``None`` if a link's delay runs."""
         phase: list[object] = [self._changed_at]
         for host in self._stage.hosts.values():
             if (director := host.director) is None or director.finished or host.paused_at is not None:
@@ -226,8 +226,8 @@ class _Run:
             asking = {name for group in director.virtual_routers.groups.machines.values() for name in group.asking}
             for name, router in director.routers.items():
                 machine, due = router.machine, router.deadline()
-                if machine.waiting is Waiting.DELAY:
-                    return None
+                if machine.waiting is Waiting.DELAY:  # between a higher and a lower master it begins anew with every advert
+                    phase.append(round(self._simulation.now - (machine.preemption.lower_since or 0.0), 6))
                 # No timer of a master changes its state.
                 is_timeless = machine.state is State.MASTER or name in asking or _is_held(machine)
                 left_s = None if due is None or is_timeless else round(due - self._simulation.now, 6)

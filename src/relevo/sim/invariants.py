@@ -272,6 +272,9 @@ class Judge:
         theirs = stage.machine(master, router) if master in router.instances else None
         if not ours or not theirs or ours.state is not State.BACKUP or stage.has_trouble(node, Trouble.HAND_OVER):
             return False
+        misses_beats = stage.cluster.nodes[node].link_of_beats() and not stage.beats_reach(master, node, surely=True)
+        if ours.preemption.suppressed and misses_beats:  # it has handed its group over, and only beats can end that
+            return False
         if stage.cluster.nodes[node].link_of_beats() and not all(stage.has_clients(n, router) for n in (node, master)):
             return False  # who reaches the clients comes before priority
         is_failing = ours.instance.preempt_failing_master and theirs.priority == PRIORITY_LAST_RESORT

@@ -17,6 +17,7 @@ nothing follows VRRP, so whatever is not known yet leaves things as they would b
 from __future__ import annotations
 
 import math
+from collections.abc import Iterator
 from itertools import chain
 from typing import ClassVar, Final
 
@@ -44,6 +45,8 @@ GRACE_S: Final = LATE_S + 0.05
 """Two masters are left to their adverts for so long: in each takeover the former master's last beat may still be on its way."""
 TURN_S: Final = 0.1
 """A backup leaves so much time to each better one. The skew time would not order them: each loses the master at its own time."""
+HAND_OVER_AGAIN_S: Final = 600.0
+"""Between two hand-overs of a sync group. With cuts at several nodes the group may come back, and would go round for ever."""
 
 
 class SecondWay:
@@ -63,6 +66,7 @@ class SecondWay:
         self._wake_at: set[float] = set()  # when a grace or a wait ends, and all is judged again
         self._outreached: set[str] = set()  # backups whose master reaches more: they must not preempt it, though they hear it
         self._passed_on: set[str] = set()  # members of sync groups that this part has handed over, until that is done
+        self._passed_on_at: dict[str, float] = {}  # by sync group
         self._said: tuple[Stance, ...] = ()  # what the beats of this node say
         self._cut: dict[str, Reason] = {}  # by router: the conditions that are held
 
@@ -254,14 +258,20 @@ class SecondWay:
             members = [self._situation.routers[name] for name in group.members]
             if len(members) < 2 or any(member.machine.state is not State.MASTER for member in members):
                 continue
+            if now - self._passed_on_at.get(group.name, -math.inf) < HAND_OVER_AGAIN_S:
+                continue
             verdicts = {serves for member in members for serves in self._against_backups(member)}
             if Precedence.THEIRS in verdicts and verdicts.isdisjoint((Precedence.OURS, Precedence.OPEN)):
                 self._passed_on.update(group.members)
+                self._passed_on_at[group.name] = now
                 effects += [effect for member in members for effect in self._routers.feed(member, vrrp.HandOver(), now)]
         return effects
 
     def _end_hand_over(self, router: Router, now: float) -> list[Effect]:
-        """Let a member preempt again once beats tell of its successor: precedence then keeps it backup while the cut lasts."""
+        """Let a member preempt again once beats tell of its successor: precedence then keeps it backup while the cut lasts.
+
+        Behind a successor whose beats do not come, it could not learn that the cut has ended, and stays backup.
+        """
         name, state = router.instance.name, router.machine.state
         if state is State.HANDING_OVER or (state is State.BACKUP and self.others.rival(router) is None):
             return []
@@ -269,12 +279,17 @@ class SecondWay:
         self._outreached.add(name)  # its successor's adverts may still come
         return self._routers.feed(router, vrrp.Restore(), now)
 
-    def _against_backups(self, router: Router) -> list[Precedence]:
-        """Return who should serve, for each backup that misses the adverts of this master and could take over."""
+    def _against_backups(self, router: Router) -> Iterator[Precedence]:
+        """Yield who should serve, for each backup that has found something cut on the network of this master."""
         if router.instance.name not in self.others.numbers:
-            return [Precedence.OPEN]  # beats do not tell of it
-        backups = (other for other in self.others.of(router) if other.director.is_mutual and other.stance.misses_adverts)
-        return [precedence(self._stance(router), backup.stance, hears_us=True) for backup in backups if backup.stance.priority]
+            yield Precedence.OPEN  # beats do not tell of it
+            return
+        for director, stance in self.others.of(router):
+            if director.is_mutual and stance.priority and (stance.misses_adverts or stance.reach is not None):
+                serves = precedence(self._stance(router), stance, hears_us=True)
+                # One that gets the adverts asks for nothing. But that it cannot send there must keep it from getting the group.
+                if stance.misses_adverts or serves is not Precedence.THEIRS:
+                    yield serves
 
     def _judge_backup(self, router: Router, now: float) -> list[Effect]:
         """Tell a router which master lives, whatever its state: it may become backup before the next news."""
