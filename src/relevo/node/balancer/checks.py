@@ -30,7 +30,7 @@ from msgspec.structs import replace
 from relevo.machines import check as checking
 from relevo.machines.check import CheckMachine, Failure, Result, Weight
 from relevo.model import Check, Endpoint, RealServer, TrackerKind, VirtualServer
-from relevo.model.checks import FAULT_WEIGHT, AgentCheck, BfdCheck, ObservedCheck
+from relevo.model.checks import FAULT_WEIGHT, AgentCheck, BfdCheck, MiscCheck, ObservedCheck
 from relevo.model.diff import CheckName, check_names
 from relevo.model.reason import Reason, Why
 
@@ -149,13 +149,37 @@ class Checks:
                 follower.has_result = True
                 verdicts.append((follower, follower.machine.receive(result, now)))
         self._schedule(runner)
+        for judged, effects in verdicts:
+            if effects and judged.machine.state is checking.UP and isinstance(judged.check, MiscCheck):
+                self._ask_former_primary(judged, now)
         return verdicts
+
+    def _ask_former_primary(self, risen: CheckRunner, now: float) -> None:
+        """A script has let its server in. If scripts let just one other server of the service pass, run those again now.
+
+        Such scripts often pass for the primary of a database alone. Until the former one is asked again, both would get writers.
+        """
+        passing = [
+            runner
+            for key, runner in self.runners.items()
+            if key.service == risen.key.service and key.server != risen.key.server
+            if isinstance(runner.check, MiscCheck) and runner.machine.up
+        ]
+        if len({runner.key.server for runner in passing}) == 1:
+            for runner in passing:
+                self._advance(runner.leader or runner, now)
 
     def observe(self, source: tuple[TrackerKind, str], number: int | None) -> list[tuple[CheckRunner, Result]]:
         """Process the value of a tracker; return the checks that use it, with their results. An unreadable file counts as 0."""
         self.numbers[source] = number or 0
         runners = self._by_source.get(source, ())
         return [(runner, weigh(runner.check, number or 0)) for runner in runners if isinstance(runner.check, ObservedCheck)]
+
+    def _advance(self, runner: CheckRunner, at: float) -> None:
+        """Have the next probe of a check start by ``at``, unless one is under way."""
+        if not runner.running:
+            runner.machine.reconfigure(runner.check.timing, at)
+            self._schedule(runner)
 
     def _schedule(self, runner: CheckRunner) -> None:
         """Put a check into the slot of its machine's deadline."""
@@ -262,9 +286,8 @@ class Checks:
                 continue
             runner.suspended = suspended
             (newly_suspended if suspended else resumed)[service] = None
-            if not suspended and not runner.running:
-                runner.machine.reconfigure(runner.check.timing, self._first_at(runner.check, now))
-                self._schedule(runner)
+            if not suspended:
+                self._advance(runner, self._first_at(runner.check, now))
         if newly_suspended or resumed:
             self._assign_leaders(now)
         return list(newly_suspended), list(resumed)
@@ -319,9 +342,8 @@ class Checks:
             runner.machine, runner.weight, runner.has_result = leader.machine.copy(), leader.weight, True
             return
         due = runner.machine.deadline()
-        if due is not None and not leader.running:
-            leader.machine.reconfigure(leader.check.timing, max(due, now))
-            self._schedule(leader)
+        if due is not None:
+            self._advance(leader, max(due, now))
 
 
 def _is_better_leader(candidate: CheckRunner, leader: CheckRunner) -> bool:

@@ -619,6 +619,21 @@ def test_the_live_weight_counts_what_checks_make_of_it():
     assert story.say(("MISC_CHECK", 0), instead(14))[1:] == [f"Lost quorum 15-0=15 > 14 for VS {NAME}"]
 
 
+@pytest.mark.parametrize(("before", "after", "served"), [({1}, {2}, {2}), ({1, 3}, {2}, {1, 2, 3})])
+def test_a_script_that_lets_a_second_server_in_has_the_only_other_one_asked_at_once(before, after, served):
+    """A primary has moved. Where several servers pass, the scripts choose no primary, and keep their times."""
+    passing = set(before)
+    scripts = {number: misc(number) for number in (1, 2, 3)}
+    scripts[2] = msgspec.structs.replace(scripts[2], timing=msgspec.structs.replace(TIMING, delay_loop_s=2.0))
+    host = ServiceHost(lambda check: any(check == scripts[number] for number in passing))
+    host.configure(file(service(*(server(number, script) for number, script in scripts.items()))))
+    host.run(2.0)  # all were asked after a second; the second one's turn comes after three, the others' after six
+    passing = after
+    host.run(3.5)
+    (table,) = host.table.values()
+    assert {state.server.endpoint for state in table.servers} == set(map(at, served))
+
+
 # -- equal checks -----------------------------------------------------------------------------------------------------
 
 
