@@ -54,7 +54,7 @@ class BalancerStart(msgspec.Struct, frozen=True, kw_only=True):
     """The snapshot at the beginning of a segment. For a balancer that has just started, only the first three fields count.
 
     For one that has been running (``resumed``), the other fields bring a fresh balancer to the same verdicts: the last input of
-    each kind, the ``checks`` that are not simply up, and the services without a quorum.
+    each kind, the ``checks`` that are not simply up, the services without a quorum, and whether its BGP routes are ``drained``.
     """
 
     name: str
@@ -69,6 +69,7 @@ class BalancerStart(msgspec.Struct, frozen=True, kw_only=True):
     checks: tuple[Checked, ...] = ()
     without_quorum: frozenset[str] = frozenset()
     silent: tuple[str, ...] = ()
+    drained: bool = False
 
 
 class BalancerRecorder(Recorder):
@@ -163,7 +164,7 @@ class BalancerRecorder(Recorder):
 
     def state(self, now: float) -> BalancerStart:
         """Return the snapshot for a new segment."""
-        return succession(self.balancer, self._start) if self._has_run else self._start
+        return replace(succession(self.balancer, self._start), drained=self._draining) if self._has_run else self._start
 
 
 def _repeats(machine: CheckMachine, result: Result) -> bool:

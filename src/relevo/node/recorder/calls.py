@@ -47,6 +47,8 @@ class Call(msgspec.Struct, kw_only=True):
     decisions: tuple[Decision, ...] = ()
     taken: tuple[float, ...] = ()
     gap: Gap | None = None
+    meanwhile: list[Call] = []
+    """The calls within the ``gap`` that have decided something. Only their ``clock`` and ``decisions`` are known."""
 
 
 class Segment(msgspec.Struct, frozen=True):
@@ -87,6 +89,10 @@ def calls(notes: Iterable[Note]) -> Iterator[Call]:
                     values[number] = value
                 case Input(number=number):
                     values[number] = _observed(note, values)
+                case Decided(clock=clock, decisions=decisions) if last is not None and last.gap is not None:
+                    last.clock = last.clock or clock
+                    if decided := msgspec.convert(decisions, tuple[Decision, ...]):
+                        last.meanwhile.append(Call(at=last.at, clock=clock, decisions=decided))
                 case Decided(clock=clock, decisions=decisions, taken=taken) if last is not None:
                     last.clock = clock or last.clock
                     last.decisions += msgspec.convert(decisions, tuple[Decision, ...])

@@ -109,6 +109,8 @@ class DirectorRecorder(Recorder):
 
     def receive_all(self, inputs: Sequence[Input], now: float) -> list[Effect]:
         """Process inputs that came together: packets, or answers to effects."""
+        if not inputs:  # a replay would take a call without inputs for one of the timers
+            return []
         self._note_call(inputs, now)
         return self._note_outcome(self.director.receive_all(inputs, now))
 

@@ -86,8 +86,9 @@ def _notes(process: str, memory: tape.Memory, stand_ins: StandIns) -> Iterator[N
             yield from inputs
             inputs.clear()
             yield Called(call.at, numbers) if call.gap is None else call.gap
-            if call.clock or call.decisions or call.taken:
-                yield Decided(call.clock, list(call.decisions), list(call.taken))
+            for made in (call, *call.meanwhile):
+                if made.clock or made.decisions or made.taken:
+                    yield Decided(made.clock, list(made.decisions), list(made.taken))
 
 
 def _without_secrets(observed: Any, stand_ins: StandIns) -> Any:

@@ -104,7 +104,7 @@ class Recorder:
         except Exception as error:  # such as a name that cannot be encoded
             self._start_pause(repr(error), now, LONG_PAUSE_S)
         if configures:
-            self._tape.settle()
+            self._tape.make_room()
 
     def _note_outcome(self, effects: list[E]) -> list[E]:
         """Record the decisions among a call's effects, and return the effects unchanged."""
@@ -152,6 +152,7 @@ class Recorder:
 
     def _start_pause(self, reason: str, now: float, pause_s: float, count: int = 0) -> None:
         self._write(Gap(reason, now))
+        self._write(Decided(self._utc()))  # the time of day at which the gap begins
         self._pause = _Pause(reason, now, now, now + pause_s, count, count)
 
     def _try_resume(self, pause: _Pause, count: int, now: float) -> bool:

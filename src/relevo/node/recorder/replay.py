@@ -75,6 +75,7 @@ def _replay(process: str, calls: Sequence[Call], outcome: Outcome) -> None:
         recorded = [Moment(process, clock, event) for event in filter(None, (call.gap, *call.decisions))]
         if decisions is None:  # no node, or it has not caught up
             outcome.moments += recorded
+            outcome.moments += [Moment(process, made.clock, decision) for made in call.meanwhile for decision in made.decisions]
             continue
         replayed = [Moment(process, clock, decision) for decision in decisions]
         outcome.moments += replayed

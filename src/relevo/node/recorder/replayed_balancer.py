@@ -23,7 +23,7 @@ from relevo.model.table import (
     ServiceState,
 )
 from relevo.node.balancer.balancer import Balancer
-from relevo.node.balancer.inputs import HelloHeard, Input, Masters, Orders, OthersKnown, ProbeFinished, UseConfiguration
+from relevo.node.balancer.inputs import HelloHeard, Input, Leave, Masters, Orders, OthersKnown, ProbeFinished, UseConfiguration
 from relevo.node.director.effects import LocalAddresses
 from relevo.node.recorder.balancer import BalancerStart, Checked, TableRead, as_observed
 from relevo.wire.hello import Hello
@@ -58,6 +58,8 @@ class ReplayedBalancer:
         inputs: list[Input] = [Masters(start.masters), *start.observed, Orders(start.orders), OthersKnown(start.silent)]
         if start.local is not None:
             inputs.append(LocalAddresses(start.local, frozenset()))
+        if start.drained:
+            inputs.append(Leave(gone=True))
         for observed in (*inputs, UseConfiguration(start.configuration)):
             balancer.receive(observed, now)
         known = {checked.key: checked for checked in start.checks}

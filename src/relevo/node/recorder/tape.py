@@ -59,12 +59,13 @@ class Tape:
         self._place = 0
         self._take_page()
         self.write(state)
-        self.settle()
+        self._max_pages = max(SEGMENT, self._place + 1)
+        self.make_room()
 
-    def settle(self) -> None:
-        """Set the segment's length after a large note: thrice its size so far, but leaving half of the pages for the next one."""
-        self._max_pages = max(SEGMENT, self._place + 1, min(3 * self._place, PAGES // 2))
-        self.turned = False
+    def make_room(self) -> None:
+        """After a large note, let the segment grow to thrice its size, but leave half of the pages for the next one."""
+        self._max_pages = max(self._max_pages, min(3 * self._place, PAGES // 2))
+        self.turned = self.is_long  # the pages of this note are no flood, but may have filled the segment
 
     def write(self, data: bytes) -> None:
         """Append a note."""

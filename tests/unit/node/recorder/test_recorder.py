@@ -10,8 +10,10 @@ from msgspec.structs import replace
 
 from relevo.model import Configuration, GlobalDefs, TrackerKind, VirtualAddress, VrrpInstance
 from relevo.model.bfd import BfdSession
+from relevo.model.bgp import Announcement, Bgp, BgpRoute
 from relevo.model.configuration import Directors
-from relevo.node.balancer.inputs import HelloHeard, OthersKnown, UseConfiguration
+from relevo.node.balancer.bgp import RouteChanged
+from relevo.node.balancer.inputs import HelloHeard, Leave, OthersKnown, TableMatched, UseConfiguration
 from relevo.node.director.director import Director
 from relevo.node.director.effects import DirectorChanged, InstanceChanged, OpenPort, SessionChanged
 from relevo.node.director.observation import (
@@ -178,3 +180,55 @@ def test_a_director_that_falls_silent_is_told_again() -> None:
     node.receive(HelloHeard("10.0.0.2", Hello("lb2", 1.0, 77)), 30.0)
     changes = recordings.decisions(recordings.segments(balancer=memory), DirectorChanged)
     assert [change.heard for change in changes] == [False, True]
+
+
+def started_balancer(configuration: Configuration, utc=lambda: 1000.0) -> tuple[BalancerRecorder, bytearray]:
+    memory = bytearray(SIZE)
+    node = BalancerRecorder(BalancerStart(name="lb1", started_at=1.0), memory, draw=lambda: 0.5, utc=utc)
+    node.receive(UseConfiguration(configuration), 0.0)
+    return node, memory
+
+
+def test_frequent_configurations_do_not_grow_a_segment_until_it_loses_its_beginning() -> None:
+    """Each change of discovered servers is a new configuration."""
+    node, memory = started_balancer(Configuration())
+    noise = random.Random(1)
+    for minute in range(1, 100):
+        configuration = Configuration(global_defs=GlobalDefs(router_id=noise.randbytes(8000).hex()))
+        node.receive(UseConfiguration(configuration), 60.0 * minute)
+    assert recordings.segments(balancer=memory)[-1].calls[-1].inputs == (UseConfiguration(configuration),)
+
+
+def test_decisions_in_a_gap_keep_their_own_times() -> None:
+    noise = random.Random(1).randbytes(SIZE).hex()
+    start = DirectorStart(
+        configuration=Configuration(vrrp_instances=(INSTANCE,), global_defs=GlobalDefs(router_id=noise)), world=WORLD
+    )
+    memory, now = bytearray(SIZE), 0.0
+    node = DirectorRecorder(start, memory, utc=lambda: 1000.0 + now)
+    node.start(now)
+    for now, observed in ((1.0, PortOpened("V")), (10.0, None), (10.0, Confirmed()), (50.0, packet(150))):
+        node.expire(now) if observed is None else node.receive(observed, now)
+    moments = replay(recordings.segments(director=memory)).moments
+    times = [(moment.clock, getattr(moment.what, "state", "gap")) for moment in moments]
+    assert times == [(1000.0, "gap"), (1001.0, "BACKUP"), (1010.0, "MASTER"), (1050.0, "BACKUP")]
+
+
+def test_a_socket_that_had_nothing_to_read_is_no_call_of_the_timers() -> None:
+    recorded = Recorded(Configuration(bfd_sessions=(BfdSession(name="B", neighbour="10.0.0.2"),)))
+    recorded.node.receive_all([], 10.0)
+    recorded.node.expire(10.0)
+    assert recordings.decisions(recorded.segments(), SessionChanged) == [SessionChanged("B", up=False)]
+
+
+def test_routes_stay_withdrawn_where_a_replay_begins_after_a_hand_over() -> None:
+    node, memory = started_balancer(Configuration(bgp=Bgp(announcements=(Announcement(BgpRoute("10.0.0.100/32"), ()),))))
+    node.receive(Leave(), 1.0)
+    for second in range(2, 30):
+        node.receive(TableMatched(()), float(second))
+    node.begin(30.0)
+    node.receive(TableMatched(()), 31.0)
+    node.receive(Leave(back=True), 200.0)
+    node.receive(TableMatched(()), 200.0)
+    (change,) = recordings.decisions(recordings.segments(balancer=memory)[1:], RouteChanged)
+    assert change.route is not None
