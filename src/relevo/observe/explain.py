@@ -254,9 +254,15 @@ def _dropped(router: InstanceSnapshot, now: float) -> Iterator[Sentence]:
 
 
 def _tracked(tracker: TrackerSnapshot) -> Sentence:
+    """Explain a tracker that is not known, or that is a fault."""
+    values = {"kind": tracker.kind, "name": tracker.name}
     if tracker.value is None:
-        return Sentence("track_{kind} {name} is unknown, and not counted.", kind=tracker.kind, name=tracker.name)
-    return Sentence("track_{kind} {name} is down, which is a fault.", kind=tracker.kind, name=tracker.name)
+        return Sentence("track_{kind} {name} is unknown, and not counted.", **values)
+    if tracker.kind == "file":
+        return Sentence("track_{kind} {name} has the number {number}, which is a fault.", number=tracker.value, **values)
+    if tracker.reverse:
+        return Sentence("track_{kind} {name} is up, which is a fault.", **values)
+    return Sentence("track_{kind} {name} is down, which is a fault.", **values)
 
 
 # -- routes -----------------------------------------------------------------------------------------------------------
@@ -435,7 +441,7 @@ def _check(check: CheckSnapshot, now: float) -> Sentence:
         return Sentence("{kind} has not run yet.", kind=check.kind)
     result = check.why or check.last_result
     values = {"kind": check.kind, "target": check.target, "result": result, "time": span(now - check.last_at)}
-    if check.up:
+    if check.up and not check.failures:  # while it retries, a check is up though its last probe has failed
         return Sentence("{kind} {target} succeeded {time} ago: {result}.", **values)
     return Sentence(
         "{kind} {target} fails, {failures} times in a row, last {time} ago: {result}.", failures=check.failures, **values

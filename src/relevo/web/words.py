@@ -412,6 +412,8 @@ SPANISH: Final[dict[str, str]] = {
     ),
     "It does not take over yet: preempt_delay.": "Aún no toma el relevo: preempt_delay.",
     "track_{kind} {name} is down, which is a fault.": "track_{kind} {name} ha caído, y eso es un fallo.",
+    "track_{kind} {name} is up, which is a fault.": "track_{kind} {name} está activo, y eso es un fallo.",
+    "track_{kind} {name} has the number {number}, which is a fault.": "track_{kind} {name} vale {number}, y eso es un fallo.",
     "track_{kind} {name} is unknown, and not counted.": "track_{kind} {name} se desconoce y no cuenta.",
     # -- why a route is as it is
     "{neighbours} are told that traffic for {prefix} may come here.": (
@@ -529,7 +531,7 @@ SPANISH: Final[dict[str, str]] = {
     "relevo server said {}": "relevo server dijo {}",
     "it is declared with weight 0": "está declarado con peso 0",
     "{} has set its weight to 0": "{} ha puesto su peso a 0",
-    "the service waits for the first results of its checks": ("el servicio espera los primeros resultados de sus comprobaciones"),
+    "the service waits for the first results of its checks": "el servicio espera los primeros resultados de sus comprobaciones",
     "the quorum is missing (weight {} of {}), so the sorry server answers instead": (
         "falta el quórum (peso {} de {}), así que responde el servidor de disculpas"
     ),

@@ -15,7 +15,7 @@ from relevo.observe.snapshot import (
     DroppedSnapshot,
     TrackerSnapshot,
 )
-from tests.unit.observe.test_verdict import NOW, OFFENDER, instance, node, server, service
+from tests.unit.observe.test_verdict import NOW, OFFENDER, REFUSED, instance, node, server, service
 from tests.unit.web.asking import snapshot
 
 
@@ -149,3 +149,19 @@ def script(**changes):
 def test_a_sentence_is_said_where_it_is_true(explained, otherwise, sentence):
     said = [" ".join(str(line) for _, lines in things for line in lines) for things in (explained, otherwise)]
     assert [sentence in text for text in said] == [True, False], said
+
+
+def test_a_check_that_retries_has_not_succeeded():
+    retrying = msgspec.structs.replace(REFUSED, up=True, state="retrying", failures=1)
+    *_, last = explain_server(server(1, checks=(retrying,)), NOW)
+    assert str(last) == "TCP_CHECK x fails, 1 times in a row, last 0.0 s ago: connection refused."
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "said"),
+    [("script", 0, "is down"), ("script", 1, "is up"), ("file", 0, "has the number 0"), ("file", -7, "has the number -7")],
+)
+def test_a_tracker_that_is_a_fault_is_told_as_it_is(kind, value, said):
+    tracker = TrackerSnapshot(kind=kind, name="t", weight=0, reverse=value == 1, value=value, fault=True)
+    ((_, sentences),) = explain(node(director=DirectorSnapshot(instances=(instance(trackers=(tracker,)),))), "VI_1")
+    assert str(sentences[-1]) == f"track_{kind} t {said}, which is a fault."
