@@ -1,4 +1,4 @@
-"""Forms on the pages → requests to the daemon, each with the question whether it is meant, and what would remain."""
+"""Turns a form of the dashboard into a request to the daemon and the question that confirms it; says what would remain."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from relevo.api import schema
 from relevo.model import ServerMode
 from relevo.observe.explain import Sentence
 from relevo.observe.names import is_same, title
-from relevo.observe.snapshot import ServiceSnapshot, Snapshot
+from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
 
 QUESTIONS: Final = {
     "drain": "Give {server} no new connections?",
     "maint": "Take {server} out of service, and drop its connections?",
     "ready": "Put {server} back into service, as its checks say?",
 }
-"""By what servers are to do."""
+"""The question before an order for servers, by its mode."""
 
 Form = Mapping[str, Sequence[str]]
 """What a form sends: each name with its values."""
@@ -59,21 +59,29 @@ class Remains(NamedTuple):
 def what_remains(asked: Form, snapshot: Snapshot) -> Remains:
     """Say what a virtual server has left without the servers that are to be drained or taken out."""
     name, mode = asked.get("service", [""])[0], asked.get("mode", [""])[0]
-    service = next((virtual for virtual in snapshot.balancer.services if is_same(name, title(virtual))), None)
-    if service is None or mode not in ("drain", "maint"):
+    services = snapshot.balancer.services
+    # The buttons send the name that logs have, which is the same for all members of a group.
+    members = [virtual for virtual in services if virtual.name == name]
+    members = members or [virtual for virtual in services if is_same(name, title(virtual))]
+    if not members or mode not in ("drain", "maint"):
         return Remains([], "")
-    return remains_without(service, asked["server"])
+    return remains_without(members[0], asked["server"], members)
 
 
-def remains_without(virtual: ServiceSnapshot, names: Sequence[str]) -> Remains:
-    """Say what a virtual server has left without these real servers."""
-    meant = [real for real in virtual.servers if any(is_same(name, real.endpoint) for name in names)]
-    others = [real for real in virtual.servers if real not in meant and real.gets_connections and not real.sorry]
-    weight, active = sum(real.weight for real in others), sum(real.active for real in meant)
+def remains_without(virtual: ServiceSnapshot, names: Sequence[str], members: Sequence[ServiceSnapshot] = ()) -> Remains:
+    """Say what a virtual server has left without these real servers. The open connections are those of all ``members``."""
+
+    def is_meant(real: ServerSnapshot) -> bool:
+        return any(is_same(name, real.endpoint) for name in names)
+
+    active = sum(real.active for member in members or [virtual] for real in member.servers if is_meant(real))
+    others = [real for real in virtual.real_servers if real.gets_connections and not is_meant(real)]
+    weight = sum(real.weight for real in others)
     sentences = [
         Sentence("Open connections there: {active}.", active=active),
         Sentence("{count} servers remain, with weight {weight}.", count=len(others), weight=weight),
     ]
-    if falls := virtual.up and weight < virtual.quorum:
+    goes_down = virtual.up and weight < virtual.quorum
+    if goes_down:
         sentences.append(Sentence("That is less than the quorum: {service} goes down.", service=title(virtual)))
-    return Remains(sentences, f"{len(others)} {falls}")  # connections come and go: nobody is asked again for these
+    return Remains(sentences, f"{len(others)} {goes_down}")  # connections come and go: nobody is asked again for these

@@ -85,3 +85,14 @@ def test_who_presses_twice_does_it_once():
 
     asyncio.run(press())
     assert daemon.asked == [DRAIN] * 2
+
+
+def test_the_question_says_what_remains_of_a_group_with_the_connections_of_all_its_members():
+    shown = snapshot(services=2)
+    servers = tuple(replace(real, active=3) for real in shown.balancer.services[0].servers)
+    members = tuple(replace(member, name="[shop]:0", group="shop", servers=servers) for member in shown.balancer.services)
+    daemon = FakeDaemon(replace(shown, balancer=replace(shown.balancer, services=members)))
+    button = hidden(Asker(daemon, ALL)("/service?name=TCP+192.0.2.1%3A80").body)
+    asked = Asker(daemon, ALL)(f"/change?{button}&server=10.0.0.1%3A80&mode=drain").body
+    assert "Open connections there: 6." in asked
+    assert "goes down." in asked
