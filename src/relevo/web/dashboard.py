@@ -13,7 +13,7 @@ import time
 from collections.abc import Mapping
 from http import HTTPStatus
 from typing import Any, Final
-from urllib.parse import parse_qsl, urlencode, urlsplit
+from urllib.parse import parse_qsl, urlencode
 
 import msgspec
 from markupsafe import Markup
@@ -29,7 +29,7 @@ from relevo.observe.rates import Sample
 from relevo.web.access import COOKIE, Access, Right
 from relevo.web.body import body_of
 from relevo.web.changing import Changing
-from relevo.web.frame import LANGUAGE, Frame, local, to_login, view_of, word
+from relevo.web.frame import LANGUAGE, Frame, local, path_and_query, to_login, view_of, word
 from relevo.web.guard import failure, may
 from relevo.web.live import Live
 from relevo.web.packed import packed
@@ -111,11 +111,11 @@ class Dashboard:
         """Say what has changed on a page since a browser asked last."""
         if not may(request.scope, Right.READ):
             return failure(HTTPStatus.UNAUTHORIZED, "sign in")
-        page = urlsplit(request.query_params.get("of", ""))
-        if page.path not in KINDS:
+        path, query = path_and_query(request.query_params.get("of", ""))
+        if path not in KINDS:
             return failure(HTTPStatus.NOT_FOUND, "there is no such page")
         try:
-            changes = await self._live.changes(view_of(request, page.path, page.query), request.query_params.get("seen", ""))
+            changes = await self._live.changes(view_of(request, path, query), request.query_params.get("seen", ""))
         except Missing as error:
             return failure(HTTPStatus.NOT_FOUND, f"there is no {error} any more")
         except ControlError as error:

@@ -22,7 +22,7 @@ from relevo.web.words import LANGUAGES, preferred, translate
 
 LANGUAGE: Final = "relevo_language"
 """The cookie with the language that somebody chose."""
-WORDS: Final = ("name", "service", "find", "page")
+WORDS: Final = ("name", "service", "find", "page", "since", "until", "zone")
 """Words of a query that pages read. Others make no other page: whoever invents some does not fill the memory (``live``)."""
 
 
@@ -99,6 +99,15 @@ def to_login(request: Request) -> Response | None:
 
 def local(address: str) -> str:
     """Return an address as one of this site: a form must not lead elsewhere."""
-    parts = urlsplit(address)
-    path = "/" + parts.path.lstrip("/")  # to a browser, //name is another site
-    return quote(path, safe="/") + (f"?{parts.query}" if parts.query else "")
+    path, query = path_and_query(address)
+    path = "/" + path.lstrip("/")  # to a browser, //name is another site
+    return quote(path, safe="/") + (f"?{query}" if query else "")
+
+
+def path_and_query(address: str) -> tuple[str, str]:
+    """Return these parts of an address that a client has sent; both are empty if it is no address."""
+    try:
+        parts = urlsplit(address)
+    except ValueError:
+        return "", ""
+    return parts.path, parts.query

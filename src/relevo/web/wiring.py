@@ -70,7 +70,8 @@ def wiring(snapshot: Snapshot) -> Wiring:
         _place(network, number)
     widest = max((len(network.machines) for network in networks.values()), default=1)
     virtual = [address.partition("/")[0] for router in snapshot.director.instances for address in router.addresses]
-    kinds = {server.forwarding for server in snapshot.balancer.servers}
+    is_proxied = snapshot.balancer.plane == "proxy"  # it opens connections of its own, whatever ``lb_kind`` says
+    kinds = {"proxy" if is_proxied else server.forwarding for server in snapshot.balancer.servers}
     return Wiring(list(networks.values()), GAP + widest * (BOX + GAP), GAP + ROW * len(networks), sorted(kinds), virtual or ["?"])
 
 

@@ -5,12 +5,13 @@ from __future__ import annotations
 import json
 
 import pytest
+from msgspec.structs import replace
 
 from relevo.api import schema
 from relevo.errors import ControlError
 from relevo.web.access import Access
 from relevo.web.orders import order
-from tests.unit.web.asking import Asker, FakeDaemon
+from tests.unit.web.asking import Asker, FakeDaemon, snapshot
 
 LOCKED = Access("read-token-read-token", "write-token-write-token")
 
@@ -63,3 +64,22 @@ def test_a_language_is_remembered_and_leads_back_to_the_page(code: str, remember
 def test_what_a_button_orders(form: dict[str, list[str]], asked: object) -> None:
     change = order(form)
     assert (change and change[0]) == asked
+
+
+@pytest.mark.parametrize(("path", "status"), [("/changes?of=//[", 404), ("/login?back=//[", 200)])
+def test_an_address_that_is_none_leads_nowhere(path: str, status: int) -> None:
+    assert Asker(FakeDaemon())(path).status == status
+
+
+def test_connections_that_are_not_known_are_not_counted_as_none() -> None:
+    daemon = FakeDaemon()
+    daemon.refuses = ControlError("no answer")
+    page = Asker(daemon)("/connections").body
+    assert ("no answer" in page, "Connections: 0" in page) == (True, False)
+
+
+@pytest.mark.parametrize(("plane", "needs_gateway"), [("ipvs", True), ("proxy", False)])
+def test_servers_behind_the_proxy_need_no_gateway(plane: str, needs_gateway: bool) -> None:
+    shown = snapshot()
+    daemon = FakeDaemon(replace(shown, balancer=replace(shown.balancer, plane=plane)))
+    assert ("their default gateway" in Asker(daemon)("/wiring").body) is needs_gateway

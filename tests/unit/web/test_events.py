@@ -110,3 +110,9 @@ def test_the_page_reads_times_in_the_zone_of_the_reader(east: int, shown: bool) 
     view = View("/events", (("since", minute), ("until", minute), ("zone", str(east))), "en", may_change=False)
     _, values = KINDS["/events"].content(view, State(snapshot(), {}, Remembering().history.latest(1)))
     assert bool(values["events"]) is shown
+
+
+@pytest.mark.parametrize(("query", "shown"), [(f"since={NOW:.0f}", True), (f"since={NOW + 1:.0f}", False), ("until=2h", False)])
+def test_the_form_of_the_page_chooses_a_period(query: str, shown: bool) -> None:
+    for path in (f"/events?{query}", f"/changes?of=/events?{query}"):
+        assert ("MASTER" in Asker(FakeDaemon(), ALL)(path).body) is shown
