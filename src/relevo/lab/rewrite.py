@@ -14,12 +14,19 @@ from collections.abc import Callable, Mapping
 import msgspec
 
 from relevo.config.files.edits import Edits
+from relevo.config.services.persistence import USUAL_PERSISTENCE_S
 from relevo.config.text.diagnostics import Findings
 from relevo.config.text.tree import Statement, parse
 
+ADDRESS = re.compile(r"(\d+\.){3}[\d-]+")
+"""An IPv4 address, or a range such as 10.0.0.1-9."""
 HEADS = ("virtual_server", "real_server", "sorry_server", "smtp_server")
 """Keywords followed by an address and a port."""
-TIMES = ("delay_loop", "persistence_timeout")
+TIMES = ("delay_loop", "warmup", "persistence_timeout")
+USUAL_DELAY_LOOP_S = 60.0
+"""Of a virtual server that states none."""
+SHORTEST_DELAY_S = 0.01
+"""No check is sped up beyond this interval."""
 ON_INTERFACE = (
     *("interface", "track_interface", "default_interface", "bind_if"),
     *("lvs_sync_daemon", "lvs_sync_daemon_interface", "lvs_sync_daemon_inteface"),
@@ -54,8 +61,8 @@ def rewrite(text: str, changes: Changes) -> str:
 
 
 def shortened_timeout(timeout_s: float, speed_up: float) -> int:
-    """Return a persistence timeout in whole seconds, as it has to be, when it is divided by ``speed_up``."""
-    return round(timeout_s) if speed_up == 1.0 else max(2, round(timeout_s / speed_up))
+    """Return a persistence timeout in whole seconds, as it has to be, when it is divided by ``speed_up``. 0 stays "off"."""
+    return round(timeout_s) if speed_up == 1.0 or not timeout_s else max(2, round(timeout_s / speed_up))
 
 
 def switch_name(script: str) -> str:
@@ -67,14 +74,14 @@ def _visit(statement: Statement, changes: Changes, edits: Edits) -> None:
     _move_addresses(statement, changes, edits)
     if changes.proxied:
         _proxy(statement, edits)
+    if changes.speed_up != 1.0:
+        _speed_up(statement, changes.speed_up, edits)
     if statement.keyword == "smtp_server" and changes.mail_server:
         _move_mail_server(statement, changes.mail_server, edits)
-    elif statement.keyword in HEADS and statement.args[1:]:
+    elif statement.keyword in HEADS:
         _move_port(statement, 2, changes, edits)
-    elif statement.keyword == "connect_port":
+    elif statement.keyword == "connect_port" or ADDRESS.fullmatch(statement.keyword):  # the latter is a member of a group
         _move_port(statement, 1, changes, edits)
-    elif statement.keyword in TIMES and statement.args and changes.speed_up != 1.0:
-        _shorten(statement, float(statement.args[0]), changes.speed_up, edits)
     elif statement.keyword in ON_INTERFACE and changes.interface:
         _move_interface(statement, changes.interface, edits)
     elif statement.keyword == "vrrp_script" and statement.args and changes.switches:
@@ -90,7 +97,7 @@ def _visit(statement: Statement, changes: Changes, edits: Edits) -> None:
 def _move_addresses(statement: Statement, changes: Changes, edits: Edits) -> None:
     for number, word in enumerate((statement.keyword, *statement.args)):  # in a list of addresses, one is the keyword
         address, slash, length = word.partition("/")
-        if re.fullmatch(r"(\d+\.){3}[\d-]+", address) and changes.address(address) != address:  # also a range, 10.0.0.1-9
+        if ADDRESS.fullmatch(address) and changes.address(address) != address:
             edits.word(statement, number, changes.address(address) + slash + length)
         elif word == "dev" and 0 < number < len(statement.args) and changes.interface:
             edits.word(statement, number + 1, changes.interface)
@@ -105,9 +112,29 @@ def _proxy(statement: Statement, edits: Edits) -> None:
         _replace_from(statement, 0, "", edits)
 
 
-def _shorten(statement: Statement, seconds: float, speed_up: float, edits: Edits) -> None:
-    is_interval = statement.keyword == "delay_loop"
-    edits.word(statement, 1, f"{seconds / speed_up:.2f}" if is_interval else str(shortened_timeout(seconds, speed_up)))
+def _speed_up(statement: Statement, speed_up: float, edits: Edits) -> None:
+    """Shorten a time that the file states; write into a service those for which it would get the default."""
+
+    def shortened(keyword: str, seconds: float) -> str:
+        if keyword == "persistence_timeout":
+            return str(shortened_timeout(seconds, speed_up))
+        return f"{max(SHORTEST_DELAY_S, seconds / speed_up):.2f}"
+
+    if _states_time(statement):
+        edits.word(statement, 1, shortened(statement.keyword, float(statement.args[0])))
+    elif statement.keyword == "persistence_timeout" and not statement.args:
+        edits.append(statement, shortened(statement.keyword, USUAL_PERSISTENCE_S))
+    elif statement.keyword == "virtual_server" and statement.block:
+        defaults = {"delay_loop": USUAL_DELAY_LOOP_S}
+        if any(inner.keyword == "persistence_granularity" for inner in statement.block):  # it turns persistence on
+            defaults["persistence_timeout"] = USUAL_PERSISTENCE_S
+        stated = {inner.keyword for inner in statement.block if _states_time(inner)}
+        if missing := [keyword for keyword in defaults if keyword not in stated]:
+            edits.insert(statement, tuple(f"{keyword} {shortened(keyword, defaults[keyword])}" for keyword in missing))
+
+
+def _states_time(statement: Statement) -> bool:
+    return statement.keyword in TIMES and bool(statement.args) and re.fullmatch(r"[0-9]*\.?[0-9]+", statement.args[0]) is not None
 
 
 def _move_port(statement: Statement, number: int, changes: Changes, edits: Edits) -> None:

@@ -106,3 +106,20 @@ def test_the_loopback_stage_keeps_planes_of_the_kernel_out_of_this_machine_s_net
     after = model(rewrite(text, stage.changes(topology, topology.directors[0])))
     assert (after.global_defs.plane, after.virtual_servers[0].real_servers[0].forwarding) == ("proxy", "NAT")
     assert not after.vrrp_instances[0].preempt_when_synced_s
+
+
+@pytest.mark.parametrize(
+    ("lines", "times_s"),
+    [
+        ("", (6, 6, 0)),
+        ("delay_loop 0.02\nwarmup 20", (0.01, 2, 0)),
+        ("delay_loop soon\npersistence_timeout 0", (6, 6, 0)),
+        ("persistence_timeout", (6, 6, 36)),
+        ("persistence_granularity 24", (6, 6, 36)),
+    ],
+)
+def test_a_speed_up_divides_the_times_that_count_however_the_file_gives_them(lines: str, times_s: tuple[float, ...]) -> None:
+    text = f"virtual_server 10.0.0.1 80 {{\nprotocol TCP\n{lines}\nreal_server 10.0.0.2 80 {{ TCP_CHECK {{ }} }}\n}}\n"
+    (service,) = model(rewrite(text, Changes(speed_up=10))).virtual_servers
+    timing = service.real_servers[0].checks[0].timing
+    assert (timing.delay_loop_s, timing.warmup_s, service.persistence_timeout_s) == times_s
