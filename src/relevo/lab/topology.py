@@ -32,7 +32,7 @@ CLIENTS: Final = IPv4Network("10.77.0.0/16")
 
 
 class Service(msgspec.Struct, frozen=True):
-    """What a server runs on a port: ``smtp``, ``udp`` (echo) or ``http``."""
+    """What a server runs on a port: ``smtp``, ``udp`` (echo), ``http``, or the ``inbox`` of a director."""
 
     kind: str
     port: int
@@ -127,10 +127,13 @@ def _servers(models: list[Configuration]) -> dict[str, Host]:
                 host.services.append(program)
         sorry_addresses.update(endpoint.address for endpoint in sorry)
     roles = {"http": "web", "smtp": "mail", "udp": "udp"}
+    names: set[str] = set()
     for host in hosts.values():
         role = "sorry" if host.address in sorry_addresses else roles[host.services[0].kind]
-        last_byte = host.address.rpartition(".")[2]
-        host.name = f"{role}-{last_byte}"
+        octets = host.address.split(".")
+        short, long = f"{role}-{octets[-1]}", f"{role}-{'.'.join(octets[-2:])}"  # two octets differ within ``SHORTEST_LAN``
+        host.name = long if short in names else short
+        names.add(host.name)
     return hosts
 
 
@@ -201,8 +204,8 @@ def prepare_for_packets(topology: Topology) -> None:
 def _prepare_servers(topology: Topology, service: VirtualServer) -> None:
     virtual = service.endpoint.address
     servers = [(server.endpoint, server.forwarding) for server in service.real_servers]
-    if service.sorry_server and service.forwarding is Forwarding.NAT:
-        servers.append((service.sorry_server, Forwarding.NAT))
+    if service.sorry_server:
+        servers.append((service.sorry_server, service.sorry_forwarding or service.forwarding))
     for endpoint, forwarding in servers:
         host = topology.server_at(endpoint.address)
         is_director = host in topology.directors

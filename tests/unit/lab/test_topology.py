@@ -113,3 +113,18 @@ def test_in_namespaces_machines_are_on_one_lan_until_a_link_is_cut(monkeypatch: 
 
     monkeypatch.setattr(catalogue, "choose", lambda _: catalogue.Choice("ebpf", "one that forwards packets"))
     in_child(look)  # the stage gives its process mounts of its own for good
+
+
+def planned(lines: str) -> Topology:
+    return plan([("file", compile_text(f"virtual_server 10.6.0.100 80 {{\nprotocol TCP\n{lines}\n}}\n", "file").configuration)])
+
+
+@pytest.mark.parametrize("lines", ["lb_kind DR", "lb_kind NAT\nsorry_server_lvs_method DR"])
+def test_a_sorry_server_with_direct_routing_has_the_virtual_address(lines: str) -> None:
+    prepare_for_packets(topology := planned(f"sorry_server 10.6.0.2 80\n{lines}"))
+    assert [(host.return_gateway, host.virtual) for host in topology.servers] == [("", ["10.6.0.100"])]
+
+
+def test_no_two_machines_have_one_name() -> None:
+    topology = planned("real_server 10.6.0.4 80 { }\nreal_server 10.6.1.4 80 { }")
+    assert [host.name for host in topology.servers] == ["web-4", "web-1.4"]
