@@ -1,7 +1,7 @@
 """The context of the drill's steps: the running cluster, what its files lead one to expect, and its directors' snapshots.
 
-The steps are in ``drill`` and ``failover``. They use a ``Context`` to send requests, to wait for a state within a bound that
-follows from the files, and to list the mails that each director must have sent. A context never changes the cluster.
+The steps are in ``drill``, ``failover`` and ``spread``. They use a ``Context`` to send requests, to wait for a state within a
+bound that follows from the files, and to list the mails that each director must have sent. A context never changes the cluster.
 """
 
 from __future__ import annotations
@@ -78,8 +78,24 @@ class Context:
         """Return the services that the client can ask: those of TCP with a server in the file."""
         return [service for service in self.services() if service.protocol is Protocol.TCP and service.real_servers]
 
-    def instances(self) -> tuple[VrrpInstance, ...]:
-        return self.cluster.topology.model.vrrp_instances
+    def probed_service(self) -> VirtualServer:
+        """Return the service by which the client measures a takeover: its address must move."""
+        staying = {virtual.address for instance in self.other_instances() for virtual in instance.all_addresses}
+        for service in self.drilled_services():
+            if service.endpoint.address not in staying:
+                return service
+        raise StepFailed("the files name no server of a TCP service, by which the client could measure the gap")
+
+    def instances(self, director: Host | None = None) -> list[VrrpInstance]:
+        """Return the instances that the drill moves, as the file of a director declares them, by default that of the first."""
+        others = {instance.name for instance in self.other_instances()}
+        return [instance for instance in (director or self.directors[0]).model.vrrp_instances if instance.name not in others]
+
+    def other_instances(self) -> list[VrrpInstance]:
+        """Return those in which another director outranks the preferred master, as in a pair of two active directors."""
+        own = {instance.name: instance.priority for instance in self.preferred_master().model.vrrp_instances}
+        declared = (instance for director in self.directors for instance in director.model.vrrp_instances)
+        return [instance for instance in declared if instance.name in own and instance.priority > own[instance.name]]
 
     def label(self, service: VirtualServer) -> str:
         """Short name of a service in the names of steps."""
@@ -103,6 +119,9 @@ class Context:
     def formatted(self, endpoint: Endpoint, service: VirtualServer) -> str:
         """Format an endpoint as logs and mails do."""
         return self.in_lab(endpoint).formatted(service.protocol)
+
+    def name_in_mails(self, service: VirtualServer) -> str:
+        return service.name if service.group else self.formatted(service.endpoint, service)
 
     def removal_bound_s(self, service: VirtualServer) -> float:
         """Longest time that the checks may take to notice a dead server."""
@@ -141,7 +160,7 @@ class Context:
         return snapshots
 
     def master(self) -> Host | None:
-        """Return the director that is master of every instance; without instances, the first director."""
+        """Return the director that is master of all ``instances``; without instances, the first director."""
         names = {instance.name for instance in self.instances()}
         for director in self.directors:
             with contextlib.suppress(ControlError):  # a step has stopped or crashed it
@@ -161,7 +180,7 @@ class Context:
         """Find a service of the files in a director's snapshot."""
         virtual = self.in_lab(service.endpoint)
         services = snapshot.balancer.services
-        return next(state for state in services if (state.address, state.port) == (virtual.address, virtual.port))
+        return next(state for state in services if (state.protocol, state.endpoint) == (service.protocol, str(virtual)))
 
     def everywhere(self, service: VirtualServer, test: Callable[[ServiceSnapshot], bool]) -> bool:
         """Whether ``test`` holds for a service on every director that runs."""
@@ -189,7 +208,7 @@ class Context:
         endpoints = [self.in_lab(server.endpoint) for server in servers]
 
         def all_are(pool: ServiceSnapshot) -> bool:
-            return all(in_service(pool, endpoint) is up for endpoint in endpoints)
+            return all(_in_service(pool, endpoint) is up for endpoint in endpoints)
 
         return self.wait(goal, lambda: self.everywhere(service, all_are), self.removal_bound_s(service))
 
@@ -211,7 +230,7 @@ class Context:
     def expect_start_mails(self, director: Host, *states: str) -> None:
         """Expect the mails of a director that starts: of its transitions to ``states``, and of the services with a quorum."""
         services = [
-            f"Virtualserver {self.formatted(service.endpoint, service)} - UP"
+            f"Virtualserver {self.name_in_mails(service)} - UP"
             for service in self.services()
             if service.smtp_alert and service.real_servers and not any(check.timing.alpha for check in _checks_of(service))
         ]
@@ -226,14 +245,14 @@ class Context:
         if state == "MASTER":
             self.were_master.add(director.name)
         transition = "Stopping" if state == "STOP" else f"Entering {state} state"
-        alerting = (instance for instance in director.model.vrrp_instances if instance.smtp_alert)
+        alerting = (instance for instance in self.instances(director) if instance.smtp_alert)
         return [f"VRRP Instance {instance.name} - {transition}" for instance in alerting]
 
     def server_subjects(self, endpoints: set[Endpoint], state: str) -> list[str]:
         """Return the subjects of the mails when these servers go ``UP`` or ``DOWN``: their own, and those of quorums."""
         subjects = []
         for service in self.drilled_services():
-            virtual = self.formatted(service.endpoint, service)
+            virtual = self.name_in_mails(service)
             mailing = (server.endpoint for server in service.real_servers if server.smtp_alert and server.endpoint in endpoints)
             subjects += [f"Realserver {self.formatted(real, service)} of virtual server {virtual} - {state}" for real in mailing]
             if service.smtp_alert and _is_down_without(service, endpoints):
@@ -246,7 +265,7 @@ class Context:
         return [(service, server) for service, server in pairs if self.host(server.endpoint)[0] is director]
 
 
-def in_service(service: ServiceSnapshot, endpoint: Endpoint) -> bool:
+def _in_service(service: ServiceSnapshot, endpoint: Endpoint) -> bool:
     """Whether the plane schedules connections to a server."""
     return any(server.up and server.in_plane for server in service.servers if server.endpoint == str(endpoint))
 

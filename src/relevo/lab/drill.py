@@ -11,6 +11,7 @@ the configuration files, so that the drill works on any cluster that the lab can
 from __future__ import annotations
 
 import contextlib
+import math
 import re
 import time
 from collections import Counter
@@ -30,6 +31,7 @@ from relevo.lab.client import Prober
 from relevo.lab.cluster import Cluster
 from relevo.lab.context import SLACK_S, Context, Step, StepFailed
 from relevo.lab.failover import FailoverSteps
+from relevo.lab.namespaces import netlink
 from relevo.lab.rewrite import shortened_timeout
 from relevo.lab.spread import SpreadSteps
 from relevo.lab.topology import Host
@@ -138,7 +140,9 @@ class Drill:
         count = len(self.cluster.topology.servers)
         plane = self.cluster.snapshot(self.context.require_master()).balancer.plane
         master = f"; a master after {took:.1f} s" if self.context.instances() else ""
-        return f"{count} servers, {len(self.context.directors)} directors, data plane {plane}{master}"
+        others = " ".join(dict.fromkeys(instance.name for instance in self.context.other_instances()))
+        left_out = f"; not drilled, as another director is preferred: {others}" if others else ""
+        return f"{count} servers, {len(self.context.directors)} directors, data plane {plane}{master}{left_out}"
 
     def address_on_master(self) -> str:
         """Check that the virtual addresses are on the master, and only there."""
@@ -160,9 +164,7 @@ class Drill:
             instances = self.cluster.snapshot(director).director.instances
             masters = (instance for instance in instances if instance.state == "MASTER")
             return {address.partition("/")[0] for instance in masters for address in instance.addresses}
-        import pyroute2
-
-        with self.cluster.stage.inside(director), pyroute2.IPRoute() as ip:
+        with self.cluster.stage.inside(director), netlink() as ip:
             return {entry.get_attr("IFA_LOCAL") for entry in ip.get_addr()}
 
     def table(self) -> tuple[str, str]:
@@ -181,18 +183,23 @@ class Drill:
 
     def weights(self, service: VirtualServer) -> str:
         """Count which servers answer, with another client for each request. With wrr the shares must follow the weights."""
-        answers, names = self.context.answers(service, REQUESTS), self.context.names(service)
+        weights: Counter[str] = Counter()  # by machine, which may be a real server at several ports
+        for server, name in zip(service.real_servers, self.context.names(service), strict=True):
+            weights[name] += server.weight
+        answers = self.context.answers(service, REQUESTS)
         failed = answers.pop("", 0)
-        shares = ", ".join(f"{name} {answers[name]}" for name in names)
+        shares = ", ".join(f"{name} {answers[name]}" for name in weights)
         if failed:
             raise StepFailed(f"{failed} of {REQUESTS} failed; {shares}")
-        if service.scheduler == "wrr":
-            total = sum(server.weight for server in service.real_servers)
-            for server, name in zip(service.real_servers, names, strict=True):
-                share = REQUESTS * server.weight / total
-                if abs(answers[name] - share) > max(2.0, REQUESTS * 0.02):
+        if service.scheduler == "wrr" and weights.total():
+            # The shares are exact after whole rounds only. The requests of the last one may all go to the heaviest server.
+            round_length = weights.total() // math.gcd(*(server.weight for server in service.real_servers))
+            tolerance = max(2.0, REQUESTS * 0.02, REQUESTS % round_length)
+            for name, weight in weights.items():
+                share = REQUESTS * weight / weights.total()
+                if abs(answers[name] - share) > tolerance:
                     raise StepFailed(f"{shares}; wanted {share:.0f} for {name}")
-        elif set(answers) - set(names):
+        elif set(answers) - set(weights):
             raise StepFailed(f"machines other than the real servers answered: {dict(answers)}")
         return f"{shares} ({service.scheduler})"
 
@@ -246,8 +253,8 @@ class Drill:
     # -- steps: servers ----------------------------------------------------------------------------------------
 
     def server_stops(self, service: VirtualServer) -> str:
-        """Stop the first server; measure how soon it is removed, and how many requests fail until then."""
-        server = service.real_servers[0]
+        """Stop the heaviest server; measure how soon it is removed, and how many requests fail until then."""
+        server = _heaviest(service)
         host, program = self.context.host(server.endpoint)
         prober = Prober(self.context.client, self.context.in_lab(service.endpoint), 0.02)
         with prober.running() as probes:
@@ -257,25 +264,23 @@ class Drill:
             time.sleep(0.3)
         self._expect([server], "DOWN")
         removed = f"{host.name} removed after {took:.1f} s"
-        if not service.sorry_server and not any(other.weight for other in service.real_servers[1:]):
+        if not service.sorry_server and not any(other.weight for other in service.real_servers if other is not server):
             return f"{removed}; the service has no other server and no sorry_server, so it is down"
         answers = self.context.answers(service, 10)
         if answers[""]:
             raise StepFailed(f"{removed}, but {answers['']} of 10 requests still fail")
-        if answers[host.name]:
+        if answers[host.name] and self.context.names(service).count(host.name) == 1:  # else at another port
             raise StepFailed(f"{removed}, but it still answers")
         return f"{removed}; {probes.failed} of {probes.sent} requests failed"
 
     def server_returns(self, service: VirtualServer) -> str:
         """Start that server again; measure how soon it is added."""
-        server = service.real_servers[0]
+        server = _heaviest(service)
         host, program = self.context.host(server.endpoint)
         self.cluster.start_service(host, program)
         took = self.context.await_servers("every server is back", service, [server], up=True)
         self._expect([server], "UP")
-        answers = self.context.answers(service, 30)
-        if not answers[host.name]:
-            raise StepFailed(f"back after {took:.1f} s, but gets no request: {dict(answers)}")
+        self.context.wait(f"{host.name} gets a request", lambda: self.context.answers(service, 30)[host.name], SLACK_S)
         return f"{host.name} back after {took:.1f} s"
 
     def all_stop(self, service: VirtualServer) -> str:
@@ -344,16 +349,17 @@ class Drill:
         return len(self._transitions(director)) >= count
 
     def _transitions(self, director: Host) -> list[str]:
-        """Return the subjects of a director's mails, without those about problems: no file says which a machine will have."""
+        """Return the subjects of a director's mails, without those that no file predicts: of problems, and other instances."""
+        unpredictable = ("Problem ", *(f"VRRP Instance {instance.name} - " for instance in self.context.other_instances()))
         router_id = self.cluster.snapshot(director).router_id  # the host's name where the file has none
         subjects = (_subject(record["text"]).removeprefix(f"[{router_id}] ") for record in self.cluster.inbox(director))
-        return [subject for subject in subjects if not subject.startswith("Problem ")]
+        return [subject for subject in subjects if not subject.startswith(unpredictable)]
 
     def logs(self) -> str:
         """Check that the directors logged the transitions in keepalived's words."""
         mastery = [rf"\({re.escape(instance.name)}\) Entering MASTER STATE" for instance in self.context.instances()]
         changes = [
-            rf"{verb} service {re.escape(self.context.formatted(service.real_servers[0].endpoint, service))}"
+            rf"{verb} service {re.escape(self.context.formatted(_heaviest(service).endpoint, service))}"
             for service in self.context.drilled_services()
             for verb in ("Removing", "Adding")
         ]
@@ -369,6 +375,11 @@ class Drill:
                     raise StepFailed(f"{director.name} did not log {pattern!r}")
                 count += len(lines)
         return f"{count} lines of {len(mastery) + len(changes)} kinds"
+
+
+def _heaviest(service: VirtualServer) -> RealServer:
+    """Return the first server of the greatest weight: no scheduler leaves it without requests."""
+    return max(service.real_servers, key=lambda server: server.weight)
 
 
 def _subject(text: str) -> str:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import chain
 
 from relevo.api import schema
 from relevo.api.client import ask
@@ -17,7 +18,7 @@ from relevo.lab.client import Prober, still_alive
 from relevo.lab.context import SLACK_S, Context, Step, StepFailed
 from relevo.lab.topology import Host
 from relevo.machines.tracker import evaluate
-from relevo.model import Endpoint, RealServer, VirtualServer, VrrpInstance, VrrpScript
+from relevo.model import RealServer, VirtualServer, VrrpInstance, VrrpScript
 from relevo.model.table import SyncRole
 
 PROBE_S = 0.005
@@ -65,9 +66,9 @@ class FailoverSteps:
     def _decisive_script(self) -> VrrpScript | None:
         """Return the first script whose failure alone moves every instance: by a fault, or by a priority below the rival's."""
         preferred = self.context.preferred_master()
-        others = [director.model for director in self.context.directors if director is not preferred]
-        rival = max((instance.priority for model in others for instance in model.vrrp_instances if instance.preempt), default=0)
-        instances = preferred.model.vrrp_instances
+        others = [self.context.instances(director) for director in self.context.directors if director is not preferred]
+        rival = max((instance.priority for instance in chain(*others) if instance.preempt), default=0)
+        instances = self.context.instances(preferred)
         for script in preferred.model.trackers.scripts:
             if instances and all(_yields(instance, script, rival) for instance in instances):
                 return script
@@ -111,7 +112,7 @@ class FailoverSteps:
     def master_returns(self) -> str:
         """Start the preferred master again; it must become master."""
         preferred, master = self.context.preferred_master(), self.context.require_master()
-        prober = Prober(self.context.client, self._probed_service(), PROBE_S)
+        prober = Prober(self.context.client, self.context.in_lab(self.context.probed_service().endpoint), PROBE_S)
         with prober.running() as probes:
             self._bring_back(partial(self.cluster.revive_director, preferred))
             bound = self._preemption_bound_s()
@@ -152,7 +153,7 @@ class FailoverSteps:
 
     def _preempts(self) -> bool:
         """Whether the preferred master takes over by its priority."""
-        return all(instance.preempt for instance in self.context.preferred_master().model.vrrp_instances)
+        return all(instance.preempt for instance in self.context.instances(self.context.preferred_master()))
 
     def _preemption_bound_s(self) -> float:
         """Longest time that a director may take to replace a master of lower priority."""
@@ -179,7 +180,7 @@ class FailoverSteps:
 
     def _measure_takeover(self, master: Host, trigger: Callable[[], None], bound: float) -> str:
         """Call ``trigger`` under traffic; ``StepFailed`` for a gap above ``bound`` seconds, or a lost synchronised connection."""
-        service = self._probed_service()
+        service = self.context.in_lab(self.context.probed_service().endpoint)
         synchronised = self._is_synchronised(master)
         held = self.context.client.hold(service, HELD)
         prober = Prober(self.context.client, service, PROBE_S)
@@ -198,12 +199,6 @@ class FailoverSteps:
         if lost and synchronised:
             raise StepFailed(f"{lost} of {HELD} held connections lost, though connections are synchronised")
         return f"{successor.name} answers after a gap of {gap * 1000:.0f} ms; {lost} of {HELD} held connections lost"
-
-    def _probed_service(self) -> Endpoint:
-        services = self.context.drilled_services()
-        if not services:
-            raise StepFailed("the files name no server of a TCP service, by which the client could measure the gap")
-        return self.context.in_lab(services[0].endpoint)
 
     def _is_synchronised(self, director: Host) -> bool:
         """Whether a director sends its connections to its peers."""

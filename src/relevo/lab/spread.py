@@ -13,7 +13,6 @@ from relevo.api.client import ask
 from relevo.lab.client import Prober, greet, still_alive
 from relevo.lab.context import SLACK_S, Context, Step, StepFailed
 from relevo.lab.topology import Host
-from relevo.model import Protocol, VirtualServer
 
 NOTICED_S = 1.0
 """Within so long a router notices a dead neighbour: BFD needs a tenth of a second."""
@@ -55,7 +54,7 @@ class SpreadSteps:
     def director_dies(self) -> str:
         """Crash one, with the real servers that it may be; connections to others must go on."""
         dying = self.context.directors[0]
-        service = self._service().endpoint
+        service = self.context.probed_service().endpoint
         held = self.context.client.hold(service, HELD)
         # The director may be a real server too. Connections that it answers itself die with it, and are not counted.
         lasting = [sock for sock in held if greet(sock, service, close=False) != dying.name]
@@ -83,7 +82,7 @@ class SpreadSteps:
     def director_leaves(self) -> str:
         """Run ``relevo failover bgp`` on the last director; no request may fail."""
         leaving = self.context.directors[-1]
-        with Prober(self.context.client, self._service().endpoint, PROBE_S).running() as probes:
+        with Prober(self.context.client, self.context.probed_service().endpoint, PROBE_S).running() as probes:
             begun = time.monotonic()
             ask(self.cluster.run_dir(leaving), schema.Failover("bgp"))
             took = time.monotonic() - begun
@@ -96,13 +95,10 @@ class SpreadSteps:
         """Run ``relevo failover bgp --back``."""
         ask(self.cluster.run_dir(self.context.directors[-1]), schema.Failover("bgp", back=True))
         took = self._await_next_hops(self.context.directors, SLACK_S)
-        answers = self.context.answers(self._service(), REQUESTS)
+        answers = self.context.answers(self.context.probed_service(), REQUESTS)
         if answers[""]:
             raise StepFailed(f"{answers['']} of {REQUESTS} requests failed")
         return f"after {took:.1f} s"
-
-    def _service(self) -> VirtualServer:
-        return next(service for service in self.context.services() if service.protocol is Protocol.TCP)
 
     def _next_hops(self) -> list[Host]:
         """Return the directors over which the router has a way to every prefix."""

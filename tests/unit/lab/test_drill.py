@@ -107,6 +107,47 @@ def test_every_step_about_servers_passes_and_each_notices_what_it_is_for(tmp_pat
     assert not steps.cluster.folder.exists()
 
 
+def failures(steps: Drill) -> list[tuple[str, str]]:
+    return [(outcome.name, outcome.measured) for outcome in steps.run() if not outcome.passed]
+
+
+def real_server(endpoint: str, weight: int) -> str:
+    return f"real_server {endpoint} {{\nweight {weight}\nTCP_CHECK {{ retry 0 }}\n}}\n"
+
+
+PAIR = real_server("127.0.43.4 80", 1) + real_server("127.0.43.5 80", 1)
+WEB = "virtual_server 127.0.43.100 80"
+
+
+@pytest.mark.parametrize(
+    ("head", "real_servers"),
+    [
+        (WEB, real_server("127.0.43.6 80", 0) + PAIR),
+        (WEB, real_server("127.0.43.4 80", 255) + real_server("127.0.43.5 80", 100)),
+        (WEB, real_server("127.0.43.4 81", 1) + PAIR),
+        (f"{WEB} {{\nprotocol UDP\nreal_server 127.0.43.4 80 {{ }}\n}}\n{WEB}", PAIR),
+        ("virtual_server_group shop {\n127.0.43.100 80\n}\nvirtual_server group shop", PAIR),
+    ],
+    ids=["no weight", "a long round", "two ports of one machine", "UDP at the same port", "a group"],
+)
+def test_a_service_that_is_well_passes(tmp_path: Path, head: str, real_servers: str) -> None:
+    mail = FILE.partition("vrrp_instance")[0]
+    with drilled(tmp_path, f"{mail}{head} {{\nprotocol TCP\nlb_algo wrr\ndelay_loop 0.1\n{real_servers}}}\n") as steps:
+        assert failures(steps) == []
+
+
+def test_of_two_active_directors_the_first_fails_and_returns(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(failover, "time", SimpleNamespace(sleep=lambda seconds: time.sleep(seconds / 2)))
+    second = "vrrp_instance W {\ninterface eth0\nversion 3\nvirtual_router_id 2\npriority %d\nadvert_int 0.1\nsmtp_alert\n"
+    text = FILE + second + "virtual_ipaddress { 127.0.43.101 }\n}\n"
+    with drilled(tmp_path, text % (150, 100), text % (100, 150)) as steps:
+        assert steps.start().endswith("not drilled, as another director is preferred: W")
+        assert steps.address_on_master().startswith("127.0.43.100 on director-1")
+        assert steps.failover.master_stops().startswith("director-2 answers")
+        assert steps.failover.master_returns().startswith("director-1 is master")
+        steps.mails()
+
+
 def test_what_is_expected_follows_from_the_files(tmp_path: Path) -> None:
     text = FILE.replace("retry 0", "retry 2\ndelay_before_retry 3").replace(
         "wrr", "wrr\nquorum 2\nsmtp_alert\npersistence_timeout 9"
