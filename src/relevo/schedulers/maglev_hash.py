@@ -38,7 +38,8 @@ class MaglevHash(Scheduler):
         server = self._servers[self._table[first]]
         if eligible(server):
             return server
-        if "mh-fallback" not in self.flags:
+        # With no eligible server the search would try every slot in vain, which takes half a second for each connection.
+        if "mh-fallback" not in self.flags or not any(map(eligible, self._servers)):
             return None
         for tried in range(size):  # as the kernel: with another number added each time
             slot = maglev.hashed(maglev.KEY_1, value + (tried + first) % size) % size

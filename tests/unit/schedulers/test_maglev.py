@@ -5,6 +5,7 @@ from ipaddress import ip_address
 import pytest
 
 from relevo.schedulers import maglev
+from tests.unit.schedulers.fleet import Fleet
 
 NEWEST_FIRST = [(int(ip_address(a)), 80) for a in ("10.2.2.13", "10.2.2.12", "10.2.1.11")]
 """C, B and A, as a kernel had them."""
@@ -64,3 +65,12 @@ def test_a_quiesced_server_keeps_its_slots():
 )
 def test_turns_are_weights_reduced_to_63_at_most(weights, expected):
     assert maglev.turns(weights) == expected
+
+
+def test_with_mh_fallback_and_no_server_left_a_client_is_refused_without_a_search(monkeypatch):
+    fleet = Fleet("mh", 1, 1, flags=("mh-fallback",))
+    fleet.edit("A", 0)
+    fleet["B"].overloaded = True
+    hashes = []
+    monkeypatch.setattr(maglev, "hashed", lambda key, value: hashes.append(value) or value)
+    assert (fleet.pick(7), len(hashes)) == ("-", 1)
