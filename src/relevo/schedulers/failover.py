@@ -1,25 +1,31 @@
-"""fo and ovf: one server takes every connection; the next takes over when it fails (fo) or is full (ovf)."""
+"""fo and ovf: the weight is a rank, not a share. The server with the highest weight gets every connection that it can take.
+
+With servers of the weights A=3 and B=2, connections that stay open go to:
+
+    fo      A A A A A A A A         B gets none until A fails, is overloaded or has the weight 0
+    ovf     A A A A B B B -         each server is filled in turn; then clients are refused
+
+Of servers with equal weights the first in the list wins, as in IPVS: ``max`` returns the first of equal items.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 
 from relevo.schedulers.base import Candidate, Scheduler, eligible
 
 
-def _heaviest(servers: Iterable[Candidate]) -> Candidate | None:
-    return max(servers, key=lambda server: server.weight, default=None)  # the first on ties
-
-
 class Failover(Scheduler):
-    """The heaviest eligible server."""
+    """The eligible server with the highest weight, whatever its load."""
 
     def pick(self, servers: Sequence[Candidate], client: int, port: int) -> Candidate | None:
-        return _heaviest(filter(eligible, servers))
+        return max(filter(eligible, servers), key=lambda server: server.weight, default=None)
 
 
-class Overflow(Scheduler):
-    """The heaviest eligible server with no more active connections than weight: each takes one more than its weight (IPVS)."""
+class Overflow(Failover):
+    """As ``Failover``, among the servers that are not full. The weight is also the limit of active connections."""
 
     def pick(self, servers: Sequence[Candidate], client: int, port: int) -> Candidate | None:
-        return _heaviest(server for server in servers if eligible(server) and server.active <= server.weight)
+        # IPVS skips a server only when it is above its weight, so each takes one connection more than that.
+        with_room = [server for server in servers if server.active <= server.weight]
+        return super().pick(with_room, client, port)
