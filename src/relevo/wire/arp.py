@@ -21,43 +21,40 @@ _SHORTEST_FRAME: Final = 60
 
 
 class Claim(msgspec.Struct, frozen=True):
-    """Somebody with ``hardware_address`` says that ``address`` is his; ``gratuitous`` if that is all that he says."""
+    """The host with ``hardware_address`` says that it has ``address``."""
 
     hardware_address: bytes
     address: str
-    gratuitous: bool
-    asks: bool = False
-    """He says it in a request for another address, and so may hear nobody."""
+    gratuitous: bool  # it is an announcement, not part of a question or an answer
+    asks: bool = False  # it is part of a request for another address, so the host need not have heard anybody
 
 
 def gratuitous_arp(hardware_address: bytes, address: str) -> bytes:
-    """Build the Ethernet frame of a gratuitous ARP request for an IPv4 ``address`` (RFC 5227 §3, RFC 9568 §8.2.2)."""
+    """Build the Ethernet frame that announces ``address``: a request for it by its owner (RFC 5227 §3, RFC 9568 §8.2.2)."""
     own = packed_ipv4(address)
-    ethernet = BROADCAST + hardware_address + struct.pack("!H", ETHERTYPE)
-    # A request, because hosts may ignore a reply to nothing. Who asks for his own address wants no answer.
-    body = _ARP.pack(*_KINDS, _REQUEST, hardware_address, own, BROADCAST, own)
-    return (ethernet + body).ljust(_SHORTEST_FRAME, b"\0")
+    return _request(hardware_address, own, BROADCAST, own)  # hosts may ignore a reply for which they have not asked
 
 
 def probe(hardware_address: bytes, address: str, source: str = "") -> bytes:
-    """Build the frame that asks who has ``address``. Without a ``source`` nobody learns anything by it (RFC 5227 §2.1.1).
+    """Build the frame that asks who has ``address``. Without a ``source`` it changes no neighbour's cache (RFC 5227 §2.1.1).
 
-    But a host that is about to take the address then believes that it has a rival: that is for virtual addresses alone.
+    Omit the source for virtual addresses only: a host that is about to take the address sees a rival in such a probe.
     """
-    ethernet = BROADCAST + hardware_address + struct.pack("!H", ETHERTYPE)
-    body = _ARP.pack(
-        *_KINDS, _REQUEST, hardware_address, packed_ipv4(source) if source else bytes(4), bytes(6), packed_ipv4(address)
-    )
+    return _request(hardware_address, packed_ipv4(source) if source else bytes(4), bytes(6), packed_ipv4(address))
+
+
+def _request(sender_hardware: bytes, sender: bytes, target_hardware: bytes, target: bytes) -> bytes:
+    ethernet = BROADCAST + sender_hardware + ETHERTYPE.to_bytes(2, "big")
+    body = _ARP.pack(*_KINDS, _REQUEST, sender_hardware, sender, target_hardware, target)
     return (ethernet + body).ljust(_SHORTEST_FRAME, b"\0")
 
 
 def read_claim(body: bytes) -> Claim | None:
-    """Return what the sender of an ARP message says of himself; ``None`` if it is none of Ethernet and IPv4, or says nothing."""
+    """Return the sender's addresses in an ARP message; ``None`` if it is not for Ethernet and IPv4, or the sender has none."""
     if len(body) < _ARP.size:
         return None
     *kinds, operation, hardware_address, address, _, target = _ARP.unpack_from(body)
     if tuple(kinds) != _KINDS or not any(address):  # 0.0.0.0 asks whether an address is free (RFC 5227 §2.1)
         return None
-    return Claim(
-        hardware_address, dotted(address), gratuitous=address == target, asks=operation == _REQUEST and address != target
-    )
+    gratuitous = address == target
+    return Claim(hardware_address, dotted(address), gratuitous, asks=operation == _REQUEST and not gratuitous)

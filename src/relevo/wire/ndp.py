@@ -1,12 +1,13 @@
-"""Neighbour advertisements (RFC 4861 §4.4, §7.2.6; RFC 9568 §8.2.2): the IPv6 counterpart of gratuitous ARP.
+"""Neighbour discovery (RFC 4861): for IPv6 what ``wire.arp`` is for IPv4.
 
-The message, behind the IPv6 header with a hop limit of 255:
+A new master sends a ``neighbour_advertisement`` for each virtual address (RFC 9568 §8.2.2). ``probe`` asks who has an address,
+and ``read_claim`` decodes the advertisements of other hosts. Both kinds of messages have one layout (§4.3, §4.4):
 
       0          1          2          3
-    |   136    |    0     |      checksum       |
-    | R S O               0                     |   flags: router, solicited, override
-    |  the address that is advertised: 16 bytes |
-    |    2     |    1     |  hardware address   |   an option: its type, its length in units of 8 bytes
+    |   type   |    0     |      checksum       |   ICMPv6
+    | R S O               0                     |   flags of an advertisement: router, solicited, override
+    |         target address: 16 bytes          |
+    |   type   |    1     |  hardware address   |   one option; its length is in units of 8 bytes
 """
 
 from __future__ import annotations
@@ -19,62 +20,61 @@ from relevo.wire.arp import Claim
 from relevo.wire.checksum import internet_checksum
 
 ETHERTYPE: Final = 0x86DD
-ALL_NODES: Final = IPv6Address("ff02::1").packed
-_SOLICITED_NODE: Final = IPv6Address("ff02::1:ff00:0").packed[:13]
-_LINK_LOCAL: Final = IPv6Address("fe80::").packed[:8]
-"""Prefixes; an interface's identifier is made of its hardware address (RFC 4291 §2.7.1, appendix A)."""
 ICMPV6: Final = 58
-"""The number of ICMPv6 as a protocol of IP."""
-NEIGHBOUR_ADVERTISEMENT: Final = 136
-_NEIGHBOUR_SOLICITATION: Final = 135
-_ROUTER: Final = 0x8000_0000
-"""Router flag. A router whose advertisement lacks it is no default router any more (RFC 4861 §7.2.5)."""
-_SOLICITED: Final = 0x4000_0000
-_OVERRIDE: Final = 0x2000_0000
-"""Override flag: replace the cached entry."""
-_HARDWARE_ADDRESS: Final = bytes((2, 1))
-"""Type and length of the option "target link-layer address"."""
-_SOURCE_HARDWARE_ADDRESS: Final = bytes((1, 1))
-_ICMP: Final = struct.Struct("!BBHI16s")
-_IPV6_HEADER: Final = 40
+_NEIGHBOUR_SOLICITATION, NEIGHBOUR_ADVERTISEMENT = 135, 136
+_ROUTER, _SOLICITED, _OVERRIDE = 1 << 31, 1 << 30, 1 << 29
+_SOURCE_OPTION, _TARGET_OPTION = bytes((1, 1)), bytes((2, 1))
+_HOP_LIMIT: Final = 255
+"""Each router lowers the hop limit, so a message that has this one comes from the link itself (§3.1)."""
+_ALL_NODES: Final = IPv6Address("ff02::1").packed
+_SOLICITED_NODE_PREFIX: Final = IPv6Address("ff02::1:ff00:0").packed[:13]
+_LINK_LOCAL_PREFIX: Final = IPv6Address("fe80::").packed[:8]
+
+_ETHERNET: Final = struct.Struct("!6s6sH")  # destination, source, type
+_IPV6: Final = struct.Struct("!B3xHBB16s16s")  # version, payload length, next header, hop limit, source, destination
+_PSEUDO_HEADER: Final = struct.Struct("!16s16sII")  # source, destination, length, next header (RFC 8200 §8.1)
+_MESSAGE: Final = struct.Struct("!BxHI16s2s6s")  # type, checksum, flags, target, head of the option, hardware address
 
 
 def neighbour_advertisement(hardware_address: bytes, address: str, *, router: bool = False) -> bytes:
-    """Build the Ethernet frame that advertises ``address`` at ``hardware_address`` (6 bytes) to all nodes of a link.
+    """Build the Ethernet frame that tells all nodes of a link that ``address`` is at ``hardware_address`` (§7.2.6).
 
-    ``router`` says whether the sender forwards packets of the link.
+    A sender that forwards packets must set ``router``, or hosts remove it from their default routers (§7.2.5).
     """
-    source = IPv6Address(address).packed
+    target = IPv6Address(address).packed
     flags = _OVERRIDE | (_ROUTER if router else 0)
-    message = _ICMP.pack(NEIGHBOUR_ADVERTISEMENT, 0, 0, flags, source) + _HARDWARE_ADDRESS + hardware_address
-    return _frame(hardware_address, source, ALL_NODES, message)
+    message = _MESSAGE.pack(NEIGHBOUR_ADVERTISEMENT, 0, flags, target, _TARGET_OPTION, hardware_address)
+    return _frame(message, hardware_address, source=target, group=_ALL_NODES)
 
 
 def probe(hardware_address: bytes, address: str) -> bytes:
-    """Build the frame that asks who has ``address`` (RFC 4861 §4.3), from the link-local address of ``hardware_address``.
+    """Build the Ethernet frame that asks who has ``address``, from the link-local address of ``hardware_address``.
 
-    Not from ``::``, as duplicate address detection does: the answer to that goes to all nodes, who would believe it (§7.2.4).
+    Duplicate address detection asks from ``::``, but the answer to that goes to all nodes, which would believe it (§7.2.4).
     """
     target = IPv6Address(address).packed
-    source = _LINK_LOCAL + bytes((hardware_address[0] ^ 2,)) + hardware_address[1:3] + b"\xff\xfe" + hardware_address[3:]
-    message = _ICMP.pack(_NEIGHBOUR_SOLICITATION, 0, 0, 0, target) + _SOURCE_HARDWARE_ADDRESS + hardware_address
-    return _frame(hardware_address, source, _SOLICITED_NODE + target[-3:], message)
+    message = _MESSAGE.pack(_NEIGHBOUR_SOLICITATION, 0, 0, target, _SOURCE_OPTION, hardware_address)
+    # RFC 4291 appendix A: invert the universal/local bit, and insert ff:fe in the middle.
+    interface_id = bytes((hardware_address[0] ^ 0x02,)) + hardware_address[1:3] + b"\xff\xfe" + hardware_address[3:]
+    return _frame(message, hardware_address, source=_LINK_LOCAL_PREFIX + interface_id, group=_SOLICITED_NODE_PREFIX + target[-3:])
 
 
-def _frame(hardware_address: bytes, source: bytes, group: bytes, message: bytes) -> bytes:
-    """Return an ICMPv6 message to a multicast group, with its checksum and the headers of IPv6 and Ethernet."""
-    covered = source + group + struct.pack("!II", len(message), ICMPV6)  # RFC 8200 §8.1
-    message = message[:2] + struct.pack("!H", internet_checksum(covered + message)) + message[4:]
-    header = struct.pack("!IHBB", 6 << 28, len(message), ICMPV6, 255) + source + group  # another hop limit is dropped (§7.1.2)
-    return b"\x33\x33" + group[-4:] + hardware_address + struct.pack("!H", ETHERTYPE) + header + message  # RFC 2464 §7
+def _frame(message: bytes, hardware_address: bytes, *, source: bytes, group: bytes) -> bytes:
+    """Fill in the checksum of a message to a multicast group, and put the headers of Ethernet and IPv6 before it."""
+    checksum = internet_checksum(_PSEUDO_HEADER.pack(source, group, len(message), ICMPV6) + message)
+    ethernet = _ETHERNET.pack(b"\x33\x33" + group[-4:], hardware_address, ETHERTYPE)  # RFC 2464 §7
+    ip = _IPV6.pack(6 << 4, len(message), ICMPV6, _HOP_LIMIT, source, group)
+    return ethernet + ip + message[:2] + checksum.to_bytes(2, "big") + message[4:]
 
 
 def read_claim(packet: bytes) -> Claim | None:
-    """Return whose an address is according to a neighbour advertisement; ``None`` if ``packet``, from its IP header, is none."""
-    option = packet[_IPV6_HEADER + _ICMP.size :][:8]
-    if len(option) < 8 or packet[0] >> 4 != 6 or packet[6] != ICMPV6:
+    """Decode an IPv6 packet; ``None`` unless it is a neighbour advertisement from this link with a hardware address."""
+    if len(packet) < _IPV6.size + _MESSAGE.size:
         return None
-    kind, _, _, flags, target = _ICMP.unpack_from(packet, _IPV6_HEADER)
-    if kind != NEIGHBOUR_ADVERTISEMENT or option[:2] != _HARDWARE_ADDRESS:
+    version, _length, protocol, hop_limit, _source, _destination = _IPV6.unpack_from(packet)
+    if version >> 4 != 6 or protocol != ICMPV6 or hop_limit != _HOP_LIMIT:
         return None
-    return Claim(option[2:], str(IPv6Address(target)), gratuitous=not flags & _SOLICITED)
+    kind, _checksum, flags, target, option, hardware_address = _MESSAGE.unpack_from(packet, _IPV6.size)
+    if kind != NEIGHBOUR_ADVERTISEMENT or option != _TARGET_OPTION:
+        return None
+    return Claim(hardware_address, str(IPv6Address(target)), gratuitous=not flags & _SOLICITED)

@@ -45,3 +45,8 @@ def test_what_is_no_advertisement_with_a_hardware_address_says_nothing():
     assert [read_claim(packet[:length]) for length in range(len(packet))] == [None] * len(packet)
     assert read_claim(bytes(IPv6() / ICMPv6ND_NS(tgt="fd00::9") / ICMPv6NDOptSrcLLAddr(lladdr=MAC.hex(":")))) is None
     assert read_claim(bytes(IPv6() / ICMPv6ND_NA(tgt="fd00::9") / ICMPv6NDOptSrcLLAddr(lladdr=MAC.hex(":")))) is None
+
+
+def test_an_advertisement_that_has_crossed_a_router_says_nothing():
+    advertisement = ICMPv6ND_NA(tgt="fd00::9") / ICMPv6NDOptDstLLAddr(lladdr=MAC.hex(":"))
+    assert read_claim(bytes(IPv6(src="2001:db8::7", dst="fd00::9", hlim=254) / advertisement)) is None
