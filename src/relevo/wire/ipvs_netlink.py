@@ -22,7 +22,7 @@ from typing import Final
 
 import msgspec
 
-from relevo.wire.netlink import Fault, Malformed, attribute, attributes, nested, text, u32
+from relevo.wire.netlink import Fault, Malformed, attribute, attributes, nested, read_text, text, u32
 
 FAMILY: Final = "IPVS"
 VERSION: Final = 1
@@ -204,6 +204,7 @@ _I32: Final = struct.Struct("=i")
 _PORT: Final = struct.Struct("!H")
 _FLAGS: Final = struct.Struct("=II")
 """``struct ip_vs_flags``: flags, and a mask of those that count."""
+_NETMASK: Final = {AF_INET: struct.Struct("!I"), AF_INET6: _U32}  # a mask in network order, or a prefix length
 
 # -- requests ---------------------------------------------------------------------------------------------------------
 
@@ -218,10 +219,7 @@ def encode_service(service: Service) -> bytes:
     body = _service_key(service.identity) + text(_SVC_SCHED_NAME, service.scheduler)
     # The mask names every flag that can be set, so that one that is missing in ``flags`` is switched off.
     body += attribute(_SVC_FLAGS, _FLAGS.pack(service.flags & _SETTABLE, _SETTABLE)) + u32(_SVC_TIMEOUT, service.timeout_s)
-    if service.identity.family == AF_INET:
-        body += attribute(_SVC_NETMASK, service.netmask.to_bytes(4, "big"))
-    else:
-        body += u32(_SVC_NETMASK, service.netmask)  # a prefix length is a plain number there
+    body += attribute(_SVC_NETMASK, _NETMASK[service.identity.family].pack(service.netmask))
     if service.engine:
         body += text(_SVC_PE_NAME, service.engine)
     return nested(_SERVICE, body)
@@ -290,9 +288,7 @@ def _destination_key(address: str, port: int) -> bytes:
 def read_service(body: memoryview) -> Service:
     """Decode one item of a dump of services, or the answer to GET_SERVICE."""
     attrs = _group(body, _SERVICE)
-    family = _number(attrs, _SVC_AF, _U16)
-    if family not in (AF_INET, AF_INET6):
-        raise Malformed(Fault.VALUE, "address family")
+    family = _read_family(attrs, _SVC_AF)
     if _SVC_FWMARK in attrs:  # such a service has no protocol, address and port
         identity = Identity(_number(attrs, _SVC_FWMARK, _U32), family)
     else:
@@ -304,11 +300,11 @@ def read_service(body: memoryview) -> Service:
         )
     return Service(
         identity=identity,
-        scheduler=_read_name(_required(attrs, _SVC_SCHED_NAME)),
-        flags=_read_flags(_required(attrs, _SVC_FLAGS)),
+        scheduler=read_text(_required(attrs, _SVC_SCHED_NAME)),
+        flags=_number(attrs, _SVC_FLAGS, _FLAGS),
         timeout_s=_number(attrs, _SVC_TIMEOUT, _U32),
-        netmask=_read_netmask(_required(attrs, _SVC_NETMASK), family),
-        engine=_read_name(attrs[_SVC_PE_NAME]) if _SVC_PE_NAME in attrs else "",
+        netmask=_number(attrs, _SVC_NETMASK, _NETMASK[family]),
+        engine=read_text(attrs.get(_SVC_PE_NAME)),
         counters=_read_counters(attrs, _SVC_STATS64, _SVC_STATS),
     )
 
@@ -317,9 +313,7 @@ def read_destination(body: memoryview, family: int) -> Destination:
     """Decode one item of a dump of servers; ``family`` is that of the service."""
     attrs = _group(body, _DEST)
     if _DEST_ADDR_FAMILY in attrs:
-        family = _number(attrs, _DEST_ADDR_FAMILY, _U16)
-        if family not in (AF_INET, AF_INET6):
-            raise Malformed(Fault.VALUE, "address family")
+        family = _read_family(attrs, _DEST_ADDR_FAMILY)
     return Destination(
         address=_read_address(_required(attrs, _DEST_ADDR), family),
         port=_number(attrs, _DEST_PORT, _PORT),
@@ -347,7 +341,7 @@ def read_daemon(body: memoryview) -> Daemon:
         group = _read_address(attrs[_DAEMON_MCAST_GROUP6], AF_INET6)
     return Daemon(
         state=_number(attrs, _DAEMON_STATE, _U32),
-        interface=_read_name(_required(attrs, _DAEMON_MCAST_IFN)),
+        interface=read_text(_required(attrs, _DAEMON_MCAST_IFN)),
         sync_id=_number(attrs, _DAEMON_SYNC_ID, _U32),
         max_length=_optional(attrs, _DAEMON_SYNC_MAXLEN, _U16),
         group=group,
@@ -382,6 +376,7 @@ def _required(attrs: Mapping[int, memoryview], kind: int) -> memoryview:
 
 
 def _number(attrs: Mapping[int, memoryview], kind: int, form: struct.Struct) -> int:
+    """Return the first number of an attribute that has this ``form``."""
     value = _required(attrs, kind)
     if len(value) != form.size:
         raise Malformed(Fault.SIZE, f"attribute {kind}")
@@ -393,23 +388,11 @@ def _optional(attrs: Mapping[int, memoryview], kind: int, form: struct.Struct) -
     return _number(attrs, kind, form) if kind in attrs else 0
 
 
-def _read_name(value: memoryview) -> str:
-    try:
-        return bytes(value).partition(b"\0")[0].decode("ascii")
-    except UnicodeDecodeError:
-        raise Malformed(Fault.VALUE, "text") from None
-
-
-def _read_flags(value: memoryview) -> int:
-    if len(value) != _FLAGS.size:
-        raise Malformed(Fault.SIZE, "flags")
-    return int(_FLAGS.unpack(value)[0])
-
-
-def _read_netmask(value: memoryview, family: int) -> int:
-    if len(value) != 4:
-        raise Malformed(Fault.SIZE, "netmask")
-    return int.from_bytes(value, "big" if family == AF_INET else "little")
+def _read_family(attrs: Mapping[int, memoryview], kind: int) -> int:
+    family = _number(attrs, kind, _U16)
+    if family not in (AF_INET, AF_INET6):
+        raise Malformed(Fault.VALUE, "address family")
+    return family
 
 
 def _read_address(value: memoryview, family: int) -> str:

@@ -49,6 +49,11 @@ def test_a_tunnel_s_port_is_in_network_order():
     assert (attrs[13], attrs[14], attrs[15]) == (b"\1", (6080).to_bytes(2, "big"), b"\1\0")
 
 
+def test_the_interface_of_a_daemon_may_have_any_letters():
+    daemon = Daemon(state=1, interface="señal0")
+    assert ipvs_netlink.read_daemon(memoryview(ipvs_netlink.encode_daemon(daemon))) == daemon
+
+
 def test_a_daemon_s_port_is_in_the_machine_s_order():
     daemon = Daemon(state=1, interface="eth0", sync_id=5, max_length=1400, group="224.0.0.81", port=8848, ttl=3)
     attrs = inside(ipvs_netlink.encode_daemon(daemon), 3)
@@ -118,7 +123,6 @@ LIES = [
     ({1: b"\2"}, Fault.SIZE),
     ({1: b"\3\0"}, Fault.VALUE),
     ({3: b"abc"}, Fault.SIZE),
-    ({6: b"\xff\0"}, Fault.VALUE),
     ({7: b"\0\0\0\0"}, Fault.SIZE),
     ({9: b"\0"}, Fault.SIZE),
     ({12: attribute(1, b"abc")}, Fault.SIZE),
