@@ -100,9 +100,9 @@ def decode(data: bytes) -> ControlPacket | BfdRefusal:
         (flags & _MULTIPOINT, BfdRefusal.MULTIPOINT),
         (own == 0 or (yours == 0 and state not in (SessionState.DOWN, SessionState.ADMIN_DOWN)), BfdRefusal.DISCRIMINATOR),
     )
-    refusal = next((reason for wrong, reason in checks if wrong), None)
-    if refusal is not None:
-        return refusal
+    for is_wrong, refusal in checks:
+        if is_wrong:
+            return refusal
     return ControlPacket(
         state=state,
         multiplier=multiplier,

@@ -26,7 +26,8 @@ def with_whole_checksum(packet: bytes) -> bytes:
     if protocol not in _CHECKSUM_AT:
         return packet
     at = begin + _CHECKSUM_AT[protocol]
-    if internet_checksum(addresses + struct.pack("!HH", protocol, len(packet) - begin)) ^ 0xFFFF != _word(packet, at):
+    pseudo_header_sum = internet_checksum(addresses + struct.pack("!HH", protocol, len(packet) - begin)) ^ 0xFFFF
+    if int.from_bytes(packet[at : at + 2], "big") != pseudo_header_sum:
         return packet
     return packet[:at] + (internet_checksum(packet[begin:]) or 0xFFFF).to_bytes(2, "big") + packet[at + 2 :]
 
@@ -59,7 +60,3 @@ def _ipv4(whole: bytes, offset: int, length: int, more: bool) -> bytes:
 def _ipv6(whole: bytes, offset: int, length: int, more: bool, identification: int) -> bytes:
     header = whole[:4] + struct.pack("!HB", _FRAGMENT_HEADER + length, _IPPROTO_FRAGMENT) + whole[7:]
     return header + struct.pack("!BxHI", whole[6], offset | more, identification)
-
-
-def _word(data: bytes, at: int) -> int:
-    return int.from_bytes(data[at : at + 2], "big")

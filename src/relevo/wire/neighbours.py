@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from ipaddress import ip_address
 from typing import Final
 
-from relevo.wire.netlink import ASK, CREATE, LIST, REPLACE, Fault, Malformed, Message, attribute, attributes, message, read_u32
+from relevo.wire.netlink import ASK, CREATE, LIST, REPLACE, Message, attribute, attributes, message, read_u32, unpack
 from relevo.wire.rtnetlink import INET, INET6
 
 NEW: Final = 28
@@ -32,7 +32,7 @@ _ROUTE: Final = struct.Struct("=BB10x")
 """``rtmsg``: family, and length of the destination."""
 _RTA_DST, _RTA_OIF, _RTA_GATEWAY = 1, 4, 5
 _FAR: Final = {False: ip_address("203.0.113.255"), True: ip_address("2001:db8:ffff::1")}
-"""Of documents (RFC 5737, RFC 3849), so that only a default route leads there. Nothing is sent to them."""
+"""Addresses for documentation (RFC 5737, RFC 3849): only a default route leads there. Nothing is sent to them."""
 
 
 def ask(number: int, link: int, address: str) -> bytes:
@@ -79,10 +79,9 @@ def gateways(answers: Iterable[Message], link: int) -> list[str]:
 def state_of(answers: Iterable[Message]) -> int:
     """Return the state of an entry, 0 if it has none."""
     for answer in answers:
-        if len(answer.payload) < _HEADER.size:
-            raise Malformed(Fault.TRUNCATED, "neighbour")
+        _family, _link, state, _flags, _type = unpack(_HEADER, answer.payload, "neighbour")
         if answer.type == NEW:
-            return int(_HEADER.unpack_from(answer.payload)[2])
+            return int(state)
     return 0
 
 

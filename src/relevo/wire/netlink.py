@@ -15,7 +15,7 @@ from __future__ import annotations
 import enum
 import struct
 from collections.abc import Iterator
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 # Flags of messages (NLM_F_…). The upper ones mean one thing in a request to list, and another in a request to create.
 REQUEST: Final = 0x1
@@ -106,9 +106,7 @@ def messages(datagram: bytes) -> Iterator[Message]:
     """Yield the messages of a datagram; ``Malformed`` at the first that is incomplete."""
     rest = memoryview(datagram)
     while rest:
-        if len(rest) < _HEADER.size:
-            raise Malformed(Fault.TRUNCATED, "message header")
-        length, kind, flags, sequence, _ = _HEADER.unpack_from(rest)
+        length, kind, flags, sequence, _ = unpack(_HEADER, rest, "message header")
         if length < _HEADER.size:  # the next message would begin in this one, or be this one again without end
             raise Malformed(Fault.LENGTH, "message")
         if length > len(rest):
@@ -117,18 +115,22 @@ def messages(datagram: bytes) -> Iterator[Message]:
         rest = rest[_aligned(length) :]
 
 
+def unpack(header: struct.Struct, data: memoryview, what: str) -> tuple[Any, ...]:
+    """Return the fields of the header at the start of ``data``; ``Malformed``, which names ``what``, if it is cut off."""
+    if len(data) < header.size:
+        raise Malformed(Fault.TRUNCATED, what)
+    return header.unpack_from(data)
+
+
 def error_number(message: Message) -> int:
     """Return the ``errno`` of an acknowledgement or of the end of a dump; 0 is success."""
-    if len(message.payload) < _ERRNO.size:
-        raise Malformed(Fault.TRUNCATED, "acknowledgement")
-    return -int(_ERRNO.unpack_from(message.payload)[0])
+    return -int(unpack(_ERRNO, message.payload, "acknowledgement")[0])
 
 
 def generic(message: Message) -> tuple[int, memoryview]:
     """Return command and attributes of a generic netlink message."""
-    if len(message.payload) < _GENERIC.size:
-        raise Malformed(Fault.TRUNCATED, "generic header")
-    return message.payload[0], message.payload[_GENERIC.size :]
+    command, _version, _reserved = unpack(_GENERIC, message.payload, "generic header")
+    return command, message.payload[_GENERIC.size :]
 
 
 def ask_family(name: str, sequence: int) -> bytes:

@@ -87,7 +87,7 @@ def source_of(rule: Message) -> tuple[bytes, bytes] | None:
 
 def _expressions(rule: Message) -> Iterator[tuple[bytes, dict[int, memoryview]]]:
     rest = attributes(rule.payload[_HEADER:]).get(_NFTA_RULE_EXPRESSIONS, _NOTHING)
-    while rest:  # all have one type, of which ``attributes`` keeps the last
+    while rest:  # not by ``attributes``, which keeps only the last of a type: all items of a list have the same
         length = max(4, int.from_bytes(rest[:2], sys.byteorder))
         expression, rest = attributes(rest[4:length]), rest[length:]
         yield bytes(expression.get(_NFTA_EXPR_NAME, b"")), attributes(expression.get(_NFTA_EXPR_DATA, _NOTHING))

@@ -58,8 +58,8 @@ def listen_request() -> bytes:
 def decode_events(data: bytes) -> Iterator[ProcessEvent]:
     """Yield the events of a datagram; what is malformed is left out."""
     try:
-        for each in messages(data):
-            event = _decode(each.payload)
+        for notification in messages(data):
+            event = _decode(notification.payload)
             if event is not None:
                 yield event
     except Malformed:

@@ -33,6 +33,7 @@ from relevo.wire.netlink import (
     read_u32,
     text,
     u32,
+    unpack,
 )
 from relevo.wire.rtnetlink import INET, INET6
 
@@ -183,9 +184,7 @@ def decode_routes(answers: list[Message], names: Mapping[int, str]) -> Iterator[
     for answer in answers:
         if answer.type != NEW_ROUTE:
             continue
-        if len(answer.payload) < _ROUTE.size:
-            raise Malformed(Fault.TRUNCATED, "route")
-        family, length, _, tos, table, protocol, scope, kind, flags = _ROUTE.unpack_from(answer.payload)
+        family, length, _, tos, table, protocol, scope, kind, flags = unpack(_ROUTE, answer.payload, "route")
         if protocol != PROTOCOL or family not in (INET, INET6) or kind not in _TYPE_NAMES:
             continue  # before parsing the attributes: a kernel that ignores the filter may list a million routes
         attrs = attributes(answer.payload[_ROUTE.size :])
@@ -211,9 +210,7 @@ def _decode_hops(attrs: Mapping[int, memoryview], names: Mapping[int, str], *, o
         return
     rest = attrs[_RTA_MULTIPATH]
     while rest:
-        if len(rest) < _HOP.size:
-            raise Malformed(Fault.TRUNCATED, "next hop")
-        length, flags, weight, index = _HOP.unpack_from(rest)
+        length, flags, weight, index = unpack(_HOP, rest, "next hop")
         if not _HOP.size <= length <= len(rest):
             raise Malformed(Fault.LENGTH, "next hop")
         gateway = _address(attributes(rest[_HOP.size : length]).get(_RTA_GATEWAY))
@@ -345,9 +342,7 @@ def decode_rules(answers: list[Message]) -> Iterator[Rule]:
     for answer in answers:
         if answer.type != NEW_RULE:
             continue
-        if len(answer.payload) < _RULE.size:
-            raise Malformed(Fault.TRUNCATED, "rule")
-        family, to_length, from_length, tos, table, action, flags = _RULE.unpack_from(answer.payload)
+        family, to_length, from_length, tos, table, action, flags = unpack(_RULE, answer.payload, "rule")
         attrs = attributes(answer.payload[_RULE.size :])
         is_ours = bytes(attrs.get(_FRA_PROTOCOL, b"")) == bytes([PROTOCOL])
         if not is_ours or action not in _ACTION_NAMES or family not in (INET, INET6):

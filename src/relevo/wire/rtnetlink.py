@@ -35,6 +35,7 @@ from relevo.wire.netlink import (
     read_u32,
     text,
     u32,
+    unpack,
 )
 
 NEW_LINK: Final = 16
@@ -206,9 +207,7 @@ def decode_addresses(answers: list[Message]) -> Iterator[Address]:
 
 
 def _decode_address(payload: memoryview) -> Address | None:
-    if len(payload) < _ADDRESS.size:
-        raise Malformed(Fault.TRUNCATED, "address")
-    family, length, flags, scope, index = _ADDRESS.unpack_from(payload)
+    family, length, flags, scope, index = unpack(_ADDRESS, payload, "address")
     if family not in (INET, INET6):
         return None
     attrs = attributes(payload[_ADDRESS.size :])
@@ -309,9 +308,7 @@ def decode_links(answers: list[Message]) -> Iterator[Link]:
     for answer in answers:
         if answer.type != NEW_LINK:
             continue
-        if len(answer.payload) < _LINK.size:
-            raise Malformed(Fault.TRUNCATED, "link")
-        _, hardware_type, index, flags, _ = _LINK.unpack_from(answer.payload)
+        _, hardware_type, index, flags, _ = unpack(_LINK, answer.payload, "link")
         attrs = attributes(answer.payload[_LINK.size :])
         if _IFLA_IFNAME not in attrs:
             raise Malformed(Fault.MISSING, "name of a link")

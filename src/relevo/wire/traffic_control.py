@@ -12,22 +12,7 @@ import struct
 import sys
 from typing import Final
 
-from relevo.wire.netlink import (
-    ADD,
-    ASK,
-    CREATE,
-    LIST,
-    REPLACE,
-    Fault,
-    Malformed,
-    Message,
-    attributes,
-    message,
-    nested,
-    read_u32,
-    text,
-    u32,
-)
+from relevo.wire.netlink import ADD, ASK, CREATE, LIST, REPLACE, Message, attributes, message, nested, read_u32, text, u32, unpack
 
 NEW_QDISC: Final = 36
 NEW_FILTER: Final = 44
@@ -79,9 +64,8 @@ def list_filters(sequence: int, index: int) -> bytes:
 
 def priority_of(answer: Message) -> int:
     """Return the priority of a filter in the answer to ``list_filters``."""
-    if len(answer.payload) < _HEAD.size:
-        raise Malformed(Fault.TRUNCATED, "filter")
-    return int(_HEAD.unpack_from(answer.payload)[4]) >> 16
+    *_, information = unpack(_HEAD, answer.payload, "filter")
+    return int(information) >> 16
 
 
 def program_of(answer: Message) -> int:

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from ipaddress import IPv4Network, IPv6Network, ip_network
 from typing import Final
 
-from relevo.wire.netlink import LIST, Fault, Malformed, Message, attributes, message
+from relevo.wire.netlink import LIST, Fault, Malformed, Message, attributes, message, unpack
 
 NEW_POLICY: Final = 19
 GET_POLICY: Final = 21
@@ -40,9 +40,7 @@ def guarded_networks(answers: Iterable[Message], *, by_mark: bool = False) -> It
     for answer in answers:
         if answer.type != NEW_POLICY:
             continue
-        if len(answer.payload) < _POLICY.size:
-            raise Malformed(Fault.TRUNCATED, "policy")
-        destination, _, family, length, _, protocol, *_, direction, action, _, _ = _POLICY.unpack_from(answer.payload)
+        destination, _, family, length, _, protocol, *_, direction, action, _, _ = unpack(_POLICY, answer.payload, "policy")
         if direction != _OUT or family not in (_IPV4, _IPV6) or protocol not in _PROTOCOLS:
             continue
         if length > (32 if family == _IPV4 else 128):
@@ -50,6 +48,7 @@ def guarded_networks(answers: Iterable[Message], *, by_mark: bool = False) -> It
         details = attributes(answer.payload[_POLICY.size :])
         if any(details.get(_XFRMA_IF_ID, b"")) or (action == _ALLOW and _XFRMA_TMPL not in details):  # the latter is a bypass
             continue
-        if by_mark is (not length and any(details.get(_XFRMA_MARK, b"")[:4])):
+        is_by_mark = length == 0 and any(details.get(_XFRMA_MARK, b"")[:4])  # the mark's value; its mask follows
+        if is_by_mark == by_mark:
             # The field has room for an IPv6 address; one of IPv4 is in its first four bytes.
             yield ip_network((destination[:4] if family == _IPV4 else destination, length), strict=False)
