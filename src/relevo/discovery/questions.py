@@ -1,4 +1,8 @@
-"""Questions to name servers, by the way on which their answers are whole."""
+"""Sends DNS queries by TCP, and falls back to UDP only for name servers that do not answer by TCP.
+
+An answer by UDP may be incomplete without saying so: Consul names three servers to a client without EDNS, and to the others as
+many as fit (``trimUDPResponse`` in its ``agent/dns.go``, ``enable_truncate``).
+"""
 
 from __future__ import annotations
 
@@ -14,30 +18,24 @@ import dns.resolver
 TCP_S: Final = 3.0
 """Seconds for an answer by TCP, which a firewall may drop."""
 EACH_S: Final = 1.4
-"""Seconds of these for each name server: the first may be dead."""
+"""The part of ``TCP_S`` that one name server may take: the first may be dead."""
 KEPT_S: Final = 300.0
-"""Seconds for which the way stays the same, whatever happens on it: answers by another one may name others."""
+"""Seconds for which a transport that has worked is kept, even if it fails: the other one may name other servers."""
 SIZE: Final = 1232
-"""Bytes of an answer by UDP that no network splits (DNS Flag Day 2020)."""
+"""The largest answer by UDP, in bytes, that needs no fragments (DNS Flag Day 2020)."""
 
 
 class Questions:
-    """Asks by TCP, and by UDP only servers that do not answer so. Each way has a resolver: TCP, UDP with EDNS, and without.
-
-    An answer by UDP may be a part and not say so: Consul names three servers to whom does not speak EDNS, and as many as fit to
-    the others (``trimUDPResponse`` in its ``agent/dns.go``, ``enable_truncate``).
-    """
+    """Has a resolver from ``make`` for each transport: TCP, UDP with EDNS, and plain UDP."""
 
     def __init__(self, make: Callable[[], dns.asyncresolver.Resolver]) -> None:
-        """``make`` returns a resolver for the name servers that the machine has now."""
         self._make = make
-        self.with_ipv6: set[str] = set()
-        """Names that have had an address of IPv6."""
+        self.with_ipv6: set[str] = set()  # the names that have had an IPv6 address
         self._by_tcp_until = self._by_udp_until = 0.0
         self._looks_again = True
 
     def look_again(self) -> None:
-        """Ask the name servers that the machine has at the next question."""
+        """Make new resolvers at the next query: the machine's name servers may have changed."""
         self._looks_again = True
 
     def _make_resolvers(self) -> None:
@@ -55,7 +53,7 @@ class Questions:
         try:
             answer = await self._by_tcp.resolve(name, kind, tcp=True, lifetime=TCP_S)
         except dns.exception.DNSException:
-            if time.monotonic() < self._by_tcp_until:  # it has answered so, and is away: by UDP it may name fewer servers
+            if time.monotonic() < self._by_tcp_until:  # TCP has worked lately, so this is no reason to try UDP
                 raise
         else:
             self._by_tcp_until = time.monotonic() + KEPT_S
