@@ -18,7 +18,7 @@ from relevo.model.reason import Reason, Why
 from relevo.node.director import buffer
 from relevo.node.director.effects import InstanceChanged
 from relevo.sim import lan
-from relevo.sim.cluster import cluster_of
+from relevo.sim.assembly import cluster_of
 from relevo.sim.events import Event, Trouble
 from relevo.sim.generator import HISTORY_S, random_cluster, random_events, random_files
 from relevo.sim.history import Masters, run, shrunk

@@ -21,7 +21,8 @@ from relevo.config import STATUS_UNREADABLE, Severity
 from relevo.daemon.files.configuration import blocking_problem
 from relevo.errors import ConfigurationError, RelevoError
 from relevo.model import Configuration
-from relevo.sim.cluster import Cluster, cluster_of
+from relevo.sim.assembly import cluster_of
+from relevo.sim.cluster import Cluster
 from relevo.sim.events import WORDS
 from relevo.sim.generator import HISTORY_S
 from relevo.sim.history import Masters, Moment

@@ -25,7 +25,9 @@ kernel     links, addresses and routes of a host, with the rules of Linux
 station    a machine on the LAN: that kernel with cables and sockets
 host       the VRRP side of a node on it, driven as by the director's worker
 beats      its second way to the other directors
-cluster    the machines and networks that some files stand for
+cluster    the description of a cluster: nodes, links, virtual routers
+assembly   builds that from the configurations of the nodes
+wiring     gives those nodes their links and own addresses
 events     the troubles that happen to a cluster
 generator  random clusters, and random events
 stage      a cluster on hosts, where events happen

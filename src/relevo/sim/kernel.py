@@ -95,9 +95,9 @@ class Kernel:
 
     def remove_link(self, name: str) -> None:
         """Remove a link with its addresses, and the macvlans and ipvlans on it."""
+        self.flush(name)
         link = self.links.pop(name, None)
         if link is not None:
-            self._remove_addresses(link)
             for upper in self._links_on(link.index):
                 self.remove_link(upper.name)
 
@@ -160,10 +160,7 @@ class Kernel:
         """Remove every address of a link, as ``ip address flush`` does."""
         link = self.links.get(name)
         if link is not None:
-            self._remove_addresses(link)
-
-    def _remove_addresses(self, link: Link) -> None:
-        self.addresses = [present for present in self.addresses if present.set.index != link.index]
+            self.addresses = [present for present in self.addresses if present.set.index != link.index]
 
     # -- routes -------------------------------------------------------------------------------------------------
 

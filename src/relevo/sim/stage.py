@@ -36,7 +36,7 @@ class Stage:
         for name, host in self.hosts.items():
             node = cluster.nodes[name]
             host.clock_s = EPOCH_S
-            host.sources = {tracker: node.value(tracker, fails=False) for tracker in node.trackers().values()}
+            host.sources = {tracker: node.tracker_value(tracker, fails=False) for tracker in node.trackers().values()}
             self._reset_network(host)
             self._moving |= {(name, r.address) for r in cluster.routers if r.address and not host.has(r.address)}
 
@@ -96,7 +96,7 @@ class Stage:
         match event.trouble, begins:
             case Trouble.CHECK_FAILS, _:
                 kind, name = tracker = node.trackers()[event.subject]
-                host.observe_source(Observation(kind, node.value(tracker, fails=begins), name))
+                host.observe_source(Observation(kind, node.tracker_value(tracker, fails=begins), name))
             case Trouble.CLOCK, _:
                 host.clock_s = EPOCH_S + (event.amount if begins else 0.0)
             case Trouble.ADDRESS_REMOVED, True:

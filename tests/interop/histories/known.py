@@ -6,7 +6,8 @@ from msgspec.structs import replace
 
 from relevo.machines.vrrp import Order, Reconfigure, State
 from relevo.model.vrrp import PRIORITY_OWNER
-from relevo.sim.cluster import Cluster, cluster_of
+from relevo.sim.assembly import cluster_of
+from relevo.sim.cluster import Cluster
 from relevo.sim.events import Event, Trouble
 from relevo.sim.host import Host
 from tests.interop.histories.machines import SLACK_S, Record
