@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from relevo.lab.cluster import Cluster
-from relevo.lab.routing import FILTER, FIRST, OWN_AS, ROUTER_AS
+from relevo.lab.routing import EXPORT_FILTER, HIGH_PRIORITY, OWN_AS, ROUTER_AS
 from relevo.lab.topology import Host
 from tests.netns.conftest import wait_until
 
@@ -79,7 +79,7 @@ def run_frr(cluster: Cluster, host: Host, folder: Path, bgpd: str) -> None:
         conf.write_text(text)
         shared = ["--vty_socket", str(folder), "-z", str(folder / "zserv"), "-P", "0", "--log", "stdout"]
         shared += ["--bfdctl", str(folder / "bfdd.sock")] if name == "bfdd" and not newer else []
-        argv = [*FIRST, program(name), *(["-f", str(conf)] if text else []), "-i", str(pid), *shared]
+        argv = [*HIGH_PRIORITY, program(name), *(["-f", str(conf)] if text else []), "-i", str(pid), *shared]
         cluster.run_in(host, f"{host.name}-{name}", argv, folder / f"{name}.log")
         wait_until(pid.exists, 10, f"{name} runs")
 
@@ -98,7 +98,7 @@ class Engine:
             "own_as": OWN_AS,
             "router_as": ROUTER_AS,
             "folder": folder,
-            "filter": FILTER,
+            "filter": EXPORT_FILTER,
         }
 
     @property
@@ -123,7 +123,7 @@ class Engine:
         conf = self.folder / f"{name}.conf"
         conf.write_text(text.format(**self._values))
         argv += ["-c", str(conf)] if name == "bird" else [str(conf)]
-        self._cluster.run_in(self._host, f"{self._host.name}-{name}", [*FIRST, *argv], self.folder / f"{name}.log")
+        self._cluster.run_in(self._host, f"{self._host.name}-{name}", [*HIGH_PRIORITY, *argv], self.folder / f"{name}.log")
 
     def kill(self) -> None:
         """Kill every process of it, and remove what it would have removed."""

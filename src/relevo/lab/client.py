@@ -19,6 +19,8 @@ from relevo.lab.topology import Host, kind_of
 from relevo.model import Endpoint, Protocol
 
 TIMEOUT_S = 2.0
+PROBE_S = 0.005
+"""Seconds between two probes: the resolution with which gaps are measured."""
 HOLDING = 1000
 """Number of the first client that holds a connection."""
 PROBING = range(2000, 5000)

@@ -105,7 +105,7 @@ class Cluster(Processes):
 
     def stop_service(self, host: Host, service: Service) -> None:
         """Kill one server, as a crash would."""
-        self._kill(_key(host, service), signal.SIGKILL)
+        self.end(_key(host, service), signal.SIGKILL)
 
     def inbox(self, director: Host) -> list[dict[str, Any]]:
         """Return the mails that ``director`` has sent."""
@@ -179,7 +179,7 @@ class Cluster(Processes):
 
     def stop_director(self, director: Host) -> None:
         """Stop a daemon gracefully (SIGTERM) and wait for its end."""
-        self._kill(director.name, signal.SIGTERM)
+        self.end(director.name, signal.SIGTERM)
 
     def crash_director(self, director: Host) -> None:
         """Crash the machine of a director: freeze its daemon, cut the link, kill its processes.
@@ -190,8 +190,8 @@ class Cluster(Processes):
         with contextlib.suppress(ProcessLookupError):
             os.killpg(self._processes[director.name], signal.SIGSTOP)
         self.stage.set_link(director, connected=False)
-        self._kill(director.name, signal.SIGKILL)
-        self._kill(f"{director.name}-bird", signal.SIGKILL)
+        self.end(director.name, signal.SIGKILL)
+        self.end(f"{director.name}-bird", signal.SIGKILL)
         self.stage.drop_virtual_addresses(director)
         for service in director.services:
             if service.kind != "inbox":
@@ -244,7 +244,7 @@ class Cluster(Processes):
 
     def _start_router(self, router: Host) -> None:
         with self.stage.inside(router):
-            for name, value in routing.SETTINGS.items():
+            for name, value in routing.ROUTER_SYSCTLS.items():
                 Path(f"/proc/sys/net/ipv4/{name}").write_text(str(value), encoding="ascii")
         self.run_router(router)
 
@@ -262,7 +262,7 @@ class Cluster(Processes):
     def _run_bird(self, host: Host, text: str) -> None:
         folder = self._shared_folder(host)
         (folder / "bird.conf").write_text(text, encoding="ascii")
-        argv = [*routing.FIRST, routing.bird(), "-f", "-c", str(folder / "bird.conf"), "-s", str(self.control(host))]
+        argv = [*routing.HIGH_PRIORITY, routing.bird(), "-f", "-c", str(folder / "bird.conf"), "-s", str(self.control(host))]
         self.run_in(host, f"{host.name}-bird", argv, self.folder / f"{host.name}-bird.log")
 
     def control(self, host: Host) -> Path:

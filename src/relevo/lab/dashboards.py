@@ -9,11 +9,10 @@ import time
 from functools import partial
 from typing import Final
 
-from relevo.lab.stages import Stage
+from relevo.lab.stages import LOCALHOST, Stage
 from relevo.lab.topology import Host
 from relevo.model.web import DEFAULT_PORT
 
-LOCAL: Final = "127.0.0.1"
 READ_SIZE: Final = 1 << 16
 START_S: Final = 10.0
 """Seconds for which a browser waits for a director that is starting."""
@@ -25,7 +24,7 @@ def block(stage: Stage, director: Host) -> str:
 
 
 def _address(stage: Stage, director: Host) -> str:
-    return director.address if stage.name == "loopback" else LOCAL
+    return director.address if stage.name == "loopback" else LOCALHOST
 
 
 class Dashboards:
@@ -38,7 +37,7 @@ class Dashboards:
         for director in directors:
             listener = self._listen()
             self._listeners.append((listener, director))
-            self.addresses[director.name] = f"http://{LOCAL}:{listener.getsockname()[1]}/"
+            self.addresses[director.name] = f"http://{LOCALHOST}:{listener.getsockname()[1]}/"
         threading.Thread(target=lambda: asyncio.run(self._serve()), daemon=True, name="dashboards").start()
 
     @staticmethod
@@ -46,10 +45,10 @@ class Dashboards:
         """Listen at the first free port from the usual one on."""
         for port in range(DEFAULT_PORT, DEFAULT_PORT + 100):
             try:
-                return socket.create_server((LOCAL, port))
+                return socket.create_server((LOCALHOST, port))
             except OSError:
                 continue
-        return socket.create_server((LOCAL, 0))
+        return socket.create_server((LOCALHOST, 0))
 
     async def _serve(self) -> None:
         for listener, director in self._listeners:

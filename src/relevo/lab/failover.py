@@ -14,15 +14,13 @@ from itertools import chain
 from relevo.api import schema
 from relevo.api.client import ask
 from relevo.errors import ControlError
-from relevo.lab.client import Prober, still_alive
+from relevo.lab.client import PROBE_S, Prober, still_alive
 from relevo.lab.context import SLACK_S, Context, Step, StepFailed
 from relevo.lab.topology import Host
 from relevo.machines.tracker import evaluate
 from relevo.model import RealServer, VirtualServer, VrrpInstance, VrrpScript
 from relevo.model.table import SyncRole
 
-PROBE_S = 0.005
-"""Seconds between two probes: the resolution with which gaps are measured."""
 SYNC_S = 2.5
 """After this time the peers have a new connection: the kernel's sync daemon holds messages back for up to two seconds."""
 HELD = 20

@@ -37,8 +37,17 @@ class Processes:
         self._start(key, host, become_program)
 
     def end(self, key: str, number: int = signal.SIGTERM) -> None:
-        """End a process of the lab and wait for it; KILL goes to its whole group."""
-        self._kill(key, number)
+        """Signal a process and wait for its end. KILL goes to its whole group, and follows any other after ``END_S``."""
+        pid = self._processes.pop(key, None)
+        if pid is None:
+            return
+        with contextlib.suppress(ProcessLookupError, ChildProcessError):  # it has ended already
+            if number != signal.SIGKILL:
+                os.kill(pid, number)
+                if _ends_in_time(pid):
+                    return
+            _kill_session(pid)
+            os.waitpid(pid, 0)
 
     def end_all(self) -> None:
         """Kill every process with its children."""
@@ -77,32 +86,22 @@ class Processes:
                 _become(key, parent, work)
         self._processes[key] = pid
 
-    def _kill(self, key: str, number: int) -> None:
-        pid = self._processes.pop(key, None)
-        if pid is None:
-            return
-        if number == signal.SIGKILL:
-            _kill_session(pid)
-        else:
-            with contextlib.suppress(ProcessLookupError):
-                os.kill(pid, number)
-        until = time.monotonic() + END_S
-        while time.monotonic() < until:  # waitpid(2) has no time limit of its own
-            with contextlib.suppress(ChildProcessError):
-                if os.waitpid(pid, os.WNOHANG) == (0, 0):
-                    time.sleep(0.005)
-                    continue
-            return
-        _kill_session(pid)
-        with contextlib.suppress(ChildProcessError):
-            os.waitpid(pid, 0)
-
 
 def log_to(file: Path) -> None:
     """Append what this process prints to a file."""
     output = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     os.dup2(output, 1)
     os.dup2(output, 2)
+
+
+def _ends_in_time(pid: int) -> bool:
+    """Wait for a child by polling: waitpid(2) has no time limit of its own."""
+    deadline = time.monotonic() + END_S
+    while os.waitpid(pid, os.WNOHANG) == (0, 0):
+        if time.monotonic() > deadline:
+            return False
+        time.sleep(0.005)
+    return True
 
 
 def _kill_session(pid: int) -> None:

@@ -1,7 +1,9 @@
-"""A router for clusters whose directors announce their addresses (``bgp``): BIRD on it and on each director.
+"""BIRD's configurations for a cluster whose directors announce their addresses (``bgp``). ``cluster`` starts the daemons.
+
+    client ── router ══ BGP, BFD ══ director-1, director-2, …
 
 The router spreads connections over the directors that it hears of (ECMP), and notices within a tenth of a second when one is
-silent.
+silent. The BIRD of a director passes on the routes that Relevo writes into a file.
 """
 
 from __future__ import annotations
@@ -15,21 +17,18 @@ from relevo.errors import LabError
 from relevo.lab.topology import Host, Topology
 
 OWN_AS, ROUTER_AS = 64500, 64501
-_BFD: Final = 'protocol bfd { interface "*" { min rx interval 20 ms; min tx interval 20 ms; multiplier 5; }; }'
-_TIMES: Final = "connect retry time 1; connect delay time 1; error wait time 1, 2; graceful restart off; bfd on;"
-FILTER: Final = 'if proto = "relevo4" then { if defined(bgp_med) then bgp_med = bgp_med; accept; } reject;'
-"""Of a director: our routes, with the metric that BIRD keeps to itself otherwise."""
-SETTINGS: Final = {
+ROUTER_SYSCTLS: Final = {
     "ip_forward": 1,
-    "fib_multipath_hash_policy": 1,
-    "conf/all/send_redirects": 0,
+    "fib_multipath_hash_policy": 1,  # ports count too when connections are spread
+    "conf/all/send_redirects": 0,  # a redirect would bind a client to one director; either of these two would allow it
     "conf/eth0/send_redirects": 0,
 }
-"""Of the router: it forwards, and looks at ports when it spreads connections. It redirects no client to a single director, which
-takes both of the last two.
-"""
-FIRST: Final = ("/usr/bin/env", "nice", "-n", "-20")
-"""Before the command of a routing daemon: on a busy machine BFD must not take a neighbour for dead that has no turn."""
+HIGH_PRIORITY: Final = ("/usr/bin/env", "nice", "-n", "-20")
+"""Stands before the command of a routing daemon: on a busy machine, BFD would take one that waits for the processor for dead."""
+EXPORT_FILTER: Final = 'if proto = "relevo4" then { if defined(bgp_med) then bgp_med = bgp_med; accept; } reject;'
+"""Lets Relevo's routes out, and no others. BIRD sends the MED of a route only if the filter assigns it."""
+_BFD: Final = 'protocol bfd { interface "*" { min rx interval 20 ms; min tx interval 20 ms; multiplier 5; }; }'
+_QUICK_SESSION: Final = "connect retry time 1; connect delay time 1; error wait time 1, 2; graceful restart off; bfd on;"
 
 
 def bird() -> str:
@@ -41,37 +40,38 @@ def bird() -> str:
 
 
 def of_router(topology: Topology) -> str:
-    """Return BIRD's configuration for the router: every director is a neighbour, named as it is in the lab."""
+    """Return BIRD's configuration for the router, with a session to every director."""
     assert topology.router is not None
-    address = topology.router.address
-    neighbours = (
-        f"protocol bgp {name_of(director)} {{ local {address} as {ROUTER_AS}; neighbor {director.address} as {OWN_AS}; {_TIMES} "
-        f"ipv4 {{ import all; export none; }}; }}"
-        for director in topology.directors
-    )
-    kernel = "protocol kernel { merge paths on; ipv4 { import none; export all; }; }"
-    return "\n".join((f"router id {address};", "protocol device {}", _BFD, kernel, *neighbours, ""))
+    text = f"""
+        router id {topology.router.address};
+        protocol device {{}}
+        protocol kernel {{ merge paths on; ipv4 {{ import none; export all; }}; }}
+        {_BFD}"""
+    for director in topology.directors:
+        text += f"""
+        protocol bgp {name_of(director)} {{
+            local {topology.router.address} as {ROUTER_AS}; neighbor {director.address} as {OWN_AS}; {_QUICK_SESSION}
+            ipv4 {{ import all; export none; }};
+        }}"""
+    return text
 
 
 def of_director(topology: Topology, director: Host, file: Path) -> str:
     """Return BIRD's configuration for a director; ``file`` has the routes that Relevo writes."""
     assert topology.router is not None
-    # A pattern, which may match nothing: BIRD starts before the daemon writes this file, and refuses to include a missing one.
+    # BIRD starts before Relevo writes the file. It refuses to include a missing one, but accepts a pattern that matches nothing.
     pattern = f"{str(file.parent)[:-1]}?/{file.name}"
-    ends = f"local {director.address} as {OWN_AS}; neighbor {topology.router.address} as {ROUTER_AS};"
-    return "\n".join(
-        (
-            f"router id {director.address};",
-            "protocol device { scan time 1; }",
-            f'include "{pattern}";',
-            _BFD,
-            f"protocol bgp router_of_the_lab {{ {ends} {_TIMES}",
-            f"    ipv4 {{ import none; export filter {{ {FILTER} }}; }}; }}",
-            "",
-        )
-    )
+    return f"""
+        router id {director.address};
+        protocol device {{ scan time 1; }}
+        include "{pattern}";
+        {_BFD}
+        protocol bgp router_of_the_lab {{
+            local {director.address} as {OWN_AS}; neighbor {topology.router.address} as {ROUTER_AS}; {_QUICK_SESSION}
+            ipv4 {{ import none; export filter {{ {EXPORT_FILTER} }}; }};
+        }}"""
 
 
 def name_of(director: Host) -> str:
-    """Return the name of a director as BIRD can have it."""
+    """Return the name of a director's session on the router: names in BIRD have no hyphen."""
     return director.name.replace("-", "_")

@@ -10,7 +10,7 @@ import time
 
 from relevo.api import schema
 from relevo.api.client import ask
-from relevo.lab.client import Prober, greet, still_alive
+from relevo.lab.client import PROBE_S, Prober, greet, still_alive
 from relevo.lab.context import SLACK_S, Context, Step, StepFailed
 from relevo.lab.topology import Host
 
@@ -20,8 +20,6 @@ REQUESTS = 60
 """Requests of new clients, none of which may fail when a director is back."""
 HELD = 60
 """Connections that are held open, and that the router spreads over the directors."""
-PROBE_S = 0.005
-"""Seconds between two probes: the resolution with which gaps are measured."""
 
 
 class SpreadSteps:
