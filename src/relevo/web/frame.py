@@ -61,7 +61,7 @@ class Frame:
 
     def problem(self, request: Request, heading: str, status: int, problem: str, back: str = "/") -> Response:
         """Return a page that says why something is not there, or was not done."""
-        return self.plain(request, heading, "done", status, problem=word(request, problem), back=back)
+        return self.plain(request, heading, "problem", status, problem=word(request, problem), back=back)
 
     def unreachable(self, request: Request, error: ControlError) -> Response:
         """Return the page of a daemon that does not answer."""

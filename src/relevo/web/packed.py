@@ -1,4 +1,4 @@
-"""Answers that are compressed for those who can read that.
+"""Compresses answers with gzip for clients that accept it.
 
 Starlette's middleware compresses in threads, which this process may not start.
 """
@@ -11,13 +11,11 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 
-def packed(request: Request, response: Response, least: int, level: int = 1) -> Response:
-    """Compress the body of a response that has at least so many bytes."""
+def packed(request: Request, response: Response, min_bytes: int, level: int = 1) -> Response:
+    """Compress the body of a response that has at least ``min_bytes``."""
     response.headers["Vary"] = "Accept-Encoding"  # of a short one too: a cache must not give one client the answer of another
-    if len(response.body) >= least and "gzip" in request.headers.get("accept-encoding", ""):
-        response.body = gzip.compress(
-            response.body, level, mtime=0
-        )  # without the time, which would make another body of the same answer
+    if len(response.body) >= min_bytes and "gzip" in request.headers.get("accept-encoding", ""):
+        response.body = gzip.compress(response.body, level, mtime=0)  # with a time, equal answers would differ
         response.headers["Content-Encoding"] = "gzip"
         response.headers["Content-Length"] = str(len(response.body))
     return response

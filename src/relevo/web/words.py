@@ -170,7 +170,6 @@ SPANISH: Final[dict[str, str]] = {
     "connections of the master are missing here": "faltan aquí conexiones del maestro",
     "data plane": "plano de datos",
     "Directors of this cluster": "Directores de este clúster",
-    "Done.": "Hecho.",
     "Drain": "Vaciar",
     "Events": "Eventos",
     "every connection of the master is here": "todas las conexiones del maestro están aquí",
