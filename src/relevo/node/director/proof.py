@@ -23,10 +23,11 @@ from relevo.node.director.situation import Situation
 MEETING_S: Final = 0.5
 """Seconds that directors get to hear each other after a start or a reload."""
 FENCE_AGAIN_S: Final = 5.0
+"""Seconds after which a fence script that has failed may run again."""
 
 
 class Proof:
-    """Carries these out. ``directors`` is what is known of the others."""
+    """Puts a node without proof into FAULT, and runs the fence script. ``directors`` is what is known of the others."""
 
     INPUTS: ClassVar[tuple[type, ...]] = (Fenced, Heard)
 
@@ -34,10 +35,10 @@ class Proof:
         self._situation = situation
         self._roll_call = roll_call
         self._directors = directors
-        self._met_at: float | None = None  # while they are given that time
+        self._met_at: float | None = None  # the end of ``MEETING_S``, while that runs
         self._fenced: dict[str, bool] = {}  # by director: False while the script runs, and in the pause after a failure
         self._again_at: dict[str, float] = {}
-        self._misplaced = ""
+        self._misplaced = ""  # the witnesses that cannot be asked, as they were reported
 
     @property
     def fences(self) -> bool:
@@ -51,7 +52,7 @@ class Proof:
         return declared.yields_without_proof and (len(declared.addresses) > 2 or bool(self._witnesses()))
 
     def configure(self, now: float) -> None:
-        """Begin with a configuration. One that has no proof now gets none by a reload."""
+        """Give the directors time to meet. A node that is in FAULT for lack of proof stays there: a reload proves nothing."""
         if self._situation.configuration.directors.yields_without_proof and not self._situation.faults:
             self._met_at = now + MEETING_S
 
@@ -61,7 +62,7 @@ class Proof:
 
     def _is_outnumbered(self, *hearing: Hearing) -> bool:
         declared = self._situation.configuration.directors
-        heard = sum(self._directors[a].hearing in hearing for a in declared.addresses if a in self._directors)
+        heard = sum(self._directors[address].hearing in hearing for address in declared.addresses if address in self._directors)
         return declared.yields_without_proof and 2 * (1 + heard) <= len(declared.addresses)
 
     def witnesses_to_ask(self, *, has_lost: bool) -> list[Host]:
@@ -72,19 +73,21 @@ class Proof:
         """Give all routers a fault if this node must yield, and name a witness that cannot be asked."""
         declared = self._situation.configuration.directors
         witnesses = self._witnesses() if declared.witnesses else []
-        lacks = self.yields and self._met_at is None and self._is_outnumbered(Hearing.HEARD, Hearing.DOUBTED)
-        self._situation.faults = (Fault(FaultKind.NO_PROOF),) if lacks and self._roll_call.answers(witnesses) is False else ()
-        former, self._misplaced = self._misplaced, " ".join(w for w in declared.witnesses if all(w != a for _, a in witnesses))
-        if former == self._misplaced:
+        is_alone = self.yields and self._met_at is None and self._is_outnumbered(Hearing.HEARD, Hearing.DOUBTED)
+        self._situation.faults = (Fault(FaultKind.NO_PROOF),) if is_alone and self._roll_call.answers(witnesses) is False else ()
+        askable = {address for _, address in witnesses}
+        misplaced = " ".join(witness for witness in declared.witnesses if witness not in askable)
+        if misplaced == self._misplaced:
             return []
-        why = self._misplaced and f"{self._misplaced} is no other host in the subnet of an own address of an instance's interface"
+        self._misplaced = misplaced
+        why = misplaced and f"{misplaced} is no other host in the subnet of an own address of an instance's interface"
         return [hold_if(Kind.NOT_IN_FORCE, "witness", why)]
 
     def is_fenced(self, address: str) -> bool:
         """Whether the script has succeeded since the director was last heard."""
         return self._fenced.get(address, False)
 
-    def fence(self, address: str, now: float) -> list[Effect]:
+    def fence(self, address: str) -> list[Effect]:
         """Have the script run, unless it has just been. A node that does not reach its witness switches nobody off."""
         witnesses = self._witnesses()  # of all interfaces: the script is for the whole machine, whichever instance wants it
         if address in self._fenced or (witnesses and not self._roll_call.answers(witnesses)):

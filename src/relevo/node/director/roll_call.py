@@ -17,10 +17,11 @@ from typing import ClassVar, Final
 
 import msgspec
 
+from relevo.model import VrrpInstance
 from relevo.node.director.effects import AskWhoHas, Effect, ListNeighbours
 from relevo.node.director.observation import AddressClaimed, NeighboursListed
 from relevo.node.director.situation import Situation
-from relevo.wire.beats import Reach
+from relevo.wire.beats import Reach, Stance
 
 TRY_S: Final = 0.015
 """Between questions to a host whose answer is awaited."""
@@ -65,6 +66,13 @@ class RollCall:
     def addresses(self) -> frozenset[str]:
         """The addresses whose answers must be heard."""
         return frozenset(address for _, address in self._calls)
+
+    def hosts_of(self, instance: VrrpInstance, other: Stance) -> list[Host]:
+        """Return where another director answers on the link of an instance; nothing if there is no LAN."""
+        link = self._situation.world.links.get(instance.interface)
+        if instance.transport.udp_port or link is None or not link.neighbours:
+            return []
+        return [(instance.interface, other.source)]
 
     def witnesses(self, interfaces: Iterable[str]) -> list[Host]:
         """Return the declared witnesses that can be asked on one of these interfaces. ARP gets no further than its subnets."""

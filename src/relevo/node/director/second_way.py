@@ -8,6 +8,7 @@
 
 Adverts come once a second, so their absence says nothing after 0.4 s. Therefore a master whose beats fail sends them in a
 hurry (``signs``). ``others`` has what the directors say, ``roll_call`` who answers ARP, ``proof`` the rules for a node alone.
+This file decides between directors that live; ``succession`` decides the last two rows, in which the master is lost.
 
 Inputs only change what is known. ``match`` derives every decision from that anew, and tells a machine one of three things:
 ``SetVouched`` (this master lives: wait), ``Released`` (wait no longer) or ``Outranked`` (give way). A machine that is told
@@ -34,10 +35,11 @@ from relevo.node.director.announcements import Announcements
 from relevo.node.director.effects import Effect, SayStances
 from relevo.node.director.others import Other, Others
 from relevo.node.director.proof import Proof
-from relevo.node.director.roll_call import Host, RollCall
+from relevo.node.director.roll_call import RollCall
 from relevo.node.director.router import Router
 from relevo.node.director.signs import Signs
 from relevo.node.director.situation import Situation
+from relevo.node.director.succession import Succession
 from relevo.node.director.virtual_routers import VirtualRouters
 from relevo.wire.beats import MAX_STANCES, Reach, Stance
 
@@ -50,7 +52,7 @@ HAND_OVER_AGAIN_S: Final = 600.0
 
 
 class SecondWay:
-    """Tells the virtual routers what the other directors say, and those what the routers do."""
+    """Steers the virtual routers by the beats of other directors, and decides what the beats of this node say."""
 
     INPUTS: ClassVar[tuple[type, ...]] = (Heard,)
 
@@ -64,6 +66,7 @@ class SecondWay:
         self._announcements = announcements
         self._contested: dict[str, float] = {}  # by router: when the grace for its two masters ends
         self._wake_at: set[float] = set()  # when a grace or a wait ends, and all is judged again
+        self._succession = Succession(situation, self.others, self.roll_call, self.proof, self._wake_at)
         self._outreached: set[str] = set()  # backups whose master reaches more: they must not preempt it, though they hear it
         self._passed_on: set[str] = set()  # members of sync groups that this part has handed over, until that is done
         self._passed_on_at: dict[str, float] = {}  # by sync group
@@ -131,7 +134,10 @@ class SecondWay:
 
     def _call_roll(self, routers: list[Router], now: float) -> None:
         """Ask by ARP only where something is cut: a cluster that is well asks for no director."""
-        hosts = [host for router in routers if (other := self._counterpart(router)) for host in self._hosts_of(router, other)]
+        hosts = []
+        for router in routers:
+            if counterpart := self._counterpart(router):
+                hosts += self.roll_call.hosts_of(router.instance, counterpart)
         interfaces = dict.fromkeys(interface for interface, _ in hosts)
         sources = (stance.source for director in self.others.directors.values() for stance in director.stances)
         directors = chain(self._situation.configuration.directors.addresses, sources)
@@ -152,13 +158,6 @@ class SecondWay:
         # One that is lost may live, and hear this node. Then it yields by what this one reaches.
         return next((other.stance for other in self.others.of(router, lost_too=True) if other.is_troubled), None)
 
-    def _hosts_of(self, router: Router, other: Stance) -> list[Host]:
-        """Return where another director answers on the link of a router; nothing if there is no LAN."""
-        instance, links = router.instance, self._situation.world.links
-        if instance.transport.udp_port or instance.interface not in links or not links[instance.interface].neighbours:
-            return []
-        return [(instance.interface, other.source)]
-
     def _stance(self, router: Router) -> Stance:
         """Return what beats say of a router. Both sides decide by the two stances alone, and so come to the same result."""
         machine, rival, counterpart = router.machine, self.others.rival(router), self._counterpart(router)
@@ -173,7 +172,7 @@ class SecondWay:
         if counterpart is None:
             return stance
         stance = replace(stance, counterpart=counterpart.source)
-        if hosts := self._hosts_of(router, counterpart):
+        if hosts := self.roll_call.hosts_of(router.instance, counterpart):
             # With ``None`` both would wait for ever. False claims nothing: the other's answer decides, or else the reach.
             together = self.roll_call.can_ask(hosts) and self.roll_call.answers(hosts)
             return replace(stance, reach=self.roll_call.reach(router.instance.interface), together=together)
@@ -207,15 +206,7 @@ class SecondWay:
 
     def _judge(self, router: Router, now: float) -> list[Effect]:
         name, machine = router.instance.name, router.machine
-        if (lost := self.others.lost.get(name)) is not None:
-            follows_another = lost.is_outlived_by_adverts(router) and router.advert_source != lost.stance.source
-            # A node in FAULT succeeds nobody now. But when it has recovered, it must not take over without the script.
-            may_succeed = not machine.has_addresses if self.proof.fences else machine.state is State.BACKUP
-            if follows_another or not may_succeed:
-                del self.others.lost[name]
-        elif self.proof.fences and (master := self.others.unheard_master(router, now)):
-            self.others.lost[name] = master
-            self.proof.forget(master.director.address)  # if it was switched off, it is back
+        self._succession.update_lost(router, now)
         effects = self._end_hand_over(router, now) if name in self._passed_on else []
         effects += self._judge_master(router, now) if machine.has_addresses else []
         if not machine.has_addresses:  # no `else`: it may have given way just now
@@ -302,7 +293,7 @@ class SecondWay:
             vouched = None  # adverts notice a crash sooner than beats, and must not wait for them
         has_no_master = vouched is None and self.others.rival(router) is None
         if has_no_master and name in self.others.lost:
-            return self._succeed(router, self.others.lost[name], now)
+            return self._succeed(router, now)
         effects = self._vouch(router, vouched, now)
         if why_not is not None and machine.defers:
             self.roll_call.expect_clients(now)
@@ -336,48 +327,13 @@ class SecondWay:
         former = (other.stance for other in self.others.of(router) if other.stance.source == machine.master_address)
         return any(machine.defers or not stance.priority for stance in former)
 
-    def _succeed(self, router: Router, lost: Other, now: float) -> list[Effect]:
-        """Take over from a master that is lost, if nothing else says that it lives."""
-        name, director, machine = router.instance.name, lost.director, router.machine
-        firmly = vrrp.Vouched(lost.stance.source, lost.stance.priority, firm=True)
-        if machine.state is not State.BACKUP:  # whoever cannot serve switches nobody off
-            return self._vouch(router, firmly, now)
-        if self.proof.fences and lost.still_advertises(router) and not lost.is_deaf:
-            # Only the beats are cut. Adverts tell its priority, and may have it preempted; when they end, this router defers.
-            return self._vouch(router, vrrp.Vouched(lost.stance.source, 0), now)
-        witnesses = self.roll_call.witnesses((router.instance.interface,))
-        is_gone = (
-            director.hears_us  # else it has hurried long ago
-            and not lost.is_outlived_by_adverts(router)
-            and (director.refused or self.roll_call.answers(self._hosts_of(router, lost.stance)) is False)
-            and (not witnesses or bool(self.roll_call.answers(witnesses)))  # else it is this node that is cut off
-        )
-        effects: list[Effect] = []
-        waits = False  # neither that nor gone: the master-down time decides, as in VRRP
-        if self.proof.fences:  # the script's success is the only proof
-            has_listened = machine.since <= director.silent_since  # else this node may have been the deaf one, and still be
-            is_due = (is_gone and has_listened) or self._is_overdue(router, director, now)
-            if is_due and not self.others.hears_adverts_of(director, self._situation.routers):
-                effects += self.proof.fence(director.address, now)
-            is_gone = self.proof.is_fenced(director.address)
-            waits = not is_gone
-        elif lost.is_deaf:
-            # Its beats have ended with its ARP entry for this node, but its adverts may go on: it still could not be preempted.
-            is_gone = machine.defers
-            waits = not is_gone
-        effects += self._vouch(router, firmly if waits else None, now)
-        if is_gone:
-            del self.others.lost[name]
-            silence = (lost.stance.source, f"{now - director.silent_since:.3g} s", Reason(Why.SILENT_UNTOLD))
-            effects += self._routers.feed(router, vrrp.Released(self._turn_s(router), Reason(Why.MASTER_SILENT, silence)), now)
+    def _succeed(self, router: Router, now: float) -> list[Effect]:
+        """Have a router whose master is lost wait, or take over in its turn."""
+        verdict = self._succession.judge(router, now)
+        effects = [*verdict.fence, *self._vouch(router, verdict.wait_for, now)]
+        if verdict.take_over is not None:
+            effects += self._routers.feed(router, vrrp.Released(self._turn_s(router), verdict.take_over), now)
         return effects
-
-    def _is_overdue(self, router: Router, director: Heard, now: float) -> bool:
-        """Whether both ways have been silent for the master-down time. Adverts may have been dropped long before the beats."""
-        due = director.silent_since + router.machine.master_down_s()
-        if router.machine.defers and now < due:
-            self._wake_at.add(due)
-        return router.machine.defers and now >= due
 
     def _turn_s(self, router: Router) -> float:
         """Return how long a released backup leaves to the better ones."""
