@@ -31,8 +31,8 @@ from relevo.node.director import effects as do
 from relevo.node.director import observation
 from relevo.node.director.addresses import AddressKey
 from relevo.node.director.director import Director
+from relevo.node.director.links import links_to_observe
 from relevo.node.director.observation import Input, Observation, World
-from relevo.node.director.router import links_to_observe
 from relevo.node.director.sources import SourceKey
 from relevo.node.ledger import Ledger
 from relevo.node.plan import DirectorBefore, director_steps, rehearse_director

@@ -16,8 +16,8 @@ from msgspec.structs import replace
 
 from relevo.errors import ConfigurationError
 from relevo.model import Configuration
+from relevo.node.director.links import links_to_observe
 from relevo.node.director.observation import World
-from relevo.node.director.router import links_to_observe
 from relevo.sim.cluster import Node, Port, VirtualRouter
 
 _BEATS_LINK: Final = "directors"  # also the name of its segment

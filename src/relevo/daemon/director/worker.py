@@ -46,8 +46,9 @@ from relevo.model.process import DEFAULT_REALTIME_PRIORITY
 from relevo.node.director import effects as do
 from relevo.node.director import observation
 from relevo.node.director.director import startup_hold_s
+from relevo.node.director.links import links_to_observe
 from relevo.node.director.observation import World
-from relevo.node.director.router import has_routes, links_to_observe
+from relevo.node.director.routes import has_routes
 from relevo.node.plan import DirectorBefore, director_steps, rehearse_director
 from relevo.node.recorder.director import DirectorRecorder, DirectorStart
 from relevo.node.recorder.tape import Memory

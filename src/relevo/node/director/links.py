@@ -16,8 +16,9 @@ from typing import Final
 from msgspec.structs import replace
 
 from relevo.machines.faults import Fault, FaultKind
-from relevo.model import LinkKind, VirtualLink, VrrpInstance
+from relevo.model import Configuration, LinkKind, TrackerKind, VirtualLink, VrrpInstance
 from relevo.node.director.effects import AddLink, LowerLink, RaiseLink, RemoveLink
+from relevo.node.director.network import static_network, virtual_addresses
 from relevo.node.director.observation import Link, LinkFailed, World
 from relevo.node.director.refusals import Refusals
 from relevo.wire import rtnetlink
@@ -117,6 +118,23 @@ def is_same(link: VirtualLink, present: Link, base: Link) -> bool:
 def wanted_links(instances: Iterable[tuple[VrrpInstance, bool]]) -> dict[str, tuple[VirtualLink, bool]]:
     """Return the links of instances by name, each with whether its instance has its addresses now."""
     return {link.name: (link, up) for instance, up in instances for link in instance.virtual_links}
+
+
+def links_to_observe(configuration: Configuration, world: World) -> dict[str, bool]:
+    """Return the interfaces that the worker must observe, each with whether it is one of our macvlans or ipvlans.
+
+    Those that ``world`` has stay in the result, so that a reload can remove the ones that the configuration no longer has.
+    """
+    ours = {name for name, link in world.links.items() if link.kind}
+    used: set[str] = set()
+    for instance in (static_network(configuration), *configuration.vrrp_instances):
+        ours.update(link.name for link in instance.virtual_links)
+        used.add(instance.interface)
+        used.update(link.base for link in instance.virtual_links)
+        used.update(source.name for source in instance.tracked if source.kind is TrackerKind.INTERFACE)
+        used.update(address.device for address in virtual_addresses(instance))
+        used.update(hop.device for route in instance.routes for hop in route.next_hops)
+    return {name: name in ours for name in ours | used if name}
 
 
 def expected_after(world: World, operation: Operation) -> World:

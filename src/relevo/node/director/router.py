@@ -22,14 +22,14 @@ from relevo.machines.machine import earliest
 from relevo.machines.said import Incident
 from relevo.machines.tracker import Standing, evaluate
 from relevo.machines.vrrp import VrrpMachine
-from relevo.model import Configuration, TrackerKind, VrrpInstance
+from relevo.model import VrrpInstance
 from relevo.model.problems import Mishap
 from relevo.model.reason import Reason, Why
 from relevo.model.vrrp import PRIORITY_OWNER, is_link_local
 from relevo.node.director.adverts import Adverts
 from relevo.node.director.effects import ClosePort, Effect, OpenPort, PortSpec, SendPacket
 from relevo.node.director.links import Links
-from relevo.node.director.network import static_network, virtual_addresses
+from relevo.node.director.network import virtual_addresses
 from relevo.node.director.observation import World, is_local_everywhere
 from relevo.node.director.placing import Placing
 from relevo.node.director.sources import Sources
@@ -274,24 +274,21 @@ class Router:
             for destination in self.adverts.destinations
         ]
 
-    def failed(self, destination: str, reason: str, now: float) -> bool:
-        """Record a packet that could not be sent; return whether that causes a fault."""
+    def failed(self, destination: str, reason: str, now: float) -> None:
+        """Record a packet that could not be sent, which may make sending a fault."""
         if not self.instance.track_primary:  # dont_track_primary: failures on the interface do not count
-            return False
+            return
         self.send_errors[destination] = reason
         if self._reached_any():  # that peer stays backup, so this router must stay master
-            return False
+            return
         if self.probes:
             self.probes = False
             self.sending.begin(reason, now)
-            return True
+            return
         self._failed_adverts += 1
-        if self.sending.fault is not None:
-            return False
-        if not self.sending.tries and self._failed_adverts < MAX_FAILED_ADVERTS:  # after a recent fault, one failure is enough
-            return False
-        self.sending.begin(reason, now)
-        return True
+        had_fault = self.sending.tries > 0  # after a recent fault, one failure is enough
+        if self.sending.fault is None and (had_fault or self._failed_adverts >= MAX_FAILED_ADVERTS):
+            self.sending.begin(reason, now)
 
     def _reached_any(self) -> bool:
         """Whether the last advert has gone out to at least one destination."""
@@ -315,39 +312,3 @@ def identity_change(former: VrrpInstance, new: VrrpInstance) -> Reason | None:
     if former.advert_link != new.advert_link:
         return Reason(Why.RECONFIGURED, ("the hardware address of its adverts",))
     return None
-
-
-def tracked_interfaces(instance: VrrpInstance) -> frozenset[str]:
-    """Return the names of the interfaces that an instance tracks."""
-    return frozenset(source.name for source in instance.tracked if source.kind is TrackerKind.INTERFACE)
-
-
-def interfaces_of_instance(instance: VrrpInstance) -> frozenset[str]:
-    """Return every interface that an instance uses or tracks."""
-    names = set(tracked_interfaces(instance))
-    names.update(address.device for address in virtual_addresses(instance))
-    names.update(name for link in instance.virtual_links for name in (link.name, link.base))
-    names.update(hop.device for route in instance.routes for hop in route.next_hops)
-    names.add(instance.interface)
-    return frozenset(names - {""})
-
-
-def virtual_links_of(configuration: Configuration) -> frozenset[str]:
-    """Return the names of the links that instances make."""
-    return frozenset(link.name for instance in configuration.vrrp_instances for link in instance.virtual_links)
-
-
-def has_routes(configuration: Configuration) -> bool:
-    """Whether a configuration has routes or rules."""
-    instances = (static_network(configuration), *configuration.vrrp_instances)
-    return any(instance.routes or instance.rules for instance in instances)
-
-
-def links_to_observe(configuration: Configuration, world: World) -> dict[str, bool]:
-    """Return the interfaces that the worker must observe, each with whether it is one of our macvlans or ipvlans.
-
-    Those that ``world`` has stay in the result, so that a reload can remove the ones that the configuration no longer has.
-    """
-    ours = virtual_links_of(configuration) | {name for name, link in world.links.items() if link.kind}
-    instances = (static_network(configuration), *configuration.vrrp_instances)
-    return {name: name in ours for name in ours.union(*map(interfaces_of_instance, instances))}

@@ -18,9 +18,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from relevo.model import VrrpInstance
+from relevo.model import Configuration, VrrpInstance
 from relevo.model.routes import DEFAULT_METRIC_IPV6, NextHop, Route, Rule
 from relevo.node.director.effects import AddRoute, RemoveRoute
+from relevo.node.director.network import static_network
 from relevo.node.director.observation import World
 from relevo.node.director.refusals import Refusals
 
@@ -79,6 +80,12 @@ def entries_of(instances: Iterable[VrrpInstance]) -> list[Entry]:
         routes += instance.routes
         rules += instance.rules
     return routes + rules
+
+
+def has_routes(configuration: Configuration) -> bool:
+    """Whether a configuration has routes or rules."""
+    instances = (static_network(configuration), *configuration.vrrp_instances)
+    return any(instance.routes or instance.rules for instance in instances)
 
 
 def is_possible(entry: Entry, world: World) -> bool:
