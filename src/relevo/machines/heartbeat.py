@@ -1,4 +1,4 @@
-"""Whether the other directors live, by their beats.
+"""Tells within 0.4 s that another director is gone, by small signed datagrams (*beats*) that all exchange ten times a second.
 
     last beat   missed     doubted               lost
     ├───────────┼┬┬┬┬┬┬┬┬┬┬┼┬┬┬┬┬┬┬┬┬┬┬┬┬┬┬┬┬┬┬┬┬┤     a question every 10 ms; a director answers each at once
@@ -7,10 +7,11 @@
 Questions are counted, not seconds: a node that stood still has asked nothing, and so has missed nothing. If a third of all
 packets is lost, every other question fails, and all of them once in ten million times.
 
-A beat counts only if it says what this node's clock shows. That clock has a random origin, and the sender can only have read it
-in a beat of this run. So a replayed, late or blindly forged beat is nothing, and no two clocks need agree.
+Against replays, each beat carries the sender's clock, and an *echo* of the receiver's: its last reading plus the time since then.
+A beat counts only if the echo matches this node's clock. That clock has a random origin, which the sender can only have learnt in
+this run. So a replayed, late or blindly forged beat is ignored, and no two clocks need agree.
 
-The driver of a director has this machine beside the node, and passes on what changes (``Heard``): twenty beats a second would
+The director's worker runs this machine beside the node, and passes on only what changes (``Heard``): twenty beats a second would
 cost the node's time, and push all else out of its recording.
 """
 
@@ -174,8 +175,8 @@ class Heartbeat:
             return []
         if 0 <= peer.counted_clock - beat.clock < _SAME_RUN_S:  # doubled, or overtaken by a newer one
             return []
-        former, is_first = peer.heard, peer.read_at is None
-        was_heard = former.hearing is Hearing.HEARD
+        former = peer.heard
+        is_first, was_heard = peer.read_at is None, former.hearing is Hearing.HEARD
         # Stances seldom change, so their addresses are not parsed ten times a second.
         counts = self._is_fresh(beat, now) and (beat.stances == former.stances or beats.are_sound(beat.stances))
         if counts or not was_heard:  # else a replay would spoil the echoes of a way that works

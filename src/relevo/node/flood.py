@@ -1,4 +1,4 @@
-"""Floods of adverts, and of forged synchronisation: a socket that gets more than directors send is told whom to listen to.
+"""Detects a flood on a socket of adverts or of synchronisation, and chooses the senders that are still read meanwhile.
 
 A director runs before other processes, so that a flood which it reads packet by packet takes a core, and the adverts of the
 master are lost in the full queue of the socket. In a flood the kernel passes on what known senders send, and one in ``SAMPLE``
@@ -14,6 +14,7 @@ from collections.abc import Callable, Collection
 from typing import Final
 
 SAMPLE: Final = 1024
+"""In a flood, one in so many packets of unknown senders is read."""
 USELESS_PER_S: Final = 500
 """Useless packets in a second that are a flood: refused, of no router here, or more than are answered."""
 SENDER_PER_S: Final = 2000
@@ -67,14 +68,13 @@ class FloodGuard:
             self._quiet_at = now + QUIET_S  # valid adverts can be a flood too
         if sends_too_much:
             self._known.pop(sender, None)
-        for silent in [sender for sender, heard_at in self._known.items() if now - heard_at > KNOWN_S]:
-            del self._known[silent]
-        chosen = sorted(trusted())  # first: anybody can send valid adverts from as many addresses as are known
-        senders = tuple(sorted({*[*chosen, *self._known][: 2 * MAX_SENDERS]} - {""}))
-        if senders == self.limited_to:
-            return False
-        self.limited_to = senders
-        return True
+        former, self.limited_to = self.limited_to, self._senders_to_read(trusted(), now)
+        return self.limited_to != former
+
+    def _senders_to_read(self, trusted: Collection[str], now: float) -> tuple[str, ...]:
+        self._known = {sender: heard_at for sender, heard_at in self._known.items() if now - heard_at <= KNOWN_S}
+        ranked = [*sorted(trusted), *self._known]  # the trusted first: anybody can fill the known ones with valid adverts
+        return tuple(sorted(set(ranked[: 2 * MAX_SENDERS]) - {""}))
 
     def expire(self, now: float) -> bool:
         """Return whether the flood has ended, so that everybody is read again."""

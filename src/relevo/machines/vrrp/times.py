@@ -30,6 +30,10 @@ MAX_ABSENCES: Final = 3
 """How often that prolongs one wait. A node that stalls all the time must still take over from a dead master."""
 ROUND_TRIP_S: Final = 0.2
 """For an advert with priority 0 and the successor's first one, on a slow network."""
+SHORTEST_INTERVAL_S: Final = 0.01
+"""The unit of intervals in version 3. An advert that says 0 counts as this, or the timer would fire without end."""
+LONGEST_LEAVING_S: Final = 1.0
+"""How long a master that stops waits for its successor at the most."""
 
 
 def skew_s(version: int, priority: int, advert_interval_s: float) -> float:

@@ -1,6 +1,6 @@
-"""Which addresses are announced, on which links, and when: at takeovers, and when an address or its link changes.
+"""Schedules gratuitous ARP and unsolicited neighbour advertisements: at takeovers, and when an address or its link changes.
 
-An announcement is never in the same list of effects as the operation that sets its address. It is due at once, and ``due``
+An announcement is never in the same list of effects as the operation that sets its address. It is due at once, and ``expire``
 returns it after the driver has executed the operation, so that a router that fails in between announces nothing.
 """
 
@@ -33,10 +33,7 @@ class Queued(msgspec.Struct, frozen=True, order=True):
 
 
 class Announcements:
-    """The queue of all routers: bursts at the interval of the instance, the earliest first.
-
-    A router that announces everything in a step needs no further ones in it.
-    """
+    """The queue of all routers: bursts at the interval of the instance, the earliest first."""
 
     INPUTS: ClassVar[tuple[type, ...]] = (AnnouncementFailed,)
 
@@ -44,7 +41,7 @@ class Announcements:
         self._situation = situation
         self._queued: list[Queued] = []
         self._number = 0
-        self._announced: set[str] = set()
+        self._announced: set[str] = set()  # the routers that announce all their addresses in this step, and need no more
 
     def receive(self, failed: AnnouncementFailed, now: float) -> list[Effect]:
         """Report an address that could not be announced."""
@@ -64,9 +61,9 @@ class Announcements:
     def elsewhere(self, router: Router, now: float) -> None:
         """Announce the addresses on interfaces that a router's adverts do not leave by."""
         instance = router.instance
-        by = instance.advert_link or instance.interface  # there the adverts themselves tell the switches
-        addresses = virtual_addresses(instance)
-        self._queue(router, [a.address for a in addresses if (a.device or instance.interface) != by], 1, now)
+        advert_link = instance.advert_link or instance.interface  # there the adverts themselves tell the switches
+        apart = (virtual for virtual in virtual_addresses(instance) if (virtual.device or instance.interface) != advert_link)
+        self._queue(router, [virtual.address for virtual in apart], 1, now)
 
     def link_changed(self, router: Router, former: World, world: World, now: float) -> None:
         """Announce the addresses of links that got another hardware address, or their carrier back."""
@@ -84,8 +81,8 @@ class Announcements:
         """Announce an address that a master gets without a takeover; return the routers that have it."""
         holders = []
         for router in active:
-            name, garp = router.instance.name, router.instance.garp
-            if name in self._announced or all(a.address != address.address for a in virtual_addresses(router.instance)):
+            name, garp, declared = router.instance.name, router.instance.garp, virtual_addresses(router.instance)
+            if name in self._announced or all(virtual.address != address.address for virtual in declared):
                 continue
             self._queue(router, [address.address], garp.repeat, now)
             if garp.delay_s:
@@ -94,7 +91,7 @@ class Announcements:
         return holders
 
     def begin(self) -> None:
-        """Begin a step."""
+        """Begin a step of the director: one call of ``receive`` or ``expire``."""
         self._announced.clear()
 
     def settle(self) -> None:

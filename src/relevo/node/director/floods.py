@@ -1,4 +1,7 @@
-"""Floods of adverts: whom each socket of a director listens to."""
+"""Gives each socket of adverts a ``FloodGuard``, and turns its findings into a socket filter and a condition.
+
+Routers may share a socket. The first of their names stands for it, in ``LimitSenders`` and as the subject of the condition.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +31,9 @@ class Floods:
             return [routers[name] for name in packet.routers if name in routers]
 
         def trusted() -> set[str]:
-            return {sender for r in of_socket() for sender in (r.machine.master_address, *r.instance.unicast_peers)}
+            return {
+                sender for router in of_socket() for sender in (router.machine.master_address, *router.instance.unicast_peers)
+            }
 
         guard = self.guards.get(packet.routers)
         if guard is None:

@@ -24,7 +24,7 @@ from relevo.node.director.observation import SetAddress, World, own_addresses
 from relevo.node.director.refusals import REFUSED_S
 from relevo.node.director.router import Router
 from relevo.node.director.routes import Routes
-from relevo.node.director.situation import Situation
+from relevo.node.director.situation import Situation, addresses_of
 from relevo.node.director.virtual_routers import VirtualRouters
 
 
@@ -168,9 +168,7 @@ class Interfaces:
 
     def _local_addresses(self, active: list[Router]) -> list[Effect]:
         """Report the virtual addresses on this node if they have changed: the checks and the plane follow them."""
-        instances = [router.instance for router in active]
-        addresses = frozenset(virtual.address for i in instances for virtual in (*i.addresses, *i.excluded_addresses))
-        local = LocalAddresses(addresses, frozenset(self._situation.addresses.placed))
+        local = LocalAddresses(addresses_of(active), frozenset(self._situation.addresses.placed))
         if local == self._local:
             return []
         self._local = local

@@ -1,4 +1,8 @@
-"""What the other directors have said in their beats, by virtual router."""
+"""What the other directors have said in their beats (``machines.heartbeat``), looked up by virtual router.
+
+A beat has one ``Stance`` for each virtual router, under a number that every director derives from the instance (``router_of``).
+This file only keeps and finds them; ``second_way`` and ``succession`` decide.
+"""
 
 from __future__ import annotations
 
@@ -54,9 +58,10 @@ class Others:
     def configure(self, configuration: Configuration) -> None:
         """Choose the routers that beats tell of."""
         declared = configuration.directors
-        # Beats without a key must not decide what signed adverts do.
-        instances = [i for i in configuration.vrrp_instances if declared.key_file or not (i.auth_hmac or i.has_ah)]
-        numbers = {instance.name: router_of(instance) for instance in instances} if declared.addresses else {}
+        instances = configuration.vrrp_instances if declared.addresses else ()
+        if not declared.key_file:  # beats without a key must not decide what signed adverts do
+            instances = tuple(instance for instance in instances if not (instance.auth_hmac or instance.has_ah))
+        numbers = {instance.name: router_of(instance) for instance in instances}
         uses = Counter(numbers.values())  # of two routers with one number, the others could not tell which is meant
         self.numbers = dict([(name, number) for name, number in numbers.items() if uses[number] == 1][:MAX_STANCES])
         self.lost = {name: lost for name, lost in self.lost.items() if lost.stance.router == self.numbers.get(name)}
@@ -105,8 +110,11 @@ class Others:
         """Return the master that a backup follows by adverts, if that is a director whose beats were lost before."""
         if router.machine.state is not State.BACKUP or now - router.advert_at > router.machine.master_interval_s:
             return None
-        lost = (other for other in self.of(router, lost_too=True) if other.director.hearing is Hearing.LOST)
-        return next((o for o in lost if o.stance.source == router.advert_source and o.is_outlived_by_adverts(router)), None)
+        for other in self.of(router, lost_too=True):
+            is_followed = other.stance.source == router.advert_source and other.is_outlived_by_adverts(router)
+            if is_followed and other.director.hearing is Hearing.LOST:
+                return other
+        return None
 
     def followed(self, router: Router) -> str:
         """Return the source of a master that a third director hears; empty if there is none."""

@@ -1,4 +1,4 @@
-"""Addresses that the kernel refuses to a master. Another node may be able to have them, so that is a fault.
+"""What a virtual router does when the kernel refuses one of its addresses: it lets another node try, and else serves without it.
 
 ::
 
@@ -6,8 +6,8 @@
                  │
                  └──── silence, longer than a backup waits ──▶ master without them, of the lowest priority
 
-Where nobody else can have them either, such a master is better than none: it has the other addresses. Every ten seconds it tries
-whether the kernel takes them by now.
+If no other node takes over, such a master is better than none: it has the other addresses. Every ten seconds a *trial* finds out
+whether the kernel accepts the refused ones by now.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class Placing:
         """Whether a trial is under way."""
         self._try_at: float | None = None
         self._alone_at: float | None = None  # nobody else is master then, unless an advert comes before
-        self._tolerated = False
+        self._tolerated = False  # whether it may be master without the refused addresses
 
     @property
     def fault(self) -> Fault | None:
@@ -72,7 +72,7 @@ class Placing:
         return False
 
     def confirm(self) -> None:
-        """Take it that the kernel has taken what was tried, unless it was refused before."""
+        """End the fault after a successful trial. A failed one has called ``refuse`` before, which clears ``tries``."""
         if self.tries:
             self.forget()
 
@@ -81,7 +81,9 @@ class Placing:
         if not self.refused:
             return
         present, links = {observed.set for observed in world.addresses}, {link.index for link in world.links.values()}
-        self.refused = {a: reason for a, reason in self.refused.items() if a not in present and a.index in links}
+        self.refused = {
+            address: why for address, why in self.refused.items() if address not in present and address.index in links
+        }
         if not self.refused:
             self.forget()
 

@@ -1,8 +1,8 @@
 """The signatures of one virtual router's adverts: ``auth_hmac``.
 
-Each advert has a number that is greater than that of the sender's last one. The number is the time, so that a node which starts
-anew goes on above its former ones without remembering them. Whoever replays an advert comes too late for the time window, or has
-a number that was there.
+Each advert has a sequence number that is greater than the sender's last one. The number is the time, so a node that restarts
+continues above its former numbers without storing them. A replayed advert is refused: it is outside the time window, or its
+number is not above the sender's last one.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from relevo.wire.vrrp import AdvertRefusal
 UNITS_PER_S: Final = 2**32
 """A number is a time in these parts of a second."""
 MAX_SENDERS: Final = 64
-"""Senders whose last number is known. Only those with a key are; of one too many, whoever was heard first is forgotten."""
+"""Senders whose last number is kept, which takes a valid signature. For one more, the one that was heard first is forgotten."""
 
 
 class Signatures:
@@ -37,13 +37,13 @@ class Signatures:
         return wire.sign(advert, source, key, settings.secret(key), self._sent)
 
     def _next(self, window_s: int) -> int:
-        """Return the time as a number, or the last number and one where the clock has not gone on.
+        """Return the time as a number, or the last number plus one if the clock has not advanced.
 
         A clock that was set back by more than the time window begins anew: receivers would refuse any other number.
         """
-        clock = int(self._utc() * 2**16) << 16 & wire.MAX_SEQUENCE
+        clock = (int(self._utc() * 2**16) << 16) & wire.MAX_SEQUENCE  # the lowest 16 bits are left for counting
         is_stranded = window_s and self._sent - clock > window_s * UNITS_PER_S
-        return clock if clock > self._sent or is_stranded else self._sent + 1 & wire.MAX_SEQUENCE
+        return clock if clock > self._sent or is_stranded else (self._sent + 1) & wire.MAX_SEQUENCE
 
     def refusal(self, trailer: bytes, advert: bytes, source: str, settings: AuthHmac) -> AdvertRefusal | None:
         """Return why an advert is refused; ``trailer`` is empty if it has none."""

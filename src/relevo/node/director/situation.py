@@ -1,4 +1,4 @@
-"""What the parts of a director look at together."""
+"""The state that the parts of a director share, and the limits on how often they repeat a warning."""
 
 from __future__ import annotations
 
@@ -48,8 +48,7 @@ class Situation:
 
     def virtual(self) -> frozenset[str]:
         """Return every declared virtual address."""
-        instances = (router.instance for router in self.routers.values())
-        return frozenset(a.address for i in instances for a in (*i.addresses, *i.excluded_addresses))
+        return addresses_of(self.routers.values())
 
     def warn_once(self, key: tuple[str, str], text: str, kind: Mishap) -> list[Effect]:
         """Return an incident, unless the last one of this ``key`` had the same text."""
@@ -68,3 +67,9 @@ class Situation:
             self._held_until.clear()
         self._held_until[key] = now + condition.lasts_s / 4
         return [condition]
+
+
+def addresses_of(routers: Iterable[Router]) -> frozenset[str]:
+    """Return the virtual addresses of these routers, with those that adverts do not list."""
+    instances = (router.instance for router in routers)
+    return frozenset(virtual.address for instance in instances for virtual in (*instance.addresses, *instance.excluded_addresses))
