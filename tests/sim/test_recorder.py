@@ -15,7 +15,6 @@ from relevo.machines.events import QuorumChanged, ServerChanged
 from relevo.node.director.effects import GroupChanged, InstanceChanged
 from relevo.node.recorder import balancer
 from relevo.node.recorder.recorder import Recorder
-from relevo.node.recorder.replayed_director import ReplayedDirector
 from relevo.sim.services import ServiceHost
 from tests.recordings import decisions, segments
 from tests.sim import test_balancer_confluence as services
@@ -119,13 +118,13 @@ def without_second_failures(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def without_sockets(monkeypatch: pytest.MonkeyPatch) -> None:
     """A successor gets no answer when it asks for a socket."""
-    monkeypatch.setattr(ReplayedDirector, "_settle", lambda self, effects, now: effects)
+    monkeypatch.setattr("relevo.node.recorder.replayed_director.assume_success", lambda director, effects, now: effects)
 
 
 def without_quorums(monkeypatch: pytest.MonkeyPatch) -> None:
     """The state at the beginning of a segment does not say which services have no quorum."""
-    present = balancer.succession
-    monkeypatch.setattr(balancer, "succession", lambda *told: msgspec.structs.replace(present(*told), without_quorum=frozenset()))
+    present = balancer.snapshot
+    monkeypatch.setattr(balancer, "snapshot", lambda *told: msgspec.structs.replace(present(*told), without_quorum=frozenset()))
 
 
 @pytest.mark.parametrize(

@@ -39,13 +39,12 @@ from relevo.node.balancer.balancer import Balancer
 from relevo.node.balancer.checks import CheckKey
 from relevo.node.balancer.effects import Effect as BalancerEffect
 from relevo.node.balancer.inputs import UseConfiguration
-from relevo.node.director.director import Director
+from relevo.node.director.director import Director, assume_success
 from relevo.node.director.effects import (
     AddAddress,
     AddLink,
     AddRoute,
     ClosePort,
-    Confirm,
     Effect,
     GroupChanged,
     InstanceChanged,
@@ -55,7 +54,7 @@ from relevo.node.director.effects import (
     RemoveLink,
     RemoveRoute,
 )
-from relevo.node.director.observation import Configure, Confirmed, Input, PortOpened, SetAddress, World
+from relevo.node.director.observation import Configure, SetAddress, World
 from relevo.schedulers.moves import HASHING, moved_share
 
 NamedTracker = TypeVar("NamedTracker", VrrpScript, TrackFile, TrackProcess)
@@ -80,17 +79,8 @@ def rehearse_director(director: Director, reload: Configure, now: float) -> list
     """Return the steps with which ``director`` would take a configuration. The director itself is not changed."""
     shared = {id(value): value for value in (director.world, director.configuration)}  # large, and never changed
     copy = deepcopy(director, shared)
-    before, effects = DirectorBefore(director), list(_settle(copy, copy.receive(reload, now), now))
-    return director_steps(before, effects, copy)
-
-
-def _settle(director: Director, effects: list[Effect], now: float) -> Iterator[Effect]:
-    """Yield the effects, and what follows from them where every socket opens and the kernel refuses nothing."""
-    yield from effects
-    answers: list[Input] = [PortOpened(effect.router) for effect in effects if isinstance(effect, OpenPort)]
-    answers += [Confirmed() for effect in effects if isinstance(effect, Confirm)]
-    if answers:
-        yield from _settle(director, director.receive_all(answers, now), now)
+    effects = assume_success(copy, copy.receive(reload, now), now)
+    return director_steps(DirectorBefore(director), effects, copy)
 
 
 def director_steps(before: DirectorBefore, effects: Sequence[Effect], director: Director) -> list[Step]:

@@ -22,7 +22,7 @@ from relevo.node.director.addresses import AddressKey
 from relevo.node.director.announcements import Announcements
 from relevo.node.director.bfd import Sessions
 from relevo.node.director.buffer import EffectBuffer
-from relevo.node.director.effects import Effect
+from relevo.node.director.effects import Confirm, Effect, OpenPort
 from relevo.node.director.hearing import Hearing
 from relevo.node.director.interfaces import Interfaces
 from relevo.node.director.observation import Input, SetAddress, World
@@ -220,6 +220,13 @@ _HEARD = (
     observation.StoodStill,
 )
 """Inputs that come by the thousand, and change nothing by themselves: a part that changes state says so (``unsettled``)."""
+
+
+def assume_success(director: Director, effects: list[Effect], now: float) -> list[Effect]:
+    """Return ``effects`` and all that follow from them if every socket opens and the kernel refuses nothing."""
+    answers: list[Input] = [observation.PortOpened(effect.router) for effect in effects if isinstance(effect, OpenPort)]
+    answers += [observation.Confirmed() for effect in effects if isinstance(effect, Confirm)]
+    return effects + assume_success(director, director.receive_all(answers, now), now) if answers else effects
 
 
 def startup_hold_s(configuration: Configuration, uptime_s: float) -> float:

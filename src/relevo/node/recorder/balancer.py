@@ -164,7 +164,7 @@ class BalancerRecorder(Recorder):
 
     def state(self, now: float) -> BalancerStart:
         """Return the snapshot for a new segment."""
-        return replace(succession(self.balancer, self._start), drained=self._draining) if self._has_run else self._start
+        return replace(snapshot(self.balancer, self._start), drained=self._draining) if self._has_run else self._start
 
 
 def _repeats(machine: CheckMachine, result: Result) -> bool:
@@ -194,7 +194,7 @@ def as_observed(desired: Iterable[Desired]) -> list[ServiceState]:
     ]
 
 
-def succession(balancer: Balancer, start: BalancerStart) -> BalancerStart:
+def snapshot(balancer: Balancer, start: BalancerStart) -> BalancerStart:
     """Return the snapshot of a running balancer."""
     services = balancer.services
     return BalancerStart(

@@ -1,9 +1,13 @@
-"""Puts the notes of a recording together again: the calls of a node, with the inputs as values of their types."""
+"""Turns the notes of a segment back into the calls of its node, with inputs and decisions as values of their types.
+
+    input 3 …, called at 86400.1 with input 3, decided …   ─▶   Call(at=86400.1, inputs=(PacketReceived(…),), decisions=(…,))
+
+The notes may come from a stranger's file. So only the types in ``INPUTS`` are built, and every field is checked against its type.
+"""
 
 from __future__ import annotations
 
-import zlib
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, get_args
 
 import msgspec
@@ -13,8 +17,7 @@ from relevo.node.balancer.inputs import Input as BalancerInput
 from relevo.node.director.observation import Input as DirectorInput
 from relevo.node.director.observation import RouteFailed
 from relevo.node.recorder import balancer, director
-from relevo.node.recorder.notes import KINDS, Called, Decided, Gap, Input, Note, Value
-from relevo.node.recorder.recorder import SHORT
+from relevo.node.recorder.notes import Called, Decided, Gap, Input, Note, Value
 
 Decision = director.Decision | balancer.Decision
 INPUTS: Final = {
@@ -27,18 +30,17 @@ INPUTS: Final = {
         balancer.TableRead,
     )
 }
-"""The types of inputs by the names that notes have."""
+"""The types of inputs, by ``Input.kind``."""
 
 
 class Unreadable(ValueError):
-    """Notes that are none, or do not fit together."""
+    """A note has a field of the wrong type, or refers to a value that no note has."""
 
 
 class Call(msgspec.Struct, kw_only=True):
     """A call of a node at the time ``at``: with inputs, or without any for its timers.
 
-    ``decisions`` are what became of it, at ``clock``, and ``taken`` what the node was given meanwhile. With a ``gap`` it stands
-    for a time in which calls were not noted.
+    ``clock``, ``decisions`` and ``taken`` are those of ``Decided``. A call with a ``gap`` stands for all calls of that period.
     """
 
     at: float
@@ -52,36 +54,17 @@ class Call(msgspec.Struct, kw_only=True):
 
 
 class Segment(msgspec.Struct, frozen=True):
-    """The calls of a process in a row. The first one has the state of its node as its input.
-
-    It goes on where the segment with the number before it has ended, unless that is missing.
-    """
+    """Consecutive calls of one process. The first one has a snapshot of the node as its input."""
 
     process: str
     number: int
     calls: Sequence[Call]
 
 
-def unpacked(data: bytes) -> Iterator[Note]:
-    """Yield the notes in the memory of a worker, up to one that is not complete."""
-    at = 0
-    while at < len(data):
-        length, at = data[at], at + 1
-        is_long = length == SHORT  # its length follows in four bytes, and it is compressed
-        if is_long:
-            length, at = int.from_bytes(data[at : at + 4], "little"), at + 4
-        note, at = data[at : at + length], at + length
-        try:
-            kind, *fields = msgspec.msgpack.decode(zlib.decompress(note) if is_long else note)
-        except (zlib.error, msgspec.DecodeError):
-            return
-        yield KINDS[kind](*fields)
-
-
-def calls(notes: Iterable[Note]) -> Iterator[Call]:
-    """Yield the calls of a segment; ``Unreadable`` if its notes do not fit together."""
+def calls(notes: Iterable[Note]) -> list[Call]:
+    """Return the calls of a segment; ``Unreadable`` if its notes do not fit together."""
     values: dict[int, Any] = {}
-    last: Call | None = None  # is yielded when the next one begins: until then notes may add to it
+    made: list[Call] = []
     try:
         for note in notes:
             match note:
@@ -89,31 +72,33 @@ def calls(notes: Iterable[Note]) -> Iterator[Call]:
                     values[number] = value
                 case Input(number=number):
                     values[number] = _observed(note, values)
-                case Decided(clock=clock, decisions=decisions) if last is not None and last.gap is not None:
-                    last.clock = last.clock or clock
-                    if decided := msgspec.convert(decisions, tuple[Decision, ...]):
-                        last.meanwhile.append(Call(at=last.at, clock=clock, decisions=decided))
-                case Decided(clock=clock, decisions=decisions, taken=taken) if last is not None:
-                    last.clock = clock or last.clock
-                    last.decisions += msgspec.convert(decisions, tuple[Decision, ...])
-                    last.taken += tuple(taken)
                 case Called(at=at, inputs=numbers):
-                    yield from filter(None, (last,))
-                    last = Call(at=at, inputs=tuple(values[number] for number in numbers))
-                case Gap(since=since) if last is not None and last.gap is not None and last.at == since:
-                    last.gap = note  # it is over, and says how many calls there were
+                    made.append(Call(at=at, inputs=tuple(values[number] for number in numbers)))
+                case Decided() if made:
+                    _add_outcome(made[-1], note)
+                case Gap(since=since) if made and made[-1].gap is not None and made[-1].at == since:
+                    made[-1].gap = note  # its end, which says how many inputs there were
                 case Gap(since=since):
-                    yield from filter(None, (last,))
-                    last = Call(at=since, gap=note)
+                    made.append(Call(at=since, gap=note))
     except (KeyError, msgspec.ValidationError) as error:
         raise Unreadable(f"{type(error).__name__}: {error}") from error
-    yield from filter(None, (last,))
+    return made
+
+
+def _add_outcome(call: Call, outcome: Decided) -> None:
+    decisions = msgspec.convert(outcome.decisions, tuple[Decision, ...])
+    call.clock = call.clock or outcome.clock
+    if call.gap is None:
+        call.decisions += decisions
+        call.taken += tuple(outcome.taken)
+    elif decisions:
+        call.meanwhile.append(Call(at=call.at, clock=outcome.clock, decisions=decisions))
 
 
 def _observed(note: Input, values: Mapping[int, Any]) -> Any:
     """Return an input as a value of its type."""
     fields = note.fields | {name: values[number] for name, number in note.shared.items()}
-    if note.kind == RouteFailed.__name__:  # with a route or a rule, and no note says which
+    if note.kind == RouteFailed.__name__:  # msgspec cannot decode a union of two structs without tags
         entry = fields["entry"]
         fields["entry"] = msgspec.convert(entry, Route if "next_hops" in entry else Rule)
         return RouteFailed(**fields)

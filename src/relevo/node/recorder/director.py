@@ -1,4 +1,7 @@
-"""The recorder of a director, and the state from which a replay goes on."""
+"""The flight recorder of the director, and the snapshot from which a replay continues.
+
+It records every input. Only the virtual servers of a configuration are left out: a director does not look at them.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,7 @@ Decision = InstanceChanged | GroupChanged | SessionChanged | DirectorChanged
 
 
 class Session(msgspec.Struct, frozen=True):
-    """A BFD session: the numbers by which its ends know it, and whether it is up."""
+    """A BFD session in a snapshot. ``neighbour`` is the discriminator of the other end."""
 
     name: str
     discriminator: int
@@ -33,12 +36,11 @@ class Session(msgspec.Struct, frozen=True):
 
 
 class DirectorStart(msgspec.Struct, frozen=True, kw_only=True):
-    """What a director begins with.
+    """The snapshot at the beginning of a segment: the arguments of a ``Director``.
 
-    One that has run for a while is described as it is for the worker that replaces a dead one (``resumed``): a node that reached
-    a configuration by any history ends where a fresh start with it ends. BFD alone needs its ``sessions`` too, because the
-    neighbour of a replay does not begin anew as well. With ``fails``, something was refused to the director at that moment: a
-    successor would try it again at other times, so the two are not compared at all.
+    For a running director (``resumed``) they are those with which a worker would replace it after a crash. BFD needs its
+    ``sessions`` too, because the recorded neighbour does not repeat its handshake. With ``fails`` the system was refusing an
+    operation just then: a replay would retry it at other times, so its decisions are not compared.
     """
 
     configuration: Configuration
@@ -56,7 +58,7 @@ class DirectorStart(msgspec.Struct, frozen=True, kw_only=True):
     directors: tuple[Heard, ...] = ()
 
     def director(self, draw: Callable[[], float], utc: Callable[[], float]) -> Director:
-        """Return a director that begins so."""
+        """Create a director from this snapshot."""
         return Director(
             self.configuration,
             self.world,
@@ -120,10 +122,10 @@ class DirectorRecorder(Recorder):
         return self._note_outcome(self.director.expire(now))
 
     def state(self, now: float) -> DirectorStart:
-        """Return what the director begins with, or what one would that took its place."""
+        """Return the snapshot for a new segment."""
         start = self._start
         if start is None:
-            start = succession(self.director, replace(self.director.world, links=self._links), now)
+            start = snapshot(self.director, replace(self.director.world, links=self._links), now)
         return replace(start, configuration=_without_services(start.configuration))
 
 
@@ -132,8 +134,8 @@ def _without_services(configuration: Configuration) -> Configuration:
     return replace(configuration, virtual_servers=())
 
 
-def succession(director: Director, world: World, now: float) -> DirectorStart:
-    """Return the start of a director that takes the place of this one."""
+def snapshot(director: Director, world: World, now: float) -> DirectorStart:
+    """Return the snapshot of a running director."""
     routers, situation = director.routers.values(), director.situation
     value = situation.sources.observed(situation.world)
     sources = sorted(declared_sources(situation.configuration))

@@ -1,4 +1,4 @@
-"""A recording as a file: text that a person can read before it is sent, one JSON value a line.
+"""Writes and reads the file of ``relevo record``: one JSON value a line, so that a person can look at it before sending it.
 
     {"note":"recording","format":1,"release":"0.2.0","node":"lb1","since":"2026-10-04T21:07:12Z","until":"2026-10-05T07:00:00Z"}
     {"note":"segment","process":"director","number":1}
@@ -7,8 +7,8 @@
     …
     {"note":"end","notes":5121,"sha256":"…"}
 
-Who reads it has it from somebody else. So nothing in it is executed, every input is checked against its type, and the last line
-says whether all of it has arrived unchanged.
+The reader gets the file from somebody else. So nothing in it is executed, every input is checked against its type, and the digest
+in the last line shows whether it has arrived whole and unchanged.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ import msgspec
 from relevo.errors import RecordingError
 from relevo.node.director.observation import Configure, PacketReceived
 from relevo.node.recorder import tape
-from relevo.node.recorder.calls import Segment, Unreadable, calls, unpacked
+from relevo.node.recorder.calls import Segment, Unreadable, calls
 from relevo.node.recorder.director import DirectorStart
-from relevo.node.recorder.notes import Called, Decided, Gap, Input, Note, Noter, Value
+from relevo.node.recorder.notes import Called, Decided, Gap, Input, Note, Noter, Value, unpacked
 from relevo.node.recorder.stand_ins import StandIns
 
 FORMAT: Final = 1
-"""Of the kinds of lines. The fields of inputs go by the release, which the first line names too."""
+"""The version of the kinds of lines. The fields of inputs depend on the release, which the first line names too."""
 MAX_SIZE: Final = 64 << 20
 """Bytes of a file. The memory of a recorder has room for a fifth of that."""
 
@@ -92,7 +92,7 @@ def _notes(process: str, memory: tape.Memory, stand_ins: StandIns) -> Iterator[N
 
 
 def _without_secrets(observed: Any, stand_ins: StandIns) -> Any:
-    """Return an input with stand-ins in its packet. Those of a configuration come when it is a plain value."""
+    """Return an input with stand-ins in its packet. A configuration gets them later, from ``StandIns.masked``."""
     if isinstance(observed, DirectorStart | Configure):
         stand_ins.learn(observed.configuration)
     return stand_ins.packet(observed) if isinstance(observed, PacketReceived) else observed
@@ -157,6 +157,6 @@ def _segments(lines: Iterable[bytes]) -> Iterator[Segment]:
 
 def _segment(begun: Begun, notes: Iterable[Note]) -> Segment:
     try:
-        return Segment(begun.process, begun.number, list(calls(notes)))
+        return Segment(begun.process, begun.number, calls(notes))
     except Unreadable as error:
         raise RecordingError(f"segment {begun.number} of the {begun.process} is unreadable: {error}") from error

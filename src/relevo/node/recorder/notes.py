@@ -1,17 +1,19 @@
-"""What a recording consists of: notes, which have the same fields in the memory of a worker and in a file.
+"""The records of the flight recorder (*notes*), and their encoding on the tape. A file has the same notes as JSON.
 
     input 3  PacketReceived, payload …, shared: routers 1, envelope 2
     called   at 86400.1 s with input 3
-    called   at 86401.1 s with input 3           a master says the same every second
-    called   at 86404.7 s                        without inputs, for the timers
+    called   at 86401.1 s with input 3           a master sends the same advert every second
+    called   at 86404.7 s                        without inputs: a call of the timers
     decided  InstanceChanged VI_1 MASTER …
 
-A call is noted before it is made: the input that ends a process is the one that somebody will look for.
+An input is written once, and calls refer to it by its number (``Noter``). A call is noted before it is made, so that the input
+that crashes a process is in the recording.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import zlib
+from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 import msgspec
@@ -19,11 +21,15 @@ import msgspec
 from relevo.model import Configuration
 
 MAX_KNOWN: Final = 4096
-"""Values that are known by their numbers: a thousand routers, and some changes. Signed adverts are new each time."""
+"""Values whose numbers are remembered: enough for a thousand routers. Signed adverts never repeat, so there must be a limit."""
+LONG: Final = 0xFF
+"""A note's first byte is its length. A note of this many bytes or more has this byte, then its length, and is compressed."""
+LENGTH_BYTES: Final = 4
+"""The size of a long note's length."""
 
 
 class Note(msgspec.Struct, frozen=True, tag_field="note", tag=str.lower, omit_defaults=True):
-    """One of those below."""
+    """The base of all notes. In JSON, the field ``note`` has the name of the class."""
 
 
 class Value(Note, frozen=True):
@@ -43,7 +49,7 @@ class Input(Note, frozen=True):
 
 
 class Called(Note, frozen=True):
-    """A call of the node at the time ``at``, which has no certain origin: with inputs, or without any for its timers."""
+    """A call of the node at the monotonic time ``at``: with the inputs of these numbers, or without any for its timers."""
 
     at: float
     inputs: tuple[int, ...] = ()
@@ -61,7 +67,7 @@ class Decided(Note, frozen=True):
 
 
 class Gap(Note, frozen=True):
-    """Inputs that are not kept, for this ``reason``. ``until`` is 0 in the note that stands where that begins."""
+    """A period whose inputs were only counted. It is noted at its beginning, with ``until`` 0, and again at its end."""
 
     reason: str
     since: float
@@ -70,11 +76,50 @@ class Gap(Note, frozen=True):
 
 
 KINDS: Final = (Value, Input, Called, Decided, Gap)
-"""In memory a note begins with its place in here, and has no names of fields."""
+"""On the tape a note is a MessagePack array: its index in here, then its fields."""
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+_CALLED: Final = KINDS.index(Called)
+_SHORT_LENGTHS: Final = tuple(bytes((length,)) for length in range(LONG))
+
+
+def packed(note: Note) -> bytes:
+    """Encode a note for the tape."""
+    return _framed(_encode((KINDS.index(type(note)), *msgspec.structs.astuple(note))))
+
+
+def packed_call(at: float, inputs: list[int]) -> bytes:
+    """Encode a ``Called`` without building the object: this runs for every advert."""
+    return _framed(_encode((_CALLED, at, inputs) if inputs else (_CALLED, at)))
+
+
+def _framed(data: bytes) -> bytes:
+    if len(data) < LONG:
+        return _SHORT_LENGTHS[len(data)] + data
+    # A small window: with the default, zlib takes a quarter of a megabyte, which the process then keeps.
+    compressor = zlib.compressobj(1, wbits=13, memLevel=5)
+    data = compressor.compress(data) + compressor.flush()
+    return bytes((LONG,)) + len(data).to_bytes(LENGTH_BYTES, "little") + data
+
+
+def unpacked(data: bytes) -> Iterator[Note]:
+    """Decode the notes of a segment. The last one may be incomplete, as its writer may be in the middle of it."""
+    at = 0
+    while at < len(data):
+        length, at = data[at], at + 1
+        is_long = length == LONG
+        if is_long:
+            length, at = int.from_bytes(data[at : at + LENGTH_BYTES], "little"), at + LENGTH_BYTES
+        note, at = data[at : at + length], at + length
+        try:
+            kind, *fields = msgspec.msgpack.decode(zlib.decompress(note) if is_long else note)
+        except (zlib.error, msgspec.DecodeError):
+            return
+        yield KINDS[kind](*fields)
 
 
 class Noter:
-    """Knows the numbers of inputs. One without a number is written, with its parts before it."""
+    """Gives inputs their numbers. A new input is passed to ``write``, after those of its parts that are new too."""
 
     def __init__(self, write: Callable[[Note], None]) -> None:
         self.write = write

@@ -13,20 +13,17 @@ and under a flood the recorder pauses, and notes only decisions.
 from __future__ import annotations
 
 import math
-import zlib
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, ClassVar, Final, TypeVar
 
 import msgspec
 
-from relevo.node.recorder.notes import KINDS, Called, Decided, Gap, Note, Noter
+from relevo.node.recorder.notes import Called, Decided, Gap, Note, Noter, packed, packed_call
 from relevo.node.recorder.tape import MAX_STATE, Memory, Tape
 
 E = TypeVar("E")
 
-SHORT: Final = 0xFF
-"""A note of this many bytes or more is compressed, and has this byte before it. A shorter note is preceded by its length."""
 PAGE_S: Final = 0.25
 """A page that fills faster than this, in seconds, means a flood. It holds a thousand repeated adverts, or a hundred new ones."""
 PAUSE_S: Final = 3.0
@@ -35,24 +32,6 @@ LONG_PAUSE_S: Final = 3600.0
 """Seconds for which it pauses if the snapshot is too large or cannot be encoded: building one is expensive."""
 CALM_PER_S: Final = 2000
 """Recording resumes at this rate of inputs or below: twenty routers with adverts every 10 ms."""
-
-_encode: Final = msgspec.msgpack.Encoder().encode
-_CALLED: Final = KINDS.index(Called)
-_LENGTHS: Final = tuple(bytes((length,)) for length in range(SHORT))
-
-
-def packed(note: Note) -> bytes:
-    """Encode a note for the tape."""
-    return _framed(_encode((KINDS.index(type(note)), *msgspec.structs.astuple(note))))
-
-
-def _framed(data: bytes) -> bytes:
-    if len(data) < SHORT:
-        return _LENGTHS[len(data)] + data
-    # A small window: with the default, zlib takes a quarter of a megabyte, which the process then keeps.
-    compressor = zlib.compressobj(1, wbits=13, memLevel=5)
-    data = compressor.compress(data) + compressor.flush()
-    return bytes((SHORT,)) + len(data).to_bytes(4, "little") + data
 
 
 class Recorder:
@@ -99,8 +78,7 @@ class Recorder:
             return
         try:
             number = self._noter.note if configures else self._noter.number
-            # The same bytes as ``packed(Called(…))``, without building the object: this runs for every advert.
-            self._tape.write(_framed(_encode((_CALLED, now, [*map(number, inputs)]) if inputs else (_CALLED, now))))
+            self._tape.write(packed_call(now, [*map(number, inputs)]))
         except Exception as error:  # such as a name that cannot be encoded
             self._start_pause(repr(error), now, LONG_PAUSE_S)
         if configures:

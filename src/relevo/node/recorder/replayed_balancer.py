@@ -1,4 +1,8 @@
-"""The balancer of a replay: it begins as the recorded one did, or in the place of one that had run for a while."""
+"""Builds a balancer from a recorded snapshot, and repeats the recorded calls on it.
+
+A snapshot of a running balancer has the states of its checks, not their history. So the new one is configured long ago, and fed
+made-up results until each check is in its recorded state.
+"""
 
 from __future__ import annotations
 
@@ -29,13 +33,13 @@ from relevo.node.recorder.balancer import BalancerStart, Checked, TableRead, as_
 from relevo.wire.hello import Hello
 
 SETTLED_S: Final = 75.0
-"""Seconds after which a successor is where the recorded one was: probes that were under way have ended, and failed ones again."""
+"""Seconds after which a resumed balancer has caught up with the recorded one: running probes and their retries have ended."""
 LONG_AGO_S: Final = 100_000.0
-"""How long a successor has had its servers already when it begins: every slow start is over."""
+"""How long before the snapshot a resumed balancer is configured, so that every slow start is over."""
 
 
 class ReplayedBalancer:
-    """Is called as the recorded balancer was. What it decides counts from ``settled_at`` on."""
+    """Its decisions are compared from ``settled_at`` on. ``taken`` returns the recorded random numbers, in order."""
 
     def __init__(self, start: BalancerStart, taken: Callable[[], float]) -> None:
         self.settled_at = -math.inf
@@ -46,7 +50,7 @@ class ReplayedBalancer:
         self._hellos = 0
 
     def begin(self, now: float) -> Sequence[Any]:
-        """Lead a balancer that takes a place to the verdicts of the recorded one."""
+        """Bring a resumed balancer to the verdicts of the recorded one."""
         if self._start.resumed:
             self.settled_at = now + SETTLED_S
             self._resume(now - LONG_AGO_S)
@@ -98,9 +102,9 @@ class ReplayedBalancer:
         return self._balancer.receive(observed, now)
 
     def _finish(self, finished: ProbeFinished, now: float) -> Sequence[Any]:
-        """Give the balancer a result, whoever of several equal checks asks for it here.
+        """Give a result to the check that probes for all equal ones; in the replay that may be another one.
 
-        Results that changed nothing are not in the recording, and so may be the one after which this probe was begun.
+        The probe is marked as running first: without the results that changed nothing, the replay may not have started it.
         """
         runner = self._balancer.services.checks.runners.get(finished.key)
         if runner is None:

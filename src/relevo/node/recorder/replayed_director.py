@@ -1,4 +1,8 @@
-"""The director of a replay: it begins as the recorded one did, or in the place of one that had run for a while."""
+"""Builds a director from a recorded snapshot, and repeats the recorded calls on it.
+
+A snapshot of a running director has its states but not its timers. So the new one opens sockets and retries at other moments than
+the original did, and the recording has no answers for that: until ``settled_at``, whatever it asks for is taken to succeed.
+"""
 
 from __future__ import annotations
 
@@ -6,35 +10,39 @@ import math
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from msgspec.structs import replace
+
 from relevo.model.bfd import BfdSession
-from relevo.node.director.effects import Confirm, Effect, OpenPort
-from relevo.node.director.observation import BfdReceived, Confirmed, Input, OperationFailed, PortFailed, PortOpened, SendFailed
+from relevo.node.director.bfd import MAX_DISCRIMINATOR, MAX_TTL
+from relevo.node.director.director import assume_success
+from relevo.node.director.effects import Effect
+from relevo.node.director.observation import BfdReceived, Input, OperationFailed, PortFailed, SendFailed
 from relevo.node.recorder.director import DirectorStart
 from relevo.wire.bfd import ControlPacket, SessionState, encode
 
 SETTLED_S: Final = 75.0
-"""Seconds after which a successor is where the recorded one was: the longest pause before a retry, and a takeover."""
+"""Seconds after which a resumed director has caught up with the original: the longest pause before a retry, and a takeover."""
 _FAILURES: Final = (PortFailed, SendFailed, OperationFailed)
 
 
 class ReplayedDirector:
-    """Is called as the recorded director was. What it decides counts from ``settled_at`` on."""
+    """Its decisions are compared from ``settled_at`` on. ``taken`` returns the recorded random numbers and times, in order."""
 
     def __init__(self, start: DirectorStart, taken: Callable[[], float]) -> None:
         self.settled_at = -math.inf
         self._start = start
-        # A director first draws the discriminators of its sessions. The neighbours know those of the recorded one.
-        numbers = iter([(session.discriminator - 0.5) / (2**32 - 1) for session in start.sessions])
+        # A director's first random numbers become its BFD discriminators. These give the ones that the recorded packets name.
+        numbers = iter([(session.discriminator - 0.5) / MAX_DISCRIMINATOR for session in start.sessions])
         self._director = start.director(lambda: next(numbers, None) or taken(), taken)
 
     def begin(self, now: float) -> Sequence[Effect]:
-        """Start the director. One that takes a place gets its sockets at once, and its sessions as they were."""
+        """Start the director. A resumed one gets its sockets, the other directors' beats and its BFD sessions at once."""
         effects = self._director.start(now)
         if not self._start.resumed:
             return effects
         self.settled_at = math.inf if self._start.fails else now + SETTLED_S
-        self._settle(effects, now)
-        self._settle(self._director.receive_all(self._start.directors, now), now)
+        assume_success(self._director, effects, now)
+        assume_success(self._director, self._director.receive_all(self._start.directors, now), now)
         declared = {session.name: session for session in self._start.configuration.bfd_sessions}
         for session in self._start.sessions:
             if session.up:
@@ -46,22 +54,13 @@ class ReplayedDirector:
         effects = self._director.receive_all(inputs, now) if inputs else self._director.expire(now)
         if now >= self.settled_at:
             return effects
-        if any(isinstance(observed, _FAILURES) for observed in inputs):  # each of both tries again at times of its own
+        if any(isinstance(observed, _FAILURES) for observed in inputs):  # the two directors retry at different times
             self.settled_at = max(self.settled_at, now + SETTLED_S)
-        return self._settle(effects, now)
-
-    def _settle(self, effects: list[Effect], now: float) -> list[Effect]:
-        """Return effects and what follows from them where all succeed.
-
-        The recording has no answers to a successor that asks at other times than the recorded one.
-        """
-        answers: list[Input] = [PortOpened(effect.router) for effect in effects if isinstance(effect, OpenPort)]
-        answers += [Confirmed() for effect in effects if isinstance(effect, Confirm)]
-        return effects + self._settle(self._director.receive_all(answers, now), now) if answers else effects
+        return assume_success(self._director, effects, now)
 
 
 def _handshake(session: BfdSession, neighbour: int) -> list[Input]:
     """Return what a neighbour sends until both ends are up. One that has been up all the time sends no such packets."""
-    rest = session.multiplier, neighbour, 0, session.min_tx_s, session.min_rx_s
-    packets = [ControlPacket(state, *rest) for state in (SessionState.DOWN, SessionState.UP)]
-    return [BfdReceived(session.neighbour, 255, encode(packet), session.multihop) for packet in packets]
+    down = ControlPacket(SessionState.DOWN, session.multiplier, neighbour, 0, session.min_tx_s, session.min_rx_s)
+    packets = down, replace(down, state=SessionState.UP)
+    return [BfdReceived(session.neighbour, MAX_TTL, encode(packet), session.multihop) for packet in packets]

@@ -153,7 +153,7 @@ def test_a_node_that_has_no_room_says_so_and_keeps_what_it_decides() -> None:
 def test_a_fault_of_the_recorder_ends_no_master(monkeypatch: pytest.MonkeyPatch) -> None:
     recorded = Recorded(Configuration(vrrp_instances=(INSTANCE,)))
     recorded.node.receive(Observation(TrackerKind.FILE, 1, "half a surrogate \udc80"), 1.0)
-    monkeypatch.setattr("relevo.node.recorder.director.succession", lambda *_: 1 // 0)
+    monkeypatch.setattr("relevo.node.recorder.director.snapshot", lambda *_: 1 // 0)
     recorded.node.begin(2.0)
     recorded.node.expire(5.0)
     recorded.node.receive(Confirmed(), 5.0)

@@ -22,8 +22,9 @@ from relevo.model.configuration import Mail
 from relevo.model.tls import TlsClient
 from relevo.node.director.effects import InstanceChanged
 from relevo.node.director.observation import Configure, PacketReceived, SetAddress
-from relevo.node.recorder.calls import calls, unpacked
+from relevo.node.recorder.calls import calls
 from relevo.node.recorder.file import read, written
+from relevo.node.recorder.notes import unpacked
 from relevo.node.recorder.replay import replay
 from relevo.node.recorder.tape import segments
 from relevo.sim.host import Host
