@@ -102,21 +102,29 @@ def _say_what_remains(run_dir: str | None, orders: list[ServerOrder], *, takes_a
 
 
 def _wait(run_dir: str | None, orders: list[ServerOrder], timeout: float) -> None:
-    """Wait until the servers of these orders have no connection, and say how many are left."""
-    deadline, shown = time.monotonic() + timeout, -1
-    while (count := _connections(run_dir, orders)) and time.monotonic() < deadline:
-        if count != shown:
-            echo(f"{counted(count, 'connection')} left", err=True)
-            shown = count
+    """Wait until the servers of these orders are known to have no connection, and say how many are left."""
+    deadline, shown = time.monotonic() + timeout, ""
+    while True:
+        count = _connections(run_dir, orders)
+        left = "not known how many connections are left" if count is None else f"{counted(count, 'connection')} left"
+        if count == 0 or time.monotonic() >= deadline:
+            break
+        if left != shown:
+            echo(left, err=True)
+            shown = left
         time.sleep(POLL_S)
-    echo(f"{counted(count, 'connection')} left")
-    if count:
+    echo(left)
+    if count != 0:
         sys.exit(1)
 
 
-def _connections(run_dir: str | None, orders: list[ServerOrder]) -> int:
-    """Return how many connections can still reach the servers of these orders."""
-    servers = list(ordered(ask_daemon(run_dir, schema.Status()), orders))
+def _connections(run_dir: str | None, orders: list[ServerOrder]) -> int | None:
+    """Return how many connections can still reach the servers of these orders; ``None`` if that is not known."""
+    snapshot = ask_daemon(run_dir, schema.Status())
+    # A balancer that does not answer, or cannot read its plane, shows no servers or zeros.
+    if snapshot.balancer.plane_error or any(worker.role == "balancer" and not worker.answered for worker in snapshot.workers):
+        return None
+    servers = list(ordered(snapshot, orders))
     if active := sum(server.active for _, server in servers):
         return active
     # Only at the end: to count the inactive ones that matter, the data plane goes through its whole table.

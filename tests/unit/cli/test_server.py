@@ -17,7 +17,7 @@ from relevo.errors import ControlError
 from relevo.host.processes import caller
 from relevo.model import ServerMode, ServerOrder
 from relevo.observe.remaining import Remaining
-from relevo.observe.snapshot import DirectorSnapshot, ServiceSnapshot, Snapshot
+from relevo.observe.snapshot import DirectorSnapshot, ServiceSnapshot, Snapshot, WorkerSnapshot
 from tests.unit.observe.test_verdict import node as in_a_pair
 from tests.unit.observe.test_verdict import server as real
 from tests.unit.observe.test_verdict import service
@@ -113,6 +113,15 @@ def test_an_order_that_is_not_kept_fails_and_says_what_is_in_force(monkeypatch: 
 def test_a_server_of_every_port_and_one_of_weight_0_are_waited_for_too(order, monkeypatch):
     _, done = run(monkeypatch, node(service(DRAINED, real(2))), SERVICE, *order, "--wait", "--timeout", "0")
     assert (done.exit_code, done.stdout.splitlines()[-1]) == (1, "7 connections left")
+
+
+SILENT = WorkerSnapshot(role="balancer", pid=7, restarts=0, since_at=0.0, answered=False)
+
+
+@pytest.mark.parametrize("shown", [in_a_pair(workers=(SILENT,)), in_a_pair(balancer={"plane_error": "No buffer space"})])
+def test_a_balancer_that_cannot_count_is_not_taken_for_one_without_connections(shown, monkeypatch):
+    _, done = run(monkeypatch, shown, SERVICE, SERVER, "drain", "--wait", "--timeout", "0")
+    assert (done.exit_code, done.stdout.splitlines()[-1]) == (1, "not known how many connections are left")
 
 
 def test_to_wait_for_a_server_in_service_is_said_to_have_no_effect(monkeypatch):
