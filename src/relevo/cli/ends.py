@@ -38,6 +38,8 @@ class EndType(click.ParamType[End | str]):
         """Return the end."""
         if isinstance(value, End):  # click converts the default too
             return value
+        if not value.strip():  # a script's variable that is not set: --drop would take it for "any"
+            self.fail("it is empty", param, ctx)
         protocol, rest = plain(server_and_service(value)[0])
         address, port = _split(rest)
         if port > 65_535:

@@ -30,7 +30,8 @@ def test_an_end(word: str, end: End | str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("word", "or_group"), [("192.0.2.1:65536", True), ("192.0.2.300", True), ("web:80:1", True), ("web", False)]
+    ("word", "or_group"),
+    [("192.0.2.1:65536", True), ("192.0.2.300", True), ("web:80:1", True), ("web", False), ("", False)],
 )
 def test_what_is_none(word: str, or_group: bool) -> None:
     with pytest.raises(click.BadParameter):

@@ -65,7 +65,7 @@ def test_a_service_without_servers_and_no_service_at_all() -> None:
         (["10.0.0.1"], "add the ADDRESS:PORT"),
         (["10.0.0.1", "[fd00::1]:80"], "of the same IP version"),
         (["10.0.0.0/8", "10.0.0.1:80"], "does not appear to be an IPv4 or IPv6 address"),
-        (["", "10.0.0.1:80"], "does not appear to be an IPv4 or IPv6 address"),
+        (["", "10.0.0.1:80"], "it is empty"),
         (["10.0.0.1", "10.0.0.1"], "name the port"),
         (["fe80::1%eth0", "[fd00::1]:80"], "leave the interface"),
         (["10.0.0.1", "--watch", "--mark", "7"], "have no mark"),
