@@ -28,6 +28,8 @@ def record(file: str, force: bool, run_dir: str | None) -> None:
     if file == "-":
         echo(content, nl=False)
         return
+    if os.path.islink(file) or (os.path.exists(file) and not os.path.isfile(file)):  # --force would remove /dev/stdout
+        raise RecordingError(f"{file} is not a regular file", hint='"-" is standard output')
     try:
         if force:
             Path(file).unlink(missing_ok=True)

@@ -69,6 +69,7 @@ def replay(file: str, as_json: bool) -> None:
         _refuse(file, f"its replay takes more than {MAX_MEMORY >> 30} GB", "")
     except TimeoutError:
         _refuse(file, f"its replay takes more than {MAX_S} s", "")
+    signal.alarm(0)  # a pager keeps the output waiting for as long as somebody reads
     _show(outcome, as_json)
     sys.exit(STATUS_DIFFERENT if outcome.difference is not None else 0)
 
@@ -81,8 +82,9 @@ def _limit_resources() -> None:
 
     signal.signal(signal.SIGALRM, end)
     signal.alarm(MAX_S)
-    _, hard = resource.getrlimit(resource.RLIMIT_AS)
-    resource.setrlimit(resource.RLIMIT_AS, (MAX_MEMORY, hard))
+    soft, hard = resource.getrlimit(resource.RLIMIT_AS)
+    if soft == resource.RLIM_INFINITY or soft > MAX_MEMORY:
+        resource.setrlimit(resource.RLIMIT_AS, (MAX_MEMORY, hard))
 
 
 def _content(path: str) -> bytes:

@@ -122,3 +122,28 @@ def test_a_recording_is_its_owners_and_replaces_nothing_by_itself(tmp_path: Path
     assert CliRunner().invoke(module.record, ["--force", str(file)]).exit_code == 0
     assert file.read_text() == "content\n"
     assert CliRunner().invoke(module.record, ["-"]).stdout_bytes == b"content\n"
+
+
+@pytest.mark.usefixtures("daemon")
+def test_force_replaces_neither_a_link_nor_a_pipe(tmp_path: Path) -> None:
+    """/dev/stdout is a link, and root could remove it."""
+    link, pipe = tmp_path / "link", tmp_path / "pipe"
+    os.mkfifo(pipe)
+    link.symlink_to(__file__)
+    for path in (link, pipe):
+        assert "is not a regular file" in str(CliRunner().invoke(module.record, ["--force", str(path)]).exception)
+    assert (link.is_symlink(), pipe.is_fifo()) == (True, True)
+
+
+def test_a_lower_limit_of_memory_stays(tmp_path: Path) -> None:
+    file = tmp_path / "lb1.recording"
+    file.write_bytes(recording())
+    done = run("replay", str(file), before="import resource; resource.setrlimit(resource.RLIMIT_AS, (1 << 30, 1 << 30))")
+    assert done.returncode == 0, done.stderr
+
+
+def test_whoever_reads_the_output_in_a_pager_has_no_limit_of_time(tmp_path: Path) -> None:
+    file = tmp_path / "lb1.recording"
+    file.write_bytes(recording())
+    done = run("replay", str(file), before="import signal; replay._show = lambda *_: print(signal.alarm(0))")
+    assert done.stdout == "0\n"
