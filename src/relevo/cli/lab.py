@@ -16,7 +16,9 @@ import signal
 import sys
 import threading
 import time
+from collections.abc import Iterator
 from importlib.util import find_spec
+from itertools import zip_longest
 from pathlib import Path
 from types import FrameType
 from typing import TYPE_CHECKING, Any, Final, NoReturn
@@ -133,10 +135,11 @@ def drill(
     console = _progress_console()
     _end_on_signals()
     begun = time.monotonic()
-    outcomes: list[Outcome] = []
+    if keep_logs:
+        _make_log_folder(keep_logs)
     try:
         with _plan_cluster(files, config_ids, stage, speed_up, console) as cluster:
-            _drill(cluster, console, outcomes)
+            outcomes = list(_drill(cluster, console))
             if keep_logs:
                 _keep_logs(cluster, keep_logs)
     except KeyboardInterrupt:
@@ -151,20 +154,27 @@ def drill(
     sys.exit(0 if passed == len(outcomes) else 1)
 
 
-def _drill(cluster: Cluster, console: Console, outcomes: list[Outcome]) -> None:
+def _drill(cluster: Cluster, console: Console) -> Iterator[Outcome]:
     """Run the steps and show progress: a line for each step, and on a terminal a live line below them."""
     from rich.markup import escape
 
     with console.status("") if console.is_terminal else contextlib.nullcontext() as status:
         for outcome in Drill(cluster, status.update if status else lambda _: None).run():
-            outcomes.append(outcome)
             mark = "[green]ok[/]    " if outcome.passed else "[red]FAILED[/]"
             console.print(f"{mark} {outcome.seconds:6.1f} s  {escape(outcome.name)}", highlight=False)
             console.print(f"                 {outcome.measured}", style="dim", highlight=False, markup=False)
+            yield outcome
+
+
+def _make_log_folder(folder: str) -> None:
+    """Make the folder before the drill: an error after it would cost its outcomes."""
+    try:
+        Path(folder).mkdir(parents=True, exist_ok=True)
+    except OSError as error:
+        raise LabError(f"cannot keep logs in {folder}: {error.strerror}") from error
 
 
 def _keep_logs(cluster: Cluster, folder: str) -> None:
-    Path(folder).mkdir(parents=True, exist_ok=True)
     for director in cluster.topology.directors:
         (Path(folder) / f"{director.name}.log").write_text(cluster.log_text(director), encoding="utf-8")
 
@@ -199,9 +209,12 @@ def _json_fields(outcome: Outcome) -> dict[str, Any]:
 def _plan_cluster(
     files: tuple[str, ...], config_ids: tuple[str, ...], stage: str, speed_up: float, console: Console, *, web: bool = False
 ) -> Cluster:
-    ids: list[str | None] = [*config_ids, *[None] * len(files)][: len(files)]  # files at the end may have none
-    compilations = [compile_file(file, config_id) for file, config_id in zip(files, ids, strict=True)]
-    for compiled in compilations:
+    """Return the cluster of the files, which is not started yet, and say how it differs from real machines."""
+    if len(config_ids) > len(files):
+        raise click.UsageError("there are more ids than files")
+    nodes: list[tuple[str, str | None]] = list(zip_longest(files, config_ids))
+    for file, config_id in nodes:
+        compiled = compile_file(file, config_id)
         for finding in compiled.findings.in_order():
             if finding.severity not in (Severity.NOTE, Severity.WARNING):
                 console.print(render(finding, compiled.sources), style="red", markup=False, highlight=False)
@@ -212,11 +225,11 @@ def _plan_cluster(
     if speed_up != 1.0:
         console.print(f"Sped up: check intervals and persistence are divided by {speed_up:g}.", highlight=False)
     own_network = chosen.name != "loopback"
-    sealed = [seal(flat_text(file, config_id), own_network=own_network) for file, config_id in zip(files, ids, strict=True)]
+    sealed = [seal(flat_text(file, config_id), own_network=own_network) for file, config_id in nodes]
     if left_out := sorted({keyword for copy in sealed for keyword in copy.left_out}):
         console.print(f"Left out, so that nothing reaches beyond the lab: {', '.join(left_out)}.", highlight=False)
     topology = plan([(file, compile_text(copy.text, file).configuration) for file, copy in zip(files, sealed, strict=True)])
-    for director, config_id, copy in zip(topology.directors, ids, sealed, strict=True):
+    for director, (_, config_id), copy in zip(topology.directors, nodes, sealed, strict=True):
         director.config_id, director.text = config_id, copy.text
     return Cluster(topology, chosen, speed_up=speed_up, web=web)
 

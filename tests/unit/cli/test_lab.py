@@ -34,9 +34,8 @@ def test_a_step_for_a_service_of_ipv6_has_its_address(
             yield Outcome(STEP, passed=True, measured="after 2 s", seconds=2.0)
 
     monkeypatch.setattr(lab, "Drill", Drill)
-    outcomes: list[Outcome] = []
     cluster: Any = None
-    lab._drill(cluster, Console(stderr=True), outcomes)
+    outcomes = list(lab._drill(cluster, Console(stderr=True)))
     lab._show(outcomes, details=False)
     printed = capsys.readouterr()
     assert STEP in printed.err
@@ -105,3 +104,12 @@ main.main()
     assert done.returncode == 1
     assert "not installed: aiosmtpd, pyroute2, rich" in done.stderr
     assert "pip install '.[lab]'" in done.stderr
+
+
+def test_what_is_wrong_with_the_options_is_said_before_the_drill(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(lab.Drill, "run", lambda _: iter(()))
+    (file := tmp_path / "file").write_text(FILE)
+    words = ("lab", "drill", "--stage", "loopback", file)
+    assert relevo(*words, "-i", "lb1", "-i", "lb2").status == 2
+    ran = relevo(*words, "--keep-logs", file / "logs")
+    assert (ran.status, ran.err) == (1, f"relevo: cannot keep logs in {file / 'logs'}: Not a directory\n")
