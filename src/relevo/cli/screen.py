@@ -18,15 +18,14 @@ that somebody has confirmed. A test needs neither a terminal nor a daemon: it ca
 
 from __future__ import annotations
 
-import enum
 from collections.abc import Callable, Iterable, Sequence
 from textwrap import wrap
 from typing import Any, Final, NamedTuple
-from unicodedata import combining, east_asian_width
 
 import msgspec
 
 from relevo.api import schema
+from relevo.cli.cells import Line, Style, cut, fit
 from relevo.model import ServerMode
 from relevo.model.problems import Level
 from relevo.observe import explain
@@ -37,20 +36,6 @@ from relevo.observe.rates import scaled
 from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
 from relevo.observe.verdict import verdict
 from relevo.web.orders import QUESTIONS, remains_without
-
-
-class Style(enum.Enum):
-    """How a piece of text looks; never what it says."""
-
-    PLAIN = enum.auto()
-    QUIET = enum.auto()
-    HEAD = enum.auto()
-    GOOD = enum.auto()
-    CALM = enum.auto()
-    WARN = enum.auto()
-    BAD = enum.auto()
-    CURSOR = enum.auto()
-
 
 STYLES: Final = {
     **dict.fromkeys(("MASTER", "UP"), Style.GOOD),
@@ -63,7 +48,6 @@ MAX_PROBLEMS: Final = 3
 """Problems above the table, of up to two lines each: the table needs its room."""
 MAX_INSTANCES: Final = 8
 """Instances above the table, for the same reason."""
-Line = list[tuple[str, Style]]
 
 
 class Row(NamedTuple):
@@ -107,29 +91,42 @@ class Question(NamedTuple):
 
 
 class Column(NamedTuple):
-    """A column: its key for sorting, its title, its greatest width (negative: to the right), its text and its order."""
+    """A column of the table. Pressing its ``key`` sorts the rows by ``order``; the default leaves them as the file has them."""
 
     key: str
     title: str
     width: int
+    """Its greatest width; 0 is the rest of the line."""
     text: Callable[[Row], str]
-    order: Callable[[Row], Any]
+    order: Callable[[Row], Any] = lambda row: 0
+    to_the_right: bool = False
+
+    def cell(self, text: str) -> str:
+        """Return a text in this column's width."""
+        return fit(text, self.width, to_the_right=self.to_the_right) if self.width else text
 
 
-# An order begins with what somebody looks for: servers that are out, or the busiest one. An empty order leaves that of the file.
-COLUMNS: Final = (
-    Column("v", "virtual server", 27, lambda row: title(row.service), lambda row: ""),
-    Column("n", "real server", 24, lambda row: row.server.endpoint, lambda row: row.server.endpoint),
-    Column("s", "state", 6, lambda row: row.state, lambda row: (row.state == "UP", row.state)),
-    Column("w", "weight", -7, lambda row: str(row.server.weight), lambda row: -row.server.weight),
-    Column("a", "active", -7, lambda row: str(row.server.active), lambda row: -row.server.active),
-    Column("c", "new/s", -7, lambda row: f"{row.connections:.1f}", lambda row: -row.connections),
-    Column("i", "in/s", -6, lambda row: size(row.bytes_in), lambda row: -row.bytes_in),
-    Column("o", "out/s", -6, lambda row: size(row.bytes_out), lambda row: -row.bytes_out),
-    Column("", "last check", 0, lambda row: row.reason, lambda row: ""),
-)
-DROPPED_FIRST: Final = "wioca"
-"""Keys of the columns that a narrow terminal drops, in this order."""
+def _figures(key: str, title: str, width: int, figure: Callable[[Row], float], text: Callable[[float], str]) -> Column:
+    """Return a column of numbers, which sorts the greatest to the top."""
+    return Column(key, title, width, lambda row: text(figure(row)), lambda row: -figure(row), to_the_right=True)
+
+
+def _size(count: float) -> str:
+    return "".join(scaled(count))
+
+
+VIRTUAL: Final = Column("v", "virtual server", 27, lambda row: title(row.service))
+REAL: Final = Column("n", "real server", 24, lambda row: row.server.endpoint, order=lambda row: row.server.endpoint)
+STATE: Final = Column("s", "state", 6, lambda row: row.state, order=lambda row: (row.state == "UP", row.state))  # UP comes last
+WEIGHT: Final = _figures("w", "weight", 7, lambda row: row.server.weight, str)
+ACTIVE: Final = _figures("a", "active", 7, lambda row: row.server.active, str)
+NEW: Final = _figures("c", "new/s", 7, lambda row: row.connections, "{:.1f}".format)
+BYTES_IN: Final = _figures("i", "in/s", 6, lambda row: row.bytes_in, _size)
+BYTES_OUT: Final = _figures("o", "out/s", 6, lambda row: row.bytes_out, _size)
+REASON: Final = Column("", "last check", 0, lambda row: row.reason)
+COLUMNS: Final = (VIRTUAL, REAL, STATE, WEIGHT, ACTIVE, NEW, BYTES_IN, BYTES_OUT, REASON)
+DROPPED_FIRST: Final = (WEIGHT, BYTES_IN, BYTES_OUT, NEW, ACTIVE)
+"""The columns that a narrow terminal drops, in this order."""
 MIN_REASON_WIDTH: Final = 30
 """Characters that the last column needs. With less, a reason that matters has a line of its own."""
 MODES: Final = {"d": ServerMode.DRAIN, "u": ServerMode.READY}
@@ -162,7 +159,7 @@ class Screen(msgspec.Struct):
     """Place of the cursor in ``visible``."""
     top: int = 0
     """Place of the first line of the table in ``visible``."""
-    sorted_by: str = "s"
+    sorted_by: str = STATE.key
     backwards: bool = False
     search: str = ""
     typing: bool = False
@@ -296,7 +293,7 @@ class Screen(msgspec.Struct):
         body = self._body(room, width)[:room]
         blank: list[Line] = [[] for _ in range(room - len(body))]
         lines = [*head, *body, *blank, [self.notice or (self._foot(), Style.QUIET)]]
-        return [_cut(line, width) for line in lines][:height]  # a low terminal has not even the whole head
+        return [cut(line, width) for line in lines][:height]  # a low terminal has not even the whole head
 
     def _body(self, height: int, width: int) -> list[Line]:
         if self.question is not None and (row := self._asked_about()) is not None:
@@ -349,7 +346,7 @@ class Screen(msgspec.Struct):
         while self.top < self.selected and sum(map(len, shown[: self.selected - self.top + 1])) > room:  # some have two lines
             self.top, shown = self.top + 1, shown[1:]
         arrow = "▴" if self.backwards else "▾"
-        titles = [_fit(column.title + (arrow if column.key == self.sorted_by else ""), column.width) for column in columns]
+        titles = [column.cell(column.title + (arrow if column.key == self.sorted_by else "")) for column in columns]
         return [[(" ".join(titles), Style.HEAD)], *(line for lines in shown for line in lines)]
 
 
@@ -373,34 +370,29 @@ def _rows(snapshot: Snapshot, former: Snapshot | None) -> list[Row]:
 
 
 def _row_lines(row: Row, columns: list[Column], is_selected: bool) -> list[Line]:
-    cells = [(_fit(column.text(row), column.width) + " ", column) for column in columns]
-    line: Line = [(text, _style(row.state) if column.key == "s" else Style.PLAIN) for text, column in cells]
+    cells = [(column.cell(column.text(row)) + " ", column) for column in columns]
+    line: Line = [(text, _style(row.state) if column is STATE else Style.PLAIN) for text, column in cells]
     if is_selected:
         line = [("".join(text for text, _ in cells), Style.CURSOR)]
-    if row.is_plain or not row.reason or COLUMNS[-1] in columns:
+    if row.is_plain or not row.reason or REASON in columns:
         return [line]
     return [line, [(f"  {row.reason}", Style.QUIET)]]
 
 
 def _fitting(rows: Sequence[Row], width: int) -> list[Column]:
     """Return the columns for a terminal. Names take what the longest needs, and numbers come before the column of reasons."""
-    *columns, reasons = COLUMNS
-    for place, column in enumerate(columns[:2]):
+    columns = [column for column in COLUMNS if column is not REASON]
+    for column in (VIRTUAL, REAL):
         longest = max([len(column.title) + 1, *(len(column.text(row)) for row in rows)])  # the title may get an arrow
-        columns[place] = column._replace(width=min(column.width, longest))
+        columns[columns.index(column)] = column._replace(width=min(column.width, longest))
 
     def spare() -> int:
-        return width + 1 - sum(abs(column.width) + 1 for column in columns)
+        return width + 1 - sum(column.width + 1 for column in columns)
 
-    for key in DROPPED_FIRST:
+    for column in DROPPED_FIRST:
         if spare() < 0:
-            columns = [column for column in columns if column.key != key]
-    return [*columns, reasons] if spare() > MIN_REASON_WIDTH else columns
-
-
-def size(count: float) -> str:
-    """Format bytes for a narrow column."""
-    return "".join(scaled(count))
+            columns.remove(column)
+    return [*columns, REASON] if spare() > MIN_REASON_WIDTH else columns
 
 
 def _style(state: str) -> Style:
@@ -421,41 +413,3 @@ def _question(row: Row, mode: ServerMode) -> list[str]:
 
 def _paragraphs(texts: Iterable[str], width: int) -> list[Line]:
     return [[(line, Style.PLAIN)] for text in texts for line in wrap(text, max(20, width), subsequent_indent="  ")]
-
-
-# -- text in the cells of a terminal ----------------------------------------------------------------------------------
-
-
-def _fit(text: str, width: int) -> str:
-    """Return a text of a column's width; 0 is the rest of the line."""
-    if not width:
-        return text
-    if _cells(text) > abs(width):
-        text = _beginning(text, abs(width) - 1) + "…"
-    blanks = " " * (abs(width) - _cells(text))
-    return text + blanks if width > 0 else blanks + text
-
-
-def _cells(text: str) -> int:
-    """Return how many cells of a terminal a text takes: a Chinese character has two, an accent that joins a letter has none."""
-    if text.isascii():
-        return len(text)
-    return sum(2 if east_asian_width(c) in "WF" else not combining(c) for c in text)
-
-
-def _beginning(text: str, width: int) -> str:
-    """Return as much of a text as fits into so many cells."""
-    text = text[: max(0, width)]
-    while _cells(text) > max(0, width):
-        text = text[:-1]
-    return text
-
-
-def _cut(line: Line, width: int) -> Line:
-    """Return the part of a line that fits, with its control characters spelt out: names and results come from others."""
-    fitting: Line = []
-    for text, style in line:
-        clean = _beginning("".join(c if c.isprintable() else f"\\x{ord(c):02x}" for c in text), width)
-        fitting.append((clean, style))
-        width -= _cells(clean)
-    return fitting

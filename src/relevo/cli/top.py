@@ -12,6 +12,7 @@ import queue
 import sys
 import threading
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -19,9 +20,10 @@ import click
 
 from relevo.api import schema
 from relevo.api.client import ask
+from relevo.cli.cells import Style
 from relevo.cli.options import run_dir_option
-from relevo.cli.screen import Screen, Style
-from relevo.errors import ControlError
+from relevo.cli.screen import Screen
+from relevo.errors import ControlError, HostError
 from relevo.host.files.folders import directory_of_daemon
 from relevo.observe.snapshot import Snapshot
 
@@ -64,13 +66,22 @@ def top(delay: float, run_dir: str | None) -> None:
     """Show the servers with their connections and rates, live: sort, search, ask why, and drain. ``?`` lists the keys."""
     if not (sys.stdin.isatty() and sys.stdout.isatty()):
         raise click.UsageError("relevo top needs a terminal; relevo status -j is for programs")
+    if not _can_move_cursor():
+        raise HostError(f"relevo top cannot draw with TERM={os.environ.get('TERM', '')}", hint="try TERM=xterm relevo top")
     news: News = queue.SimpleQueue()
     directory = directory_of_daemon(run_dir)  # here, where an error becomes a message; in the thread it would be a traceback
     threading.Thread(target=_look, args=(directory, delay, news), daemon=True).start()
-    try:
+    with suppress(KeyboardInterrupt):  # as good a way to leave as q
         curses.wrapper(_run, directory, news)
-    except KeyboardInterrupt:  # as good a way to leave as q
-        pass
+
+
+def _can_move_cursor() -> bool:
+    """Whether terminfo knows the terminal, and a way to place its cursor. ssh passes on names that a server may not have."""
+    try:
+        curses.setupterm()
+    except curses.error:
+        return False
+    return curses.tigetstr("cup") is not None
 
 
 def _look(run_dir: Path, delay: float, news: News) -> None:
@@ -95,7 +106,8 @@ def _send(run_dir: Path, request: schema.Server, news: News) -> None:
 
 def _run(window: Any, run_dir: Path, news: News) -> None:
     attributes = _attributes()
-    curses.curs_set(0)
+    with suppress(curses.error):  # a vt100, as on a serial console, cannot hide its cursor
+        curses.curs_set(0)
     curses.set_escdelay(ESCAPE_MS)
     window.timeout(LOOK_MS)
     screen = Screen()

@@ -8,7 +8,8 @@ import msgspec
 import pytest
 
 from relevo.api import schema
-from relevo.cli.screen import HELP, Screen, Style
+from relevo.cli.cells import Style
+from relevo.cli.screen import HELP, Screen
 from relevo.model import ServerMode
 from tests.unit.observe.test_verdict import DOWN, node, server, service
 from tests.unit.web.asking import EVIL, NOW, snapshot

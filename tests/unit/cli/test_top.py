@@ -15,10 +15,23 @@ def test_it_needs_a_terminal(running: Running) -> None:
     assert running.relevo("top").status == 2
 
 
-def test_the_server_under_the_cursor_is_drained(running: Running, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("name", ["nonesuch", "dumb"])
+def test_a_terminal_that_cannot_show_it_gets_a_sentence(name: str, running: Running, monkeypatch: pytest.MonkeyPatch) -> None:
+    keyboard, terminal = os.openpty()
+    monkeypatch.setenv("TERM", name)
+    try:
+        assert status_of(begin(["top", "--run-dir", running.run_dir], terminal, terminal, terminal)) == 1
+        assert f"TERM={name}".encode() in os.read(keyboard, 1 << 16)
+    finally:
+        os.close(keyboard)
+        os.close(terminal)
+
+
+@pytest.mark.parametrize("name", ["xterm", "vt100"])  # a serial console can neither hide the cursor nor show colours
+def test_the_server_under_the_cursor_is_drained(name: str, running: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     keyboard, terminal = os.openpty()
     termios.tcsetwinsize(terminal, (24, 120))
-    monkeypatch.setenv("TERM", "xterm")
+    monkeypatch.setenv("TERM", name)
     shown = bytearray()
 
     def shows(text: str) -> bool:
