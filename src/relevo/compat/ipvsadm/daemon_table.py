@@ -2,6 +2,7 @@
 
 ``DaemonTable`` is a ``tables.Table``, so that ipvsadm's commands work where the plane is ``ebpf`` or ``proxy``. It speaks the
 kernel's types to its caller and the model's to the daemon, and fails as the kernel would: by ``OSError`` with its number.
+A daemon that does not answer has no such number, and that stays a ``ControlError``.
 """
 
 from __future__ import annotations
@@ -11,13 +12,12 @@ import time
 from collections.abc import Iterable, Mapping, Sequence
 from ipaddress import IPv4Address
 from pathlib import Path
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import msgspec
 
 from relevo.api import schema
 from relevo.api.client import ask
-from relevo.errors import ControlError
 from relevo.model import Endpoint, PlaneTimeouts, ServiceKey
 from relevo.model.table import (
     AddServer,
@@ -55,8 +55,6 @@ _ERRNOS: Final[Mapping[str, int]] = {
 }
 """The kernel's error numbers for what a plane refuses; EINVAL for every other kind."""
 
-A = TypeVar("A")
-
 
 class Change(NamedTuple):
     """A service, or a ``destination`` of it, is added, edited or deleted."""
@@ -86,7 +84,7 @@ class DaemonTable:
 
     def _ask(self, request: schema.Table) -> schema.TableAnswer:
         """Send a request and keep the table of its answer; ``OSError`` when the daemon refuses."""
-        answer = self._answer(request)
+        answer = ask(self._run_dir, request)
         if answer.problem:
             raise OSError(errno.EOPNOTSUPP, answer.problem)
         self._present = None
@@ -94,12 +92,6 @@ class DaemonTable:
             services = {convert.identity_of(state.service.key): state for state in answer.table.services}
             self._present = _Reading(time.monotonic(), answer.table.settings, services)
         return answer
-
-    def _answer(self, request: schema._Request[A]) -> A:
-        try:
-            return ask(self._run_dir, request)
-        except ControlError as error:
-            raise OSError(errno.EOPNOTSUPP, str(error)) from error
 
     def _read(self) -> _Reading:
         if self._present is None:
@@ -161,7 +153,7 @@ class DaemonTable:
         return Counters(**values)
 
     def connections(self) -> Iterable[ConnectionLine]:
-        for connection in self._answer(schema.Connections()).connections:
+        for connection in ask(self._run_dir, schema.Connections()).connections:
             # A template of a firewall mark, as /proc/net/ip_vs_conn has it: the mark is an address.
             virtual = str(IPv4Address(connection.mark)) if connection.mark else connection.virtual.address
             yield ConnectionLine(
@@ -182,7 +174,7 @@ class DaemonTable:
 
     def daemons(self) -> list[Daemon]:
         """Return a daemon for each role of this node in synchronisation."""
-        state = self._answer(schema.Sync()).state
+        state = ask(self._run_dir, schema.Sync()).state
         if state is None:
             return []
         return [Daemon(state=_ROLES[role], interface=state.interface, sync_id=state.sync_id) for role in state.roles]

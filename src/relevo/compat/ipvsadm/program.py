@@ -84,12 +84,17 @@ def main(words: list[str] | None = None) -> int:
     program = Program(table_in_charge, sys.stdin, sys.stdout, sys.stderr, as_json=as_json)
     try:
         status = program.run(words[1:] if as_json else words)
+        if sys.stdout is not None:  # the caller may have closed it
+            sys.stdout.flush()
         if notice := notices.of_changes(program.changed, flushed=program.flushed):
             sys.stderr.write(f"{notice}\n")
         return status
-    except BrokenPipeError:  # the reader has seen enough, as with ``| head``
-        os.dup2(os.open(os.devnull, os.O_WRONLY), 1)  # Python flushes once more at its end, which would fail again
-        return 0
+    except OSError as error:  # of the output: ``Program`` reports those of the table
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # Python flushes once more at its end
+        if isinstance(error, BrokenPipeError):  # the reader has seen enough, as with ``| head``
+            return 0
+        sys.stderr.write(f"{error.strerror}\n")
+        return FAILED
 
 
 def listing_of(run_dir: Path) -> str:
@@ -131,9 +136,13 @@ class Program:
     def _execute_or_report(self, request: Request) -> int:
         try:
             return self._execute(request)
+        except BrokenPipeError:  # of the output, not of the table
+            raise
         except OSError as error:
             self._report(message(request.command, error.errno or 0))
-            return FAILED if request.command == "list" else REFUSED
+        except ControlError as error:
+            self._report(str(error))
+        return FAILED if request.command == "list" else REFUSED
 
     def _execute(self, request: Request) -> int:
         if request.command in ("help", "version"):
@@ -172,10 +181,7 @@ class Program:
             assert request.identity is not None
             service = request.service or Service(identity=request.identity)
             changes.append(Change(_COMMANDS[request.command], service, request.destination))
-        try:
-            errors = self._open().change(changes)
-        except OSError as error:
-            errors = [error.errno or errno.EINVAL] * len(changes)
+        errors = self._open().change(changes)
         for request, number in zip(requests, errors, strict=True):
             if number:
                 self._report(message(request.command, number))

@@ -54,6 +54,17 @@ def test_rates_are_what_came_between_two_readings(monkeypatch: pytest.MonkeyPatc
     assert listed("--rate").partition("\n")[2] == RATES
 
 
+def test_a_listing_without_a_daemon_says_so(tmp_path: Path) -> None:
+    ran = relevo("status", "-L", "--run-dir", tmp_path)
+    assert (ran.status, "no daemon is running" in ran.err) == (1, True)
+
+
+def test_a_change_without_an_answer_is_not_called_unsupported(tmp_path: Path) -> None:
+    errors = io.StringIO()
+    assert Program(lambda: DaemonTable(tmp_path), io.StringIO(), io.StringIO(), errors).run(["-A", "-f", "7"]) == 255
+    assert "no daemon is running" in errors.getvalue()
+
+
 def test_saving_says_that_fullnat_becomes_nat(monkeypatch: pytest.MonkeyPatch) -> None:
     server = ServerState(server=ServerEntry(endpoint=Endpoint("10.0.0.1", 80), forwarding=Forwarding.FULLNAT))
     answering(monkeypatch, iter([[ServiceState(service=states(1)[0].service, servers=(server,))]]))

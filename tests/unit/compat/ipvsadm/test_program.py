@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import io
 import json
+import os
 import socket
 from collections.abc import Callable
 from pathlib import Path
@@ -73,6 +74,23 @@ def test_a_saved_table_comes_back_with_its_thresholds_which_the_original_omits(i
 def test_restoring(ipvsadm: Ipvsadm, text: str, status: int, marks: list[int]) -> None:
     assert ipvsadm("-R", text)[0] == status
     assert [item["service"]["identity"]["mark"] for item in json.loads(ipvsadm("-j -L")[1])] == marks
+
+
+@pytest.mark.parametrize("services", [1, 1000], ids=["within the buffer", "beyond it"])
+def test_a_reader_that_has_left_is_no_error(ipvsadm: Ipvsadm, services: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    ipvsadm("-R", "".join(f"-A -f {mark + 1}\n" for mark in range(services)))
+    reading, writing = os.pipe()
+    os.close(reading)
+    with open(writing, "w") as pipe, monkeypatch.context() as patch:
+        patch.setattr("sys.stdout", pipe)
+        assert ipvsadm("-Ln") == (0, "", "")
+
+
+def test_a_table_that_is_saved_to_a_full_disk_fails(ipvsadm: Ipvsadm, monkeypatch: pytest.MonkeyPatch) -> None:
+    ipvsadm("-A -f 1")
+    with open("/dev/full", "w") as full, monkeypatch.context() as patch:
+        patch.setattr("sys.stdout", full)
+        assert ipvsadm("-Sn") == (1, "", "No space left on device\n")
 
 
 def test_no_words_list_the_table(ipvsadm: Ipvsadm) -> None:
