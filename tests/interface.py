@@ -18,7 +18,8 @@ import msgspec
 from relevo.api import schema
 from relevo.cli.commands import relevo
 from relevo.compat.ipvsadm.options import OPTIONS
-from relevo.compat.keepalived.options import LONG, SIGNALS
+from relevo.compat.keepalived.options import OPTIONS as KEEPALIVED_OPTIONS
+from relevo.compat.keepalived.options import SIGNALS
 from relevo.config import compile_text
 from relevo.config.language.reference import blocks
 from relevo.model import Configuration
@@ -93,7 +94,8 @@ def former_names() -> Iterator[str]:
 def lines() -> list[str]:
     """Return the whole interface."""
     found = set(commands(relevo, "relevo"))
-    found |= {f"relevo-keepalived --{name}" for name in LONG} | {f"relevo-keepalived --signum={name}" for name in SIGNALS}
+    found |= {f"relevo-keepalived --{name}" for name in KEEPALIVED_OPTIONS}
+    found |= {f"relevo-keepalived --signum={name}" for name in SIGNALS}
     found |= {f"relevo-ipvsadm --{name}" for name in OPTIONS}
     found |= {*json_of(Configuration, "config"), *former_names(), *json_of(Survey, "simulate")}
     for request, answer in schema.ANSWERS.items():

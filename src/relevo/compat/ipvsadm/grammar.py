@@ -19,15 +19,16 @@ from typing import Final
 import msgspec
 
 from relevo.compat.ipvsadm.options import (
+    CHECKSUMS,
     DAEMON_COMMANDS,
     FORMATS,
-    LIMITS,
     METHODS,
-    NAMES,
+    OPTIONS,
     PROTOCOLS,
     SCHEDULER_FLAGS,
     TUNNEL,
-    TUNNEL_RULES,
+    TUNNEL_TYPES,
+    Number,
     Usage,
     check,
 )
@@ -125,7 +126,7 @@ class _Parser:
         if option == "ipv6":
             self._set_ipv6()
             return
-        name = _recorded_name(option)
+        name = OPTIONS[option].group or option
         if name in self._given:
             raise Usage(f"multiple '{name}' options specified")
         self._given[name] = value
@@ -277,22 +278,22 @@ class _Parser:
 
     def _tunnel(self) -> tuple[int, int, int]:
         """Return type, port and flags of the tunnel."""
-        options = [name for name in NAMES if name in TUNNEL and name in self._given]
+        options = [name for name in TUNNEL if name in self._given]
         if self._method != Method.TUNNEL:
             if options:
                 raise Usage("Tunnel options conflict with forward method")
             return TunnelType.IPIP, 0, 0
         kind = self._given.get("tun-type", "ipip")
-        needs_port, checksums = TUNNEL_RULES[kind]
+        needs_port = "tun-port" in TUNNEL_TYPES[kind]
         if needs_port and "tun-port" not in options:
             raise Usage(f"You need to supply the 'tun-port' option for the '{kind}' tunnel type")
         if not needs_port and "tun-port" in options:
             raise Usage(f"Illegal 'tun-port' option with the '{kind}' tunnel type")
         checksum = ""
-        for name in ("tun-nocsum", "tun-csum", "tun-remcsum"):
+        for name in CHECKSUMS:
             if name not in options:
                 continue
-            if name not in checksums:
+            if name not in TUNNEL_TYPES[kind]:
                 raise Usage(f"Illegal '{name}' option with the '{kind}' tunnel type")
             if checksum:
                 raise Usage(f"The option '{name}' conflicts with the '{checksum}' option in the '{kind}' tunnel type")
@@ -316,22 +317,15 @@ class _Parser:
         return int(self._given.get(name, default))
 
 
-def _recorded_name(option: str) -> str:
-    """Return the name under which an option is recorded. Options that exclude each other share one."""
-    if option.endswith("-service"):
-        return "service-address"
-    return "forwarding-method" if option in METHODS else option
-
-
 def _check_value(option: str, value: str) -> None:
     """Validate an argument that is a number, a time, a tunnel type or a multicast group."""
-    if option in LIMITS:
-        least, most, noun = LIMITS[option]
-        if _number(value, least, most) is None:
-            raise Usage(f"illegal {noun} specified")
+    argument = OPTIONS[option].argument
+    if isinstance(argument, Number):
+        if _number(value, argument.least, argument.most) is None:
+            raise Usage(f"illegal {argument.noun} specified")
     elif option == "persistent" and value:
         _seconds(value, 1)
-    elif option == "tun-type" and value not in TUNNEL_RULES:
+    elif option == "tun-type" and value not in TUNNEL_TYPES:
         raise Usage("illegal tunnel type specified")
     elif option == "mcast-group" and not _is_multicast(value):
         raise Usage(f"invalid IPv{6 if ':' in value else 4} mcast-group `{value}'")

@@ -1,13 +1,14 @@
 """The commands and options of ipvsadm 1.31: their names and arguments, which go together, and the errors of those that do not.
 
-Scripts read these messages and statuses, so they stay as ipvsadm has them, grammar included. An option has two names: the one
-that is typed (``OPTIONS``), and the one in messages (``NAMES``), which several may share: -t, -u and -f are "service-address".
+Scripts read these messages and statuses, so they stay as ipvsadm has them, grammar included. ``words`` looks up how an
+option is written, ``grammar`` what its argument may be, and ``check`` whether the command takes it.
 """
 
 from __future__ import annotations
 
+import enum
 from collections.abc import Collection
-from typing import Final
+from typing import Final, NamedTuple
 
 from relevo.wire import ipvs_netlink as wire
 from relevo.wire.ipvs_netlink import Method
@@ -16,116 +17,122 @@ USAGE, REFUSED, FAILED = 2, 255, 1
 """Exit statuses: of a wrong command line; of a change that the kernel refuses, or an unknown option; of a failed listing."""
 MAX_INT: Final = 2**31 - 1
 
-COMMANDS: Final = {
-    "add-service": "A",
-    "edit-service": "E",
-    "delete-service": "D",
-    "flush": "C",
-    "restore": "R",
-    "save": "S",
-    "add-server": "a",
-    "edit-server": "e",
-    "delete-server": "d",
-    "list": "L",
-    "zero": "Z",
-    "set": "",
-    "start-daemon": "",
-    "stop-daemon": "",
-    "help": "h",
-    "version": "v",
+
+class Argument(enum.Enum):
+    """Whether an option takes an argument."""
+
+    NONE = enum.auto()
+    REQUIRED = enum.auto()
+    OPTIONAL = enum.auto()
+
+
+class Number(NamedTuple):
+    """An argument that is a number. A wrong one is an "illegal ``noun``"."""
+
+    noun: str
+    least: int
+    most: int
+
+
+class Option(NamedTuple):
+    """How an option is written. Those of one ``group`` exclude each other, and messages call them by its name."""
+
+    letter: str = ""
+    argument: Argument | Number = Argument.NONE
+    group: str = ""
+
+
+OPTIONS: Final = {
+    "numeric": Option("n"),
+    "connection": Option("c"),
+    "tcp-service": Option("t", Argument.REQUIRED, group="service-address"),
+    "udp-service": Option("u", Argument.REQUIRED, group="service-address"),
+    "sctp-service": Option("", Argument.REQUIRED, group="service-address"),
+    "fwmark-service": Option("f", Argument.REQUIRED, group="service-address"),
+    "scheduler": Option("s", Argument.REQUIRED),
+    "persistent": Option("p", Argument.OPTIONAL),
+    "netmask": Option("M", Argument.REQUIRED),
+    "real-server": Option("r", Argument.REQUIRED),
+    "masquerading": Option("m", group="forwarding-method"),
+    "ipip": Option("i", group="forwarding-method"),
+    "gatewaying": Option("g", group="forwarding-method"),
+    "weight": Option("w", Number("weight", 0, MAX_INT)),  # as in Debian; the release stops at 65535
+    "u-threshold": Option("x", Number("u_threshold", 0, MAX_INT)),
+    "l-threshold": Option("y", Number("l_threshold", 0, MAX_INT)),
+    "mcast-interface": Option("", Argument.REQUIRED),
+    "timeout": Option(),
+    "daemon": Option(),
+    "stats": Option(),
+    "rate": Option(),
+    "thresholds": Option(),
+    "persistent-conn": Option(),
+    "nosort": Option(),
+    "sort": Option(),
+    "syncid": Option("", Number("syncid", 0, 255)),
+    "exact": Option("X"),
+    "ipv6": Option("6"),
+    "ops": Option("o"),
+    "pe": Option("", Argument.REQUIRED),
+    "sched-flags": Option("b", Argument.REQUIRED),
+    "mcast-group": Option("", Argument.REQUIRED),
+    "mcast-port": Option("", Number("mcast-port", 1, 65_535)),
+    "mcast-ttl": Option("", Number("mcast-ttl", 1, 255)),
+    "sync-maxlen": Option("", Number("sync-maxlen", 1, 65_507)),
+    "tun-info": Option(),
+    "tun-type": Option("", Argument.REQUIRED),
+    "tun-port": Option("", Number("tunnel port", 1, 65_535)),
+    "tun-nocsum": Option(),
+    "tun-csum": Option(),
+    "tun-remcsum": Option(),
 }
-"""Commands by their names in messages, with their letters."""
-COMMAND_WORDS: Final = {name: name for name in COMMANDS} | {"clear": "flush"}
-COMMAND_LETTERS: Final = {letter: name for name, letter in COMMANDS.items() if letter} | {"l": "list"}
-DAEMON_COMMANDS: Final = ("start-daemon", "stop-daemon")
+"""Options by their long names, in the order in which the original checks them: only the first error is reported."""
+LETTERS: Final = {option.letter: name for name, option in OPTIONS.items() if option.letter}
+NAMES: Final = tuple(dict.fromkeys(option.group or name for name, option in OPTIONS.items()))
+"""What messages call the options, in the same order. The tables below have these names."""
 
-NONE, REQUIRED, OPTIONAL = range(3)
-"""Whether an option takes an argument, as for getopt_long(3)."""
-OPTIONS: Final[dict[str, tuple[str, int]]] = {
-    # long name: its letter if it has one, its argument
-    "tcp-service": ("t", REQUIRED),
-    "udp-service": ("u", REQUIRED),
-    "sctp-service": ("", REQUIRED),
-    "fwmark-service": ("f", REQUIRED),
-    "scheduler": ("s", REQUIRED),
-    "persistent": ("p", OPTIONAL),
-    "netmask": ("M", REQUIRED),
-    "real-server": ("r", REQUIRED),
-    "masquerading": ("m", NONE),
-    "ipip": ("i", NONE),
-    "gatewaying": ("g", NONE),
-    "weight": ("w", REQUIRED),
-    "u-threshold": ("x", REQUIRED),
-    "l-threshold": ("y", REQUIRED),
-    "numeric": ("n", NONE),
-    "connection": ("c", NONE),
-    "mcast-interface": ("", REQUIRED),
-    "timeout": ("", NONE),
-    "daemon": ("", NONE),
-    "stats": ("", NONE),
-    "rate": ("", NONE),
-    "thresholds": ("", NONE),
-    "persistent-conn": ("", NONE),
-    "nosort": ("", NONE),
-    "sort": ("", NONE),
-    "syncid": ("", REQUIRED),
-    "exact": ("X", NONE),
-    "ipv6": ("6", NONE),
-    "ops": ("o", NONE),
-    "pe": ("", REQUIRED),
-    "sched-flags": ("b", REQUIRED),
-    "mcast-group": ("", REQUIRED),
-    "mcast-port": ("", REQUIRED),
-    "mcast-ttl": ("", REQUIRED),
-    "sync-maxlen": ("", REQUIRED),
-    "tun-info": ("", NONE),
-    "tun-type": ("", REQUIRED),
-    "tun-port": ("", REQUIRED),
-    "tun-nocsum": ("", NONE),
-    "tun-csum": ("", NONE),
-    "tun-remcsum": ("", NONE),
-}
-LETTERS: Final = {letter: name for name, (letter, _) in OPTIONS.items() if letter}
-
-NAMES: Final = (
-    "numeric", "connection", "service-address", "scheduler", "persistent", "netmask", "real-server", "forwarding-method",
-    "weight", "u-threshold", "l-threshold", "mcast-interface", "timeout", "daemon", "stats", "rate", "thresholds",
-    "persistent-conn", "nosort", "syncid", "exact", "ops", "pe", "sched-flags", "mcast-group", "mcast-port", "mcast-ttl",
-    "sync-maxlen", "tun-info", "tun-type", "tun-port", "tun-nocsum", "tun-csum", "tun-remcsum",
-)  # fmt: skip
-"""Options by their names in messages, in the order in which they are checked."""
-
-_SERVICE: Final = frozenset(("scheduler", "persistent", "netmask", "ops", "pe", "sched-flags"))
-TUNNEL: Final = frozenset(("tun-type", "tun-port", "tun-nocsum", "tun-csum", "tun-remcsum"))
-_SERVER: Final = frozenset(("forwarding-method", "weight", "u-threshold", "l-threshold")) | TUNNEL
 FORMATS: Final = ("stats", "rate", "thresholds", "persistent-conn", "tun-info")
 """Options that choose the columns of a listing. Of several, the first one here counts."""
 LIST_KINDS: Final = ("service-address", "connection", "timeout", "daemon")
 """Options that choose what is listed. They exclude each other."""
-_DAEMON: Final = frozenset(("mcast-interface", "syncid", "mcast-group", "mcast-port", "mcast-ttl", "sync-maxlen"))
-RULES: Final[dict[str, tuple[frozenset[str], frozenset[str]]]] = {
-    # command: required options, further options allowed
-    "add-service": (frozenset(("service-address",)), _SERVICE),
-    "edit-service": (frozenset(("service-address",)), _SERVICE),
-    "delete-service": (frozenset(("service-address",)), frozenset()),
-    "flush": (frozenset(), frozenset()),
-    "restore": (frozenset(), frozenset()),
-    "save": (frozenset(), frozenset(("numeric",))),
-    "add-server": (frozenset(("service-address", "real-server")), _SERVER),
-    "edit-server": (frozenset(("service-address", "real-server")), _SERVER),
-    "delete-server": (frozenset(("service-address", "real-server")), frozenset()),
-    "list": (frozenset(), frozenset(("numeric", "nosort", "syncid", "exact", *FORMATS, *LIST_KINDS))),
-    "zero": (frozenset(), frozenset(("service-address",))),
-    "set": (frozenset(), frozenset()),
-    "start-daemon": (frozenset(), _DAEMON),
-    "stop-daemon": (frozenset(), frozenset(("syncid",))),
+CHECKSUMS: Final = ("tun-nocsum", "tun-csum", "tun-remcsum")
+TUNNEL: Final = ("tun-type", "tun-port", *CHECKSUMS)
+_OF_SERVICE: Final = ("scheduler", "persistent", "netmask", "ops", "pe", "sched-flags")
+_OF_SERVER: Final = ("forwarding-method", "weight", "u-threshold", "l-threshold", *TUNNEL)
+
+
+class Syntax(NamedTuple):
+    """A command's letter if it has one, the options that it needs, and the further ones that it takes."""
+
+    letter: str = ""
+    required: tuple[str, ...] = ()
+    allowed: tuple[str, ...] = ()
+
+
+COMMANDS: Final = {
+    "add-service": Syntax("A", required=("service-address",), allowed=_OF_SERVICE),
+    "edit-service": Syntax("E", required=("service-address",), allowed=_OF_SERVICE),
+    "delete-service": Syntax("D", required=("service-address",)),
+    "flush": Syntax("C"),
+    "restore": Syntax("R"),
+    "save": Syntax("S", allowed=("numeric",)),
+    "add-server": Syntax("a", required=("service-address", "real-server"), allowed=_OF_SERVER),
+    "edit-server": Syntax("e", required=("service-address", "real-server"), allowed=_OF_SERVER),
+    "delete-server": Syntax("d", required=("service-address", "real-server")),
+    "list": Syntax("L", allowed=("numeric", "nosort", "syncid", "exact", *FORMATS, *LIST_KINDS)),
+    "zero": Syntax("Z", allowed=("service-address",)),
+    "set": Syntax(),
+    "start-daemon": Syntax(allowed=("mcast-interface", "syncid", "mcast-group", "mcast-port", "mcast-ttl", "sync-maxlen")),
+    "stop-daemon": Syntax(allowed=("syncid",)),
+    "help": Syntax("h"),
+    "version": Syntax("v"),
 }
-TUNNEL_RULES: Final = {
-    # type: whether it requires a port, the checksum options allowed
-    "ipip": (False, frozenset[str]()),
-    "gue": (True, frozenset(("tun-nocsum", "tun-csum", "tun-remcsum"))),
-    "gre": (False, frozenset(("tun-nocsum", "tun-csum"))),
-}
+"""Commands by their names in messages."""
+COMMAND_WORDS: Final = {name: name for name in COMMANDS} | {"clear": "flush"}
+COMMAND_LETTERS: Final = {syntax.letter: name for name, syntax in COMMANDS.items() if syntax.letter} | {"l": "list"}
+DAEMON_COMMANDS: Final = ("start-daemon", "stop-daemon")
+
+TUNNEL_TYPES: Final = {"ipip": (), "gue": ("tun-port", *CHECKSUMS), "gre": ("tun-nocsum", "tun-csum")}
+"""The options that each type of tunnel takes. One that takes a port needs it."""
 METHODS: Final = {"masquerading": Method.MASQUERADE, "ipip": Method.TUNNEL, "gatewaying": Method.ROUTE}
 PROTOCOLS: Final = {"tcp-service": wire.TCP, "udp-service": wire.UDP, "sctp-service": wire.SCTP}
 SCHEDULER_FLAGS: Final = {
@@ -137,17 +144,6 @@ SCHEDULER_FLAGS: Final = {
     "flag-1": ("", 0),
     "flag-2": ("", 1),
     "flag-3": ("", 2),
-}
-LIMITS: Final = {
-    # option: least, most, its name in messages
-    "weight": (0, MAX_INT, "weight"),  # as in Debian; the release stops at 65535
-    "u-threshold": (0, MAX_INT, "u_threshold"),
-    "l-threshold": (0, MAX_INT, "l_threshold"),
-    "syncid": (0, 255, "syncid"),
-    "mcast-port": (1, 65_535, "mcast-port"),
-    "mcast-ttl": (1, 255, "mcast-ttl"),
-    "sync-maxlen": (1, 65_507, "sync-maxlen"),
-    "tun-port": (1, 65_535, "tunnel port"),
 }
 
 
@@ -161,7 +157,7 @@ class Usage(Exception):
 
 def check(command: str, options: Collection[str]) -> None:
     """Check options against those the command requires and allows, in the order of ``NAMES``; ``Usage`` for the first error."""
-    required, allowed = RULES[command]
+    _, required, allowed = COMMANDS[command]
     kind = ""
     for name in NAMES:
         if name not in options:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from relevo.compat.ipvsadm.options import COMMAND_LETTERS, COMMAND_WORDS, LETTERS, NONE, OPTIONAL, OPTIONS, REFUSED, Usage
+from relevo.compat.ipvsadm.options import COMMAND_LETTERS, COMMAND_WORDS, LETTERS, OPTIONS, REFUSED, Argument, Usage
 
 TRY_HELP: Final = "Try `ipvsadm -h' or 'ipvsadm --help' for more information."
 
@@ -64,11 +64,10 @@ class Words:
         name = LETTERS.get(letter)
         if name is None:
             raise Usage(f"{self._word}: unknown option", REFUSED)
-        kind = OPTIONS[name][1]
-        if kind == NONE:
+        if OPTIONS[name].argument is Argument.NONE:
             return name, ""
         attached, self._letters = self._letters.removeprefix("="), ""
-        return name, attached or self._argument(self._word, kind)
+        return name, attached or self._argument(name, self._word)
 
     def _long(self, word: str) -> tuple[str, str]:
         name, equals, value = word[2:].partition("=")
@@ -76,14 +75,15 @@ class Words:
             raise Usage(f"invalid option `{word}'")
         if name not in OPTIONS:
             raise Usage(f"{word}: unknown option", REFUSED)
-        kind = OPTIONS[name][1]
-        if kind == NONE or equals:
+        if OPTIONS[name].argument is Argument.NONE or equals:
             return name, value
-        return name, self._argument(f"--{name}", kind)
+        return name, self._argument(name, word)
 
-    def _argument(self, formatted: str, kind: int) -> str:
-        if kind == OPTIONAL:  # -p alone: its argument is the next word unless that looks like an option
+    def _argument(self, name: str, as_written: str) -> str:
+        if (
+            OPTIONS[name].argument is Argument.OPTIONAL
+        ):  # -p alone: its argument is the next word unless that looks like an option
             return self._words.pop(0) if self._words and not self._words[0].startswith("-") else ""
         if not self._words:
-            raise Usage(f"{formatted}: missing argument", REFUSED)
+            raise Usage(f"{as_written}: missing argument", REFUSED)
         return self._words.pop(0)

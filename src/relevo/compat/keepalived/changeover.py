@@ -16,7 +16,7 @@ from itertools import chain
 from pathlib import Path
 from typing import Final
 
-from relevo.compat.keepalived.options import UNNEEDED, Arguments, BadOption, read
+from relevo.compat.keepalived.options import OPTIONS, Arguments, BadOption, read
 from relevo.config import Severity
 from relevo.config.files.remark import Remark
 from relevo.daemon.files import named
@@ -33,7 +33,7 @@ DEFAULTS: Final = Path("/etc/default/keepalived")
 """Where ``relevo-keepalived.service`` has its options."""
 LOCAL_CONFIGURATION: Final = f"/usr/local{DEFAULT_CONFIGURATION}"
 """The other file that a keepalived built from source reads without ``-f`` (its core/main.c, OLD_DEFAULT_CONFIG_FILE)."""
-ALWAYS: Final = frozenset("nD")
+ALWAYS: Final = ("dont-fork", "log-detail")
 """Options that hold whether they are given or not: the unit has the one, and the log always has its details."""
 SHELL: Final = "/bin/sh"
 BASH_ONLY: Final = ("</dev/tcp/", "</dev/udp/")
@@ -45,20 +45,20 @@ def changeover(configuration: Configuration, file: str, config_id: str | None) -
     words = _options_of_keepalived()
     if words is None or (running := _parsed(words)) is None:
         return
-    if "f" not in running.values and _is_same_file(file, LOCAL_CONFIGURATION) and not os.path.exists(DEFAULT_CONFIGURATION):
+    if not running.has("use-file") and _is_same_file(file, LOCAL_CONFIGURATION) and not os.path.exists(DEFAULT_CONFIGURATION):
         words += ["-f", LOCAL_CONFIGURATION]
-        running.values["f"] = LOCAL_CONFIGURATION
-    if not _is_same_file(file, running.values.get("f", DEFAULT_CONFIGURATION)):
+        running.given["use-file"] = LOCAL_CONFIGURATION
+    if not _is_same_file(file, running.value("use-file", DEFAULT_CONFIGURATION)):
         return
     yield from _conflicting_units()
     if _effective(running) != _effective(_parsed(_daemon_args()) or Arguments()):
         options = " ".join(word for word in words if word not in ("-n", "--dont-fork"))
         message = f"keepalived runs with other options than relevo-keepalived.service would get from {DEFAULTS}"
         yield _remark(Severity.WARNING, message, f'write DAEMON_ARGS="{options}" there')
-    for name in sorted(UNNEEDED.keys() & (running.flags | running.values.keys())):
-        yield _remark(Severity.NOTE, f"keepalived runs with the option '{name}', which has no effect here: {UNNEEDED[name]}")
-    if running.values.get("i", config_id) != config_id:
-        yield _remark(Severity.NOTE, "keepalived reads other @ID lines than were checked", f"add -i {running.values['i']}")
+    for name, reason in running.without_effect():
+        yield _remark(Severity.NOTE, f"keepalived runs with the option '{name}', which has no effect here: {reason}")
+    if (their_id := running.given.get("config-id", config_id)) != config_id:
+        yield _remark(Severity.NOTE, "keepalived reads other @ID lines than were checked", f"add -i {their_id}")
     for message in _visible_differences(configuration, has_umask=running.has("umask")):
         yield _remark(Severity.NOTE, message)
 
@@ -95,8 +95,8 @@ def _daemon_args() -> list[str]:
 
 def _effective(arguments: Arguments) -> dict[str, str]:
     """Return the options that change what Relevo does."""
-    options = {"f": DEFAULT_CONFIGURATION} | dict.fromkeys(arguments.flags, "") | arguments.values
-    return {name: value for name, value in options.items() if name not in ALWAYS and name not in UNNEEDED}
+    options = {"use-file": DEFAULT_CONFIGURATION} | arguments.given
+    return {name: value for name, value in options.items() if name not in ALWAYS and not OPTIONS[name].unneeded}
 
 
 def _visible_differences(configuration: Configuration, *, has_umask: bool) -> Iterator[str]:

@@ -19,7 +19,7 @@ import msgspec
 
 from relevo import __version__
 from relevo.alerts.journal import FACILITIES
-from relevo.compat.keepalived.options import SIGNALS, UNNEEDED, Arguments, BadOption, read
+from relevo.compat.keepalived.options import OPTIONS, SIGNALS, Arguments, BadOption, read
 from relevo.daemon.files.reading import Reading, read_apart
 from relevo.daemon.launch import Start, hand_over, split
 from relevo.daemon.options import Options, Scope
@@ -49,6 +49,9 @@ DAEMONS: Final = frozenset((b"keepalived", b"relevo", b"relevo-keepalived"))
 """What the command line of a daemon contains."""
 MAX_NAME: Final = 40
 """Characters of a PID file's name that go into a folder's: the path of a socket in there may have 107 bytes (unix(7))."""
+_UNNEEDED: Final = sorted(
+    f"-{option.letter}" if option.letter else f"--{name}" for name, option in OPTIONS.items() if option.unneeded
+)
 HELP: Final = f"""Usage: keepalived [OPTION...]     (Relevo {__version__} in place of keepalived)
   -f, --use-file=FILE          Use the specified configuration file (default {DEFAULT_CONFIGURATION})
   -P, --vrrp                   Only run VRRP
@@ -73,7 +76,7 @@ HELP: Final = f"""Usage: keepalived [OPTION...]     (Relevo {__version__} in pla
   -t, --config-test[=LOG_FILE] Check the configuration
   -v, --version                Display the version number
   -h, --help                   Display this help message
-Accepted without effect: {" ".join("-" + name if len(name) == 1 else "--" + name for name in sorted(UNNEEDED))}
+Accepted without effect: {" ".join(_UNNEEDED)}
 """
 
 
@@ -112,10 +115,10 @@ def run(arguments: Arguments) -> int:
         _fail("genhash is not part of Relevo: curl -s URL | md5sum prints the same digest")
     if arguments.rest:
         sys.stdout.write(f"Unexpected argument(s): {' '.join(arguments.rest)} \n")  # and it goes on, as keepalived does
-    for name in sorted(UNNEEDED.keys() & (arguments.flags | arguments.values.keys())):
-        sys.stderr.write(f"keepalived: option '{name}' has no effect here: {UNNEEDED[name]}\n")
+    for name, reason in arguments.without_effect():
+        sys.stderr.write(f"keepalived: option '{name}' has no effect here: {reason}\n")
     file = arguments.value("use-file", DEFAULT_CONFIGURATION)
-    config_id = arguments.value("config-id") if arguments.has("config-id") else None
+    config_id = arguments.given.get("config-id")
     if arguments.has("config-test"):
         with _test_log(arguments.value("config-test")) as log:
             return _test(file, config_id, log)

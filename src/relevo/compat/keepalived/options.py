@@ -6,25 +6,72 @@ word left over.
 
 from __future__ import annotations
 
+import enum
 import signal
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
-SHORT: Final = "vhlndu:DRS:f:p:i:es:mM:g:Gt:PCr:VXac:ITBb:xA:"
-"""Short options, in the notation of getopt(3): a colon follows one with a value. Those of ``OPTIONAL`` take it from the same word
-alone."""
-OPTIONAL: Final = "Mgt"
-LONG: Final = {
-    "use-file": "f=", "vrrp": "P", "check": "C", "no_bfd": "B", "all": "all", "log-console": "l", "log-detail": "D",
-    "log-facility": "S=", "log-file": "g?", "all-config": "e", "flush-log-file": "flush", "no-syslog": "G",
-    "umask": "u=", "release-vips": "X", "dont-release-vrrp": "V", "dont-release-ipvs": "I", "dont-respawn": "R",
-    "dont-fork": "n", "dump-conf": "d", "pid": "p=", "vrrp_pid": "r=", "genhash": "T", "checkers_pid": "c=",
-    "address-monitoring": "a", "bfd_pid": "b=", "snmp": "x", "snmp-agent-socket": "A=", "core-dump": "m",
-    "core-dump-pattern": "M?", "no-mem-check": "mem", "namespace": "s=", "config-id": "i=", "signum": "signum=",
-    "config-test": "t?", "config-fd": "fd=", "perf": "perf?", "debug": "debug?", "version": "v", "help": "h",
-}  # fmt: skip
-"""Long option → its letter or name; ``=`` takes a value, ``?`` may."""
+
+class Value(enum.Enum):
+    """Whether an option takes a value. An optional one counts only in the same word: ``-tlog``, ``--config-test=log``."""
+
+    NONE = enum.auto()
+    REQUIRED = enum.auto()
+    OPTIONAL = enum.auto()
+
+
+class Option(NamedTuple):
+    """How an option is written. ``unneeded`` says why it has no effect here, if it has none."""
+
+    letter: str = ""
+    value: Value = Value.NONE
+    unneeded: str = ""
+
+
+OPTIONS: Final = {
+    "use-file": Option("f", Value.REQUIRED),
+    "vrrp": Option("P"),
+    "check": Option("C"),
+    "log-console": Option("l"),
+    "log-detail": Option("D"),
+    "log-facility": Option("S", Value.REQUIRED),
+    "log-file": Option("g", Value.OPTIONAL),
+    "no-syslog": Option("G"),
+    "umask": Option("u", Value.REQUIRED),
+    "dont-release-ipvs": Option("I"),
+    "dont-respawn": Option("R"),
+    "dont-fork": Option("n"),
+    "dump-conf": Option("d"),
+    "pid": Option("p", Value.REQUIRED),
+    "vrrp_pid": Option("r", Value.REQUIRED),
+    "checkers_pid": Option("c", Value.REQUIRED),
+    "namespace": Option("s", Value.REQUIRED),
+    "core-dump": Option("m"),
+    "config-id": Option("i", Value.REQUIRED),
+    "signum": Option(value=Value.REQUIRED),
+    "config-test": Option("t", Value.OPTIONAL),
+    "genhash": Option("T"),
+    "version": Option("v"),
+    "help": Option("h"),
+    "no_bfd": Option("B", unneeded="there is no BFD process"),
+    "bfd_pid": Option("b", Value.REQUIRED, unneeded="there is no BFD process"),
+    "all": Option(unneeded="processes run where they have something to do"),
+    "release-vips": Option("X", unneeded="addresses are always removed"),
+    "dont-release-vrrp": Option("V", unneeded="addresses and routes are removed at every stop"),
+    "all-config": Option("e", unneeded="a file that cannot be included is reported, and the others are used"),
+    "snmp": Option("x", unneeded="there is no SNMP agent"),
+    "snmp-agent-socket": Option("A", Value.REQUIRED, unneeded="there is no SNMP agent"),
+    "core-dump-pattern": Option("M", Value.OPTIONAL, unneeded="the pattern of core dumps is the system's"),
+    "flush-log-file": Option(unneeded="every line is written at once"),
+    "no-mem-check": Option(unneeded="there is nothing to check"),
+    "config-fd": Option(value=Value.REQUIRED, unneeded="the configuration is not passed between processes"),
+    "perf": Option(value=Value.OPTIONAL, unneeded="there is no profile"),
+    "debug": Option(value=Value.OPTIONAL, unneeded="there are no debugging options"),
+    "address-monitoring": Option("a", unneeded="changes of addresses are always logged"),
+}
+"""The options by their long names."""
+_LONG_NAMES: Final = {option.letter: name for name, option in OPTIONS.items() if option.letter}
 SIGNALS: Final = {
     "STOP": signal.SIGTERM,
     "RELOAD": signal.SIGHUP,
@@ -34,24 +81,6 @@ SIGNALS: Final = {
     "JSON": signal.SIGRTMIN + 2,
 }
 """``--signum``: the signals that the daemon understands. Scripts ask for the numbers, because they differ between builds."""
-UNNEEDED: Final = {
-    "B": "there is no BFD process",
-    "b": "there is no BFD process",
-    "all": "processes run where they have something to do",
-    "X": "addresses are always removed",
-    "V": "addresses and routes are removed at every stop",
-    "e": "a file that cannot be included is reported, and the others are used",
-    "x": "there is no SNMP agent",
-    "A": "there is no SNMP agent",
-    "M": "the pattern of core dumps is the system's",
-    "flush": "every line is written at once",
-    "mem": "there is nothing to check",
-    "fd": "the configuration is not passed between processes",
-    "perf": "there is no profile",
-    "debug": "there are no debugging options",
-    "a": "changes of addresses are always logged",
-}
-"""Options that are accepted without effect, and why."""
 
 
 class BadOption(Exception):
@@ -59,23 +88,22 @@ class BadOption(Exception):
 
 
 class Arguments(msgspec.Struct):
-    """A command line: options without value are in ``flags``, the others in ``values``; of a repeated one the last counts.
+    """A command line. ``given`` has its options by their long names, each with its last value; ``rest`` has the other words."""
 
-    An option is known by its letter, even if it was written out: ``--vrrp_pid=FILE`` is in ``values["r"]``. ``rest`` has the
-    other words.
-    """
-
-    flags: set[str] = set()
-    values: dict[str, str] = {}
+    given: dict[str, str] = {}
     rest: list[str] = []
 
-    def has(self, long_name: str) -> bool:
-        """Whether an option was given, by its letter or by its long name."""
-        return LONG[long_name].rstrip("=?") in self.flags | self.values.keys()
+    def has(self, name: str) -> bool:
+        """Whether an option was given."""
+        return name in self.given
 
-    def value(self, long_name: str, default: str = "") -> str:
+    def value(self, name: str, default: str = "") -> str:
         """Return the value of an option, or ``default`` if the option was not given."""
-        return self.values.get(LONG[long_name].rstrip("=?"), default)
+        return self.given.get(name, default)
+
+    def without_effect(self) -> list[tuple[str, str]]:
+        """Return the given options that have no effect here, each by its shortest name and with the reason."""
+        return sorted((OPTIONS[name].letter or name, OPTIONS[name].unneeded) for name in self.given if OPTIONS[name].unneeded)
 
 
 def read(words: list[str]) -> Arguments:
@@ -97,38 +125,33 @@ def read(words: list[str]) -> Arguments:
 
 
 def _long(text: str, waiting: list[str], arguments: Arguments) -> None:
-    """Read an option that is written out, and its value, which may be the next of the ``waiting`` words."""
+    """Read an option that is written out, or its unambiguous beginning. The value may be the next of the ``waiting`` words."""
     beginning, equals, value = text.partition("=")
-    names = [beginning] if beginning in LONG else [name for name in LONG if name.startswith(beginning)]
+    names = [beginning] if beginning in OPTIONS else [name for name in OPTIONS if name.startswith(beginning)]
     if len(names) != 1:
         raise BadOption(f"Unknown option --{text}")
-    kind = LONG[names[0]]
-    letter = kind.rstrip("=?")
-    if kind.endswith("="):
+    [name] = names
+    if OPTIONS[name].value is Value.REQUIRED:
         if not equals and waiting:
             value = waiting.pop(0)
         if not value:
-            raise BadOption(f"Missing parameter for option --{names[0]}")
-        arguments.values[letter] = value
-    elif kind.endswith("?"):
-        arguments.values[letter] = value
-    else:
-        arguments.flags.add(letter)
+            raise BadOption(f"Missing parameter for option --{name}")
+    arguments.given[name] = "" if OPTIONS[name].value is Value.NONE else value
 
 
 def _short(letters: str, waiting: list[str], arguments: Arguments) -> None:
     """Read a word of short options. What follows one with a value is the value: ``-nffile`` is ``-n -f file``."""
     while letters:
         letter, letters = letters[0], letters[1:]
-        place = SHORT.find(letter)
-        if place < 0 or letter == ":":
+        if letter not in _LONG_NAMES:
             raise BadOption(f"Unknown option -{letter}")
-        if SHORT[place + 1 : place + 2] != ":":
-            arguments.flags.add(letter)
+        name = _LONG_NAMES[letter]
+        if OPTIONS[name].value is Value.NONE:
+            arguments.given[name] = ""
             continue
-        if not letters and letter not in OPTIONAL:
+        if OPTIONS[name].value is Value.REQUIRED and not letters:
             if not waiting:
                 raise BadOption(f"Missing parameter for option -{letter}")
             letters = waiting.pop(0)
-        arguments.values[letter] = letters
+        arguments.given[name] = letters
         return

@@ -4,18 +4,16 @@ from __future__ import annotations
 
 import pytest
 
-from relevo.compat.keepalived.options import LONG, SHORT, UNNEEDED, BadOption, read
+from relevo.compat.keepalived.command import HELP
+from relevo.compat.keepalived.options import BadOption, read
 
 
 def test_every_option_is_read() -> None:
     arguments = read(["-nlD", "-ffile", "-p", "pid", "--vrrp_pid=v", "--config-i", "me", "-tlog", "--dont-fork", "--", "-x"])
-    assert arguments.flags == {"n", "l", "D"}
-    assert arguments.values == {"f": "file", "p": "pid", "r": "v", "i": "me", "t": "log"}
+    flags = {"dont-fork": "", "log-console": "", "log-detail": ""}
+    assert arguments.given == flags | {"use-file": "file", "pid": "pid", "vrrp_pid": "v", "config-id": "me", "config-test": "log"}
     assert arguments.rest == ["-x"]
-    assert read(["-t", "-f", "x"]).values == {"t": "", "f": "x"}
-    letters = {kind.rstrip("=?") for kind in LONG.values()}
-    assert set(SHORT) - {":"} == {letter for letter in letters if len(letter) == 1}
-    assert UNNEEDED.keys() <= letters
+    assert read(["-t", "-f", "x"]).given == {"config-test": "", "use-file": "x"}
     for wrong in ("--no", "--p"):  # several begin so
         with pytest.raises(BadOption):
             read([wrong])
@@ -24,17 +22,17 @@ def test_every_option_is_read() -> None:
 @pytest.mark.parametrize(
     ("words", "values", "rest"),
     [
-        ("-t log", {"t": ""}, ["log"]),
-        ("--config-test log", {"t": ""}, ["log"]),
-        ("--config-test=log", {"t": "log"}, []),
-        ("--pid=one two", {"p": "one"}, ["two"]),
-        ("-f one -f -two", {"f": "-two"}, []),
-        ("--core-dump - -- -f", {}, ["-", "-f"]),
+        ("-t log", {"config-test": ""}, ["log"]),
+        ("--config-test log", {"config-test": ""}, ["log"]),
+        ("--config-test=log", {"config-test": "log"}, []),
+        ("--pid=one two", {"pid": "one"}, ["two"]),
+        ("-f one -f -two", {"use-file": "-two"}, []),
+        ("--core-dump - -- -f", {"core-dump": ""}, ["-", "-f"]),
     ],
 )
 def test_which_word_is_a_value(words: str, values: dict[str, str], rest: list[str]) -> None:
     arguments = read(words.split())
-    assert (arguments.values, arguments.rest) == (values, rest)
+    assert (arguments.given, arguments.rest) == (values, rest)
 
 
 @pytest.mark.parametrize(
@@ -51,3 +49,8 @@ def test_which_word_is_a_value(words: str, values: dict[str, str], rest: list[st
 def test_a_wrong_option_is_named(words: str, said: str) -> None:
     with pytest.raises(BadOption, match=f"^{said}$"):
         read(words.split())
+
+
+def test_every_option_that_the_help_names_is_accepted() -> None:
+    for word in HELP.partition("Accepted without effect:")[2].split():
+        read([word, "value"])
