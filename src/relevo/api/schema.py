@@ -7,13 +7,13 @@ Programs written against a release must keep working, so names here are only add
 the name of its class in lower case: renaming a request's class renames the command. Answers that the HTTP API returns keep their
 class names too, because the OpenAPI document has them.
 
-A new command needs a class, a place in ``Request`` and ``ANSWERS``, and a handler in ``daemon.control.requests``. Add it to
-``changes`` if it changes something, to ``_LONG`` if it is slow, and to ``daemon.web.part`` if the web worker may send it.
+A new command needs a class, a place in ``Request``, and a handler in ``daemon.control.requests``. Add it to ``changes`` if it
+changes something, to ``_LONG`` if it is slow, and to ``daemon.web.part`` if the web worker may send it.
 """
 
 from __future__ import annotations
 
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar, get_args
 
 import msgspec
 
@@ -32,7 +32,7 @@ from relevo.observe.snapshot import Snapshot
 A = TypeVar("A")
 
 
-_ERRORS: Final = {each.kind: each for each in (ControlError, UnknownName, NoAnswer, DaemonFault)}
+_ERRORS: Final = {error.kind: error for error in (ControlError, UnknownName, NoAnswer, DaemonFault)}
 
 
 class RequestRefusal(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -366,25 +366,8 @@ Request = (
     | TestAlert
 )
 
-ANSWERS: Final = {
-    Status: Snapshot,
-    Events: EventList,
-    Record: Recording,
-    Rates: RateHistory,
-    Reload: Reloaded,
-    ReloadFormer: Reloaded,
-    Plan: ReloadPlan,
-    Stop: Done,
-    Plane: PlaneName,
-    Connections: ConnectionList,
-    Access: Listings,
-    Trace: TraceReport,
-    Table: TableAnswer,
-    Failover: HandedOver,
-    Server: ServersSet,
-    Sync: SyncReport,
-    TestAlert: Done,
-}
+ANSWERS: Final = {request: get_args(request.__orig_bases__[0])[0] for request in get_args(Request)}
+"""The type of each request's answer, as its class names it: ``Snapshot`` for ``class Status(_Request[Snapshot])``."""
 COMMANDS: Final = tuple(sorted(request.__name__.lower() for request in ANSWERS))
 
 ANSWER_S: Final = 5.0
