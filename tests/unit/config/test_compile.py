@@ -150,6 +150,8 @@ UNSAFE = "security: scripts run without enable_script_security: a user who can w
         (with_instance("", "vrrp_sync_group G {\ngroup {\nVI\n}\nnotify /n\n}"), "test.conf:13:1"),
         (with_service("quorum_up /u"), "test.conf:3:1"),
         (with_server("notify_down /d"), "test.conf:5:1"),
+        (with_server("MISC_CHECK {\nmisc_path /c\n}"), "test.conf:6:1"),
+        (with_service("", "global_defs {\nstartup_script /s\n}"), "test.conf:8:1"),
     ],
 )
 def test_scripts_without_script_security_are_named_once(result, place):

@@ -18,7 +18,8 @@ from relevo.config.global_defs.keywords import (
 )
 from relevo.config.global_defs.process import fifos, processes
 from relevo.config.language.inheritance import Fields
-from relevo.config.services.keywords import REAL_SERVERS, SERVICES
+from relevo.config.services.checkers.misc import MISC_CHECK
+from relevo.config.services.keywords import CHECKS, REAL_SERVERS, SERVICES
 from relevo.config.text.diagnostics import Severity
 from relevo.config.trackers.keywords import SCRIPTS
 from relevo.config.vrrp.keywords import INSTANCES, PREEMPT_WHEN_SYNCED
@@ -53,7 +54,7 @@ def global_defs(root: Fields, defaults: Fields, daemon: SyncDaemon | None, insta
 def _directors(defaults: Fields) -> Directors:
     """Make ``directors``, and warn of what cannot work with them."""
     directors = Directors(
-        defaults.given(DIRECTORS, ()),
+        tuple(dict.fromkeys(defaults.given(DIRECTORS, ()))),  # one that is named twice must not count twice for a majority
         defaults.given(DIRECTORS_KEY, ""),
         defaults.given(WITNESS, ()),
         defaults.given(WITHOUT_PROOF, False),
@@ -83,7 +84,9 @@ def look_at_scripts(root: Fields, defaults: Fields) -> None:
     if defaults.given(ENABLE_SCRIPT_SECURITY):
         return
     blocks: list[Fields] = [fields for row in (INSTANCES, SYNC_GROUPS, SERVICES, SCRIPTS) for fields in root.given(row, [])]
-    blocks += [server for fields in blocks for server in fields.given(REAL_SERVERS, [])]
+    servers = [server for fields in blocks for server in fields.given(REAL_SERVERS, [])]
+    commands = [check for server in servers for check in server.get(CHECKS, ()) if check.block is MISC_CHECK]
+    blocks += (*servers, *commands, defaults)
     named = (fields.origin[name] for fields in blocks for name, value in fields.items() if isinstance(value, Script))
     first = next(named, None)
     if first is not None:

@@ -1,4 +1,4 @@
-"""The data plane, and the connections that directors tell each other.
+"""The keywords of ``global_defs`` for the data plane, and for the synchronisation of connections between directors.
 
 ::
 
@@ -140,6 +140,11 @@ def _sysctls(cursor: Cursor) -> tuple[Sysctl, ...]:
     return tuple(usable.values())
 
 
+def _join_sysctls(former: tuple[Sysctl, ...], latter: tuple[Sysctl, ...], cursor: Cursor) -> tuple[Sysctl, ...]:
+    """A later block keeps what it does not name."""
+    return tuple({sysctl.name: sysctl for sysctl in (*former, *latter)}.values())
+
+
 def _flush_on_stop(cursor: Cursor) -> bool:
     """Return whether the services of others go too. ``VS`` asks for the own ones alone, which go in any case."""
     if not cursor.more():
@@ -165,7 +170,7 @@ PLANE_ROWS: Final[tuple[Keyword[Any], ...]] = (
         "how long idle connections are kept", merge=_join_timeouts,
         default_text=f"those of the data plane: {_timeouts_as_written(KERNEL_TIMEOUTS)} with IPVS",
     ),
-    Keyword("lvs_sysctls", Argument(_sysctls, "{ NAME N … }", takes_block=True), "settings of IPVS (net.ipv4.vs)", since=OURS),
+    Keyword("lvs_sysctls", Argument(_sysctls, "{ NAME N … }", takes_block=True), "settings of IPVS (net.ipv4.vs)", merge=_join_sysctls, since=OURS),
     Keyword("lvs_flush", flag(), "at the start remove the services of others from the kernel's table too"),
     Keyword("lvs_flush_on_stop", Argument(_flush_on_stop, "[VS]"), "at the stop remove the services of others too; VS: only the own ones"),
     Keyword(

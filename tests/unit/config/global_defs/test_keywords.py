@@ -289,3 +289,12 @@ def test_a_webhook_that_another_one_replaces_is_named_without_its_secret():
     result = compile_text("global_defs {\nwebhook https://a.example/one\nwebhook https://b.example/two\n}", "f")
     assert result.configuration.global_defs.mail.webhook == "https://b.example/two"
     assert "there is one webhook: that of the line before this one gets no alerts" in [each.message for each in result.findings]
+
+
+def test_a_second_block_of_sysctls_keeps_what_it_does_not_name():
+    sysctls = declared("lvs_sysctls {\nsloppy_tcp 1\nsync_ports 2\n}\nlvs_sysctls {\nsync_ports 4\n}").lvs_sysctls
+    assert {sysctl.name: sysctl.values for sysctl in sysctls} == {"sloppy_tcp": (1,), "sync_ports": (4,)}
+
+
+def test_a_director_that_is_named_twice_counts_once():
+    assert declared("directors 192.0.2.11 192.0.2.12\ndirectors 192.0.2.12").directors.addresses == ("192.0.2.11", "192.0.2.12")
