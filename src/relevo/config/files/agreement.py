@@ -47,8 +47,8 @@ class Rule(msgspec.Struct, frozen=True):
 
     keyword: str
     value: Callable[[VrrpInstance], Any]
-    severity: Severity
     otherwise: str
+    severity: Severity = Severity.ERROR
     secret: bool = False
     within: str = ""
     """Keyword of the block that has it, if it is not that of the instance."""
@@ -59,26 +59,32 @@ def _addresses(instance: VrrpInstance) -> str:
     return " with ".join(" ".join(sorted(address.address for address in kind)) for kind in kinds if kind) or "none"
 
 
+def _auth_type(instance: VrrpInstance) -> str:
+    return instance.authentication.type.value if instance.authentication else "none"
+
+
+def _password(instance: VrrpInstance) -> str:
+    return instance.authentication.password if instance.authentication else ""
+
+
+_UNHEARD: Final = "neither hears the other: both become master"
+_DROPPED: Final = "adverts are dropped: both become master"
 RULES: Final = (
-    Rule("virtual_router_id", lambda i: i.virtual_router_id, Severity.ERROR, "neither hears the other: both become master"),
-    Rule("version", lambda i: i.version, Severity.ERROR, "adverts of the other version are dropped: both become master"),
-    Rule(
-        "auth_type",
-        lambda i: i.authentication.type.value if i.authentication else "none",
-        Severity.ERROR,
-        "adverts are dropped: both become master",
-        within="authentication",
-    ),
-    Rule(
-        "auth_pass",
-        lambda i: i.authentication.password if i.authentication else "",
-        Severity.ERROR,
-        "adverts are dropped: both become master",
-        secret=True,
-        within="authentication",
-    ),
-    Rule("vrrp_transport", lambda i: i.transport.udp_port or "IP", Severity.ERROR, "neither hears the other: both become master"),
-    Rule("virtual_ipaddress", _addresses, Severity.WARNING, "after a takeover addresses are missing, or are there twice"),
+    Rule("virtual_router_id", lambda instance: instance.virtual_router_id, _UNHEARD),
+    Rule("version", lambda instance: instance.version, "adverts of the other version are dropped: both become master"),
+    Rule("auth_type", _auth_type, _DROPPED, within="authentication"),
+    Rule("auth_pass", _password, _DROPPED, secret=True, within="authentication"),
+    Rule("vrrp_transport", lambda instance: instance.transport.udp_port or "IP", _UNHEARD),
+    Rule("virtual_ipaddress", _addresses, "after a takeover addresses are missing, or are there twice", Severity.WARNING),
+)
+# These apply only to some instances. An advert of version 3 tells backups how long to wait (RFC 9568 §6.1).
+_INTERVAL_V2: Final = Rule("advert_int", lambda instance: f"{instance.advert_interval_s:g} s", _DROPPED)
+_INTERVAL_V3: Final = Rule("advert_int", _INTERVAL_V2.value, "a backup uses that of the master", Severity.WARNING)
+_MULTICAST_GROUP: Final = Rule("mcast_dst_ip", lambda instance: instance.multicast_group, _UNHEARD)
+_UNICAST: Final = Rule(
+    "unicast_peer",
+    lambda instance: "declared" if instance.unicast_peers else "not declared",
+    "one sends unicast, one multicast: both become master",
 )
 
 SERVICE_FIELDS: Final = (("lb_algo", "scheduler"), ("lb_kind", "forwarding"), ("persistence_timeout", "persistence_timeout_s"))
@@ -106,12 +112,11 @@ class _Comparison:
             message = f"both nodes have router_id '{name}': mails do not tell which one sent them"
             self._add(Severity.NOTE, message, "give each node its own", "global_defs", "router_id")
         pairs = list(self._pairs())
-        for node, instance in self._alone(pairs):
-            self._missing(node, instance)
+        self._look_at_unpaired(pairs)
         for first, second in pairs:
             self._compare(first, second)
         self._look_at_own_addresses()
-        self._look_at_groups()
+        self._look_at_groups(pairs)
         self._look_at_directors()
         self._look_at_sync()
         self._look_at_services()
@@ -138,53 +143,32 @@ class _Comparison:
             elif numbered[first.virtual_router_id]:
                 yield first, numbered[first.virtual_router_id].popleft()
 
-    def _alone(self, pairs: list[tuple[VrrpInstance, VrrpInstance]]) -> Iterator[tuple[Node, VrrpInstance]]:
-        """Yield the instances that one node alone has, with that node."""
-        for side, node in enumerate((self.node_1, self.node_2)):
+    def _look_at_unpaired(self, pairs: list[tuple[VrrpInstance, VrrpInstance]]) -> None:
+        for side, (node, other) in enumerate(((self.node_1, self.node_2), (self.node_2, self.node_1))):
             paired = {pair[side].name for pair in pairs}
-            yield from ((node, instance) for instance in node.configuration.vrrp_instances if instance.name not in paired)
-
-    def _missing(self, node: Node, instance: VrrpInstance) -> None:
-        missing = self.node_1.file if node is self.node_2 else self.node_2.file
-        message = f"vrrp_instance '{instance.name}' is not in {missing}: no node takes it over"
-        self._add(Severity.WARNING, message, "declare it on both nodes", "vrrp_instance", instance.name, node=node)
+            for instance in node.configuration.vrrp_instances:
+                if instance.name not in paired:
+                    message = f"vrrp_instance '{instance.name}' is not in {other.file}: no node takes it over"
+                    self._add(Severity.WARNING, message, "declare it on both nodes", "vrrp_instance", instance.name, node=node)
 
     def _compare(self, first: VrrpInstance, second: VrrpInstance) -> None:
-        for rule in RULES:
-            in_first, in_second = rule.value(first), rule.value(second)
-            if in_first != in_second:
-                shown = "differs" if rule.secret else f"is {in_second}, and {in_first}"
-                self._differ(rule.severity, rule.keyword, shown, rule.otherwise, first, second, rule.within)
-        self._compare_intervals(first, second)
+        for rule in (*RULES, _INTERVAL_V2 if second.version == 2 else _INTERVAL_V3):
+            self._apply(rule, first, second)
         self._compare_priorities(first, second)
         self._compare_weights(first, second)
         self._compare_destinations(first, second)
         self._compare_signatures(first, second)
 
-    def _differ(
-        self,
-        severity: Severity,
-        keyword: str,
-        shown: str,
-        otherwise: str,
-        first: VrrpInstance,
-        second: VrrpInstance,
-        within: str = "",
-    ) -> None:
-        """Report a keyword of an instance, in the form of the module's example: ``shown`` has both values."""
-        at = self.node_1.place("vrrp_instance", first.name, within or keyword)
-        message = f"{keyword} of '{second.name}' {shown} at {at.file}:{at.line}: {otherwise}"
-        self._add(severity, message, "write the same on both nodes", "vrrp_instance", second.name, within or keyword)
-
-    def _compare_intervals(self, first: VrrpInstance, second: VrrpInstance) -> None:
-        if first.advert_interval_s == second.advert_interval_s:
+    def _apply(self, rule: Rule, first: VrrpInstance, second: VrrpInstance) -> None:
+        """Report a value that differs, in the form of the module's example."""
+        in_first, in_second = rule.value(first), rule.value(second)
+        if in_first == in_second:
             return
-        shown = f"is {second.advert_interval_s:g} s, and {first.advert_interval_s:g} s"
-        # An advert of version 3 tells backups how long to wait (RFC 9568 §6.1, "Active_Adver_Interval").
-        if second.version == 2:
-            self._differ(Severity.ERROR, "advert_int", shown, "adverts are dropped: both become master", first, second)
-        else:
-            self._differ(Severity.WARNING, "advert_int", shown, "a backup uses that of the master", first, second)
+        shown = "differs" if rule.secret else f"is {in_second}, and {in_first}"
+        keyword = rule.within or rule.keyword
+        at = self.node_1.place("vrrp_instance", first.name, keyword)
+        message = f"{rule.keyword} of '{second.name}' {shown} at {at.file}:{at.line}: {rule.otherwise}"
+        self._add(rule.severity, message, "write the same on both nodes", "vrrp_instance", second.name, keyword)
 
     def _compare_priorities(self, first: VrrpInstance, second: VrrpInstance) -> None:
         if first.priority == second.priority:
@@ -207,15 +191,8 @@ class _Comparison:
 
     def _compare_destinations(self, first: VrrpInstance, second: VrrpInstance) -> None:
         """The adverts of each node must reach the other: by one multicast group, or by unicast in both directions."""
-        if bool(first.unicast_peers) is not bool(second.unicast_peers):
-            shown = "is declared, and not" if second.unicast_peers else "is not declared, and is"
-            otherwise = "one sends unicast, one multicast: both become master"
-            self._differ(Severity.ERROR, "unicast_peer", shown, otherwise, first, second)
-            return
-        if not second.unicast_peers:
-            if first.multicast_group != second.multicast_group:
-                shown = f"is {second.multicast_group}, and {first.multicast_group}"
-                self._differ(Severity.ERROR, "mcast_dst_ip", shown, "neither hears the other: both become master", first, second)
+        if not (first.unicast_peers and second.unicast_peers):
+            self._apply(_UNICAST if first.unicast_peers or second.unicast_peers else _MULTICAST_GROUP, first, second)
             return
         for node, own, peer in ((self.node_2, second, first), (self.node_1, first, second)):
             if peer.source_address and peer.source_address not in own.unicast_peers:
@@ -241,13 +218,21 @@ class _Comparison:
                 hint = f"write each node's own; without it {own.without}"
                 self.findings.add(Severity.WARNING, self.node_2.place(*own.path), message, hint, own.keyword)
 
-    def _look_at_groups(self) -> None:
-        groups = {group.name: frozenset(group.members) for group in self.node_1.configuration.sync_groups}
-        for group in self.node_2.configuration.sync_groups:
-            if group.name in groups and groups[group.name] != frozenset(group.members):
-                difference = f"vrrp_sync_group '{group.name}' has other members than in {self.node_1.file}"
-                message = f"{difference}: they do not fail over together"
-                self._add(Severity.WARNING, message, "list the same on both nodes", "vrrp_sync_group", group.name, "group")
+    def _look_at_groups(self, pairs: list[tuple[VrrpInstance, VrrpInstance]]) -> None:
+        """The same instances must fail over together on both nodes, whatever groups and instances are called there."""
+        in_second = {first.name: second.name for first, second in pairs}
+        groups = self.node_1.configuration.sync_groups
+        first = {frozenset(in_second.get(member, member) for member in group.members): group.name for group in groups}
+        second = {frozenset(group.members): group.name for group in self.node_2.configuration.sync_groups}
+        for members, name in (first | second).items():
+            if members not in first:
+                node, other = self.node_2, self.node_1
+            elif members not in second and all(map(members.isdisjoint, second)):  # else the other group has the finding
+                node, other = self.node_1, self.node_2
+            else:
+                continue
+            message = f"no vrrp_sync_group of {other.file} has the members of '{name}': they do not fail over together"
+            self._add(Severity.WARNING, message, "list the same on both nodes", "vrrp_sync_group", name, "group", node=node)
 
     def _look_at_directors(self) -> None:
         first, second = (node.configuration.directors for node in (self.node_1, self.node_2))
@@ -271,12 +256,13 @@ class _Comparison:
             self._add(Severity.WARNING, message, "declare it on both nodes", "global_defs", "lvs_sync_daemon")
 
     def _compare_sync(self, first: SyncDaemon, second: SyncDaemon) -> None:
-        # A sync id that is not written is the virtual router id of the instance, which is compared there.
-        fields = ("port", "group") if None in (first.sync_id, second.sync_id) else ("sync_id", "port", "group")
-        for name in fields:
-            if getattr(first, name) != getattr(second, name):
-                values = f"{getattr(second, name)}, and {getattr(first, name)} in {self.node_1.file}"
-                message = f"lvs_sync_daemon: {name} is {values}: connections are not synchronised"
+        values = {"port": (first.port, second.port), "group": (first.group, second.group)}
+        if first.sync_id is not None or second.sync_id is not None:  # else they are virtual router ids, which have their rule
+            values["sync_id"] = (_sync_id(first, self.node_1), _sync_id(second, self.node_2))
+        for name, (in_first, in_second) in values.items():
+            if in_first != in_second:
+                difference = f"{name} is {in_second}, and {in_first} in {self.node_1.file}"
+                message = f"lvs_sync_daemon: {difference}: connections are not synchronised"
                 self._add(Severity.ERROR, message, "write the same on both nodes", "global_defs", "lvs_sync_daemon")
         if bool(first.key_file) is not bool(second.key_file):
             message = "only one node has lvs_sync_key: it refuses the messages of the other"
@@ -303,6 +289,14 @@ class _Comparison:
             if in_first != in_second:
                 message = f"{keyword} of virtual server {name} is {in_second}, and {in_first} in {self.node_1.file}"
                 self._add(Severity.WARNING, message, "write the same on both nodes", "virtual_server", name, keyword)
+
+
+def _sync_id(daemon: SyncDaemon, node: Node) -> int:
+    """Return the id that is written, else the virtual router id of the daemon's instance, else 0."""
+    if daemon.sync_id is not None:
+        return daemon.sync_id
+    router_ids = {instance.name: instance.virtual_router_id for instance in node.configuration.vrrp_instances}
+    return router_ids.get(daemon.instance, 0)
 
 
 def _dropped_for(own: AuthHmac | None, peer: AuthHmac | None) -> str:

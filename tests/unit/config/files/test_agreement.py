@@ -169,12 +169,22 @@ def test_synchronisation_must_agree() -> None:
     assert said(*both) == ["other:2: error: lvs_sync_daemon: sync_id is 6, and 5 in one: connections are not synchronised"]
 
 
+@pytest.mark.parametrize(("written", "findings"), [("id 5", 1), ("id 51", 0)])
+def test_a_sync_id_that_one_node_leaves_out_is_the_virtual_router_id(written: str, findings: int) -> None:
+    daemon = "global_defs {\nlvs_sync_daemon eth0 VI_1 "
+    one, other = changed("global_defs {", daemon + written, ONE), changed("global_defs {", daemon)
+    assert len(said(one, other)) == findings
+
+
 def test_sync_groups_must_have_the_same_members() -> None:
     second = "vrrp_instance VI_2 {\ninterface eth0\nvirtual_router_id 52\npriority {}\nvirtual_ipaddress {\n192.0.2.12\n}\n}\n"
     group = "vrrp_sync_group G {\ngroup {\nVI_1\n}\n}\n"
     one = ONE + second.replace("{}", "150") + group
     other = OTHER + second.replace("{}", "100") + group.replace("VI_1\n", "VI_1\nVI_2\n")
     assert ["they do not fail over together" in each for each in said(one, other)] == [True]
+    assert said(one, OTHER + second.replace("{}", "100") + group.replace(" G ", " H ")) == []
+    (alone,) = said(one, OTHER + second.replace("{}", "100"))
+    assert alone.startswith("one:")
 
 
 @pytest.mark.parametrize(
