@@ -22,6 +22,7 @@ INDENT: Final = "    "
 _SPECIAL = re.compile(r"[$~@]|\\\s*\Z")
 """In a line that defines, uses, repeats or goes on, blanks may be part of a value."""
 _DEFINES = re.compile(r"(?:@\^?\S*[ \t]+)*\$[A-Za-z_]\w*=", re.ASCII)
+_CONDITION = re.compile(r"@(\^?)([^\s^]\S*)[ \t]+")
 _USE = re.compile(r"\$\{[^}]*\}?")
 """A use of a definition, whose braces open no block."""
 
@@ -33,13 +34,13 @@ def formatted(text: str) -> str:
     Definitions of several lines are kept as they are written.
     """
     out: list[str] = []
-    depth = 0
+    nesting = _Nesting()
     defining = False  # a definition goes on in this line
     for written in text.removeprefix("\ufeff").split("\n"):
         line, code = _spaced(written), without_comment(written)
         if defining:
             out.append(written if open_quote(written) else written.rstrip())
-            defining = code.endswith("\\")
+            defining = code.endswith("\\") or bool(line and not code)  # a line with only a comment does not end it
         elif not line:
             if out and out[-1]:
                 out.append("")
@@ -48,22 +49,34 @@ def formatted(text: str) -> str:
             defining = code.endswith("\\")
         elif line == "{" and _can_take_brace(out):
             out[-1] += " {"
-            depth += 1
+            nesting.take(line)
         else:
-            indent, depth = _depths(line, depth)
-            out.append(INDENT * indent + line)
+            out.append(INDENT * nesting.take(line) + line)
     joined = "\n".join(out).strip("\n")
     return f"{joined}\n" if joined else ""
 
 
-def _depths(line: str, depth: int) -> tuple[int, int]:
-    """Return the depth at which a line stands, and that of the next line. Braces at its beginning close before it."""
-    words = [] if _includes(line) else [word for word, _, _ in located_words(_USE.sub("$", line))]
-    closing = next((number for number, word in enumerate(words) if word is not CLOSE), len(words))
-    indent = max(0, depth - closing)
-    for word in words:
-        depth = max(0, depth + (word is OPEN) - (word is CLOSE))
-    return indent, depth
+class _Nesting:
+    """Counts the open blocks for each node: ``@a vrrp_instance A {`` and ``@b vrrp_instance B {`` open one block, not two."""
+
+    def __init__(self) -> None:
+        self._depths = {"": 0}  # by id; the empty one stands for the nodes that no line has named yet
+
+    def take(self, line: str) -> int:
+        """Return the depth at which a line stands, and count its braces."""
+        nodes = list(self._depths)
+        if condition := _CONDITION.match(line):
+            negated, named = condition.groups()
+            self._depths.setdefault(named, self._depths[""])
+            nodes = [node for node in self._depths if (node == named) is not bool(negated)]
+            line = line[condition.end() :]
+        words = [] if _includes(line) else [word for word, _, _ in located_words(_USE.sub("$", line))]
+        closing = next((number for number, word in enumerate(words) if word is not CLOSE), len(words))
+        indent = max(self._depths[node] for node in nodes) - closing  # braces at its beginning close before it
+        for brace in (word for word in words if isinstance(word, Brace)):
+            for node in nodes:
+                self._depths[node] = max(0, self._depths[node] + (1 if brace is OPEN else -1))
+        return max(0, indent)
 
 
 def _spaced(written: str) -> str:
