@@ -32,6 +32,7 @@ from relevo.config.text.diagnostics import Findings, Severity
 from relevo.config.text.macros import NOWHERE, ExpandedLine, Surroundings
 from relevo.config.text.place import Places
 from relevo.config.text.preprocess import Reader
+from relevo.config.text.source import words as split_words
 from relevo.config.text.tree import Statement, parse
 from relevo.model import Configuration, VrrpInstance
 from relevo.model.vrrp import PRIORITY_OWNER
@@ -152,9 +153,9 @@ class _PeerMaker:
         peer_priority = max(LOWEST, own_priority - STEP) if is_preferred else min(HIGHEST, own_priority + STEP)
         if priority is not None:
             self._replace(priority, 1, str(peer_priority))
-        else:
+        elif block.block is not None and self._may_edit(block, f"priority {peer_priority}"):
             self.edits.insert(block, (f"priority {peer_priority}",))
-        if state is not None and "nopreempt" not in lines:
+        if state is not None and (says_master or "nopreempt" not in lines):
             self._replace(state, 1, "BACKUP" if is_preferred else "MASTER")
 
     def _exchange_addresses(self, lines: dict[str, Statement]) -> None:
@@ -200,12 +201,18 @@ class _PeerMaker:
                 self._warn_once(statement, message, "if so, write the peer's into its file")
 
     def _replace(self, statement: Statement, number: int, text: str) -> None:
-        """Replace a word; number 0 is the keyword. A line of an included file or of a definition is named, and not edited."""
+        """Replace a word; number 0 is the keyword."""
+        if self._may_edit(statement, text) and len(statement.args) >= number:
+            is_one_word = split_words(text) == [text]
+            self.edits.word(statement, number, text if is_one_word else f'"{text}"')
+
+    def _may_edit(self, statement: Statement, text: str) -> bool:
+        """Whether a statement is written in the file itself. For one of an included file or a macro, ask for ``text``."""
         line = statement.source
         if line.chain or line.file != self._file or isinstance(line, ExpandedLine):
             self._warn(statement, f"the peer needs '{text}' here, but the line is included or defined elsewhere", "edit it there")
-        elif len(statement.args) >= number:
-            self.edits.word(statement, number, text)
+            return False
+        return True
 
     def _warn(self, at: Statement, message: str, hint: str) -> None:
         self._findings.add(Severity.WARNING, at.place(), message, hint, at.keyword)

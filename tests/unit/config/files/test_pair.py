@@ -47,6 +47,7 @@ def test_the_examples_are_pairs_to_the_letter(one, other):
         ("state MASTER\npriority 255", (False, 205)),
         ("state MASTER\npriority 20", (False, 1)),
         ("state BACKUP\nnopreempt\npriority 150", (False, 100)),
+        ("state MASTER\nnopreempt\npriority 150", (False, 100)),
         ("state BACKUP\npriority 90 # low", (True, 140)),
     ],
 )
@@ -92,6 +93,19 @@ def test_included_and_defined_lines_are_named_and_left_as_they_are():
     assert messages("$P=150\n" + INSTANCE.format("priority $P")) == [
         "the peer needs '100' here, but the line is included or defined elsewhere"
     ]
+
+
+def test_the_priority_that_an_included_instance_lacks_is_not_written_into_another_block():
+    text = "include role\nglobal_defs {\n}\n"
+    made = peer_of(text, "f", lambda pattern, including: [Included("role", INSTANCE.format(""))])
+    assert made.text == text
+    assert [finding.message for finding in made.findings] == [
+        "the peer needs 'priority 150' here, but the line is included or defined elsewhere"
+    ]
+
+
+def test_a_name_with_blanks_keeps_its_quotes():
+    assert peer_of('global_defs {\nrouter_id "gate 1"\n}', "f").text == 'global_defs {\nrouter_id "gate 2"\n}'
 
 
 @pytest.mark.parametrize(
