@@ -1,6 +1,6 @@
 """The top level of the language: the list of its blocks, each of which is declared in the folder of its concern.
 
-Whoever adds a block writes its page there, its row here, and what becomes of it in ``assembly.py``.
+A new block needs three things: its keywords in that folder, its entry in ``ROOT``, and its step in ``assembly.py``.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Weights that move nothing: a check fails, the priority falls, and the address stays where it is.
+"""Finds tracker weights that cause no failover: a check fails, the priority falls, and the address stays where it is.
 
 ::
 

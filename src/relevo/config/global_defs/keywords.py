@@ -1,4 +1,4 @@
-"""``global_defs``: who this node is, and the list of everything else that is said once for all blocks.
+"""``global_defs``: the keywords for this node's identity, scripts and directors, and the block that collects all global ones.
 
 ::
 

@@ -1,4 +1,4 @@
-"""Whom the daemon tells what happens: by mail, and by a webhook.
+"""The keywords of ``global_defs`` for alerts: recipients, the mail server, and the webhook.
 
 ::
 

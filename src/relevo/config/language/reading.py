@@ -1,11 +1,12 @@
-"""From the lines of a block to its values, and to a finding for each line that cannot have one.
+"""Evaluates the statements of a block: looks up each keyword, parses its arguments, and stores the value in ``Fields``.
 
 A line that is refused is left out, and the others stand: keepalived does so, and a director with most of its configuration is
 better than none. The order of the lines matters, because some keywords count only below another one, and of most repeated ones
 the last counts.
 
-A configuration of ten thousand servers has the same few lines ten thousand times. ``evaluate`` takes these in place and asks a
-row for the value of an argument once; all others go through ``_take``, which means the same.
+A configuration of ten thousand servers has the same few lines ten thousand times. So ``evaluate`` has two fast paths: for an
+argument that the keyword has parsed before, and for a block that is only appended to a list. Every other line goes through
+``_take``, which applies all rules, and would give the same result for those two.
 """
 
 from __future__ import annotations

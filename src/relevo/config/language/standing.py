@@ -9,7 +9,7 @@
         }
     }
 
-A finding about each says why it does nothing. Who gives one an effect moves its row to the page of its concern.
+A file that uses one gets a finding with the reason. A keyword that gets an effect moves to the folder of its concern.
 """
 
 from __future__ import annotations
@@ -18,8 +18,7 @@ from typing import Any, Final
 
 from relevo.config.language.arguments import Argument, boolean, entries, flag, integer, seconds, text
 from relevo.config.language.cursor import Cursor
-from relevo.config.language.inheritance import Fields
-from relevo.config.language.reading import in_braces
+from relevo.config.language.reading import in_braces, read_name
 from relevo.config.language.registry import Block, Keyword, Standing
 
 
@@ -127,12 +126,8 @@ GLOBALS: Final[tuple[Keyword[Any], ...]] = (
 # -- outside any block -----------------------------------------------------------------------------------------------
 
 
-def _header(cursor: Cursor, fields: Fields) -> None:
-    fields["name"] = cursor.word("a name")
-
-
 _TRACK_GROUP: Final = Block(
-    "track_group", (Keyword("group", LINES, "instances that follow the addresses"),), header=_header, syntax="NAME"
+    "track_group", (Keyword("group", LINES, "instances that follow the addresses"),), header=read_name, syntax="NAME"
 )
 
 _LINKBEAT: Final = "the kernel reports carriers by itself"

@@ -69,7 +69,7 @@ _WINDOW: Final = 160
 class Findings:
     """The findings of one compilation, in the order of the text; ``sources`` are the lines of every file that was read.
 
-    ``secrets`` came out of definitions: their own lines do not tell that they are.
+    ``secrets`` are values that came out of definitions. They are masked everywhere, since the lines with them look harmless.
     """
 
     def __init__(self, sources: dict[str, list[str]] | None = None) -> None:
