@@ -21,8 +21,8 @@ from relevo.config.services.checkers.http import AUTHORITY
 from relevo.config.services.groups import LOCAL_GROUPS, SERVICE_GROUPS, named_groups
 from relevo.config.services.keywords import SERVICES
 from relevo.config.services.tls import SSL, tls_client
+from relevo.config.text.definitions import NOWHERE, Surroundings
 from relevo.config.text.diagnostics import Severity
-from relevo.config.text.macros import NOWHERE, Surroundings
 from relevo.config.text.place import Places, Position
 from relevo.config.text.tree import Statement
 from relevo.config.trackers.assembly import declared, used

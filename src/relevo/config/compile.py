@@ -21,8 +21,8 @@ from relevo.config.language.cursor import Cursor
 from relevo.config.language.inheritance import Fields
 from relevo.config.language.reading import evaluate, grammar_of
 from relevo.config.root import ROOT
+from relevo.config.text.definitions import NOWHERE, Surroundings
 from relevo.config.text.diagnostics import Findings
-from relevo.config.text.macros import NOWHERE, Surroundings
 from relevo.config.text.place import Places
 from relevo.config.text.preprocess import Reader
 from relevo.config.text.source import Line
@@ -33,7 +33,7 @@ from relevo.model import Configuration
 class Compiled(msgspec.Struct, frozen=True):
     """The model of a configuration, and its findings.
 
-    ``tree``, which both are made of, is here for one reason: freeing it takes a while, and a command ends without.
+    ``tree`` holds the evaluated blocks only to keep them alive: freeing them takes a while, and a command exits before that.
     """
 
     configuration: Configuration

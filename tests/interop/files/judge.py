@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from relevo.config import Places, compile_text
 from relevo.config.files.pitfalls import unlike_keepalived
-from relevo.config.text.macros import Surroundings
+from relevo.config.text.definitions import Surroundings
 from relevo.daemon.files.configuration import blocking_problem
 from relevo.octets import text_of
 from tests.interop.files import ours, theirs

@@ -28,8 +28,9 @@ from relevo.config.files.remark import Remark
 from relevo.config.files.weights import that_move_nothing
 from relevo.config.language.cursor import canonical_address, is_decimal
 from relevo.config.language.inheritance import defaults_of
+from relevo.config.text.definitions import NOWHERE, Surroundings
 from relevo.config.text.diagnostics import Findings, Severity
-from relevo.config.text.macros import NOWHERE, ExpandedLine, Surroundings
+from relevo.config.text.macros import ExpandedLine
 from relevo.config.text.place import Places
 from relevo.config.text.preprocess import Reader
 from relevo.config.text.source import words as split_words

@@ -185,7 +185,7 @@ KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
 ROOT_ROWS: Final[tuple[Keyword[Any], ...]] = (
     Keyword("net_namespace", text("a network namespace"), "network namespace to run in"),
     Keyword("child_wait_time", seconds(0, 4294, "a time"), "how long a stop waits for workers", target="child_wait_time_s"),
-    Keyword("instance", Argument(_instance, "NAME"), "name of this daemon, if there are several: in ${_INSTANCE} and the PID files"),
+    Keyword("instance", Argument(_instance, "NAME"), "name of this daemon, if there are several: in the names of the PID files"),
     Keyword("use_pid_dir", flag(), "the PID files of relevo-keepalived are in /run/keepalived"),
 )  # fmt: skip
 

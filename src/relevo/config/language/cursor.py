@@ -21,8 +21,9 @@ from typing import Final
 
 import msgspec
 
+from relevo.config.text.commands import command_words, script_words, unlike_keepalived
 from relevo.config.text.diagnostics import Findings, Severity
-from relevo.config.text.source import Quoted, columns, command_words, script_words, unlike_keepalived
+from relevo.config.text.source import Quoted, columns
 from relevo.config.text.tree import Statement
 from relevo.model import Endpoint, Script
 
@@ -128,25 +129,17 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
         word without digits counts as 0 if that is in the range.
         """
         text = self.word(expected)
-        if _INTEGER.fullmatch(text):
-            value = int(text[:MAX_DIGITS])
-        elif lenient and words and low <= 0 <= high and _INTEGER.match(text) is None:
+        number = _INTEGER.match(text)
+        if number is None and lenient and words and low <= 0 <= high:
             self.report(Severity.ERROR, f"'{text}' is not {expected}: 0 is used, as in keepalived", "write a decimal number")
             return 0
-        elif lenient:
-            value = self._leading_integer(text, expected)
-        else:
+        if number is None or (number[0] != text and not lenient):
             raise self.reject(f"'{text}' is not {expected}", "write a decimal number")
+        value = int(number[0][:MAX_DIGITS])
+        if number[0] != text:
+            self.warn(f"'{text[number.end() :]}' after the number {value} is ignored", f"write {value}")
         if not low <= value <= high:
             raise self.reject(f"{value} is out of range", f"{expected} lies in {low}..{high}")
-        return value
-
-    def _leading_integer(self, text: str, expected: str) -> int:
-        number = _INTEGER.match(text)
-        if number is None:
-            raise self.reject(f"'{text}' is not {expected}", "write a decimal number")
-        value = int(number.group()[:MAX_DIGITS])
-        self.warn(f"'{text[number.end() :]}' after the number {value} is ignored", f"write {value}")
         return value
 
     def seconds(self, low: float, high: float, expected: str = "seconds") -> float:

@@ -15,25 +15,27 @@ equal lines are split only once. Only the other lines take the slow path::
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cache
 from typing import Any, Final
 
 import msgspec
 
+from relevo.config.text.definitions import NOWHERE, Definitions, Surroundings
 from relevo.config.text.diagnostics import Findings, Severity
-from relevo.config.text.macros import NOWHERE, SPECIAL, Copied, ExpandedLine, Expander, Surroundings
+from relevo.config.text.macros import SPECIAL, Copied, ExpandedLine, Expander
 from relevo.config.text.place import How, Place, Step
 from relevo.config.text.secrets import secret_start
 from relevo.config.text.source import (
     MAX_LINE_LENGTH,
-    Brace,
     Line,
+    Quoted,
     Words,
     control_characters,
     located_words,
     odd_blanks,
     open_quote,
+    without_comment,
 )
 from relevo.octets import MARK, has_foreign
 
@@ -106,7 +108,8 @@ class Preprocessor:
         self._reader = reader
         self._findings = findings
         self._folder = surroundings.folder
-        self._expander = Expander(surroundings, findings)
+        self._definitions = Definitions(surroundings, findings.secrets)
+        self._expander = Expander(surroundings.config_id, self._definitions, findings)
         self._included = 0
         self._lines = 0
         self._words: dict[str, Words | None] = {}  # a cache by the line's text; ``None``: it needs the slow path
@@ -114,11 +117,7 @@ class Preprocessor:
 
     def read(self, text: str, file: str) -> Iterator[Read]:
         """Yield the lines of ``text`` and its includes that have words."""
-        for part in self.parts(text, file):
-            if isinstance(part, Run):
-                yield from part.lines()
-            else:
-                yield part
+        return lines_of(self.parts(text, file))
 
     def parts(self, text: str, file: str, chain: tuple[Step, ...] = (), outer: tuple[str, ...] = ()) -> Iterator[Run | Read]:
         """Like ``read``, but yield plain lines as runs. ``outer`` are the files that include this one, the outermost first."""
@@ -130,7 +129,8 @@ class Preprocessor:
         self._findings.sources[file] = lines
         if MARK in text:
             lines = self._without_marks(lines, file, chain)
-        self._expander.see(text)
+        self._definitions.look_for_seed(text)
+        self._expander.forget_lines()  # a file that is included again has another chain
         self._split_plain_lines(lines)
         words: list[Any] = [*map(self._words.get, lines), None]  # the final ``None`` ends the last run
         start = 0
@@ -140,10 +140,10 @@ class Preprocessor:
                 yield Run(file, start + 1, lines[start:end], words[start:end], chain)
             start = end
             # The line that ended the run, and then all lines of a multi-line definition, even plain ones.
-            while start < len(lines) and (start == end or self._expander.collecting):
+            while start < len(lines) and (start == end or self._definitions.collecting):
                 yield from self._slow_path(Line(file, start + 1, lines[start], chain), outer)
                 start += 1
-        self._expander.finish()
+        self._definitions.finish()  # a definition that lacks its last line ends with its file
 
     def _refuse_file(self, text: str, file: str, chain: tuple[Step, ...]) -> None:
         self._findings.sources[file] = [text.partition("\n")[0]]
@@ -165,9 +165,10 @@ class Preprocessor:
     def _slow_path(self, line: Line, outer: tuple[str, ...]) -> Iterator[Run | Read]:
         if len(line.text) > MAX_LINE_LENGTH or "\0" in line.text:
             self._refuse_line(line)
-        elif self._expander.collecting or SPECIAL.search(line.text):
+        elif self._definitions.collecting or SPECIAL.search(line.text):
             line = self._check_characters(line)
-            folder = line.file.rpartition("/")[0] or self._folder
+            # Included files come with absolute paths; the first file is named as on the command line.
+            folder = line.file.rpartition("/")[0] if line.file.startswith("/") else self._folder
             for expanded in self._expander.expand(line, folder):
                 if isinstance(expanded, Copied):
                     yield CopiedRun(line.file, 0, expanded.texts, list(map(self._split, expanded.texts)), line.chain, expanded)
@@ -251,13 +252,13 @@ class Preprocessor:
 
     def _include(self, line: Line, words: list[str], outer: tuple[str, ...]) -> Iterator[Run | Read]:
         keyword = words[0]
-        if Brace in map(type, words):  # the braces belong to the pattern, and were split off by mistake
-            words = [keyword, *line.text.split(maxsplit=2)[1:2]]
         if len(words) < 2:
             message, hint = f"'{keyword}' without a file name", "name the file or pattern to include"
             self._findings.add(Severity.MISSING, line.place(0), message, hint, keyword)
             return
         pattern, place = words[1], line.place(1)
+        if len(words) > 2 and not isinstance(pattern, Quoted):  # as in keepalived, blanks and braces belong to the pattern
+            pattern = without_comment(line.text).removeprefix(keyword).lstrip()
         if len(outer) >= MAX_INCLUDE_DEPTH:
             message = f"files include files more than {MAX_INCLUDE_DEPTH} deep"
             self._findings.add(Severity.ERROR, place, message, "look for a file that includes itself")
@@ -296,6 +297,12 @@ class Preprocessor:
         else:
             message, hint = f"line of {len(line.text)} characters: ignored", f"at most {MAX_LINE_LENGTH} are read"
         self._findings.add(Severity.ERROR, line.place(), message, hint)
+
+
+def lines_of(parts: Iterable[Run | Read]) -> Iterator[Read]:
+    """Yield the lines with words, those of runs one by one."""
+    for part in parts:
+        yield from part.lines() if isinstance(part, Run) else (part,)
 
 
 def _split(text: str) -> Words:

@@ -8,39 +8,50 @@
     ~LST(IP, 10.0.0.1, 10.0.0.7) …
     ~LST({IP, PORT}, {10.0.0.1, 80}, {10.0.0.7, 8080}) …
 
-A row is what all names stand for in one repetition. Rows are made one by one, and their number is given beforehand: ``macros``
-refuses ``~SEQ(N, 1000000000)`` without making any.
+The values of a ``~SEQ`` are made round by round, and the number of rounds is known beforehand: ``macros`` refuses
+``~SEQ(N, 1000000000)`` without making any.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
-from itertools import zip_longest
+from collections.abc import Callable, Iterator
 from typing import Final
+
+import msgspec
 
 from relevo.strtol import strtol
 
 MAX_DIGITS: Final = 24
 """Characters of a number: more are none that keepalived could hold."""
-SEQUENCE: Final = r"~SEQ(x?)[ \t]*\([ \t]*([^ \t,)]+)[ \t]*,([^)]*)\)[ \t]*"
-"""``x``, the name and the numbers of a ``~SEQ``."""
+_SEQUENCE: Final = r"~SEQ(?P<hexadecimal>x?)[ \t]*\([ \t]*(?P<name>[^ \t,)]+)[ \t]*,(?P<limits>[^)]*)\)[ \t]*"
 _LIST: Final = r"~LST[ \t]*\("
 
-Row = list[tuple[str, str]]
+
+class Loop(msgspec.Struct, frozen=True):
+    """The text ``body``, to be repeated ``rounds`` times. For each round ``values`` yields what the ``names`` stand for."""
+
+    names: list[str]
+    rounds: int
+    values: Iterator[list[str]]
+    body: str
 
 
-def sequence(name: str, limits: str, *, hexadecimal: bool) -> tuple[int, Iterator[Row]] | None:
-    """Return how many rows a ``~SEQ`` with these numbers has, and the rows; ``None`` if they make no sequence."""
-    bounds = _bounds([_integer(limit) for limit in limits.split(",")])
+def sequence(text: str, substitute: Callable[[str], str]) -> Loop | None:
+    """Parse a ``~SEQ``; ``None`` if it is invalid. ``substitute`` replaces the defined names in its numbers."""
+    head = re.match(_SEQUENCE, text)
+    if head is None:
+        return None
+    bounds = _bounds([_integer(limit) for limit in substitute(head["limits"]).split(",")])
     if bounds is None:
         return None
     first, step, last = bounds
-    if hexadecimal and min(first, last) < 0:
+    if head["hexadecimal"] and min(first, last) < 0:
         return None
-    count = (last - first) // step + 1  # ``len`` of a range fails beyond 2**63
-    values = range(first, first + count * step, step)
-    return count, ([(name, format(value, "x" if hexadecimal else "d"))] for value in values)
+    rounds = (last - first) // step + 1  # ``len`` of a range fails beyond 2**63
+    spell = "{:x}".format if head["hexadecimal"] else str
+    values = ([spell(number)] for number in range(first, first + rounds * step, step))
+    return Loop([head["name"]], rounds, values, text[head.end() :])
 
 
 def _bounds(numbers: list[int | None]) -> tuple[int, int, int] | None:
@@ -67,8 +78,8 @@ def _integer(text: str) -> int | None:
     return None if rest.strip(" \t") else number
 
 
-def listed(text: str) -> tuple[int, Iterator[Row], str] | None:
-    """Return how many rows a ``~LST`` has, the rows, and the line that it repeats; missing values are empty."""
+def listed(text: str) -> Loop | None:
+    """Parse a ``~LST``; ``None`` if it is invalid. Missing values are empty."""
     match = re.match(_LIST, text)
     end = text.find(")")
     if match is None or end < 0:
@@ -79,8 +90,8 @@ def listed(text: str) -> tuple[int, Iterator[Row], str] | None:
     names, *repetitions = groups
     if not repetitions or any(len(values) > len(names) for values in repetitions):
         return None
-    rows = (list(zip_longest(names, values, fillvalue="")) for values in repetitions)
-    return len(repetitions), rows, text[end + 1 :].strip()
+    filled = (values + [""] * (len(names) - len(values)) for values in repetitions)
+    return Loop(names, len(repetitions), filled, text[end + 1 :].strip())
 
 
 def _groups(text: str) -> list[list[str]] | None:

@@ -17,10 +17,10 @@ from typing import Final
 import msgspec
 
 from relevo.config.text.braces import MAX_BLOCK_DEPTH, Grammar, Repair, repairs
+from relevo.config.text.definitions import NOWHERE, Surroundings
 from relevo.config.text.diagnostics import Findings, Severity
-from relevo.config.text.macros import NOWHERE, Surroundings
 from relevo.config.text.place import Place
-from relevo.config.text.preprocess import Preprocessor, Read, Reader, Run
+from relevo.config.text.preprocess import Preprocessor, Read, Reader, Run, lines_of
 from relevo.config.text.source import CLOSE, OPEN, Brace, Line, Words
 
 MAX_STATEMENTS: Final = 4_000_000
@@ -74,7 +74,7 @@ def parse(
     parser = _Parser(findings)
     parser.read(Preprocessor(reader, findings, surroundings).parts(text, file))
     if (parser.faults or parser.open) and parser.count <= MAX_STATEMENTS:  # one that was cut off there has open blocks anyway
-        pieces = list(_pieces_of_all(parser.parts))
+        pieces = [piece for line, words in lines_of(parser.parts) for piece in _pieces(line, words.all)]
         repaired = {} if grammar is None else repairs([words[start] for _, words, start, _ in pieces], grammar())
         parser = _Parser(findings)
         for number, piece in enumerate(pieces):
@@ -97,12 +97,6 @@ def _pieces(line: Line, words: list[str]) -> Iterator[Piece]:
             start = index + 1
     if start < len(words):
         yield line, words, start, len(words)
-
-
-def _pieces_of_all(parts: Iterable[Run | Read]) -> Iterator[Piece]:
-    for part in parts:
-        for line, words in part.lines() if isinstance(part, Run) else (part,):
-            yield from _pieces(line, words.all)
 
 
 _is_single: Final = attrgetter("single")

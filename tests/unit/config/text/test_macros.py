@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from relevo.config import Findings, Included, Severity, compile_text, render
-from relevo.config.text.macros import MAX_LINES, Surroundings
+from relevo.config import Findings, Included, Severity, Surroundings, compile_text, render
+from relevo.config.text.macros import MAX_LINES
 from relevo.config.text.preprocess import Preprocessor
 from relevo.config.text.source import MAX_LINE_LENGTH, without_comment
 
@@ -64,6 +64,24 @@ def test_without_an_id_no_line_is_selected_and_all_excluded_ones_are():
 def test_an_id_may_select_a_definition_and_come_from_one():
     assert lines("@me $P=100\n@you $P=50\npriority $P") == ["priority 100"]
     assert lines("$ME=@me a\n$ME") == ["a"]
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("$ID=me\n$L=@${ID} a\n$L", ["a"]),
+        ("$ID=me\n$L=@^${ID} a\n$L", []),
+        ("$ID=me\n@${ID} a", []),
+        ("$L=@lb${i} a $i\n~SEQ(i, 5) $L", []),
+        ("$A=1\n$SET=$B=${A}\n$SET\n$A=2\na $B", ["a 1"]),
+    ],
+)
+def test_a_condition_or_definition_that_comes_out_of_a_definition_has_its_names_replaced(text, expected):
+    assert lines(text) == expected
+
+
+def test_the_id_may_depend_on_the_round_of_a_loop():
+    assert lines("$L=@lb${i} a $i\n~SEQ(i, 5) $L", surroundings=Surroundings(config_id="lb4")) == ["a 4"]
 
 
 # -- definitions ------------------------------------------------------------------------------------------------------
@@ -139,6 +157,11 @@ def test_an_included_file_has_a_folder_of_its_own():
         "/srv/parts",
         "/etc/keepalived",
     ]
+
+
+def test_the_folder_of_a_file_with_a_relative_name_is_absolute():
+    ((_, words),) = Preprocessor(lambda *_: [], Findings(), HERE).read("$_PWD", "keepalived/f")
+    assert words.all == ["/etc/keepalived"]
 
 
 def test_random_numbers_repeat_with_a_seed_and_stay_in_their_range():
@@ -264,6 +287,18 @@ def test_an_unknown_tilde_is_a_word():
 
 def test_an_include_may_come_out_of_a_definition():
     assert lines("$F=g\ninclude $F", reader=lambda pattern, by: [Included(pattern, f"in {pattern}")]) == ["in g"]
+
+
+@pytest.mark.parametrize(
+    ("written", "pattern"),
+    [("my sites/*.conf # why", "my sites/*.conf"), ("{a,b}.conf#why", "{a,b}.conf"), ('"a b" c', "a b"), ("a\\#b", "a#b")],
+)
+def test_the_pattern_of_an_include_is_the_rest_of_its_line(written, pattern):
+    assert lines(f"include {written}", reader=lambda asked, by: [Included("g", f'"{asked}"')]) == [pattern]
+
+
+def test_a_line_of_a_definition_may_equal_one_of_a_file_that_it_includes():
+    assert lines("$L=include g \\\na@b\n$L", reader=lambda pattern, by: [Included("g", "a@b")]) == ["a@b", "a@b"]
 
 
 def test_definitions_hold_in_included_files_and_after_them():
@@ -400,9 +435,8 @@ def test_a_secret_behind_an_open_quote_is_hidden_though_it_is_no_word():
     assert not any("hush" in render(finding, result.sources) for finding in result.findings)
 
 
-def test_the_name_of_the_daemon_is_that_of_the_instance_wherever_it_stands():
-    assert lines("$_INSTANCE\ninstance lb1 # the first")[0] == "lb1"
-    assert lines("$_INSTANCE\nnotinstance lb1")[0] == HERE.config_id
+def test_instance_stands_for_the_id_and_not_for_the_keyword_of_that_name():
+    assert lines("instance lb1\n$_INSTANCE") == ["instance lb1", HERE.config_id]
 
 
 def test_a_finding_in_a_plain_line_of_a_definition_points_to_the_line_that_uses_it():

@@ -5,7 +5,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from relevo.config.text.source import CLOSE, OPEN, Brace, Quoted, columns, located_words, open_quote, script_words, words
+from relevo.config.text.commands import script_words
+from relevo.config.text.source import CLOSE, OPEN, Brace, Quoted, columns, located_words, open_quote, words
 from relevo.octets import text_of
 
 lines = st.text(alphabet=st.one_of(st.sampled_from("ab1./\t \"'#!\\{}"), st.characters(exclude_characters="\n")), max_size=60)

@@ -33,8 +33,9 @@ from relevo.config.language.reading import in_braces
 from relevo.config.language.registry import OURS, Again, Block, Keyword
 from relevo.config.language.standing import SOME, unneeded
 from relevo.config.services.checks import CONNECTION, Common, Kind, from_server, register, timing
+from relevo.config.text.commands import script_words
 from relevo.config.text.diagnostics import Severity
-from relevo.config.text.source import Quoted, script_words
+from relevo.config.text.source import Quoted
 from relevo.model import HttpCheck, Url
 from relevo.model.checks import REGEX_OPTIONS, SUCCESS, CheckTiming
 
