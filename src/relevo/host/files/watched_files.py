@@ -1,8 +1,10 @@
 """Watches files that others write: inotify on their directories.
 
 A watch of a file itself would be of its inode, and end when an editor puts another one in its place (inotify(7)). A file has
-changed when a writer has closed it or it was moved in, so that a half-written one is never read. A directory that does not exist,
-or cannot be watched, is tried again; ``sweep`` does that. Reading waits for nothing.
+changed when a writer has closed it or it was moved in, so that a half-written one is never read.
+
+The owner calls ``changed`` when the descriptor is readable, and ``sweep`` now and then for what inotify does not tell: that a
+directory has appeared, or that a path leads to another one. Neither waits.
 """
 
 from __future__ import annotations
@@ -10,8 +12,8 @@ from __future__ import annotations
 import os
 import stat
 import struct
-from collections.abc import Iterable
-from typing import Final
+from collections.abc import Iterable, Iterator
+from typing import Final, NamedTuple
 
 from relevo.host import libc
 
@@ -21,18 +23,22 @@ IN_MOVED_TO: Final = 0x80
 IN_DELETE: Final = 0x200
 IN_Q_OVERFLOW: Final = 0x4000
 IN_IGNORED: Final = 0x8000
+IN_MASK_ADD: Final = 0x20000000
 WATCHED: Final = IN_CLOSE_WRITE | IN_MOVED_FROM | IN_MOVED_TO | IN_DELETE
+"""Leaves the mask of a present watch in force, instead of replacing it while events may come."""
 
 _EVENT: Final = struct.Struct("iIII")
 """``struct inotify_event``: the watch, what happened, a cookie, and the length of the name that follows."""
+_READ_SIZE: Final = 1 << 16
+_UNWATCHED: Final = 0
+"""In place of a watch, for a directory that is missing or cannot be watched. The kernel numbers watches from 1."""
 
 
-def _open() -> int:
-    """Return an inotify descriptor, or where a user may have no more of them one that never tells anything: ``sweep`` is left."""
-    try:
-        return libc.open_inotify()
-    except OSError:
-        return os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+class _Entry(NamedTuple):
+    """A name in a directory. The directory is known by its watch, which is the same for all paths to it: /run and /var/run."""
+
+    watch: int
+    name: str
 
 
 class FileWatcher:
@@ -40,9 +46,7 @@ class FileWatcher:
 
     def __init__(self) -> None:
         self._descriptor = _open()
-        self._files: tuple[str, ...] = ()
-        self._folders: dict[int, str] = {}
-        self._unwatched: set[str] = set()
+        self._entries: dict[str, set[_Entry]] = {}  # by file
 
     def fileno(self) -> int:
         """Return the inotify descriptor: it is readable when ``changed`` has something to tell."""
@@ -56,52 +60,59 @@ class FileWatcher:
         """Watch these files instead of the former ones. ``fileno`` is another descriptor afterwards."""
         os.close(self._descriptor)  # and with it the former watches, and what they had to tell
         self._descriptor = _open()
-        self._files, self._folders = tuple(files), {}
-        self._unwatched = {folder_of(file) for file in self._files}
-        self._watch_folders()
-
-    def _watch_folders(self) -> None:
-        for folder in sorted(self._unwatched):
-            try:
-                self._folders[libc.add_inotify_watch(self._descriptor, folder, WATCHED)] = folder
-            except OSError:
-                continue
-            self._unwatched.discard(folder)
+        self._entries = {file: self._watch_file(file) for file in files}
 
     def changed(self) -> list[str]:
         """Read the waiting events; return the files that may have changed."""
-        changed: set[tuple[str, str]] = set()  # folder and name
+        touched: set[_Entry] = set()
         everything = False
-        while True:
-            try:
-                data = os.read(self._descriptor, 65_536)
-            except BlockingIOError:
-                break
-            offset = 0
-            while offset < len(data):
-                watch, mask, _, length = _EVENT.unpack_from(data, offset)
-                name = data[offset + _EVENT.size :][:length].rstrip(b"\0")
-                offset += _EVENT.size + length
-                everything |= bool(mask & IN_Q_OVERFLOW)  # the kernel has dropped events
-                folder = self._folders.get(watch, "")
-                if mask & IN_IGNORED:  # the directory is gone
-                    self._folders.pop(watch, None)
-                    self._unwatched.add(folder)
-                    everything = True
-                changed.add((folder, os.fsdecode(name)))
-        return [file for file in self._files if everything or (folder_of(file), os.path.basename(file)) in changed]
+        for entry, mask in self._events():
+            touched.add(entry)
+            everything |= bool(mask & (IN_Q_OVERFLOW | IN_IGNORED))  # the kernel has dropped events, or a directory is gone
+        files = [file for file, entries in self._entries.items() if everything or entries & touched]
+        self._entries |= {file: self._watch_file(file) for file in files}  # a link may lead elsewhere now
+        return files
 
     def sweep(self) -> list[str]:
-        """Try again to watch directories; return the files in those that are not, or were not until now."""
-        unwatched = set(self._unwatched)
-        if unwatched:
-            self._watch_folders()
-        return [file for file in self._files if folder_of(file) in unwatched]
+        """Follow every path anew; return the files that lie elsewhere now, and those that cannot be watched."""
+        former, self._entries = self._entries, {file: self._watch_file(file) for file in self._entries}
+        return [
+            file
+            for file, entries in self._entries.items()
+            if entries != former[file] or any(entry.watch == _UNWATCHED for entry in entries)
+        ]
+
+    def _watch_file(self, file: str) -> set[_Entry]:
+        """Watch the entry of a file and, if that is a link, the one that it leads to: writers close the latter."""
+        entries = set()
+        for folder, name in map(os.path.split, (file, os.path.realpath(file))):
+            try:
+                watch = libc.add_inotify_watch(self._descriptor, folder or os.curdir, WATCHED | IN_MASK_ADD)
+            except OSError:
+                watch = _UNWATCHED
+            entries.add(_Entry(watch, name))
+        return entries
+
+    def _events(self) -> Iterator[tuple[_Entry, int]]:
+        """Yield the entry and the mask of each waiting event."""
+        while True:
+            try:
+                data = os.read(self._descriptor, _READ_SIZE)
+            except BlockingIOError:
+                return
+            end = 0
+            while end < len(data):
+                watch, mask, _cookie, length = _EVENT.unpack_from(data, end)
+                end += _EVENT.size + length
+                yield _Entry(watch, os.fsdecode(data[end - length : end].rstrip(b"\0"))), mask
 
 
-def folder_of(file: str) -> str:
-    """Return the directory of a file."""
-    return os.path.dirname(os.path.abspath(file))
+def _open() -> int:
+    """Return an inotify descriptor. If this user may have no more, return one that stays silent: ``sweep`` then does the work."""
+    try:
+        return libc.open_inotify()
+    except OSError:
+        return os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
 
 
 def read_beginning(path: str, length: int) -> bytes | None:
