@@ -11,7 +11,7 @@ import stat
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
-from relevo.host.files.configuration_file import KERNELS
+from relevo.host.files.configuration_file import belongs_to_kernel
 from relevo.host.files.regular_file import without_waiting
 from relevo.model import Configuration
 from relevo.observe.difference import Difference
@@ -87,7 +87,7 @@ def _content(path: str) -> _State | None:
     try:
         status = os.stat(path)
         rights = f"mode {stat.S_IMODE(status.st_mode):o}, owner {status.st_uid}:{status.st_gid}"
-        if not stat.S_ISREG(status.st_mode) or status.st_size > MAX_READ or os.path.realpath(path).startswith(KERNELS):
+        if not stat.S_ISREG(status.st_mode) or status.st_size > MAX_READ or belongs_to_kernel(path):
             return _State(rights, status.st_mtime_ns)
         with open(path, "rb", opener=without_waiting) as file:
             return _State(rights, hashlib.file_digest(file, "blake2b").digest())

@@ -13,8 +13,12 @@ from relevo.octets import MARK
 DEFAULT_CONFIGURATION: Final = "/etc/keepalived/keepalived.conf"
 MAX_CONFIGURATION: Final = 256 << 20
 """Largest configuration file in bytes: ten times one of 100 000 real servers."""
-KERNELS: Final = ("/proc/", "/sys/", "/dev/")
-"""Where regular files are not files on a disk: to read one may wait, never end, or do something."""
+
+
+def belongs_to_kernel(path: str) -> bool:
+    """Whether a path leads to where the kernel makes up the files: to read one may wait, never end, or do something."""
+    path = os.path.realpath(path)
+    return path.startswith(("/proc/", "/sys/", "/dev/")) and not path.startswith("/dev/shm/")  # noqa: S108 - an ordinary tmpfs
 
 
 def read_configuration(path: str) -> str:
@@ -31,7 +35,7 @@ def read_written_configuration(path: str) -> Written:
 
     Opening never waits: a pipe without a writer would hang a reload.
     """
-    if os.path.realpath(path).startswith(KERNELS):
+    if belongs_to_kernel(path):
         raise ConfigurationError(f"{path} is the kernel's, and no configuration")
     try:
         with open_regular(path) as file:

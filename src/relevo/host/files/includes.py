@@ -24,6 +24,9 @@ MAX_LOOKED_AT: Final = 100_000
 """The most directory entries that one include may examine: a pattern can cover the whole disk."""
 _BRACES: Final = r"\{([^{}]*)\}"
 """Matches innermost braces, which are expanded first."""
+_WILDCARDS: Final = frozenset("*?[")
+_FNM_PERIOD: Final = 4
+"""A flag of fnmatch(3): as in a shell, a wildcard does not match the dot of a hidden file."""
 _TABLE_NAMES: Final = ("/usr/share/iproute2/rt_tables", "/usr/lib/iproute2/rt_tables", "/etc/iproute2/rt_tables")
 """The files in which iproute2 names routing tables; a later one overrides an earlier one. Each may have a folder ``.d``."""
 MAX_NAMES: Final = 1 << 16
@@ -40,12 +43,12 @@ def read_included(pattern: str, including: str) -> list[Included]:
     size, search = 0, _Search()
     try:
         for alternative in _expand_braces(pattern):
-            path = os.path.join(folder, os.fsdecode(bytes_of(alternative)))
-            matches = search.matches(path)
+            path = os.fsdecode(bytes_of(alternative))
+            matches = search.matches(folder, path)
             if len(files) + len(matches) > MAX_ALTERNATIVES:
                 raise ConfigurationError(f"it names more than {MAX_ALTERNATIVES} files")
             if not matches:
-                files.append(Included(path, error="no file matches", missing=True))
+                files.append(Included(os.path.join(folder, path), error="no file matches", missing=True))
             for match in sorted(matches):
                 files.append(_include(match))
                 size += len(files[-1].text)
@@ -86,29 +89,24 @@ def _expand_braces(pattern: str) -> list[str]:
 
 
 class _Search:
-    """``glob.glob`` with a limit: it raises ``ConfigurationError`` after ``MAX_LOOKED_AT`` directory entries."""
+    """glob(3) with a limit: it raises ``ConfigurationError`` after ``MAX_LOOKED_AT`` directory entries."""
 
     def __init__(self) -> None:
         self._looked_at = 0
 
-    def matches(self, path: str) -> list[str]:
-        """Return the paths that match an absolute pattern."""
-        import glob  # imported late, for a quick start: few configurations have an include
-
-        if not glob.has_magic(path):
-            return [path] if os.path.lexists(path) else []
-        parent, name = os.path.split(path)
-        folders = self.matches(parent) if glob.has_magic(parent) else [parent]
-        if not name:  # the pattern ends with a slash
-            return [f"{folder}/" for folder in folders if os.path.isdir(folder)]
-        if not glob.has_magic(name):
-            paths = (os.path.join(folder, name) for folder in folders)
-            return list(filter(os.path.lexists, paths))
-        return [os.path.join(folder, entry) for folder in folders for entry in self._names(folder, name)]
+    def matches(self, folder: str, pattern: str) -> list[str]:
+        """Return the paths that match a pattern from ``folder`` on, whose own name is no pattern."""
+        paths = ["/" if os.path.isabs(pattern) else folder]
+        for part in pattern.split("/"):
+            if _WILDCARDS.isdisjoint(part):
+                paths = [os.path.join(path, part) for path in paths]
+            else:
+                paths = [os.path.join(path, name) for path in paths for name in self._names(path, part)]
+        return list(filter(os.path.lexists, paths))
 
     def _names(self, folder: str, pattern: str) -> list[str]:
         """Return the names in a folder that match ``pattern``."""
-        import fnmatch
+        import ctypes  # imported late, for a quick start: few configurations have a wildcard
 
         try:
             names = os.listdir(folder)
@@ -117,9 +115,8 @@ class _Search:
         self._looked_at += len(names)
         if self._looked_at > MAX_LOOKED_AT:
             raise ConfigurationError(f"the pattern leads to more than {MAX_LOOKED_AT} names")
-        if not pattern.startswith("."):  # as in a shell, a wildcard does not match hidden files
-            names = [name for name in names if not name.startswith(".")]
-        return fnmatch.filter(names, pattern)
+        fnmatch = ctypes.CDLL(None).fnmatch  # keepalived's; Python's knows no [[:digit:]], and takes [^a] for "^ or a"
+        return [name for name in names if fnmatch(os.fsencode(pattern), os.fsencode(name), _FNM_PERIOD) == 0]
 
 
 def surroundings(file: str, config_id: str | None = None) -> Surroundings:

@@ -1,6 +1,7 @@
 """Files that a configuration includes: patterns mean what they mean in a shell, and have an end."""
 
 import glob
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -45,3 +46,22 @@ def test_an_include_that_names_too_much_is_refused_as_a_whole(
     monkeypatch.setattr(includes, limit, most)
     assert included(folder, pattern) == [reason]
     assert included(folder, "a.conf") == [str(folder / "a.conf")]
+
+
+@pytest.mark.parametrize(("pattern", "names"), [("[^a].conf", "b"), ("[!a].conf", "b"), ("[[:lower:]].conf", "ab")])
+def test_brackets_mean_what_they_mean_to_the_c_library(folder: Path, pattern: str, names: str) -> None:
+    assert included(folder, pattern) == [str(folder / f"{name}.conf") for name in names]
+
+
+@pytest.mark.parametrize("pattern", ["a.conf", "a*"])
+def test_the_folder_of_the_including_file_is_no_pattern(tmp_path: Path, pattern: str) -> None:
+    folder = tmp_path / "site[1]"
+    folder.mkdir()
+    (folder / "a.conf").write_text("")
+    assert included(folder, pattern) == [str(folder / "a.conf")]
+
+
+def test_shared_memory_has_files_like_any_other(folder: Path) -> None:
+    with tempfile.NamedTemporaryFile(dir="/dev/shm") as file:
+        assert included(folder, file.name) == [file.name]
+    assert included(folder, "/dev/null") == ["/dev/null is the kernel's, and no configuration"]
