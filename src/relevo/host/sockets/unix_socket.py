@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import socket
 from pathlib import Path
@@ -11,6 +12,7 @@ from relevo.errors import HostError
 
 MAX_PATH: Final = 107
 """Longest path of a Unix socket in bytes: ``sun_path`` has 108, with a zero byte at the end (unix(7))."""
+QUEUE: Final = 64
 
 
 def shared_listener(path: Path) -> socket.socket:
@@ -22,25 +24,34 @@ def private_listener(path: Path, mode: int = 0o600) -> socket.socket:
     """Return a listening Unix socket at ``path``; a stale socket file is replaced. ``HostError`` on failure."""
     if len(os.fsencode(path)) > MAX_PATH:
         raise HostError(f"{path} is too long for a Unix socket", hint=f"at most {MAX_PATH} bytes: give a shorter --run-dir")
-    if path.exists():  # bind(2) takes no path that exists, and a daemon that was killed has left its socket
-        with socket.socket(socket.AF_UNIX) as probe:
-            probe.setblocking(False)
-            try:
-                probe.connect(str(path))
-                listens = True
-            except OSError as error:
-                listens = isinstance(error, BlockingIOError)  # its queue is full
-            if listens:
-                raise HostError(f"another Relevo is listening on {path}", hint="stop it, or give this one its own --run-dir")
-            path.unlink(missing_ok=True)
+    try:
+        _remove_stale(path)
+        return _listen(path, mode)
+    except OSError as error:
+        raise HostError(f"cannot listen on {path}: {error.strerror or error}") from error
+
+
+def _remove_stale(path: Path) -> None:
+    """Remove the socket that a killed daemon has left: bind(2) takes no path that exists."""
+    if not path.exists():
+        return
+    if not path.is_socket():
+        raise FileExistsError("it exists, and is no socket")
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as probe:
+        if probe.connect_ex(str(path)) in (0, errno.EAGAIN):  # EAGAIN: its queue is full
+            raise HostError(f"another Relevo is listening on {path}", hint="stop it, or give this one its own --run-dir")
+    path.unlink(missing_ok=True)
+
+
+def _listen(path: Path, mode: int) -> socket.socket:
     sock = socket.socket(socket.AF_UNIX)
     before = os.umask(0o777 & ~mode)  # a chmod(2) after bind(2) would come too late for whoever connects between them
     try:
         sock.bind(str(path))
-        sock.listen(64)
-    except OSError as error:
+        sock.listen(QUEUE)
+    except OSError:
         sock.close()
-        raise HostError(f"cannot listen on {path}: {error.strerror or error}") from error
+        raise
     finally:
         os.umask(before)
     return sock
