@@ -93,8 +93,12 @@ def _of_forwarding(service: VirtualServer, able: Capabilities) -> Iterator[Short
     if service.sorry_forwarding is not None:
         methods.add(service.sorry_forwarding)
     for kind in sorted(methods - able.forwarding):
-        message = f"{name}: {plane} cannot forward by {kind.value}: it terminates connections"
-        yield Shortcoming("lb_kind", message, "servers see the director's address; proxy_protocol sends the client's")
+        message = f"{name}: {plane} cannot forward by {kind.value}"
+        if kind is Forwarding.FULLNAT:  # IPVS lacks it; DR and TUN are what a proxy lacks
+            yield Shortcoming("lb_kind", f"{message}: its servers are left out", "write data_plane auto")
+        else:
+            hint = "servers see the director's address; proxy_protocol sends the client's"
+            yield Shortcoming("lb_kind", f"{message}: it terminates connections", hint)
 
 
 def _of_settings(settings: GlobalDefs, able: Capabilities) -> Iterator[Shortcoming]:

@@ -149,3 +149,8 @@ def test_a_loopback_server_of_the_other_ip_version_brings_the_proxy_unless_it_wo
     assert shortcomings(beside, capabilities_of_ebpf()) == []
     lacking, _ = shortcomings(beside, catalogue.capabilities("ipvs"))
     assert lacking.message.startswith("[2001:db8::1]:tcp:80: data plane 'ipvs' does not translate between IPv4 and IPv6")
+
+
+def test_ipvs_leaves_servers_by_fullnat_out():
+    [lacking] = shortcomings(configuration(forwarding=[Forwarding.FULLNAT]), catalogue.capabilities("ipvs"))
+    assert lacking.message == f"{NAME}: data plane 'ipvs' cannot forward by FULLNAT: its servers are left out"
