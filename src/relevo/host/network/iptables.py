@@ -1,33 +1,74 @@
-"""The tables of iptables that are not kept in nftables (``iptables-legacy``): which there are, and which hooks have rules."""
+"""Reads the tables of ``iptables-legacy``, of which nftables knows nothing: which exist, and which hooks have rules.
+
+The kernel hands a table out by getsockopt(2), in two steps (linux/netfilter_ipv4/ip_tables.h):
+
+    IPT_SO_GET_INFO       its size, and for each hook the offsets of its first rule and of the policy that ends its rules
+    IPT_SO_GET_ENTRIES    all rules, end to end; each says how long it is
+"""
 
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import os
 import socket
-import sys
 from collections.abc import Iterator
+from ctypes import CDLL, Structure, byref, c_char, c_uint8, c_uint16, c_uint32, c_uint64, create_string_buffer, sizeof
 from pathlib import Path
-from struct import Struct
 from typing import Final
 
 _FAMILIES: Final = {"ip": (socket.AF_INET, socket.IPPROTO_IP), "ip6": (socket.AF_INET6, socket.IPPROTO_IPV6)}
 _TABLES: Final = ("filter", "mangle", "nat", "raw")
 _GET_INFO, _GET_ENTRIES = 64, 65
 _HOOKS: Final = 5
-_INFO: Final = Struct(f"=32sI{_HOOKS}I{_HOOKS}III")
-"""``ipt_getinfo`` of linux/netfilter_ipv4/ip_tables.h: name, hooks as bits, where the rules of each hook begin, where its policy
-is, entries, bytes."""
-_ENTRIES_AT: Final = 40
-"""In ``ipt_get_entries``, after name and bytes."""
-_ENTRY: Final = {"ip": Struct("=4s4x4s71xB6xH"), "ip6": Struct("=16s16x16s84xB9xH")}
-"""Of ``ipt_entry`` and ``ip6t_entry``: source, its mask, which conditions are inverted, bytes."""
-_NOT_FROM: Final = 8
+_INVERTED_SOURCE: Final = 8  # IPT_INV_SRCIP
+
+
+class _Info(Structure):
+    """``struct ipt_getinfo``."""
+
+    _fields_ = [
+        ("name", c_char * 32),
+        ("valid_hooks", c_uint32),
+        ("hook_entry", c_uint32 * _HOOKS),
+        ("underflow", c_uint32 * _HOOKS),
+        ("num_entries", c_uint32),
+        ("size", c_uint32),
+    ]
+
+    def rules_at(self, hook: int) -> range:
+        """Return the offsets that the rules of a hook take, without its policy."""
+        return range(self.hook_entry[hook], self.underflow[hook]) if self.valid_hooks & (1 << hook) else range(0)
+
+
+class _GetEntries(Structure):
+    """``struct ipt_get_entries``; the kernel writes the rules behind it."""
+
+    _fields_ = [("name", c_char * 32), ("size", c_uint32), ("entrytable", c_uint64 * 0)]
+
+
+def _rule_structure(address_bytes: int, flag_bytes: int) -> type[Structure]:
+    """Return the beginning of ``struct ipt_entry`` or ``struct ip6t_entry``, which differ in these sizes only."""
+
+    class Rule(Structure):
+        _fields_ = [
+            *((name, c_uint8 * address_bytes) for name in ("src", "dst", "smsk", "dmsk")),
+            ("interfaces", c_char * 64),
+            ("proto", c_uint16),
+            ("flags", c_uint8 * flag_bytes),
+            ("invflags", c_uint8),
+            ("nfcache", c_uint32),
+            ("target_offset", c_uint16),
+            ("next_offset", c_uint16),
+        ]
+
+    return Rule
+
+
+_RULES: Final = {"ip": _rule_structure(address_bytes=4, flag_bytes=1), "ip6": _rule_structure(address_bytes=16, flag_bytes=2)}
 
 
 class Tables:
-    """Those of this network namespace. Only root may open their list, so it is opened when this is made."""
+    """The tables of this network namespace. Only root may open their list, so it is opened at once and kept."""
 
     def __init__(self) -> None:
         self._lists: dict[str, int] = {}
@@ -37,21 +78,27 @@ class Tables:
                 self._lists[family] = os.open(f"/proc/thread-self/net/{family}_tables_names", os.O_RDONLY | os.O_CLOEXEC)
 
     def present(self) -> bool:
-        """Return whether there are any now. Without a list, their modules are a hint: another namespace may use them."""
-        return any(
-            self._names(family)
-            if family in self._lists
-            else any(Path(f"/sys/module/{family}table_{name}").exists() for name in _TABLES)
-            for family in _FAMILIES
-        )
+        """Return whether there are any tables now."""
+        return any(map(self._has_tables, _FAMILIES))
+
+    def _has_tables(self, family: str) -> bool:
+        if family in self._lists:
+            return bool(self._names(family))
+        # Without the list, a loaded module is the best hint, though another namespace may be its user.
+        return any(Path(f"/sys/module/{family}table_{table}").exists() for table in _TABLES)
 
     def hooks_in_use(self, table: str) -> set[int]:
-        """Return the hooks at which a table has rules. One that is not listed is not asked for: the kernel would make it."""
-        return {hook for family in self._lists if table in self._names(family) for hook in _rules(family, table)[0]}
+        """Return the hooks at which a table has rules."""
+        infos = [_info(family, table) for family in self._families_with(table)]
+        return {hook for info in infos for hook in range(_HOOKS) if info.rules_at(hook)}
 
     def sources(self, table: str, hook: int) -> list[tuple[bytes, bytes] | None]:
-        """Return for each rule at a hook address and mask of the sources that it is limited to; ``None`` if it is not."""
-        return [source for family in self._lists if table in self._names(family) for source in _sources(family, table, hook)]
+        """Return the source address and mask that each rule at a hook is limited to; ``None`` for one that is not."""
+        return [source for family in self._families_with(table) for source in _sources(family, table, hook)]
+
+    def _families_with(self, table: str) -> list[str]:
+        """Return the families that list a table. The others must not be asked for it: the kernel would create it."""
+        return [family for family in self._lists if table in self._names(family)]
 
     def _names(self, family: str) -> list[str]:
         return os.pread(self._lists[family], 256, 0).decode().split()  # from the beginning: the kernel makes the list anew
@@ -62,30 +109,31 @@ class Tables:
             os.close(self._lists.popitem()[1])
 
 
-def _ask(family: str, option: int, table: str, room: int, more: bytes = b"") -> bytes:
-    """Return what the kernel says of a table; nothing if it refuses."""
+def _ask(family: str, option: int, request: bytes, room: int = 0) -> bytes:
+    """Return the request as the kernel has filled it in, with ``room`` more bytes; nothing if the kernel refuses."""
     domain, level = _FAMILIES[family]
-    answer, size = ctypes.create_string_buffer(table.encode().ljust(32, b"\0") + more, room), ctypes.c_uint32(room)
-    with socket.socket(domain, socket.SOCK_DGRAM) as sock:  # Python's getsockopt can give the kernel no name
-        return b"" if ctypes.CDLL(None).getsockopt(sock.fileno(), level, option, answer, ctypes.byref(size)) else answer.raw
+    answer = create_string_buffer(request, len(request) + room)
+    with socket.socket(domain, socket.SOCK_DGRAM) as sock:  # Python's own getsockopt cannot pass a request in
+        failed = CDLL(None).getsockopt(sock.fileno(), level, option, answer, byref(c_uint32(len(answer))))
+    return b"" if failed else answer.raw
 
 
-def _rules(family: str, table: str) -> tuple[dict[int, range], int]:
-    """Return where the rules are in a table, by the hooks that have some; and the bytes of the table."""
-    _, valid, *places, _, size = _INFO.unpack(_ask(family, _GET_INFO, table, _INFO.size) or bytes(_INFO.size))
-    rules = {hook: range(places[hook], places[_HOOKS + hook]) for hook in range(_HOOKS) if valid >> hook & 1}
-    return {hook: place for hook, place in rules.items() if place}, size
+def _info(family: str, table: str) -> _Info:
+    answer = _ask(family, _GET_INFO, bytes(_Info(name=table.encode())))
+    return _Info.from_buffer_copy(answer) if answer else _Info()
 
 
 def _sources(family: str, table: str, hook: int) -> Iterator[tuple[bytes, bytes] | None]:
-    rules, size = _rules(family, table)
-    if hook not in rules:
+    info = _info(family, table)
+    offsets = info.rules_at(hook)
+    if not offsets:
         return
-    entries = _ask(family, _GET_ENTRIES, table, _ENTRIES_AT + size, size.to_bytes(4, sys.byteorder))[_ENTRIES_AT:]
-    if not entries:  # the table has changed meanwhile
+    answer = _ask(family, _GET_ENTRIES, bytes(_GetEntries(name=info.name, size=info.size)), room=info.size)
+    if not answer:  # the table has changed meanwhile
         yield None
-    at = rules[hook].start
-    while entries and at < rules[hook].stop:
-        address, mask, inverted, length = _ENTRY[family].unpack_from(entries, at)
-        yield None if inverted & _NOT_FROM else (address, mask)
-        at += length
+        return
+    offset = offsets.start
+    while offset in offsets:
+        rule = _RULES[family].from_buffer_copy(answer, sizeof(_GetEntries) + offset)
+        yield None if rule.invflags & _INVERTED_SOURCE else (bytes(rule.src), bytes(rule.smsk))
+        offset += rule.next_offset
