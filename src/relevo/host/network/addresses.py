@@ -15,7 +15,7 @@ from ipaddress import IPv4Network, IPv6Network, ip_network
 from typing import Final
 
 from relevo.errors import HostError
-from relevo.host.network.netlink import ROUTE, NetlinkError, NetlinkSocket
+from relevo.host.network.netlink import NetlinkError, route_socket
 from relevo.model.routes import PROTOCOL
 from relevo.node.director.network import removal
 from relevo.node.director.observation import ObservedAddress, SetAddress
@@ -40,16 +40,12 @@ class AddressTable:
     def __init__(self) -> None:
         self._forwarding: dict[int, tuple[bool, float]] = {}
         self._promoting: dict[int, int] = {}  # by link: what its ``promote_secondaries`` was
-        try:
-            self._socket = NetlinkSocket(ROUTE)
-        except OSError as error:
-            raise HostError(f"no netlink socket: {error.strerror}") from error
+        self._socket = route_socket()
 
     def addresses(self, names: dict[int, str]) -> tuple[ObservedAddress, ...]:
         """List every address. ``names`` are the links by index: a label that is the link's name is the default, and cleared."""
-        sequence = self._socket.next_sequence()
         try:
-            answers = self._socket.converse(rtnetlink.list_addresses(sequence), sequence)
+            answers = self._socket.ask(rtnetlink.list_addresses)
             return tuple(_observed(address, names.get(address.index, "")) for address in rtnetlink.decode_addresses(answers))
         except (OSError, Malformed) as error:
             raise HostError(f"cannot list addresses: {error}") from error
@@ -84,7 +80,8 @@ class AddressTable:
             self._remove(address)
         finally:
             if not previous:
-                self._set_promotion(address.index, previous)
+                with contextlib.suppress(OSError, Malformed):  # the link has gone
+                    self._set_promotion(address.index, previous)
 
     def remove_all(self, keys: Collection[tuple[int, str, int]]) -> None:
         """Remove the addresses with these keys that exist, and no others with them."""
@@ -111,30 +108,26 @@ class AddressTable:
 
     def _set_promotion(self, index: int, value: int) -> int:
         """Set ``promote_secondaries`` of a link, and return its previous value. By netlink: /proc/sys may be read-only."""
-        sequence = self._socket.next_sequence()
         setting = rtnetlink.Ipv4Setting.PROMOTE_SECONDARIES
-        previous = rtnetlink.ipv4_setting(self._socket.converse(rtnetlink.get_link(sequence, index), sequence)[-1], setting)
+        previous = rtnetlink.ipv4_setting(self._socket.ask(rtnetlink.get_link, index)[-1], setting)
         if previous != value:
-            sequence = self._socket.next_sequence()
-            self._socket.converse(rtnetlink.set_ipv4(sequence, index, {setting: value}), sequence)
+            self._socket.ask(rtnetlink.set_ipv4, index, {setting: value})
         return previous
 
     def forwards_ipv6(self, index: int) -> bool:
         """Return whether a link forwards IPv6 packets."""
         cached = self._forwarding.get(index)
         if cached is None or time.monotonic() - cached[1] > FORWARDING_S:
-            sequence = self._socket.next_sequence()
             try:
-                value = rtnetlink.forwards_ipv6(self._socket.converse(rtnetlink.get_link(sequence, index), sequence)[-1])
+                value = rtnetlink.forwards_ipv6(self._socket.ask(rtnetlink.get_link, index)[-1])
             except (OSError, Malformed, IndexError):  # without IPv6, or the link has gone
                 value = False
             cached = self._forwarding[index] = (value, time.monotonic())
         return cached[0]
 
     def _change(self, action: str, encode: Encode, address: rtnetlink.Address, harmless: tuple[int, ...]) -> None:
-        sequence = self._socket.next_sequence()
         try:
-            self._socket.converse(encode(sequence, address), sequence)
+            self._socket.ask(encode, address)
         except NetlinkError as error:
             if error.errno in harmless:
                 return
@@ -187,22 +180,16 @@ def _observed(address: rtnetlink.Address, link: str) -> ObservedAddress:
 
 def local_addresses() -> set[str]:
     """Return the addresses of this node; ``HostError`` if they cannot be listed."""
-    table = AddressTable()
-    try:
+    with contextlib.closing(AddressTable()) as table:
         return {observed.set.address for observed in table.addresses({})}
-    finally:
-        table.close()
 
 
 def local_networks() -> list[IPv4Network | IPv6Network]:
     """Return the networks of this node's addresses, without host and link-local ones; ``HostError`` if they cannot be listed."""
-    table = AddressTable()
-    try:
+    with contextlib.closing(AddressTable()) as table:
         networks = {
             ip_network(f"{observed.set.address}/{observed.set.prefix_length}", strict=False)
             for observed in table.addresses({})
             if observed.set.scope == 0  # RT_SCOPE_UNIVERSE
         }
-    finally:
-        table.close()
     return [network for network in networks if network.num_addresses > 1 and not network.is_link_local]

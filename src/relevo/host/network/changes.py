@@ -20,9 +20,7 @@ class Changes:
         self._socket: socket.socket | None = None
 
     def follow(self) -> None:
-        """Follow the changes while the running loop runs; the first call also counts as one. Without such a protocol there is
-        none.
-        """
+        """Follow the changes in the running loop, if the kernel has the protocol. The first call counts as a change."""
         loop = asyncio.get_running_loop()
         if self._loop is loop:
             return

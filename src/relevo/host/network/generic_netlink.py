@@ -72,7 +72,7 @@ class GenericNetlink:
         numbers = [self._socket.next_sequence() for _ in batch]
         first, last = numbers[0], numbers[-1]
         requests = b"".join(
-            self._request(command, body, number, netlink.ACK if number == last else 0)
+            self._request(number, command, body, netlink.ACK if number == last else 0)
             for number, (command, body) in zip(numbers, batch, strict=True)
         )
         errors = [0] * len(batch)  # a change of which the kernel says nothing has succeeded
@@ -84,16 +84,14 @@ class GenericNetlink:
         return errors
 
     def _ask(self, command: int, body: bytes, flags: int) -> list[netlink.Message]:
-        number = self._socket.next_sequence()
-        return self._socket.converse(self._request(command, body, number, flags), number)
+        return self._socket.ask(self._request, command, body, flags)
 
-    def _request(self, command: int, body: bytes, number: int, flags: int) -> bytes:
+    def _request(self, number: int, command: int, body: bytes, flags: int) -> bytes:
         return netlink.request(self._family, flags, number, command, self._version, body)
 
     def _resolve(self, name: str) -> int:
         """Ask for the number of a family: the kernel gives it one when its module is loaded."""
-        number = self._socket.next_sequence()
-        answers = self._socket.converse(netlink.ask_family(name, number), number)
+        answers = self._socket.ask(lambda number: netlink.ask_family(name, number))
         if not answers:
             raise Malformed(netlink.Fault.MISSING, "family")
         return netlink.family_of(answers[-1])

@@ -62,9 +62,8 @@ class Interfaces:
         """Return the kind of an interface, the index of the one that it is on, and its mode; ``?`` for what cannot be read."""
         if self._netlink is None:
             self._netlink = NetlinkSocket(ROUTE)
-        number = self._netlink.next_sequence()
         try:
-            for link in rtnetlink.decode_links(self._netlink.converse(rtnetlink.get_link(number, index), number)):
+            for link in rtnetlink.decode_links(self._netlink.ask(rtnetlink.get_link, index)):
                 return link.kind, link.base, link.mode
         except (OSError, Malformed):
             pass  # it has gone meanwhile: the next observation says so

@@ -15,8 +15,9 @@ import errno
 import os
 import socket
 from collections.abc import Callable
-from typing import Final
+from typing import Concatenate, Final, ParamSpec
 
+from relevo.errors import HostError
 from relevo.wire import netlink
 from relevo.wire.netlink import Message
 
@@ -35,6 +36,8 @@ _RECEIVE: Final = 1 << 18
 """Bytes of one receive. The kernel fills datagrams with as many messages as fit, and what this has no room for is lost."""
 _LISTINGS: Final = 10
 """How often a listing is tried that changes meanwhile. Each takes milliseconds, and who lists has more to do."""
+
+P = ParamSpec("P")
 
 
 class NetlinkError(OSError):
@@ -71,6 +74,11 @@ class NetlinkSocket:
     def send(self, data: bytes) -> None:
         """Send one or more encoded requests."""
         self._socket.sendto(data, (0, 0))
+
+    def ask(self, encode: Callable[Concatenate[int, P], bytes], /, *args: P.args, **kwargs: P.kwargs) -> list[Message]:
+        """``converse`` with the request that ``encode`` makes of the next sequence number and these arguments."""
+        sequence = self.next_sequence()
+        return self.converse(encode(sequence, *args, **kwargs), sequence)
 
     def converse(self, request: bytes, sequence: int) -> list[Message]:
         """Send a request; return its answers. ``NetlinkError`` if the acknowledgement, or the end of a dump, is an error.
@@ -109,3 +117,17 @@ class NetlinkSocket:
     def close(self) -> None:
         """Close the socket."""
         self._socket.close()
+
+
+def ask_once(protocol: int, encode: Callable[Concatenate[int, P], bytes], /, *args: P.args, **kwargs: P.kwargs) -> list[Message]:
+    """``NetlinkSocket.ask`` on a socket of its own."""
+    with contextlib.closing(NetlinkSocket(protocol)) as sock:
+        return sock.ask(encode, *args, **kwargs)
+
+
+def route_socket() -> NetlinkSocket:
+    """Return a socket for links, addresses and routes; ``HostError`` if it cannot be created."""
+    try:
+        return NetlinkSocket(ROUTE)
+    except OSError as error:
+        raise HostError(f"no netlink socket: {error.strerror}") from error

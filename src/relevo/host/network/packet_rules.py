@@ -20,7 +20,7 @@ from typing import Final
 import msgspec
 
 from relevo.host.network.iptables import Tables
-from relevo.host.network.netlink import NETFILTER, ROUTE, XFRM, NetlinkSocket
+from relevo.host.network.netlink import NETFILTER, ROUTE, XFRM, ask_once
 from relevo.wire import nftables, routes, rtnetlink, traffic_control, xfrm
 from relevo.wire.netlink import Message
 
@@ -167,7 +167,8 @@ class Filters:
         """Return whether there are any now."""
         if self.chains_changed:
             self.chains_changed = False  # first: a change during the listing counts
-            self._has_chains = bool(_hooks() & {nftables.PREROUTING, nftables.INPUT})
+            hooks = set(nftables.hooks_in_use(_listed(NETFILTER, nftables.list_chains)))
+            self._has_chains = bool(hooks & {nftables.PREROUTING, nftables.INPUT})
         if self._has_chains or self._tables.present():
             return True
         checks = _source_checks()
@@ -197,14 +198,8 @@ def _bans_by_route() -> bool:
     return any(routes.refuses(answer) for request in requests for answer in _listed(ROUTE, request))
 
 
-def _hooks() -> set[int]:
-    return set(nftables.hooks_in_use(_listed(NETFILTER, nftables.list_chains)))
-
-
 def _listed(protocol: int, encode: Callable[[int], bytes]) -> Sequence[Message]:
     try:
-        with contextlib.closing(NetlinkSocket(protocol)) as sock:
-            number = sock.next_sequence()
-            return sock.converse(encode(number), number)
+        return ask_once(protocol, encode)
     except OSError:  # no such subsystem, or no right to ask it
         return ()

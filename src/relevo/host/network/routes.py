@@ -8,7 +8,7 @@ import socket
 from collections.abc import Callable
 
 from relevo.errors import HostError
-from relevo.host.network.netlink import ROUTE, NetlinkError, NetlinkSocket
+from relevo.host.network.netlink import NetlinkError, route_socket
 from relevo.model.routes import Route, Rule
 from relevo.node.director.effects import AddRoute, RemoveRoute
 from relevo.node.director.routes import is_same
@@ -23,10 +23,7 @@ class RouteTable:
     """The kernel's routes and rules, in the network namespace of the socket's creation. Failures are a ``HostError``."""
 
     def __init__(self) -> None:
-        try:
-            self._socket = NetlinkSocket(ROUTE)
-        except OSError as error:
-            raise HostError(f"no netlink socket: {error.strerror}") from error
+        self._socket = route_socket()
         self._socket.filter_dumps()
 
     def listed(self) -> tuple[tuple[Route, ...], tuple[Rule, ...]]:
@@ -43,9 +40,8 @@ class RouteTable:
         return tuple(routes), tuple(rules)
 
     def _list(self, encode: Callable[..., bytes], *, ipv6: bool) -> list[Message]:
-        number = self._socket.next_sequence()
         try:
-            return self._socket.converse(encode(number, ipv6=ipv6), number)
+            return self._socket.ask(encode, ipv6=ipv6)
         except NetlinkError as error:
             if ipv6 and error.errno in (errno.EAFNOSUPPORT, errno.EOPNOTSUPP):
                 return []  # this kernel has no IPv6
@@ -54,15 +50,13 @@ class RouteTable:
     def execute(self, operation: AddRoute | RemoveRoute) -> None:
         """Add or remove a route or rule. One that is there already, or gone already, is no error; another one in its place is."""
         adding, entry = isinstance(operation, AddRoute), operation.entry
-        number = self._socket.next_sequence()
         what = f"{'add' if adding else 'remove'} the {'rule' if isinstance(entry, Rule) else 'route'} {entry}"
         try:
             if isinstance(entry, Rule):
-                request = (wire.add_rule if adding else wire.delete_rule)(number, entry)
+                self._socket.ask(wire.add_rule if adding else wire.delete_rule, entry)
             else:
                 indices = {name: index for index, name in socket.if_nameindex()}
-                request = (wire.add_route if adding else wire.delete_route)(number, entry, indices)
-            self._socket.converse(request, number)
+                self._socket.ask(wire.add_route if adding else wire.delete_route, entry, indices)
         except wire.UnknownInterface as error:
             if adding:  # with an interface the kernel removes its routes
                 raise HostError(f"cannot {what}: there is no interface {error}") from error

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Final
 
 from relevo.errors import HostError
-from relevo.host.network.netlink import ROUTE, NetlinkError, NetlinkSocket
+from relevo.host.network.netlink import NetlinkError, route_socket
 from relevo.model import LinkKind, VirtualLink
 from relevo.node.director.effects import AddLink, LowerLink, RaiseLink, RemoveLink
 from relevo.wire import rtnetlink
@@ -38,10 +38,7 @@ class VirtualLinks:
     """
 
     def __init__(self) -> None:
-        try:
-            self._socket = NetlinkSocket(ROUTE)
-        except OSError as error:
-            raise HostError(f"no netlink socket: {error.strerror}") from error
+        self._socket = route_socket()
         self._former: dict[int, dict[Ipv4Setting, int]] = {}  # by interface: what its settings were
         self._on: dict[str, int] = {}  # the interface of each link
 
@@ -113,9 +110,8 @@ class VirtualLinks:
         return answer
 
     def _ask(self, action: str, encode: Callable[[int], bytes], harmless: tuple[int, ...] = ()) -> list[Message]:
-        number = self._socket.next_sequence()
         try:
-            return self._socket.converse(encode(number), number)
+            return self._socket.ask(encode)
         except NetlinkError as error:
             if error.errno in harmless:
                 return []
