@@ -1,4 +1,12 @@
-"""The folders of a daemon: one for its sockets, one for what survives a restart. Each belongs to one daemon at a time."""
+"""Finds, creates and locks the two folders of a daemon. An option or a variable of the environment may name others.
+
+                                   of root            of other users
+    run folder, for sockets        /run/relevo        $XDG_RUNTIME_DIR/relevo, else below /tmp
+    state folder, for restarts     /var/lib/relevo    $XDG_STATE_HOME/relevo, else below ~/.local/state
+
+Whoever can write to them can give the daemon orders, so a folder that others may write to is refused. A daemon locks its folders
+with ``take``; commands find its sockets with ``directory_of_daemon``.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +27,7 @@ STATE: Final = Path("/var/lib/relevo")
 SOCKET_NAME: Final = "control.sock"
 WITH_SUDO: Final = "run the command with sudo"
 _TRIES: Final = 1000
-"""Tries to take a folder, one each millisecond, while commands look whether somebody has it."""
+"""Attempts to lock a folder, a millisecond apart: a command holds the lock for a moment in ``is_taken``."""
 
 _taken: Final[list[int]] = []
 """Folders that this process holds, to its end."""
@@ -92,7 +100,7 @@ def directory_of_daemon(run_dir: str | None) -> Path:
         raise ControlError(f"no daemon is running: {path} does not exist", hint="start it with relevo run") from error
     if not stat.S_ISDIR(status.st_mode) or status.st_mode & 0o022:
         raise HostError(f"{path} is not a directory that only its user can write to", hint="name another one with --run-dir")
-    if status.st_uid != os.geteuid() != 0:
+    if os.geteuid() not in (0, status.st_uid):
         raise HostError(f"{path} belongs to {_user(status.st_uid)}: you may not ask a daemon there", hint=WITH_SUDO)
     return path
 
@@ -109,7 +117,7 @@ def _user(number: int) -> str:
 
 
 def _of_the_system() -> Path | None:
-    """Return the folder of the machine's daemon, for a user who has none of his own. He may be unable to look into it."""
+    """Return the folder of the machine's daemon, for a user who runs none. A folder that cannot be entered may have one."""
     folders = (RUN, *sorted(RUN.parent.glob(f"{RUN.name}-*")))
     return next((path for path in folders if _has_socket(path) or (path.is_dir() and not os.access(path, os.X_OK))), None)
 
@@ -124,7 +132,7 @@ def _only_other(usual: Path) -> Path | None:
 
 
 def state_directory(state_dir: str | None, runtime: Path) -> Path:
-    """Return the directory of data that survives a restart (queued mails). Where the usual one is of no use, nothing does."""
+    """Return the directory of data that survives a restart (queued mails); if the usual one is unusable, one in ``runtime``."""
     state_dir = state_dir or os.environ.get("RELEVO_STATE_DIR")
     try:
         return _own_state(Path(state_dir) if state_dir else _usual_state())
@@ -155,7 +163,7 @@ def _usual_state() -> Path:
 
 
 def _own_state(path: Path) -> Path:
-    if path == STATE and os.geteuid() == 0:  # no other folder: anybody may have made that one, and filled it with orders
+    if path == STATE and os.geteuid() == 0:  # only this one: another may be a stranger's, filled with orders
         with contextlib.suppress(OSError):  # it stays the other user's, which is refused below
             _adopt(path)
     return private_directory(path)

@@ -1,4 +1,4 @@
-"""A line in a state folder that says how it is written and whose it is, for releases and daemons that come later.
+"""The file ``format.json`` of a state folder: the version of its format, and the name of the daemon that it belongs to.
 
 Releases before 0.2 wrote none, and read folders that have one.
 """
@@ -11,10 +11,10 @@ from typing import Final
 import msgspec
 
 from relevo.host.files.files import write_at_once
-from relevo.host.files.regular_file import without_waiting
+from relevo.host.files.regular_file import open_regular
 
 FORMAT: Final = 1
-"""Is raised when a release before would lose or misread what it finds. That of a later release is left as it is."""
+"""Raise it when an earlier release would lose or misread what this one stores. A folder with a higher one is left alone."""
 _NAME: Final = "format.json"
 _LONGEST: Final = 4096
 
@@ -29,7 +29,7 @@ class Mark(msgspec.Struct, frozen=True):
 def mark_of(folder: Path) -> Mark | None:
     """Return the mark of a state folder, if it has one that can be read."""
     try:
-        with open(folder / _NAME, "rb", opener=without_waiting) as file:
+        with open_regular(str(folder / _NAME)) as file:
             return msgspec.json.decode(file.read(_LONGEST), type=Mark)
     except (OSError, msgspec.DecodeError):
         return None

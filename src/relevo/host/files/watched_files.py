@@ -10,12 +10,12 @@ directory has appeared, or that a path leads to another one. Neither waits.
 from __future__ import annotations
 
 import os
-import stat
 import struct
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 from relevo.host import libc
+from relevo.host.files.regular_file import open_regular
 
 IN_CLOSE_WRITE: Final = 0x8
 IN_MOVED_FROM: Final = 0x40
@@ -118,12 +118,7 @@ def _open() -> int:
 def read_beginning(path: str, length: int) -> bytes | None:
     """Return the first ``length`` bytes of a regular file, ``None`` if there is none: a pipe, a directory or a device is none."""
     try:
-        descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
+        with open_regular(path) as file:
+            return file.read(length)
     except (OSError, ValueError):
         return None
-    try:
-        return os.read(descriptor, length) if stat.S_ISREG(os.fstat(descriptor).st_mode) else None
-    except OSError:
-        return None
-    finally:
-        os.close(descriptor)

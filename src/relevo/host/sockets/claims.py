@@ -1,4 +1,4 @@
-"""Hears who else says that he has a virtual address: by ARP, neighbour advertisements or adverts, on every interface."""
+"""Detects other hosts that claim a virtual address, on every interface: by ARP, neighbour advertisements or adverts."""
 
 from __future__ import annotations
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import socket
 from collections.abc import Sequence
 from typing import Final
@@ -39,10 +40,8 @@ class DirectorPort:
     def send(self, hello: Hello) -> None:
         """Send a message to every other director, as far as it can be reached."""
         for address in self.others:
-            try:
+            with contextlib.suppress(OSError):  # a director that misses our messages reports that itself
                 self._socket.sendto(encode(hello, self._key, self._address, address), (address, PORT))
-            except OSError:  # who is not reached does not hear, and says so
-                continue
 
     def receive(self) -> list[tuple[str, Hello | str]]:
         """Return messages, or why they are refused, with the addresses that they came from; those of strangers are dropped."""

@@ -16,6 +16,7 @@ over it. A load beyond the end of the packet rejects the packet.
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import socket
 import struct
@@ -179,3 +180,13 @@ def attach_filter(sock: socket.socket, program: Sequence[Instruction]) -> None:
     """Attach ``program`` to a socket, replacing any earlier filter; ``OSError`` if the kernel refuses it."""
     code = ctypes.create_string_buffer(b"".join(struct.pack("=HBBI", *instruction) for instruction in program))
     sock.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER, struct.pack("@HP", len(program), ctypes.addressof(code)))
+
+
+def limit_senders(sock: socket.socket, senders: Sequence[str] | None, sample: int) -> None:
+    """Attach ``accept_senders`` for those of the socket's IP version, or with ``None`` detach it; ``OSError`` on failure."""
+    if senders is None:
+        with contextlib.suppress(FileNotFoundError):  # there was no filter
+            sock.setsockopt(socket.SOL_SOCKET, SO_DETACH_FILTER, 0)
+        return
+    ipv6 = sock.family is socket.AF_INET6
+    attach_filter(sock, accept_senders([sender for sender in senders if (":" in sender) is ipv6], sample, ipv6=ipv6))

@@ -11,10 +11,9 @@ import socket
 import struct
 from collections.abc import Iterator, Sequence
 from ipaddress import ip_address
-from types import TracebackType
 from typing import Final, Self
 
-from relevo.host.sockets.socket_filter import SO_DETACH_FILTER, accept_senders, attach_filter
+from relevo.host.sockets.socket_filter import limit_senders
 
 BUFFER: Final = 8 << 20
 """Bytes of each socket buffer: room for some hundred thousand connections."""
@@ -93,7 +92,7 @@ class SyncSender:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
+    def __exit__(self, *exception: object) -> None:
         self.close()
 
 
@@ -142,13 +141,7 @@ class SyncReceiver:
 
         A flood then costs this process next to nothing. ``OSError`` on failure.
         """
-        if senders is not None:
-            ipv6 = self._socket.family is socket.AF_INET6
-            of_this_version = [sender for sender in senders if (":" in sender) is ipv6]
-            attach_filter(self._socket, accept_senders(of_this_version, sample, ipv6=ipv6))
-            return
-        with contextlib.suppress(FileNotFoundError):  # there was no filter
-            self._socket.setsockopt(socket.SOL_SOCKET, SO_DETACH_FILTER, 0)
+        limit_senders(self._socket, senders, sample)
 
     def close(self) -> None:
         """Leave the group and close the socket."""

@@ -10,7 +10,6 @@ failure means.
 
 from __future__ import annotations
 
-import errno
 import socket
 import struct
 from collections.abc import Sequence
@@ -19,7 +18,7 @@ from typing import Final
 import msgspec
 
 from relevo.errors import HostError
-from relevo.host.sockets.socket_filter import SO_DETACH_FILTER, accept_senders, attach_filter
+from relevo.host.sockets.socket_filter import limit_senders
 from relevo.node.director.effects import PortSpec
 from relevo.node.director.observation import Link
 from relevo.node.flood import SAMPLE
@@ -108,7 +107,7 @@ class RawPort:
 
     def limit(self, senders: Sequence[str] | None) -> str:
         """Pass only ``senders`` and a sample of other packets; ``None`` removes the filter. Return the error, if any."""
-        return _limit(self._receiver, senders, ipv6=self._ipv6)
+        return _limit(self._receiver, senders)
 
     def close(self) -> None:
         """Close both sockets."""
@@ -157,7 +156,7 @@ class UdpPort:
 
     def limit(self, senders: Sequence[str] | None) -> str:
         """Pass only ``senders`` and a sample of other packets; ``None`` removes the filter. Return the error, if any."""
-        return _limit(self._socket, senders, ipv6=self._ipv6)
+        return _limit(self._socket, senders)
 
     def close(self) -> None:
         """Close the socket."""
@@ -274,15 +273,10 @@ def _receive6(sock: socket.socket) -> Arrived:
     return Arrived(data, Envelope(source, destination, hop_limit))
 
 
-def _limit(sock: socket.socket, senders: Sequence[str] | None, *, ipv6: bool) -> str:
+def _limit(sock: socket.socket, senders: Sequence[str] | None) -> str:
     try:
-        if senders is None:
-            sock.setsockopt(socket.SOL_SOCKET, SO_DETACH_FILTER, 0)
-        else:
-            attach_filter(sock, accept_senders(senders, SAMPLE, ipv6=ipv6))
+        limit_senders(sock, senders, SAMPLE)
     except OSError as error:
-        if senders is None and error.errno == errno.ENOENT:
-            return ""  # there was no filter
         return error.strerror or str(error)
     return ""
 
