@@ -19,6 +19,7 @@ from relevo.model.table import AddServer, AddService, EditServer, Operation, Ser
 from relevo.planes.ebpf import syscall
 from relevo.planes.ebpf.instance import Sizes
 from relevo.planes.ebpf.libbpf import Object
+from relevo.planes.ebpf.maps import Map
 from relevo.planes.ebpf.pins import ROOT, remove_pins
 from relevo.planes.ebpf.plane import EbpfPlane
 
@@ -75,7 +76,7 @@ def measure(flows: int, count: int = 1, servers: int = 1, forwarding: Forwarding
     bench.reuse({name: shared.descriptor for name, shared in instance.maps.items()})  # the programs work on the plane's own table
     bench.load()
     programs = bench.program_descriptors()
-    plan = Plan.from_buffer(syscall.Map(bench.map_descriptors()["plans"]).mapped())
+    plan = Plan.from_buffer(Map(bench.map_descriptors()["plans"]).mapped())
     frame = packet()
     plan.frame[:] = frame
     plan.server, plan.generation, plan.flows = first.number, first.value.generation, flows

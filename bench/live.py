@@ -19,11 +19,23 @@ from relevo.planes.ebpf import syscall
 from relevo.planes.ebpf.build import FLAGS, compiler
 from relevo.planes.ebpf.clsact import add_filter
 from relevo.planes.ebpf.libbpf import Object
+from relevo.planes.ebpf.maps import Map
 from relevo.planes.ebpf.objects import SOURCES
 
 HERE = Path(__file__).parent
 LIVE_FRAMES, XDP, DRIVER = 2, 37, 4
 """BPF_F_TEST_XDP_LIVE_FRAMES, the attach type BPF_XDP, and XDP_FLAGS_DRV_MODE."""
+
+
+class LiveRunAttr(syscall._TestRunAttr):
+    """A test run with the last fields of its ``union bpf_attr``, which only live frames need."""
+
+    _fields_ = [
+        ("ctx_out", ctypes.c_uint64),
+        ("flags", ctypes.c_uint32),
+        ("cpu", ctypes.c_uint32),
+        ("batch_size", ctypes.c_uint32),
+    ]
 
 
 class Traffic(ctypes.LittleEndianStructure):
@@ -67,7 +79,7 @@ class Generator:
         self._object.load()
         self.programs = self._object.program_descriptors()
         maps = self._object.map_descriptors()
-        plans = syscall.Map(maps.pop("plans"))
+        plans = Map(maps.pop("plans"))
         self._memory = plans.mapped()
         for descriptor in (plans.descriptor, *maps.values()):  # the programs and the mapping hold the maps
             os.close(descriptor)
@@ -86,13 +98,9 @@ class Generator:
         """Run a program on ``count`` live frames of 64 bytes."""
         self.plan.frame[:] = frame
         data = ctypes.create_string_buffer(frame, len(frame))
-        # `test` of union bpf_attr. `syscall.test_run` leaves out its last fields, which only live frames need.
-        head = b"".join(n.to_bytes(4, "little") for n in (self.programs[program], 0, len(frame), 0))
-        pointers = ctypes.addressof(data).to_bytes(8, "little") + bytes(8)
-        tail = b"".join(n.to_bytes(4, "little") for n in (count, 0, 0, 0)) + bytes(16)
-        syscall._call(
-            syscall._TEST_RUN, head + pointers + tail + b"".join(n.to_bytes(4, "little") for n in (LIVE_FRAMES, 0, 64)), "live"
-        )
+        attr = LiveRunAttr(prog_fd=self.programs[program], repeat=count, flags=LIVE_FRAMES, batch_size=64)
+        attr.data_in, attr.data_size_in = ctypes.addressof(data), len(frame)
+        syscall.bpf(syscall.Command.PROG_TEST_RUN, attr, "live")
 
     def close(self) -> None:
         for descriptor in (*self._links, *self.programs.values()):

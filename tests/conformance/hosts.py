@@ -1,9 +1,8 @@
-"""Hosts as people have them, each with a client, a director and a server. Every plane does what ``relevo.planes.hosts`` says."""
+"""Hosts as people have them, each with a client, a director and a server. Every plane does what ``host_features`` says."""
 
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import errno
 import fcntl
 import json
@@ -22,6 +21,7 @@ import pytest
 from pyroute2.netlink.exceptions import NetlinkError
 from scapy.layers.inet import IP, UDP
 from scapy.layers.l2 import Dot1Q, Ether
+from relevo.planes.hosts import FEATURES, Feature, Way
 
 from relevo.host.network.packet_rules import packet_rules
 from relevo.host.sockets.claims import ClaimListener
@@ -30,11 +30,10 @@ from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.table import AddServer, AddService, Operation, ServerEntry, ServiceEntry
 from relevo.planes.ebpf import syscall
 from relevo.planes.ebpf.system import why_unfiltered
-from relevo.planes.hosts import FEATURES, Feature, Way
 from relevo.planes.port import Refused
 from tests.conformance.netfilter_queue import Queue
 from tests.conformance.selftest import CLIENT, DIRECTOR, GATEWAY, KIND, PORT, SERVER, VIRTUAL, Stage
-from tests.ebpf.rig import marker
+from tests.ebpf.rig import classifier, marker
 
 WAIT_S: Final = 1.3
 """A SYN that was lost comes again after a second."""
@@ -726,10 +725,7 @@ def other_programs(host: Host) -> None:
 
 def passing_program() -> int:
     """``return TC_ACT_OK``."""
-    code = ctypes.create_string_buffer(bytes.fromhex("b700000000000000 9500000000000000"))
-    terms = ctypes.create_string_buffer(b"GPL")
-    load = struct.pack("<IIQQ", 3, 2, ctypes.addressof(code), ctypes.addressof(terms))
-    return syscall._call(5, load, "program")
+    return classifier(bytes.fromhex("b700000000000000 9500000000000000"))
 
 
 def own_clients(host: Host) -> None:

@@ -219,8 +219,19 @@ def protocol_kind(protocol: Protocol) -> int:
 def marker(mark: int) -> int:
     """Load a TC program that gives every packet a firewall mark and lets it go on to the next filter."""
     steps = ((0xB4, 0x02, 0, mark), (0x63, 0x21, 8, 0), (0xB4, 0x00, 0, -1), (0x95, 0x00, 0, 0))
-    code = ctypes.create_string_buffer(b"".join(struct.pack("<BBhi", *step) for step in steps))
-    terms = ctypes.create_string_buffer(b"GPL")
-    load, classifier = 5, 3
-    attributes = struct.pack("<IIQQ", classifier, len(steps), ctypes.addressof(code), ctypes.addressof(terms))
-    return syscall._call(load, attributes, "program")
+    return classifier(b"".join(struct.pack("<BBhi", *step) for step in steps))
+
+
+class ProgramLoadAttr(ctypes.Structure):
+    _fields_ = [
+        ("prog_type", ctypes.c_uint32),
+        ("insn_cnt", ctypes.c_uint32),
+        ("insns", ctypes.c_char_p),
+        ("license", ctypes.c_char_p),
+    ]
+
+
+def classifier(code: bytes) -> int:
+    """Load the instructions of a TC program."""
+    prog_load, sched_cls = 5, 3
+    return syscall.bpf(prog_load, ProgramLoadAttr(sched_cls, len(code) // 8, code, b"GPL"), "program")

@@ -11,7 +11,7 @@ import tracemalloc
 import pytest
 
 from relevo.host import libc
-from relevo.planes.ebpf import syscall
+from relevo.planes.ebpf import maps
 
 NOT_IN_THE_SUPERVISOR = (
     # Of the command line, and of workers that load them after the fork.
@@ -35,14 +35,13 @@ def test_the_supervisor_loads_nothing_that_only_others_need():
 
 def test_reading_a_small_map_in_large_batches_takes_little_memory(monkeypatch: pytest.MonkeyPatch):
     def answer(_command: int, attr: ctypes.Structure, _what: str) -> int:
-        *addresses, _, descriptor = syscall._BATCH.unpack_from(attr.raw)
-        ctypes.memmove(addresses[2], b"key!", 4)
-        ctypes.memmove(addresses[3], b"v" * 64, 64)
-        syscall._BATCH.pack_into(attr, 0, *addresses, 1, descriptor)
+        ctypes.memmove(attr.keys, b"key!", 4)
+        ctypes.memmove(attr.values, b"v" * 64, 64)
+        attr.count = 1
         raise FileNotFoundError  # ENOENT: this is the last batch
 
-    monkeypatch.setattr(syscall, "_execute", answer)
-    table = syscall.Map.__new__(syscall.Map)
+    monkeypatch.setattr(maps, "bpf", answer)
+    table = maps.Map.__new__(maps.Map)
     table.descriptor, table.key_size, table.value_size = 0, 4, 64
     tracemalloc.start()
     try:

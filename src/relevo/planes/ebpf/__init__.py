@@ -4,11 +4,11 @@ Packets only meet the programs in ``bpf``, where ``balance.h`` is their way. Pyt
 
     plane            the port of data planes; it holds the rest together
     table            services and servers: entries, server_lists, server_slots, snat_addresses, allocator
-    instance         open maps and programs: layout, requests, slots, syscall
+    instance         open maps and programs: layout, requests, slots, maps, syscall
     loading          how they come into the kernel and outlive the daemon: build, objects, libbpf, former, pins
     attach           interfaces: devices, clsact
-    surroundings     the host: filters, policies, forwarding, local_ports
-    synchroniser     other directors: exporter, sync_export, sync_import
+    surroundings     the host: filters, late, policies, forwarding, local_ports
+    synchroniser     other directors: exporter, ring, sync_import
     shield, listings who is let in
     connections, trace, reasons    what people ask for
 

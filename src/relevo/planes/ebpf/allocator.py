@@ -12,9 +12,7 @@ from collections.abc import Collection
 
 
 class Allocator:
-    """Allocates ranges, the lowest that fits first. A freed range is reused only after ``reclaim``, because a CPU may still
-    be reading it.
-    """
+    """Allocates the lowest range that fits. A freed one is reused only after ``reclaim``: a CPU may still be reading it."""
 
     def __init__(self, size: int) -> None:
         self._free: list[tuple[int, int]] = [(0, size)]

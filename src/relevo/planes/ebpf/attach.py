@@ -14,11 +14,11 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import os
 from pathlib import Path
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from relevo.host.network.netlink import NetlinkError
 from relevo.planes.ebpf import clsact, syscall
@@ -92,11 +92,9 @@ class Attacher:
             else:
                 attachment = self._attach(device, behind_filters)
             if not behind_filters:  # with ``behind_filters``, other tools' filters must run first, to set firewall marks
-                attachment = msgspec.structs.replace(attachment, ahead=self._ahead(device, attachment))
+                attachment = replace(attachment, ahead=self._ahead(device, attachment))
             if "xdp" in attachment.hooks and self._has_partial_checksums(device):
-                attachment = msgspec.structs.replace(
-                    attachment, reason="XDP leaves its frames to TC: their checksums are partial"
-                )
+                attachment = replace(attachment, reason="XDP leaves its frames to TC: their checksums are partial")
             self.attachments[device.index] = attachment
             self._update_device(device, "xdp" in attachment.hooks)
             if attachment.ahead:
@@ -156,15 +154,12 @@ class Attacher:
         return ""
 
     def _attach(self, device: Device, behind_filters: bool) -> Attachment:
-        hooks = []
         try:
-            hooks.append(self._attach_tc(device, behind_filters))
+            hook = self._attach_tc(device, behind_filters)
         except OSError as error:
             return Attachment(device.name, device.index, (), f"TC: {error.strerror or error}")
-        reason = self._attach_xdp(device)
-        if not reason:
-            hooks.append("xdp")
-        return Attachment(device.name, device.index, tuple(hooks), reason)
+        why_no_xdp = self._attach_xdp(device)
+        return Attachment(device.name, device.index, (hook,) if why_no_xdp else (hook, "xdp"), why_no_xdp)
 
     def _update_device(self, device: Device, has_xdp: bool) -> None:
         """Write an interface's flags to the map ``devices``; with XDP also its MAC address, which may change at any time."""
@@ -209,9 +204,8 @@ class Attacher:
             self._allow_redirects(device)
             return ""
         reason = no_xdp(device)
-        if reason and (
-            device.xdp_program or self._hooks != "xdp"
-        ):  # "ebpf_hooks xdp" forces it, but never over a foreign program
+        is_forced = self._hooks == "xdp" and not device.xdp_program  # never over a foreign program
+        if reason and not is_forced:
             return reason
         try:
             link = syscall.link_create(self._programs["relevo_xdp"], device.index, XDP, XDP_FLAGS_DRV_MODE)
@@ -244,24 +238,16 @@ class Attacher:
         if not is_card(attachment.interface):
             file.unlink(missing_ok=True)
             return
-        with contextlib.suppress(OSError):
-            link = syscall.get(str(file))
-            try:
-                syscall.link_update(link, self._programs["relevo_pass"])
-            finally:
-                os.close(link)
+        with contextlib.suppress(OSError), syscall.opened(file) as link:
+            syscall.link_update(link, self._programs["relevo_pass"])
 
 
 def remove_filters(pins: Path) -> None:
     """Delete the filters that run programs of the instance at ``pins``: unlike links, they do not go with the pins."""
     numbers = set()
     for file in pins.glob("programs-*/*"):
-        with contextlib.suppress(OSError):
-            program = syscall.get(str(file))
-            try:
-                numbers.add(syscall.program_number(program))
-            finally:
-                os.close(program)
+        with contextlib.suppress(OSError), syscall.opened(file) as program:
+            numbers.add(syscall.program_number(program))
     for device in devices() if numbers else ():
         with contextlib.suppress(OSError):  # the interface has just gone
             if numbers & clsact.programs(device.index):

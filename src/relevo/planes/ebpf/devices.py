@@ -10,7 +10,7 @@ import msgspec
 
 from relevo.errors import HostError
 from relevo.host.network.generic_netlink import GenericNetlink
-from relevo.host.network.netlink import ROUTE, NetlinkSocket
+from relevo.host.network.netlink import ROUTE, ask_once
 from relevo.wire import netlink, rtnetlink
 
 ARPHRD_ETHER: Final = 1
@@ -49,11 +49,9 @@ class Device(msgspec.Struct, frozen=True):
 
 
 def devices() -> list[Device]:
-    """Return the interfaces that may carry balanced traffic, without the ports of a bridge or bond: their frames appear on the
-    master.
-    """
+    """Return the interfaces that may carry balanced traffic. The frames of a bridge's or bond's ports appear on the master."""
     carriers = []
-    for link in _links():
+    for link in rtnetlink.decode_links(ask_once(ROUTE, rtnetlink.list_links)):
         bare = link.hardware_type in BARE
         if not bare and link.hardware_type not in (ARPHRD_ETHER, ARPHRD_LOOPBACK):
             continue
@@ -66,18 +64,10 @@ def devices() -> list[Device]:
     return sorted(carriers, key=lambda device: device.index not in addressed)
 
 
-def _links() -> list[rtnetlink.Link]:
-    with contextlib.closing(NetlinkSocket(ROUTE)) as sock:
-        number = sock.next_sequence()
-        return list(rtnetlink.decode_links(sock.converse(rtnetlink.list_links(number), number)))
-
-
 def _addressed() -> set[int]:
-    """Return the interfaces that have an address of their own choice: every one has an IPv6 address for its link."""
-    with contextlib.closing(NetlinkSocket(ROUTE)) as sock:
-        number = sock.next_sequence()
-        addresses = rtnetlink.decode_addresses(sock.converse(rtnetlink.list_addresses(number), number))
-        return {address.index for address in addresses if not address.address.startswith("fe80:")}
+    """Return the interfaces that have an address other than the link-local one of IPv6, which every interface has."""
+    addresses = rtnetlink.decode_addresses(ask_once(ROUTE, rtnetlink.list_addresses))
+    return {address.index for address in addresses if not address.address.startswith("fe80:")}
 
 
 def no_xdp(device: Device) -> str:

@@ -56,27 +56,25 @@ class AnySource:
 
 def allow_look_ups(families: Iterable[int]) -> list[PlaneEvent]:
     """Enable forwarding on ``lo`` for each family (4, 6) where the system does not forward; return an event for each failure."""
-    return [event for family in sorted(families) if (event := _allow(family)) is not None]
+    problems = {f"IPv{family}": _allow(family) for family in sorted(families)}
+    return [PlaneEvent(text, about=version) for version, text in problems.items() if text]
 
 
-def _allow(family: int) -> PlaneEvent | None:
+def _allow(family: int) -> str:
+    """Enable forwarding on ``lo``; return why it stays off, or an empty string."""
     switch = _switch(family, "lo", "forwarding")
     try:
         if _read(switch) != "0":
-            return None
+            return ""
         if family == 6 and (interface := advertised_route()):
-            return PlaneEvent(
+            return (
                 f"IPv6 forwarding is off and is not enabled on lo: the kernel would delete the routes that routers "
-                f"advertise on {interface}; set net.ipv6.conf.{interface}.accept_ra to 2, or net.ipv6.conf.all.forwarding to 1",
-                about=f"IPv{family}",
+                f"advertise on {interface}; set net.ipv6.conf.{interface}.accept_ra to 2, or net.ipv6.conf.all.forwarding to 1"
             )
         switch.write_text("1", encoding="ascii")
     except OSError as error:
-        return PlaneEvent(
-            f"IPv{family} forwarding is off, and net.ipv{family}.conf.lo.forwarding cannot be set to 1: {error.strerror}",
-            about=f"IPv{family}",
-        )
-    return None
+        return f"IPv{family} forwarding is off, and net.ipv{family}.conf.lo.forwarding cannot be set to 1: {error.strerror}"
+    return ""
 
 
 def advertised_route() -> str:
@@ -96,9 +94,7 @@ def restore() -> None:
     That takes no former value, so that it also tidies up after a daemon that was killed.
     """
     for family in (4, 6):
-        try:
-            lo = _switch(family, "lo", "forwarding")
-            if _read(_switch(family, "all", "forwarding")) == "0" != _read(lo):
+        lo = _switch(family, "lo", "forwarding")
+        with contextlib.suppress(OSError):  # no such address family, or the switches are read-only
+            if _read(_switch(family, "all", "forwarding")) == "0" and _read(lo) != "0":
                 lo.write_text("0", encoding="ascii")
-        except OSError:  # no such address family, or the switches are read-only
-            continue

@@ -32,6 +32,7 @@ from relevo.planes.ebpf.layout import (
     TcpState,
     jiffies_of,
 )
+from relevo.planes.ebpf.maps import Map
 from relevo.planes.ebpf.pins import remove_pins
 from relevo.planes.ebpf.requests import (
     INSERT_MAX,
@@ -45,7 +46,6 @@ from relevo.planes.ebpf.requests import (
     SyncExportRequest,
     TraceRequest,
 )
-from relevo.planes.ebpf.syscall import Map
 
 LINKS: Final = "links"
 """The folder of pinned links, in that of the instance."""
@@ -133,7 +133,7 @@ class Instance:
     def delete(self, place: int, client_port: int) -> bool:
         """Delete the entry in slot ``place`` if it still has ``client_port`` (network order); return whether it did.
 
-        Who has read the table may be late: another connection may have the slot by then.
+        The port guards against a race: another connection may have taken the slot since the caller read the table.
         """
         request = DeleteRequest(place=place, client_port=client_port)
         data = syscall.test_run(self.programs["relevo_delete"], bytes(request)).data

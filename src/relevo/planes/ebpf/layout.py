@@ -1,6 +1,6 @@
 """Map values as ctypes structures: ``bpf/layout.h`` in Python, in the same order. That file says what each field means.
 
-Who changes a structure changes it in both files, and tests compare them. The maps outlive the daemon, and with them what former
+A structure must be changed in both files; the tests compare them. The maps outlive the daemon, and with them what former
 releases have written: a change needs a new ``LAYOUT_VERSION``, and ``former.py`` says which maps can be kept all the same.
 """
 

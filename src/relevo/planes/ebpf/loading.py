@@ -29,9 +29,9 @@ from relevo.planes.ebpf import filters, former, local_ports, syscall
 from relevo.planes.ebpf.instance import LINKS, Instance, Sizes
 from relevo.planes.ebpf.layout import LAYOUT_VERSION, Settings
 from relevo.planes.ebpf.libbpf import Object, require_programs
+from relevo.planes.ebpf.maps import Map
 from relevo.planes.ebpf.objects import NEEDED, PROGRAMS, object_file
 from relevo.planes.ebpf.pins import ensure_bpf_fs, remove_pins
-from relevo.planes.ebpf.syscall import Map
 
 HERTZ: Final = (100, 250, 300, 1000)
 """The values of CONFIG_HZ."""
@@ -177,9 +177,5 @@ def _renew_links(links: Path, programs: Mapping[str, int]) -> None:
         program = programs.get(f"relevo_{file.name.split('-')[0]}")
         if program is None:
             continue  # behind netfilter's filters, where a program cannot be replaced: filters.py adds the new one first
-        with contextlib.suppress(OSError):  # its interface is gone
-            link = syscall.get(str(file))
-            try:
-                syscall.link_update(link, program)
-            finally:
-                os.close(link)
+        with contextlib.suppress(OSError), syscall.opened(file) as link:  # its interface may be gone
+            syscall.link_update(link, program)

@@ -1,4 +1,4 @@
-"""Tells the programs of IPsec policies: what one wants encrypted goes through the kernel's stack."""
+"""Tells the programs of IPsec policies: packets to a network that one of them guards go through the kernel's stack."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from ipaddress import IPv4Network, IPv6Network
 from typing import Final
 
 from relevo.host.network.changes import Changes
-from relevo.host.network.netlink import XFRM, NetlinkSocket
+from relevo.host.network.netlink import XFRM, ask_once
 from relevo.planes.ebpf.layout import mapped
-from relevo.planes.ebpf.syscall import Map
+from relevo.planes.ebpf.maps import Map
 from relevo.wire import xfrm
 
 _LISTED: Final = b"\1\0\0\0"
@@ -29,9 +29,8 @@ class Policies:
         self._changes.follow()
 
     def _read(self) -> None:
-        with contextlib.suppress(OSError), contextlib.closing(NetlinkSocket(XFRM)) as sock:  # a kernel may be without IPsec
-            number = sock.next_sequence()
-            self._store(xfrm.guarded_networks(sock.converse(xfrm.list_policies(number), number)))
+        with contextlib.suppress(OSError):  # a kernel may be without IPsec
+            self._store(xfrm.guarded_networks(ask_once(XFRM, xfrm.list_policies)))
 
     def _store(self, networks: Iterable[IPv4Network | IPv6Network]) -> None:
         guarded = {_key(network) for network in networks}

@@ -27,8 +27,6 @@ from relevo.planes.ebpf.slots import Slots
 
 FIRST: Final = 1
 """Slot 0 means "no server" to the programs."""
-HELD: Final = ("active", "inactive", "templates")
-"""The counters of a slot, which a returning server gets back."""
 
 _ServerKey = tuple[ServiceKey, Endpoint]
 """The identity of a server: one endpoint may be in many services."""
@@ -78,10 +76,9 @@ class ServerSlots:
         self._free.take_again(number)
         del self._slot_of[self._last_in.pop(number)]
         value = self._values[number]
-        held = [getattr(value, name) for name in HELD]
+        counters = value.active, value.inactive, value.templates
         _clear(value, value.generation - 1)
-        for name, count in zip(HELD, held, strict=True):
-            setattr(value, name, count)
+        value.active, value.inactive, value.templates = counters
         return value
 
     def _take_another(self) -> tuple[int, ServerValue]:

@@ -124,7 +124,8 @@ class Table:
         for key, endpoint in spared_before - self._spared:  # afterwards: one that is back has been added
             if key in self.services and endpoint in self.services[key].spared:
                 self._free_server(self.services[key], self.services[key].spared.pop(endpoint))
-        for service in sorted(self.services.values(), key=lambda service: not service.written):  # who has room may free some
+        # Services that have a list come first: its successor may be shorter, and leave room for a service that has none.
+        for service in sorted(self.services.values(), key=lambda service: not service.written):
             if service.dirty:
                 self._publish(service)
         self._set_flags()
@@ -510,7 +511,7 @@ class Table:
     def _adopted_server(self, slot: int, value: ServerValue) -> Server:
         entry = server_entry(value, self._local_addresses(value))
         self._real.add(entry.endpoint.address)
-        return Server(entry, slot, value, last_weight=value.weight or 1)  # what a drained server had before, nothing has kept
+        return Server(entry, slot, value, last_weight=value.weight or 1)  # a drained server's former weight is not stored
 
 
 def _may_cross(entry: ServerEntry) -> bool:
