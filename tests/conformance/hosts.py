@@ -21,7 +21,7 @@ import pytest
 from pyroute2.netlink.exceptions import NetlinkError
 from scapy.layers.inet import IP, UDP
 from scapy.layers.l2 import Dot1Q, Ether
-from relevo.planes.hosts import FEATURES, Feature, Way
+from scripts.host_features import FEATURES, Feature, Way
 
 from relevo.host.network.packet_rules import packet_rules
 from relevo.host.sockets.claims import ClaimListener

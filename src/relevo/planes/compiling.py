@@ -23,7 +23,7 @@ class Target(NamedTuple):
 
     def is_stale(self) -> bool:
         """Whether the object is missing or older than a source."""
-        return not self.path.exists() or any(each.stat().st_mtime > self.path.stat().st_mtime for each in self.sources)
+        return not self.path.exists() or any(source.stat().st_mtime > self.path.stat().st_mtime for source in self.sources)
 
     def make(self) -> str:
         """Make the object; return an empty string, or why that failed."""

@@ -333,10 +333,8 @@ def _with_fallback(entry: ServiceEntry) -> ServiceEntry:
 
 def _matches(declared: ServiceEntry, present: ServiceEntry) -> bool:
     """Whether the kernel's service is the equivalent of the applied one, with its own scheduler or the fallback."""
-    for entry in (declared, _with_fallback(declared)):
-        if convert.entry_of(convert.service_of(entry), entry.key) == present:
-            return True
-    return False
+    entries = (declared, _with_fallback(declared))
+    return any(convert.entry_of(convert.service_of(entry), entry.key) == present for entry in entries)
 
 
 def _read_connections() -> Iterable[Connection]:

@@ -85,7 +85,7 @@ class MemoryPlane(UserSpace):
 
     def _reset(self, server: Server) -> None:
         for handle in [handle for handle, (assignment, _) in self._open.items() if assignment.server is server]:
-            self.table.close(self._open.pop(handle)[0])
+            self.disconnect(handle)
 
 
 def _to_connection(opened: tuple[Assignment, Endpoint]) -> Connection:
