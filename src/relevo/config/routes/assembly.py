@@ -8,8 +8,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 import msgspec
 
 from relevo.config.global_defs.keywords import DEFAULT_INTERFACE
-from relevo.config.language.arguments import MAX_UINT, Located
-from relevo.config.language.cursor import is_decimal
+from relevo.config.language.arguments import Located
 from relevo.config.language.inheritance import Fields
 from relevo.config.language.registry import Keyword
 from relevo.config.routes.keywords import STATIC_ROUTES, STATIC_RULES
@@ -73,19 +72,14 @@ class RouteNames:
     def _lines(self, fields: Fields, row: Keyword[tuple[Located[Line], ...]]) -> Iterator[tuple[Located[Line], int]]:
         """Yield the lines of a block, each with the number of its table; a table that is not known is reported."""
         for line in fields.given(row, ()):
-            table = self._table(line.value.table)
+            written = line.value.table
+            table = self._tables.get(written) if isinstance(written, str) else written
             if table is not None:
                 yield line, table
                 continue
-            message = f"routing table '{line.value.table}' is not known on this machine: the line is left out"
+            message = f"routing table '{written}' is not known on this machine: the line is left out"
             hint = "write its number, or name it in /etc/iproute2/rt_tables"
             fields.findings.add(Severity.ERROR, line.at.place(1), message, hint, row.name)
-
-    def _table(self, name: str) -> int | None:
-        """Return the number of a table, ``None`` if it is not known."""
-        if not name:
-            return MAIN_TABLE
-        return int(name) if is_decimal(name, MAX_UINT) else self._tables.get(name)
 
 
 def static_network(root: Fields, defaults: Fields, names: RouteNames) -> StaticNetwork:

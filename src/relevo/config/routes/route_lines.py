@@ -13,6 +13,7 @@ A new word is added to ``_OPTIONS``, or to ``_HOP_OPTIONS`` if each next hop has
 
 from __future__ import annotations
 
+import math
 from typing import Any, Final
 
 import msgspec
@@ -20,13 +21,14 @@ import msgspec
 from relevo.config.language.cursor import Cursor, is_decimal
 from relevo.config.routes.words import NO_EFFECT, Options, device, number, refuse, skip, table, up_to
 from relevo.config.vrrp.addresses import SCOPES
-from relevo.model.routes import NextHop, Route
+from relevo.model.routes import MAIN_TABLE, NextHop, Route
 
 _FORWARDING: Final = ("unicast", "local", "broadcast", "multicast")
 _KINDS: Final = (*_FORWARDING, "throw", "unreachable", "prohibit", "blackhole")
-_MILLISECONDS: Final = ("rtt", "rttvar", "rto_min")
+_TIMES: Final = {"rtt": 8, "rttvar": 4, "rto_min": 1}
+"""The metrics that are times, with the kernel's units in a millisecond. A number without a suffix is in these units."""
 _METRICS: Final = (
-    *_MILLISECONDS, "mtu", "window", "ssthresh", "cwnd", "advmss", "reordering", "hoplimit", "initcwnd", "initrwnd", "quickack",
+    *_TIMES, "mtu", "window", "ssthresh", "cwnd", "advmss", "reordering", "hoplimit", "initcwnd", "initrwnd", "quickack",
     "features", "fastopen_no_cookie",
 )  # fmt: skip
 _MAX_MILLISECONDS: Final = (2**32 - 1) // 8
@@ -39,7 +41,7 @@ class RouteLine(msgspec.Struct, frozen=True):
     """A route, and its table as written."""
 
     route: Route
-    table: str
+    table: int | str
 
 
 def read_route(cursor: Cursor) -> RouteLine:
@@ -48,7 +50,7 @@ def read_route(cursor: Cursor) -> RouteLine:
         line.take(cursor, cursor.word())
     if not line.destination:
         raise cursor.reject("the route has no destination: it is left out", "write a network such as 10.0.0.0/8, or default")
-    hops = tuple(NextHop(**hop) for hop in line.hops if hop)  # the first is empty if each has its own "nexthop"
+    hops = line.next_hops()
     for address in (*(hop.gateway for hop in hops), line.values.get("source", "")):
         if address and (":" in address) is not (":" in line.destination):
             message = f"{address} is of another IP version than {line.destination}: the route is left out"
@@ -59,7 +61,7 @@ def read_route(cursor: Cursor) -> RouteLine:
     route = Route(
         destination=line.destination, kind=line.kind, next_hops=hops, metrics=metrics, locked=tuple(line.locked), **line.values
     )
-    return RouteLine(route, line.table)
+    return RouteLine(route, line.table or MAIN_TABLE)  # to the kernel, table 0 is the main one too
 
 
 def _source(cursor: Cursor, option: str) -> str:
@@ -113,15 +115,18 @@ _HOP_OPTIONS: Final[Options] = {
     "weight": ("weight", _weight),
     "onlink": ("onlink", _onlink),
 }
-"""Words of a next hop, each with its field of ``NextHop``. Before any ``nexthop`` they are about the only one."""
+"""Words of a next hop, each with its field of ``NextHop``. They may stand before any ``nexthop`` too."""
 
 
 class _Route:
     """The route of a line, as far as it has been read."""
 
     def __init__(self) -> None:
-        self.destination, self.kind, self.table = "", "unicast", ""
-        self.hops: list[dict[str, Any]] = [{}]
+        self.destination, self.kind = "", "unicast"
+        self.table: int | str = MAIN_TABLE
+        self.way: dict[str, Any] = {}  # the words of a next hop that stand before any "nexthop"
+        self.hops: list[dict[str, Any]] = []
+        self.further_gateways: list[str] = []
         self.values: dict[str, Any] = {}
         self.metrics: dict[str, int] = {}
         self.locked: list[str] = []
@@ -133,11 +138,12 @@ class _Route:
             self.values[field] = read(cursor, word)
         elif word in _HOP_OPTIONS:
             field, read = _HOP_OPTIONS[word]
-            self.hops[-1][field] = read(cursor, word)
+            hop = self.hops[-1] if self.hops else self.way
+            hop[field] = read(cursor, word)
         elif word == "nexthop":
             self.hops.append({})
         elif word == "or":  # the second gateway in files for old releases of keepalived
-            self.hops.append({"gateway": cursor.address("a gateway")})
+            self.further_gateways.append(cursor.address("a gateway"))
         elif word in _METRICS:
             self._take_metric(cursor, word)
         elif word == "table":
@@ -149,6 +155,14 @@ class _Route:
         elif word not in ("inet", "inet6"):  # which _destination looks for
             self.destination = _destination(cursor, word)
 
+    def next_hops(self) -> tuple[NextHop, ...]:
+        """Return the next hops. Words before the first ``nexthop`` are a hop if they name a gateway, else they hold for all."""
+        hops = [hop for hop in self.hops if hop]
+        if hops and "gateway" not in self.way:
+            return tuple(NextHop(**self.way | hop) for hop in hops)
+        alternatives = [self.way | {"gateway": gateway} for gateway in self.further_gateways]
+        return tuple(NextHop(**hop) for hop in (self.way, *alternatives, *hops) if hop)
+
     def _take_metric(self, cursor: Cursor, name: str) -> None:
         if name == "features":
             cursor.choice(("ecn",), "a feature")
@@ -159,7 +173,7 @@ class _Route:
             if cursor.peek() == "lock":
                 cursor.word()
                 self.locked.append(name)
-            self.metrics[name] = _milliseconds(cursor, name) if name in _MILLISECONDS else number(cursor, name)
+            self.metrics[name] = _milliseconds(cursor, name) if name in _TIMES else number(cursor, name)
 
 
 def _milliseconds(cursor: Cursor, option: str) -> int:
@@ -168,14 +182,16 @@ def _milliseconds(cursor: Cursor, option: str) -> int:
     digits, scale = (text.removesuffix("s"), 1000) if in_seconds else (text.removesuffix("ms"), 1)
     if not is_decimal(digits, _MAX_MILLISECONDS // scale):
         raise cursor.reject(f"'{text}' is not a time for {option}: the line is left out", "write 200ms or 1s")
-    return int(digits) * scale
+    return math.ceil(int(digits) / _TIMES[option]) if digits == text else int(digits) * scale
 
 
 def _destination(cursor: Cursor, word: str) -> str:
     if word == "to":
         word = cursor.value_of(word, "a network")
-    elif word != "default" and not set("./:") & set(word):
+    elif word not in ("default", "default6", "any", "all") and not set("./:") & set(word):
         raise refuse(cursor, word, "route")
+    if word == "default6":  # deprecated in keepalived
+        return "::/0"
     # Another word of the line says of which IP version "default" is, and may follow it.
     ipv6 = any(other == "inet6" or ":" in other for other in cursor.statement.args)
     return cursor.as_network(word, "a destination", ipv6=ipv6)

@@ -20,14 +20,15 @@ import msgspec
 
 from relevo.config.language.arguments import MAX_UINT
 from relevo.config.language.cursor import Cursor, is_decimal
-from relevo.config.routes.words import NO_EFFECT, Options, device, number, refuse, skip, table, up_to
+from relevo.config.routes.words import NO_EFFECT, Options, as_number, device, number, refuse, skip, table, up_to
+from relevo.model.routes import MAIN_TABLE
 
 
 class RuleLine(msgspec.Struct, frozen=True):
     """The fields of a ``Rule``, but for its table, which is as written, and its priority. ``None`` is one to be chosen later."""
 
     values: dict[str, Any]
-    table: str
+    table: int | str
     priority: int | None
 
 
@@ -36,19 +37,18 @@ _IP_PROTOCOLS: Final = {"icmp": 1, "tcp": 6, "udp": 17, "gre": 47, "esp": 50, "a
 
 def _network(cursor: Cursor, option: str) -> str:
     text = cursor.value_of(option, "a network")
+    if text == "default6":  # deprecated in keepalived
+        return "::/0"
     return "" if text in ("all", "any", "default") else cursor.as_network(text, "a network")
 
 
 def _mark(cursor: Cursor, option: str) -> tuple[int, int]:
     text = cursor.value_of(option, "a mark")
     mark, slash, mask = text.partition("/")
-    try:
-        numbers = int(mark, 0), (int(mask, 0) if slash else MAX_UINT)  # base 0: marks are often written as 0x10
-    except ValueError:
-        numbers = -1, -1
-    if not all(0 <= value <= MAX_UINT for value in numbers):
+    value, bits = as_number(mark), as_number(mask) if slash else MAX_UINT
+    if value is None or bits is None:
         raise cursor.reject(f"'{text}' is not a firewall mark: the rule is left out", "write MARK or MARK/MASK")
-    return numbers
+    return value, bits
 
 
 def _range(most: int) -> Callable[[Cursor, str], tuple[int, int]]:
@@ -64,8 +64,8 @@ def _range(most: int) -> Callable[[Cursor, str], tuple[int, int]]:
 
 
 def _ip_protocol(cursor: Cursor, option: str) -> int:
-    if cursor.peek() in _IP_PROTOCOLS:
-        return _IP_PROTOCOLS[cursor.word()]
+    if cursor.peek().lower() in _IP_PROTOCOLS:
+        return _IP_PROTOCOLS[cursor.word().lower()]
     return number(cursor, option, 255)
 
 
@@ -111,20 +111,22 @@ _FLAGS: Final[dict[str, tuple[str, Any]]] = {
 def read_rule(cursor: Cursor) -> RuleLine:
     """Read a line."""
     values = _values(cursor)
-    table_name, priority = values.pop("table", ""), values.pop("priority", None)
+    written_table, priority = values.pop("table", ""), values.pop("priority", None)
     if "mark" in values:  # one word, two fields
         values["mark"], values["mask"] = values["mark"]
     if "target" in values:
         values["action"] = "goto"
     looks_up = "action" not in values and "l3mdev" not in values
-    if looks_up and not table_name:
+    if looks_up and written_table == 0:  # the kernel would choose an empty table
+        raise cursor.reject("a rule cannot look into table 0: it is left out", "write lookup main, or another number")
+    if looks_up and not written_table:
         raise cursor.reject("the rule says nothing to do: it is left out", "write lookup TABLE, or blackhole")
     values["ipv6"] = _is_ipv6(cursor, values)
     if values["ipv6"] and values.get("realms"):
         raise cursor.reject("realms are for IPv4: the rule is left out", "remove the word")
     _write_as_listed(values)
     # Beside another action the kernel lists no table, whatever it was told.
-    return RuleLine(values, table_name if looks_up else "", priority)
+    return RuleLine(values, written_table if looks_up else MAIN_TABLE, priority)
 
 
 def _values(cursor: Cursor) -> dict[str, Any]:
@@ -139,7 +141,7 @@ def _values(cursor: Cursor) -> dict[str, Any]:
             values[field] = value
         elif word in NO_EFFECT:
             skip(cursor, word)
-        else:
+        elif word != "type":  # which may stand before an action
             raise refuse(cursor, word, "rule")
     return values
 

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from relevo.config.language.arguments import MAX_INTERFACE_NAME, MAX_UINT
-from relevo.config.language.cursor import MAX_DIGITS, Cursor, Rejected
+from relevo.config.language.cursor import Cursor, Rejected
 from relevo.config.text.diagnostics import Severity
 
 Options = dict[str, tuple[str, Callable[[Cursor, str], Any]]]
@@ -35,14 +35,20 @@ _REFUSED: Final = {
 }
 
 
-def number(cursor: Cursor, option: str, most: int = MAX_UINT) -> int:
-    """Return the number after an option; it may be hexadecimal, as for iproute2."""
-    word = cursor.value_of(option, "a number")
+def as_number(word: str, most: int = MAX_UINT) -> int | None:
+    """Return the number from 0 to ``most`` that a word is, else ``None``. It may be hexadecimal, as for iproute2."""
     try:
-        value = int(word, 0) if len(word) <= MAX_DIGITS and "_" not in word else -1  # 1_000 is a number in Python alone
+        value = int(word, 0)
     except ValueError:
-        value = -1
-    if not 0 <= value <= most:
+        return None
+    return value if 0 <= value <= most and word.isascii() and "_" not in word else None  # 1_000 is a number in Python alone
+
+
+def number(cursor: Cursor, option: str, most: int = MAX_UINT) -> int:
+    """Return the number after an option."""
+    word = cursor.value_of(option, "a number")
+    value = as_number(word, most)
+    if value is None:
         raise cursor.reject(f"'{word}' is not a number for {option}: the line is left out", f"it lies in 0..{most}")
     return value
 
@@ -62,9 +68,11 @@ def device(cursor: Cursor, option: str) -> str:
     return name
 
 
-def table(cursor: Cursor, option: str) -> str:
-    """Return the table after an option, as written: the compiler learns the names of the machine's tables later."""
-    return cursor.value_of(option, "a table")
+def table(cursor: Cursor, option: str) -> int | str:
+    """Return the number of the table after an option, or its name: the compiler learns the names of the machine later."""
+    word = cursor.value_of(option, "a table")
+    number = as_number(word)
+    return word if number is None else number
 
 
 def skip(cursor: Cursor, word: str) -> None:

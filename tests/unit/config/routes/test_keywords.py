@@ -28,6 +28,9 @@ def to(destination, gateway="", device="", **more):
         ("default via fe80::1 dev eth1", to("::/0", "fe80::1", "eth1")),
         ("src 192.0.2.1 to 10.1.0.9 via inet 192.0.2.9 metric 5", to("10.1.0.9/32", "192.0.2.9", source="192.0.2.1", metric=5)),
         ("10.1.0.0/16", to("10.1.0.0/16", device="eth0")),
+        ("any via 192.0.2.9 table 0x10", to("0.0.0.0/0", "192.0.2.9", table=16)),
+        ("default6 dev eth1 table 0", to("::/0", device="eth1")),
+        ("all dev eth1 rtt 80 rttvar 80", to("0.0.0.0/0", device="eth1", metrics=(("rtt", 10), ("rttvar", 20)))),
         ("blackhole 10.1.0.0/16", Route(destination="10.1.0.0/16", kind="blackhole")),
         (
             "10.1.0.0/16 via 192.0.2.9 mtu lock 1400 rtt 1s",
@@ -47,9 +50,17 @@ def test_a_route_may_have_several_next_hops():
     assert [hop.gateway for hop in old.next_hops] == ["192.0.2.8", "192.0.2.9"]
 
 
+@pytest.mark.parametrize(
+    "line", ["dev eth1 nexthop via 192.0.2.8 dev eth1 nexthop via 192.0.2.9", "via 192.0.2.8 or 192.0.2.9 dev eth1"]
+)
+def test_the_interface_of_a_route_is_that_of_its_next_hops(line):
+    (route,) = routes(f"10.1.0.0/16 {line}")
+    assert [(hop.gateway, hop.device) for hop in route.next_hops] == [("192.0.2.8", "eth1"), ("192.0.2.9", "eth1")]
+
+
 def test_a_next_hop_that_names_no_way_is_by_the_interface_of_the_instance():
     (found,) = routes("10.1.0.0/16 onlink nexthop weight 3")
-    assert found.next_hops == (NextHop(device="eth0", onlink=True), NextHop(device="eth0", weight=3))
+    assert found.next_hops == (NextHop(device="eth0", onlink=True, weight=3),)
     result = compile_text("static_routes {\n10.1.0.0/16 onlink\n}", "f")
     assert not result.configuration.static.routes
     assert any("the route to 10.1.0.0/16 goes nowhere" in message for message in messages(result))
@@ -72,6 +83,7 @@ def test_a_next_hop_that_names_no_way_is_by_the_interface_of_the_instance():
         ("routes", "10.1.0.0/16 via 192.0.2.9 table ٣", "routing table '٣' is not known on this machine"),
         ("routes", "10.1.0.0/16 via 192.0.2.9 rtt soon", "'soon' is not a time for rtt"),
         ("routes", "10.1.0.0/16 via 192.0.2.9 metric 99999999999", "'99999999999' is not a number for metric"),
+        ("rules", "from 10.0.0.0/8 lookup 0", "a rule cannot look into table 0"),
         ("rules", "from 10.0.0.0/8", "the rule says nothing to do"),
         ("rules", "from 10.0.0.0/8 to fd00::/8 lookup 5", "the addresses are of different IP versions"),
         ("rules", "fwmark red lookup 5", "'red' is not a firewall mark"),
@@ -103,6 +115,14 @@ def test_a_rule_is_read_as_for_iproute2():
         priority=7, action="blackhole", inverted=True, source="10.0.0.0/8", incoming="eth1", mark=16, mask=255,
         destination_ports=(80, 80), users=(0, 9), realms=0x10002,
     )  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("line", "usual"),
+    [("type blackhole", "blackhole"), ("from default6 lookup 5", "inet6 lookup 5"), ("ipproto UDP nop", "ipproto udp nop")],
+)
+def test_a_rule_has_the_other_spellings_of_keepalived(line, usual):
+    assert rules(line) == rules(usual) != ()
 
 
 def test_a_number_of_thousands_of_digits_is_none():
