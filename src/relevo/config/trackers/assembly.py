@@ -17,7 +17,7 @@ from relevo.config.language.reading import name_of
 from relevo.config.language.registry import Keyword
 from relevo.config.text.diagnostics import Severity
 from relevo.config.text.tree import Statement
-from relevo.config.trackers.bfd import BFD_INSTANCES, NEIGHBOUR, session
+from relevo.config.trackers.bfd import BFD_INSTANCES, NEIGHBOUR, sessions
 from relevo.config.trackers.keywords import (
     COMMAND,
     DELAY,
@@ -62,11 +62,13 @@ class Declared(msgspec.Struct, frozen=True):
 
 def declared(root: Fields) -> Declared:
     """Return the trackers of a file. Of two of one kind and name the first is used."""
+    bfd_blocks = _usable(root, BFD_INSTANCES, NEIGHBOUR)
+    bfd_sessions = sessions(bfd_blocks)
     blocks = {
         TrackerKind.SCRIPT: _usable(root, SCRIPTS, SCRIPT),
         TrackerKind.FILE: _usable(root, TRACKED_FILES, FILE),
         TrackerKind.PROCESS: _usable(root, TRACKED_PROCESSES, COMMAND),
-        TrackerKind.BFD: _usable(root, BFD_INSTANCES, NEIGHBOUR),
+        TrackerKind.BFD: {session.name: bfd_blocks[session.name] for session in bfd_sessions},
     }
     statements = root.cursor.statement.block or []
     return Declared(
@@ -75,7 +77,7 @@ def declared(root: Fields) -> Declared:
             files=tuple(_file(name, fields) for name, fields in blocks[TrackerKind.FILE].items()),
             processes=tuple(_process(name, fields) for name, fields in blocks[TrackerKind.PROCESS].items()),
         ),
-        sessions=tuple(session(name, fields) for name, fields in blocks[TrackerKind.BFD].items()),
+        sessions=bfd_sessions,
         blocks=blocks,
         weights={
             kind: {name: fields.effective(fields.block.table["weight"]) for name, fields in named.items()}

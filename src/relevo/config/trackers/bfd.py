@@ -15,6 +15,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any, Final
 
 import msgspec
@@ -73,8 +74,19 @@ BFD_INSTANCES: Final[Keyword[Any]] = Keyword(
 )
 
 
-def session(name: str, fields: Fields) -> BfdSession:
-    """Return the session of a block."""
+def sessions(blocks: Mapping[str, Fields]) -> tuple[BfdSession, ...]:
+    """Return the sessions of blocks by name. Of two between the same ends the first is used: a neighbour takes them for one."""
+    by_ends: dict[tuple[str, str, bool], BfdSession] = {}
+    for name, fields in blocks.items():
+        session = _session(name, fields)
+        first = by_ends.setdefault((session.neighbour, session.source, session.multihop), session)
+        if first is not session:
+            message = f"bfd_instance '{name}' has the addresses of '{first.name}': left out"
+            fields.report(Severity.ERROR, "name", message, f"let all trackers and checks name '{first.name}'")
+    return tuple(by_ends.values())
+
+
+def _session(name: str, fields: Fields) -> BfdSession:
     bfd = fields.into(BfdSession, name=name)
     if bfd.source and (":" in bfd.source) is not (":" in bfd.neighbour):
         message = f"source_ip {bfd.source} is of another IP version than {bfd.neighbour}: ignored"

@@ -19,12 +19,13 @@ A line without a weight has that of the source's declaration.
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, Final
 
 import msgspec
 
 from relevo.config.language.arguments import Argument, Located, entries, listing
-from relevo.config.language.cursor import Cursor, Rejected
+from relevo.config.language.cursor import Cursor, Rejected, canonical_address
 from relevo.config.language.registry import OURS, Again, Keyword
 from relevo.config.trackers.keywords import MAX_NUMBER_WEIGHT, MAX_WEIGHT
 from relevo.model import TrackerKind
@@ -51,6 +52,8 @@ def _service(line: Cursor, expected: str) -> str:
         words.append(line.word())
     if not words:
         raise line.reject("a virtual server is missing", "write ADDRESS PORT, fwmark N or group NAME", word=1)
+    with suppress(ValueError):  # "fwmark" and "group" are no addresses
+        words[0] = canonical_address(words[0])
     return " ".join((*words[:2], *(protocol.upper() for protocol in words[2:])))
 
 
@@ -71,7 +74,7 @@ def _reference(line: Cursor, expected: str, largest: int, read_name: Callable[[C
 def _weight(line: Cursor, largest: int) -> int | None:
     line.need("weight", "a number")
     try:
-        weight = line.integer(-254, 254, "a weight", words=True)
+        weight = line.integer(-MAX_NUMBER_WEIGHT, MAX_NUMBER_WEIGHT, "a weight", words=True)
     except Rejected:
         line.warn("the weight is left out, as in keepalived", f"write -{largest}..{largest}")
         return None
@@ -87,10 +90,8 @@ def _references(
     def read(cursor: Cursor) -> tuple[Located[Reference], ...]:
         references = []
         for line in entries(cursor):
-            try:
+            with suppress(Rejected):
                 references.append(Located(_reference(line, expected, largest, read_name), line.statement))
-            except Rejected:
-                continue
         return tuple(references)
 
     name = syntax or expected.removeprefix("an ").removeprefix("a ").upper()
@@ -114,10 +115,7 @@ TRACKS: Final[dict[TrackerKind, Keyword[Any]]] = {
         again=Again.JOIN,
     ),
     TrackerKind.BFD: Keyword(
-        "track_bfd",
-        _references("a bfd_instance", MAX_NUMBER_WEIGHT),
-        "BFD sessions whose loss means FAULT or a lower priority",
-        again=Again.JOIN,
+        "track_bfd", _references("a bfd_instance"), "BFD sessions whose loss means FAULT or a lower priority", again=Again.JOIN
     ),
     TrackerKind.SERVICE: Keyword(
         "track_virtual_server",

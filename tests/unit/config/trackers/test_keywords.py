@@ -249,3 +249,15 @@ def test_a_track_file_without_a_file_is_none_for_a_check_either():
     result = compiled(f"track_file load {{\nweight 2\n}}\n{check}")
     assert result.configuration.virtual_servers[0].real_servers[0].checks == ()
     assert "error: there is no track_file 'load': the check is left out, as in keepalived" in messages(result)
+
+
+def test_a_virtual_server_is_tracked_however_its_address_is_spelled():
+    service = "virtual_server 2001:DB8:0::1 80 {\nprotocol TCP\nreal_server fd00::2 80 {\n}\n}\n"
+    assert tracked("track_virtual_server {\n2001:DB8:0::1 80\n}", service) == (Tracked(SERVICE, "[2001:db8::1]:tcp:80"),)
+
+
+@pytest.mark.parametrize(("line", "names"), [("", ["a"]), ("multihop", ["a", "b"]), ("source_ip 10.0.0.7", ["a", "b"])])
+def test_a_second_bfd_session_between_the_same_ends_is_left_out(line, names):
+    result = tracking("", f"bfd_instance a {{\nneighbor_ip 10.0.0.1\n}}\nbfd_instance b {{\nneighbor_ip 10.0.0.1\n{line}\n}}\n")
+    assert [session.name for session in result.configuration.bfd_sessions] == names
+    assert ("error: bfd_instance 'b' has the addresses of 'a': left out" in messages(result)) is ("b" not in names)
