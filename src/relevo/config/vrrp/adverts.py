@@ -157,12 +157,12 @@ def interval(fields: Fields, version: int) -> float:
 # -- source and destinations -------------------------------------------------------------------------------------------
 
 
-def peers(fields: Fields, advertised: Addresses) -> tuple[str, ...]:
-    """Return the unicast peers that have the IP version of the advertised addresses."""
+def peers(fields: Fields, *, ipv6: bool) -> tuple[str, ...]:
+    """Return the unicast peers that have the IP version of the adverts."""
     peer_addresses: dict[str, None] = {}
     declared = fields.given(PEERS, ())
     for peer in declared:
-        if advertised and is_ipv6(peer.value.address) != is_ipv6(advertised[0].address):
+        if is_ipv6(peer.value.address) != ipv6:
             message = f"peer {peer.value.address} is of another IP version than the addresses: left out"
             fields.findings.add(Severity.ERROR, peer.at.place(1), message, "name the peer's address of that version", PEERS.name)
         else:
@@ -184,12 +184,11 @@ def limits(fields: Fields, peer_addresses: tuple[str, ...]) -> tuple[PeerLimits,
     return limited
 
 
-def source(fields: Fields, advertised: Addresses, peer_addresses: tuple[str, ...]) -> str:
+def source(fields: Fields, *, ipv6: bool) -> str:
     """Return the source of adverts; empty for the interface's own address."""
     declared = fields.given(SOURCE, "")
-    other = advertised[0].address if advertised else next(iter(peer_addresses), "")
-    if declared and other and is_ipv6(declared) != is_ipv6(other):
-        message = f"source {declared} is of another IP version than {other}: ignored"
+    if declared and is_ipv6(declared) != ipv6:
+        message = f"source {declared} is of another IP version than the addresses: ignored"
         fields.report(Severity.ERROR, SOURCE.key, message, "name this node's address of that version")
         return ""
     return declared

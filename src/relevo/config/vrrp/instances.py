@@ -82,6 +82,11 @@ class Instances:
             instances[name] = with_links(instance, fields, self._names)
             self.blocks[name] = fields
             self._places.record(self._positions(fields, name))
+            self._note_sync_daemon(fields)
+        daemon = self._defaults.given(SYNC_DAEMON)
+        if daemon is not None and daemon.instance and daemon.instance not in instances:
+            message = f"there is no vrrp_instance '{daemon.instance}': this node never sends its connections"
+            self._defaults.report(Severity.ERROR, SYNC_DAEMON.key, message, "name an instance of this file, or none")
         return tuple(instances.values())
 
     @staticmethod
@@ -100,8 +105,8 @@ class Instances:
         version = adverts.version(fields, ipv6=ipv6)
         transport = fields.effective(TRANSPORT)
         password = authentication(fields, version, in_udp=bool(transport.udp_port))
-        peers = adverts.peers(fields, advertised)
-        source = adverts.source(fields, advertised, peers)
+        peers = adverts.peers(fields, ipv6=ipv6)
+        source = adverts.source(fields, ipv6=ipv6)
         interface, router_id = _place(fields, next((address.device for address in advertised if peers and address.device), ""))
         if transport.udp_port and not (peers and source):
             raise _refused(fields, "uses UDP without unicast_src_ip and unicast_peer: left out", "name both ends")
@@ -109,7 +114,6 @@ class Instances:
         # `state MASTER` without a priority means the owner.
         priority = fields.given(PRIORITY, PRIORITY_OWNER if fields.effective(STATE) else default_of(fields.block, PRIORITY))
         starts_as_master = _starts_as_master(fields, password, priority)
-        self._note_sync_daemon(fields)
         strict = fields.effective(STRICT)
         interval = adverts.interval(fields, version)
         signing = auth_hmac(fields, interval, strict=strict)

@@ -347,7 +347,7 @@ def test_a_prefix_length_of_many_digits_is_reported_not_raised():
         ),
         (
             "unicast_src_ip fd00::1",
-            "error: source fd00::1 is of another IP version than 192.0.2.1: ignored",
+            "error: source fd00::1 is of another IP version than the addresses: ignored",
             "source_address",
             "",
         ),
@@ -920,3 +920,26 @@ def test_dual_stack_keeps_the_addresses_that_adverts_cannot_list(lines, advertis
         [excluded],
     ]
     assert {virtual.device for virtual in (*dual.addresses, *dual.excluded_addresses)} == links
+
+
+@pytest.mark.parametrize(
+    ("lines", "ipv6", "source", "peers"),
+    [
+        ("unicast_src_ip 192.0.2.1\nunicast_peer {\nfd00::2\n192.0.2.2\n}", False, "192.0.2.1", ("192.0.2.2",)),
+        ("native_ipv6\nunicast_src_ip 192.0.2.1\nunicast_peer {\n192.0.2.2\nfd00::2\n}", True, "", ("fd00::2",)),
+    ],
+)
+def test_adverts_without_addresses_have_ends_of_one_ip_version(lines, ipv6, source, peers):
+    text = f"vrrp_instance VI {{\ninterface eth0\nvirtual_router_id 1\nno_virtual_ipaddress\n{lines}\n}}"
+    (router,) = compiled(text).configuration.vrrp_instances
+    assert (router.is_ipv6, router.source_address, router.unicast_peers) == (ipv6, source, peers)
+
+
+def test_a_sync_daemon_that_follows_no_instance_is_reported():
+    result = with_instance("", "global_defs {\nlvs_sync_daemon eth0 V1\n}")
+    assert messages(result) == ["error: there is no vrrp_instance 'V1': this node never sends its connections"]
+
+
+def test_an_instance_that_is_left_out_declares_no_sync_daemon():
+    twin = INSTANCE.replace("VI {", "TWIN {\nlvs_sync_daemon_interface eth1")
+    assert with_instance("", twin).configuration.global_defs.lvs_sync_daemon is None
