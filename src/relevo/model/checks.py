@@ -272,7 +272,7 @@ class BfdCheck(AnyCheck, frozen=True, kw_only=True, tag="BFD_CHECK"):
     """The server is up while the BFD ``session`` is."""
 
     session: str
-    alpha: bool = False
+    alpha: bool
 
     @property
     def attempt(self) -> str:

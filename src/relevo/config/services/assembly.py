@@ -16,7 +16,6 @@ from collections.abc import Iterator, Mapping, Sequence
 import msgspec
 
 from relevo.config.language.inheritance import NO_BLOCKS, Fields, Outer
-from relevo.config.services import persistence
 from relevo.config.services.discovery import DISCOVER
 from relevo.config.services.groups import Group, Member
 from relevo.config.services.keywords import (
@@ -37,12 +36,13 @@ from relevo.config.services.keywords import (
     endpoint_of,
 )
 from relevo.config.services.order import follow_the_order
+from relevo.config.services.persistence import persistence
 from relevo.config.services.servers import KEEPS_PORT, MIXING, discovered, inherited_port, may_mix, real_servers
 from relevo.config.services.shield import shield
 from relevo.config.text.diagnostics import Severity
 from relevo.config.text.place import Places, Position
-from relevo.model import Endpoint, Protocol, RealServer, ServiceKey, Tunnel, VirtualServer
-from relevo.model.discovery import Discovery, Source, SourceKind
+from relevo.model import Endpoint, Forwarding, Protocol, RealServer, ServiceKey, Tunnel, VirtualServer
+from relevo.model.discovery import ANY, Discovery, Source, SourceKind
 
 
 def services(
@@ -113,6 +113,7 @@ def _positions(fields: Fields, service: VirtualServer) -> Iterator[Position]:
 
 def _service(fields: Fields, heritage: Outer, groups: Mapping[str, Group], pools: Mapping[str, Group]) -> VirtualServer | None:
     """Make a virtual server of its block; ``None`` (with a finding) when it cannot be used."""
+    follow_the_order(fields)
     members = _members(fields, groups)
     protocol = _protocol(fields)
     if not members:
@@ -124,11 +125,11 @@ def _service(fields: Fields, heritage: Outer, groups: Mapping[str, Group], pools
         message = f"virtual server {_named(fields, endpoint)} has no real server: left out, as in keepalived"
         fields.report(Severity.WARNING if is_empty(fields) else Severity.ERROR, "", message, "add a real_server block")
         return None
-    follow_the_order(fields)
     method = fields.effective(KIND)
     sorry_method = fields.given(SORRY_METHOD)
     servers = real_servers(fields, heritage, endpoint, client_ports)
     template = discovered(fields, endpoint, client_ports) if sources else None  # what each server that is found will be like
+    persistence_timeout_s, granularity = persistence(fields, members)
     sources = _with_ports(sources, None if "mark" in fields else protocol, template)
     quorum, hysteresis = _quorum(fields, () if sources else servers)
     # ``into`` takes every other field from the keyword that targets it. Only what depends on several lines is named here.
@@ -144,8 +145,8 @@ def _service(fields: Fields, heritage: Outer, groups: Mapping[str, Group], pools
         forwarding=method.forwarding,
         tunnel=method.tunnel,
         local_addresses=_local_addresses(fields, pools),
-        persistence_timeout_s=persistence.timeout(fields, members),
-        persistence_granularity=persistence.granularity(fields, ipv6=":" in endpoint.address),
+        persistence_timeout_s=persistence_timeout_s,
+        persistence_granularity=granularity,
         quorum=quorum,
         hysteresis=hysteresis,
         sorry_server=sorry and _sorry_server(fields, sorry, endpoint, client_ports),
@@ -158,10 +159,14 @@ def _service(fields: Fields, heritage: Outer, groups: Mapping[str, Group], pools
     )
 
 
-def _sorry_server(fields: Fields, declared: Endpoint, service: Endpoint, client_ports: set[int]) -> Endpoint:
+def _sorry_server(fields: Fields, declared: Endpoint, service: Endpoint, client_ports: set[int]) -> Endpoint | None:
     """Return the destination of the sorry server's packets. With DR and TUN that is the service's port, as for real servers."""
     port = inherited_port(fields, service)
     forwarding = fields.given(SORRY_METHOD, fields.effective(KIND)).forwarding
+    if (":" in declared.address) != (":" in service.address) and not may_mix(fields, forwarding):
+        message = f"{declared} and the virtual server are of different IP versions: left out"
+        fields.report(Severity.ERROR, SORRY_SERVER.key, message, MIXING)
+        return None
     if forwarding not in KEEPS_PORT:
         if declared.port:
             return declared
@@ -251,20 +256,32 @@ def _mark(number: int, *, ipv6: bool) -> Member:
 
 
 def _marks_are_ipv6(fields: Fields) -> bool:
-    """A mark itself does not tell the IP version, and IPVS has a service for each: ``ip_family`` does, or the first server."""
+    """Return the IP version of a mark, for which IPVS has a service each: that of ``ip_family``, else that of the servers.
+
+    As in keepalived, the first server without a tunnel decides. If all have one, the mark is IPv6 only if all of them are.
+    """
     if family := fields.given(IP_FAMILY):
         return bool(family == "inet6")
-    servers: list[Fields] = fields.given(REAL_SERVERS, [])
-    return bool(servers) and ":" in endpoint_of(servers[0]).address
+    servers = [(address, forwarding) for address, forwarding in _destinations(fields) if address != ANY.address]
+    for address, forwarding in servers:
+        if forwarding is not Forwarding.TUN:
+            return ":" in address
+    return bool(servers) and all(":" in address for address, _ in servers)
 
 
 def _all_may_mix(fields: Fields) -> bool:
     """Whether every server of a service, and its sorry server, may have another IP version than its clients."""
+    methods = {forwarding for _, forwarding in _destinations(fields)} or {fields.effective(KIND).forwarding}
+    return all(may_mix(fields, method) for method in methods)
+
+
+def _destinations(fields: Fields) -> Iterator[tuple[str, Forwarding]]:
+    """Yield the address and the forwarding method of each real server, and then of the sorry server."""
     default = fields.effective(KIND)
-    methods = {server.given(METHOD, default).forwarding for server in fields.given(REAL_SERVERS, [])}
-    if fields.given(SORRY_SERVER) is not None:
-        methods.add(fields.given(SORRY_METHOD, default).forwarding)
-    return all(may_mix(fields, method) for method in methods or (default.forwarding,))
+    for server in fields.given(REAL_SERVERS, []):
+        yield endpoint_of(server).address, server.given(METHOD, default).forwarding
+    if sorry := fields.given(SORRY_SERVER):
+        yield sorry.address, fields.given(SORRY_METHOD, default).forwarding
 
 
 def _local_addresses(fields: Fields, pools: Mapping[str, Group]) -> tuple[str, ...]:

@@ -126,7 +126,7 @@ def bind_to(fields: Fields, connect: Endpoint) -> Endpoint | None:
             message = "bind_port without bindto: ignored, as in keepalived"
             fields.report(Severity.WARNING, BIND_PORT.key, message, "add bindto; 0.0.0.0 or :: is any address")
         return None
-    if (":" in address) != (":" in connect.address):
+    if connect.address != ANY.address and (":" in address) != (":" in connect.address):
         message = f"bindto {address} is of another IP version than {connect.address}: ignored"
         fields.report(Severity.ERROR, BINDTO.key, message, "name an address of that version")
         return None

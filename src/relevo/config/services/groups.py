@@ -130,6 +130,8 @@ def _service_members(line: Cursor) -> Iterator[Member]:
     if (count := len(listed) * len(ports)) > MAX_MEMBERS:
         message = f"the line has {count} members: at most {MAX_MEMBERS}"
         raise line.reject(message, "use a firewall mark for so many, or leave the port out to serve all")
+    if line.more():
+        line.warn(f"'{line.word()}' and what follows on this line is ignored", "write a line for each address and port")
     for address in listed:
         for port in ports:
             yield Member(Endpoint(address, port))

@@ -10,11 +10,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final
 
 from relevo.config.language.arguments import Argument
 from relevo.config.language.cursor import Cursor, is_decimal
-from relevo.config.language.inheritance import Fields
+from relevo.config.language.inheritance import Fields, default_of
 from relevo.config.language.registry import Keyword
 from relevo.config.services.groups import Member
 from relevo.config.text.diagnostics import Severity
@@ -43,15 +44,16 @@ def _length(cursor: Cursor) -> int:
         return int(word)
     from ipaddress import IPv4Network
 
-    try:
-        return IPv4Network(f"0.0.0.0/{word}").prefixlen
-    except ValueError:
-        hint = "write 255.255.255.0 or 24"
-        if not re.fullmatch(_MASK, word):
-            raise cursor.reject(f"'{word}' is not a netmask", hint) from None
-        # No prefix has holes. A client by itself is never sent to a server that another one chose.
-        cursor.report(Severity.ERROR, f"'{word}' has holes for a netmask: an address is a client, unlike in keepalived", hint)
-        return 128
+    hint = "write 255.255.255.0 or 24"
+    if not re.fullmatch(_MASK, word):
+        raise cursor.reject(f"'{word}' is not a netmask", hint)
+    with suppress(ValueError):
+        network = IPv4Network(f"0.0.0.0/{word}")
+        if str(network.netmask) == word:  # Python takes the inverse of a netmask too
+            return network.prefixlen
+    # No prefix has holes. A client by itself is never sent to a server that another one chose.
+    cursor.report(Severity.ERROR, f"'{word}' has holes for a netmask: an address is a client, unlike in keepalived", hint)
+    return 128
 
 
 PERSISTENCE: Final = Keyword(
@@ -68,29 +70,36 @@ GRANULARITY: Final = Keyword(
 )
 
 
-def timeout(fields: Fields, members: Sequence[Member]) -> int:
-    """Return for how long a client keeps its server, 0 for no persistence."""
-    declared = fields.effective(PERSISTENCE)
-    if declared:
-        return declared
-    if fields.given(GRANULARITY) is not None:
+def persistence(fields: Fields, members: Sequence[Member]) -> tuple[int, int]:
+    """Return for how long a client keeps its server, 0 for no persistence, and the length of the prefix that is one client."""
+    ipv6 = ":" in members[0].endpoint.address
+    timeout_s, length = fields.effective(PERSISTENCE), _declared_length(fields, ipv6=ipv6)
+    if not timeout_s and length is not None:
         message = f"persistence_granularity turns persistence on, as in keepalived: {USUAL_PERSISTENCE_S} s is used"
         fields.report(Severity.NOTE, GRANULARITY.key, message, "write persistence_timeout too")
-        return USUAL_PERSISTENCE_S
-    if any(not (member.endpoint.port or member.mark) for member in members):
+        timeout_s = USUAL_PERSISTENCE_S
+    if not timeout_s and any(not (member.endpoint.port or member.mark) for member in members):
         # IPVS takes such a service without persistence too, and then refuses every connection.
         message = f"a service of every port must be persistent: {USUAL_PERSISTENCE_S} s is used"
         fields.report(Severity.WARNING, "", message, "write persistence_timeout too")
-        return USUAL_PERSISTENCE_S
-    return 0
+        timeout_s = USUAL_PERSISTENCE_S
+    if length is None:
+        return timeout_s, 128 if ipv6 else default_of(fields.block, GRANULARITY)
+    return timeout_s, length
 
 
-def granularity(fields: Fields, *, ipv6: bool) -> int:
-    """Return the length of the prefix that is one client of a service."""
-    if GRANULARITY.key not in fields:
-        return 128 if ipv6 else fields.effective(GRANULARITY)
-    length: int = fields[GRANULARITY.key]
-    if not ipv6 and length and fields.origin[GRANULARITY.key].args[0] == str(length):
+def _declared_length(fields: Fields, *, ipv6: bool) -> int | None:
+    """Return the length that ``persistence_granularity`` gives; ``None`` without a line that fits the IP version."""
+    length = fields.given(GRANULARITY)
+    if length is None:
+        return None
+    written = fields.origin[GRANULARITY.key].args[0]
+    is_length = length > 0 and is_decimal(written, 128)
+    if ipv6 and not is_length:
+        message = f"'{written}' is no prefix length of IPv6: ignored, as in keepalived"
+        fields.report(Severity.ERROR, GRANULARITY.key, message, "write a length from 1 to 128, such as 64")
+        return None
+    if not ipv6 and is_length:
         message = f"{length} is taken for a prefix length; keepalived takes it for the netmask 0.0.0.{length}"
         fields.report(Severity.WARNING, GRANULARITY.key, message, "write a netmask such as 255.255.255.0")
-    return min(128 if ipv6 else 32, length)
+    return length if ipv6 else min(32, length)

@@ -30,6 +30,7 @@ from relevo.config.services.checks import (
     bind_to,
     connect_to,
 )
+from relevo.config.services.discovery import DISCOVER
 from relevo.config.services.forwarding import Method
 from relevo.config.services.keywords import (
     CHECKS,
@@ -46,7 +47,7 @@ from relevo.config.services.keywords import (
 )
 from relevo.config.text.diagnostics import Severity
 from relevo.model import Check, Endpoint, Forwarding, RealServer
-from relevo.model.checks import NEVER, AgentCheck, CheckTiming, DnsCheck, HttpCheck, NetworkCheck, SmtpCheck, TcpCheck, UdpCheck
+from relevo.model.checks import NEVER, AgentCheck, CheckTiming, DnsCheck, HttpCheck, SmtpCheck, TcpCheck, UdpCheck
 from relevo.model.discovery import ANY
 
 KEEPS_PORT: Final = (Forwarding.DR, Forwarding.TUN)
@@ -73,9 +74,12 @@ def real_servers(fields: Fields, above: Outer, service: Endpoint, client_ports: 
     for block in blocks:
         declared = endpoint_of(block)
         if declared.address == ANY.address:  # ``real_server *`` is the template for ``discovered``
+            if DISCOVER.key not in fields:
+                block.report(Severity.WARNING, "", "'real_server *' has no effect without discover", "name a source")
             continue
         block.above = above
-        server = _server(block, declared, fields, service, defaults)
+        server = _server(block, declared, service, defaults)
+        server = _with_proxy_header(server, fields, server.endpoint.port or service.port)
         block.above = NO_BLOCKS  # a cycle would keep the whole tree in memory
         _look_at_agent(block, server)
         if (":" in server.endpoint.address) != ipv6 and not may_mix(fields, server.forwarding):
@@ -98,20 +102,17 @@ def may_mix(service: Fields, forwarding: Forwarding) -> bool:
 
 
 def discovered(fields: Fields, service: Endpoint, client_ports: Set[int]) -> RealServer:
-    """Return the template for discovered servers: the last ``real_server *``, else a server with the service's settings."""
+    """Return the template for discovered servers: the last ``real_server *``, else what an empty one would be."""
     blocks: list[Fields] = [block for block in fields.given(REAL_SERVERS, []) if endpoint_of(block).address == ANY.address]
-    if not blocks:
-        method = fields.effective(KIND)
-        weight = fields.given(WEIGHT, default_of(REAL_SERVER, WEIGHT))
-        return RealServer(endpoint=ANY, weight=weight, forwarding=method.forwarding, tunnel=method.tunnel)
-    template, declared = blocks[-1], endpoint_of(blocks[-1])
+    template = blocks[-1] if blocks else Fields(fields.cursor, REAL_SERVER)
+    declared: Endpoint = template.get("endpoint", ANY)
     template.above = fields.above.with_block(fields)
-    server = _server(
-        template, ANY, fields, service, _Defaults.of(fields, service, client_ports)
-    )  # checks go to each server's port
+    # It is built without its port, so that checks go to the port that the source names for each server.
+    server = _server(template, ANY, service, _Defaults.of(fields, service, client_ports))
     template.above = NO_BLOCKS
     _look_at_agent(template, server)
-    return replace(server, endpoint=declared)
+    port = service.port if server.forwarding in KEEPS_PORT else declared.port or service.port
+    return _with_proxy_header(replace(server, endpoint=declared), fields, port)
 
 
 def inherited_port(fields: Fields, service: Endpoint) -> int:
@@ -140,8 +141,8 @@ class _Defaults(msgspec.Struct):
         return cls(method, weight, slow_start_s, inherited_port(service, endpoint), method.forwarding in KEEPS_PORT, client_ports)
 
 
-def _server(fields: Fields, declared: Endpoint, outer: Fields, service: Endpoint, defaults: _Defaults) -> RealServer:
-    """Build one server from its block. ``outer`` is the block of its service."""
+def _server(fields: Fields, declared: Endpoint, service: Endpoint, defaults: _Defaults) -> RealServer:
+    """Build one server from its block."""
     # With DR or TUN, a server with another port than the service's gets a warning, so it cannot be a copy.
     is_plain = (
         fields.keys() <= _PLAIN_KEYS and bool(declared.port) and (declared.port == defaults.port or not defaults.keeps_port)
@@ -160,12 +161,9 @@ def _server(fields: Fields, declared: Endpoint, outer: Fields, service: Endpoint
         checks=checks(fields, declared, endpoint.port or service.port),
         **_thresholds(fields),
     )
-    if not server.proxy_protocol:
-        if is_plain and not defaults.slow_start_s:
-            defaults.plain = server
-        return server
-    kinds = _STREAMS if outer.effective(PROTOCOL) == "TCP" else _DATAGRAMS
-    return _with_proxy_header(server, Endpoint(declared.address, endpoint.port or service.port), kinds)
+    if is_plain and not defaults.slow_start_s:
+        defaults.plain = server
+    return server
 
 
 def _forwarded_to(fields: Fields, declared: Endpoint, method: Method, defaults: _Defaults) -> Endpoint:
@@ -202,11 +200,15 @@ def _look_at_agent(fields: Fields, server: RealServer) -> None:
         fields.report(Severity.NOTE, WEIGHT.key, message, "write weight 100 in every server of the service")
 
 
-def _with_proxy_header(server: RealServer, served: Endpoint, kinds: tuple[type[NetworkCheck], ...]) -> RealServer:
-    """Make the checks of the ``served`` port send the PROXY header too: the server refuses a connection without it."""
+def _with_proxy_header(server: RealServer, service: Fields, port: int) -> RealServer:
+    """Make the checks of the served ``port`` send the PROXY header too: the server refuses a connection without it."""
+    if not server.proxy_protocol:
+        return server
+    kinds = _STREAMS if service.effective(PROTOCOL) == "TCP" else _DATAGRAMS
+    served = (Endpoint(server.endpoint.address, port), Endpoint(server.endpoint.address))
     adapted: list[Check] = []
     for check in server.checks:
-        if isinstance(check, kinds) and check.connect in (served, Endpoint(served.address, 0)):
+        if isinstance(check, kinds) and check.connect in served:
             adapted.append(replace(check, proxy_protocol=server.proxy_protocol))
         else:
             adapted.append(check)

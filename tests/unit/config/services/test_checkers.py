@@ -286,3 +286,12 @@ def test_the_blanks_of_a_reply_are_no_digits_whether_in_quotes_or_not(reply):
     text = f"virtual_server 10.0.0.9 53 {{\nreal_server 10.0.0.1 53 {{\nUDP_CHECK {{\nrequire_reply {reply}\n}}\n}}\n}}"
     (check,) = compile_text(text, "f").configuration.virtual_servers[0].real_servers[0].checks
     assert (check.reply, check.ignored) == (b"\0\0\2", b"\0\xff\0")
+
+
+@pytest.mark.parametrize(
+    ("own", "of_server", "of_service", "alpha"),
+    [("", "", "", False), ("", "alpha", "", True), ("", "", "alpha", True), ("alpha off", "", "alpha", False)],
+)
+def test_a_bfd_check_inherits_alpha(own, of_server, of_service, alpha):
+    session = "bfd_instance s {\nneighbor_ip 10.0.0.1\n}"
+    assert server(f"{of_server}\nBFD_CHECK {{\nname s\n{own}\n}}", of_service, session).checks[0].alpha is alpha

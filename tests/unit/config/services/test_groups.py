@@ -256,3 +256,7 @@ def test_each_port_of_a_range_goes_to_the_same_port_of_a_server_that_names_none(
 def test_a_range_of_ports_outside_of_a_group_is_told_where_it_belongs() -> None:
     result = compiled(f"virtual_server 192.0.2.1 80-90 {{\nprotocol TCP\n{SERVER}}}\n")
     assert "note: a range of ports needs a virtual_server_group" in messages(result)
+
+
+def test_a_second_port_on_a_line_is_reported() -> None:
+    assert messages(compiled(group("192.0.2.1 80 443"))) == ["warning: '443' and what follows on this line is ignored"]

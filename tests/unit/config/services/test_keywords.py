@@ -527,3 +527,63 @@ def test_only_checks_that_ask_as_clients_do_have_the_proxy_header(protocol, kind
     found = compiled(f"virtual_server 192.0.2.1 53 {{\nprotocol {protocol}\nproxy_protocol v2\n{checked}\n}}")
     (service,) = found.configuration.virtual_servers
     assert [check.proxy_protocol for check in service.real_servers[0].checks] == [version]
+
+
+def pool(head, body):
+    result = compiled(f"virtual_server {head} {{\n{body}\n}}")
+    return result.configuration.virtual_servers[0], messages(result)
+
+
+@pytest.mark.parametrize(("line", "kept"), [("", False), ("sorry_server_lvs_method TUN", True), ("lb_kind FULLNAT", True)])
+def test_a_sorry_server_of_another_ip_version_needs_a_method_that_reaches_it(line, kept):
+    result = with_service(f"sorry_server fd00::9 80\n{line}")
+    assert (result.configuration.virtual_servers[0].sorry_server is not None) is kept
+    assert ("error: [fd00::9]:80 and the virtual server are of different IP versions: left out" in messages(result)) is not kept
+
+
+@pytest.mark.parametrize(
+    ("body", "ipv6"),
+    [
+        ("sorry_server fd00::9", True),
+        ("lb_kind TUN\nreal_server fd00::1 {\n}", True),
+        ("lb_kind TUN\nreal_server fd00::1 {\n}\nreal_server 10.0.0.1 {\n}", False),
+        ("lb_kind DR\nreal_server fd00::1 {\nlvs_method TUN\n}\nreal_server 10.0.0.1 {\n}", False),
+        ("lb_kind TUN\nreal_server 10.0.0.1 {\n}\nlb_kind DR\nreal_server fd00::1 {\n}", True),
+    ],
+)
+def test_a_mark_has_the_ip_version_of_the_first_server_without_a_tunnel(body, ipv6):
+    marked, said = pool("fwmark 1", body)
+    assert (marked.keys[0].is_ipv6, said) == (ipv6, [])
+
+
+@pytest.mark.parametrize("written", ["255.255.255.0", "0"])
+def test_an_ipv6_service_takes_a_granularity_from_1_to_128_alone(written):
+    served, said = pool("fd00::1 80", f"protocol TCP\npersistence_granularity {written}\nreal_server fd00::2 80 {{\n}}")
+    assert (served.persistence_granularity, served.persistence_timeout_s) == (128, 0)
+    assert said == [f"error: '{written}' is no prefix length of IPv6: ignored, as in keepalived"]
+
+
+def test_a_mask_of_the_host_part_is_no_granularity():
+    assert service("persistence_granularity 0.0.0.255").persistence_granularity == 32
+
+
+def test_discovered_servers_inherit_from_the_service_without_a_template_too():
+    settings = "proxy_protocol v2\ninhibit_on_failure\nweight 9\nslow_start 5\ndiscover file /etc/x"
+    template = service(settings).discovered
+    assert template == service(f"{settings}\nreal_server * {{\n}}").discovered
+    assert (template.proxy_protocol, template.inhibit_on_failure, template.slow_start_s) == (2, True, 5)
+
+
+@pytest.mark.parametrize(("where", "version"), [("", 2), ("connect_port 8080", 2), ("connect_port 80", 0)])
+def test_checks_of_the_port_of_discovered_servers_begin_with_the_proxy_header(where, version):
+    body = f"proxy_protocol v2\ndiscover file /etc/x\nreal_server * 8080 {{\nTCP_CHECK {{\n{where}\n}}\n}}"
+    assert service(body).discovered.checks[0].proxy_protocol == version
+
+
+def test_checks_of_discovered_servers_may_be_bound_to_an_ipv6_address():
+    served, _ = pool("fd00::1 80", "discover file /etc/x\nreal_server * 80 {\nTCP_CHECK {\nbindto fd00::2\n}\n}")
+    assert served.discovered.checks[0].bind == Endpoint("fd00::2")
+
+
+def test_a_template_without_a_source_is_reported():
+    assert messages(with_service("real_server * 80 {\n}")) == ["warning: 'real_server *' has no effect without discover"]

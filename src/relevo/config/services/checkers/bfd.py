@@ -14,14 +14,14 @@ from typing import Final
 from relevo.config.language.arguments import boolean, text
 from relevo.config.language.inheritance import Fields
 from relevo.config.language.registry import Block, Keyword
-from relevo.config.services.checks import Common, Kind, register
+from relevo.config.services.checks import Common, Kind, from_server, register
 from relevo.config.text.diagnostics import Severity
 from relevo.model.checks import BfdCheck
 
 SESSIONS: Final = "names of BFD sessions"
 """Key of ``global_defs`` for the names of the declared sessions: they may be declared below."""
 NAME: Final = Keyword("name", text("a bfd_instance"), "the session", target="session", default_text="none: it is required")
-ALPHA: Final = Keyword("alpha", boolean(), "out of service until the session is up")
+ALPHA: Final = Keyword("alpha", boolean(), "out of service until the session is up", inherits=from_server("alpha"))
 BFD_CHECK: Final = Block("BFD_CHECK", (NAME, ALPHA), (BfdCheck,))
 
 
