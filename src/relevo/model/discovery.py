@@ -104,8 +104,6 @@ def remarked(answer: Answer, remark: str) -> Answer:
     """Return an answer with a remark, if there is one and the answer has servers to go with."""
     if not remark or isinstance(answer, str):
         return answer
-    return (
-        PartialAnswer(answer.servers, answer.problem, remark)
-        if isinstance(answer, PartialAnswer)
-        else PartialAnswer(answer, "", remark)
-    )
+    if isinstance(answer, PartialAnswer):
+        return PartialAnswer(answer.servers, answer.problem, remark)
+    return PartialAnswer(answer, "", remark)

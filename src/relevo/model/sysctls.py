@@ -64,17 +64,16 @@ def fault(sysctl: Sysctl) -> tuple[str, str] | None:
     if name not in RANGES:
         return f"IPVS has no setting '{name}'", f"it has {' '.join(RANGES)}"
     least, most = RANGES[name]
-    pair = name == "sync_threshold"
-    if len(values) != (2 if pair else 1) or not all(least <= value <= most for value in values):
-        return (
-            f"{name} takes {'two numbers' if pair else 'a number'} from {least} to {most}",
-            f"such as {name} {'3 50' if pair else least}",
-        )
-    if pair and 0 < values[1] <= values[0]:  # sent are the packets whose number, modulo the period, is the threshold
-        return (
-            "sync_threshold: the threshold must be below the period, or nothing is synced",
-            "such as sync_threshold 3 50",
-        )
+    in_range = all(least <= value <= most for value in values)
+    if name == "sync_threshold":
+        hint = "such as sync_threshold 3 50"
+        if len(values) != 2 or not in_range:
+            return f"{name} takes two numbers from {least} to {most}", hint
+        threshold, period = values
+        if 0 < period <= threshold:  # IPVS sends the packets whose number, modulo the period, is the threshold
+            return f"{name}: the threshold must be below the period, or nothing is synced", hint
+    elif len(values) != 1 or not in_range:
+        return f"{name} takes a number from {least} to {most}", f"such as {name} {least}"
     if name == "sync_ports" and values[0].bit_count() != 1:
         return "sync_ports takes a power of two", "1, 2, 4, … 64"
     return None

@@ -17,13 +17,14 @@ A field without a text of its own is the keyword of that name (``relevo explain 
 from __future__ import annotations
 
 import enum
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
 from relevo.model.auth_hmac import AuthHmac
 from relevo.model.routes import Route, Rule
 from relevo.model.script import Script
+from relevo.model.secret import WithSecrets
 from relevo.model.trackers import Tracked
 
 PRIORITY_OWNER: Final = 255
@@ -39,17 +40,13 @@ class AuthenticationType(enum.StrEnum):
     AH = "AH"
 
 
-class Authentication(msgspec.Struct, frozen=True):
+class Authentication(WithSecrets, frozen=True):
     """Type and password, of which eight bytes count. Adverts with PASS carry them; AH signs packets with them."""
+
+    secrets = ("password",)
 
     type: AuthenticationType
     password: str
-
-    def __rich_repr__(self) -> list[tuple[str, Any]]:
-        return [("type", self.type.value), ("password", "***")]
-
-    def __repr__(self) -> str:
-        return f"Authentication(type={self.type.value!r}, password='***')"
 
 
 class VirtualAddress(msgspec.Struct, frozen=True, kw_only=True):
