@@ -92,11 +92,9 @@ def auth_hmac(fields: Fields, advert_interval_s: float, *, strict: bool) -> Auth
     keys = _keys(block)
     active = block.given(ACTIVE_KEY)
     if active not in keys:
-        message = (
-            "auth_hmac has no active_key" if active is None else f"auth_hmac has no usable key {active}, which active_key names"
-        )
+        lack = "no active_key" if active is None else f"no usable key {active}, which active_key names"
         hint = f"write active_key {min(keys)}" if keys else "add a line: key 1 hex:DIGITS"
-        block.report(Severity.FATAL, ACTIVE_KEY.key, f"{message}: the file is not used", hint)
+        block.report(Severity.FATAL, ACTIVE_KEY.key, f"auth_hmac has {lack}: the file is not used", hint)
         return None
     mode = HmacMode(block.effective(MODE))
     if strict and mode is not HmacMode.ENFORCE:

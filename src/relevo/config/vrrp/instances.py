@@ -1,7 +1,7 @@
-"""``vrrp_instance`` blocks → instances, with the defaults of ``global_defs``.
+"""Builds the VRRP instances of the model from their blocks, with the defaults of ``global_defs``.
 
-A virtual router is known by its number on its link. Two instances with one number there would answer each other's adverts, so
-that the second is left out. ``adverts`` has what goes over the wire, and this page what a node makes of itself.
+``adverts`` validates what is sent; this module decides the role of the node: priority, first state and preemption. Two instances
+with the same router id on one interface would answer each other's adverts, so the second is left out.
 """
 
 from __future__ import annotations
@@ -53,14 +53,13 @@ class Instances:
         self._defaults = defaults
         self._pauses = pauses_by_interface(garp_groups)
         self._places = places
-        self._names = LinkNames.of(defaults, ())
         self._tables = tables
 
     def build(self, blocks: Sequence[Fields]) -> tuple[VrrpInstance, ...]:
         """Return the usable instances. Of two with the same name, or the same number on an interface, the first is used."""
         instances: dict[str, VrrpInstance] = {}
-        heard: dict[tuple[str, int, str], tuple[int, str]] = {}  # where adverts arrive → rank and name of their instance
-        self._names = LinkNames.of(self._defaults, blocks)
+        senders: dict[tuple[str, int, str], str] = {}  # the name of the instance that sends to each destination
+        link_names = LinkNames.of(self._defaults, blocks)
         for fields in blocks:
             fields.above = NO_BLOCKS.with_block(self._defaults)
             name = name_of(fields)
@@ -73,16 +72,16 @@ class Instances:
             except Rejected:  # it has its finding; the other instances still run
                 continue
             destinations = adverts.destinations(instance)
-            if others := [heard[destination] for destination in destinations if destination in heard]:
-                _, first = min(others)
-                message = f"virtual_router_id {instance.virtual_router_id} is used by '{first}' on the same interface: left out"
+            rival = next((senders[destination] for destination in destinations if destination in senders), None)
+            if rival is not None:
+                message = f"virtual_router_id {instance.virtual_router_id} is used by '{rival}' on the same interface: left out"
                 fields.report(Severity.ERROR, ROUTER_ID.key, message, "give each virtual router its own number")
                 continue
-            heard.update(dict.fromkeys(destinations, (len(instances), name)))
-            instances[name] = with_links(instance, fields, self._names)
+            senders.update(dict.fromkeys(destinations, name))
+            instances[name] = with_links(instance, fields, link_names)
             self.blocks[name] = fields
             self._places.record(self._positions(fields, name))
-            self._note_sync_daemon(fields)
+            self._take_sync_daemon(fields)
         daemon = self._defaults.given(SYNC_DAEMON)
         if daemon is not None and daemon.instance and daemon.instance not in instances:
             message = f"there is no vrrp_instance '{daemon.instance}': this node never sends its connections"
@@ -107,7 +106,7 @@ class Instances:
         password = authentication(fields, version, in_udp=bool(transport.udp_port))
         peers = adverts.peers(fields, ipv6=ipv6)
         source = adverts.source(fields, ipv6=ipv6)
-        interface, router_id = _place(fields, next((address.device for address in advertised if peers and address.device), ""))
+        interface, router_id = _interface_and_id(fields, advertised if peers else ())
         if transport.udp_port and not (peers and source):
             raise _refused(fields, "uses UDP without unicast_src_ip and unicast_peer: left out", "name both ends")
         advertised, excluded = adverts.that_fit(fields, advertised, excluded, unicast=bool(peers))
@@ -149,8 +148,8 @@ class Instances:
         )
         return keep_to_the_rfc(instance, fields) if strict else instance
 
-    def _note_sync_daemon(self, fields: Fields) -> None:
-        interface = fields.given(SYNC_INTERFACE)
+    def _take_sync_daemon(self, fields: Fields) -> None:
+        interface, name = fields.given(SYNC_INTERFACE), name_of(fields)
         if interface is None:
             return
         if SYNC_DAEMON.key in self._defaults or self.sync_daemon is not None:
@@ -164,11 +163,9 @@ class Instances:
                 "keepalived calls this keyword obsolete, and uses it with sync id 0; here the id is the virtual_router_id, so that "
                 "this node takes no connections from a keepalived"
             )
-            hint = (
-                f"write lvs_sync_daemon {interface} {name_of(fields)} into global_defs instead, on the master first, and reload"
-            )
+            hint = f"write lvs_sync_daemon {interface} {name} into global_defs instead, on the master first, and reload"
             fields.report(Severity.NOTE, SYNC_INTERFACE.key, message, hint)
-        self.sync_daemon = SyncDaemon(interface=interface, instance=name_of(fields))
+        self.sync_daemon = SyncDaemon(interface=interface, instance=name)
 
 
 def _refused(fields: Fields, message: str, hint: str) -> Rejected:
@@ -176,12 +173,11 @@ def _refused(fields: Fields, message: str, hint: str) -> Rejected:
     return Rejected()
 
 
-def _place(fields: Fields, usual: str) -> tuple[str, int]:
-    """Return the interface and the number of the virtual router; the ``usual`` interface is for an instance that names none.
-
-    With unicast peers keepalived needs no interface if the addresses have theirs.
-    """
-    interface, router_id = fields.given(INTERFACE) or fields.given(VRF) or usual, fields.given(ROUTER_ID)
+def _interface_and_id(fields: Fields, unicast_addresses: adverts.Addresses) -> tuple[str, int]:
+    """Return the interface and the router id. As in keepalived, a unicast instance needs no interface if an address has one."""
+    of_address = next((address.device for address in unicast_addresses if address.device), "")
+    interface = fields.given(INTERFACE) or fields.given(VRF) or of_address
+    router_id = fields.given(ROUTER_ID)
     if router_id is None:
         raise _refused(fields, "has no virtual_router_id: left out", "write virtual_router_id 1..255")
     if not interface:

@@ -2,7 +2,7 @@
 
 Much of an instance has a default in ``global_defs``, and the two rows share their argument. Rows that are about one thing stand
 in a file of their own beside this one, with their defaults: ``auth_hmac``, ``virtual_links``, ``announcements``. ``behaviour``
-has what few files say. ``instances`` makes the model of the values.
+has the rarely used ones. ``instances`` makes the model of the values.
 """
 
 from __future__ import annotations
@@ -88,14 +88,13 @@ def _join_state(former: bool, latter: bool, cursor: Cursor) -> bool:
 
 # -- scripts and mails: a sync group has them too --------------------------------------------------------------------
 
-_FIRST: Final = Again.FIRST
 NOTIFIES: Final[tuple[Keyword[Script], ...]] = (
     *(
-        Keyword(f"notify_{state}", script(), f"script run on entering {state}", target=state, again=_FIRST)
+        Keyword(f"notify_{state}", script(), f"script run on entering {state}", target=state, again=Again.FIRST)
         for state in ("master", "backup", "fault", "stop")
     ),
     Keyword(
-        "notify", script(), "script run at every transition; gets type, name, state and priority", target="any", again=_FIRST
+        "notify", script(), "script run at every transition; gets type, name, state and priority", target="any", again=Again.FIRST
     ),
 )
 SMTP_ALERT: Final = Keyword(

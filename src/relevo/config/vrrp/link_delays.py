@@ -13,6 +13,7 @@ FAULT: two nodes would have the addresses.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -30,14 +31,12 @@ MAX_LINK_DELAY_S: Final = 255.0
 def _delays(cursor: Cursor) -> tuple[Located[LinkDelay], ...]:
     delays = []
     for line in entries(cursor):
-        try:
+        with suppress(Rejected):
             name = interface().read(line)
             down_s = line.seconds(0, MAX_LINK_DELAY_S, "a delay")
             # As keepalived's manual has it; its program takes 0.
             up_s = line.seconds(0, MAX_LINK_DELAY_S, "a delay") if line.more() else down_s
-        except Rejected:
-            continue
-        delays.append(Located(LinkDelay(name, down_s, up_s), line.statement))
+            delays.append(Located(LinkDelay(name, down_s, up_s), line.statement))
     return tuple(delays)
 
 
@@ -52,14 +51,11 @@ LINK_DELAYS: Final = Keyword(
 def link_delays(root: Fields, instances: Sequence[VrrpInstance]) -> tuple[LinkDelay, ...]:
     """Return the delays of each interface; the last line about one counts."""
     delays: dict[str, LinkDelay] = {}
-    lines = root.given(LINK_DELAYS, ())
-    if not lines:
-        return ()
     waits: dict[str, float] = {}  # how long the most impatient backup waits at least, by interface
     for instance in instances:
         wait_s = (instance.down_timer_adverts - 1) * instance.advert_interval_s
         waits[instance.interface] = min(wait_s, waits.get(instance.interface, wait_s))
-    for line in lines:
+    for line in root.given(LINK_DELAYS, ()):
         delay = line.value
         most = waits.get(delay.interface, delay.down_s)
         if delay.down_s > most:

@@ -12,9 +12,9 @@ why their addresses do not answer (see ``accept``). The findings therefore name 
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
-import msgspec
+from msgspec.structs import replace
 
 from relevo.config.language.arguments import boolean, flag
 from relevo.config.language.cursor import Rejected
@@ -37,47 +37,45 @@ STRICT: Final = Keyword(
 
 def keep_to_the_rfc(instance: VrrpInstance, fields: Fields) -> VrrpInstance:
     """Return the instance with the settings that strict mode allows. ``Rejected`` if it cannot be one."""
-    _refuse(instance, fields)
-    changes: dict[str, Any] = {}
-    owner = instance.priority == PRIORITY_OWNER
-    if instance.starts_as_master is not owner:
-        changes["starts_as_master"] = owner
-        message = "in strict mode only a node with priority 255 is declared MASTER"
-        _warn(fields, "state", message, "write state BACKUP, or priority 255")
-    if instance.authentication is not None:
-        changes["authentication"] = None
-        _warn(fields, "authentication", "strict mode has no authentication: adverts have none", "remove the block or vrrp_strict")
-    if instance.unicast_peers:  # Debian 12 and 13 run them: vrrp_complete_instance looks at a flag before it sets it
-        message = "the RFC has no unicast peers: used as by keepalived 2.2.7 to 2.3, other releases stop VRRP"
-        _warn(fields, "unicast_peer", message, "remove vrrp_strict or the peers")
-    if instance.preempt_delay_s:
-        changes["preempt_delay_s"] = 0.0
-        _warn(fields, "preempt_delay", "strict mode has no preempt_delay: ignored", "remove the line")
-    if instance.down_timer_adverts != DOWN_TIMER_ADVERTS:
-        changes["down_timer_adverts"] = DOWN_TIMER_ADVERTS
-        _warn(fields, "down_timer_adverts", "in strict mode three adverts may be missed: ignored", "remove the line")
-    garp = instance.garp
-    changes["garp"] = msgspec.structs.replace(garp, lower_prio_repeat=0, lower_prio_delay_s=0.0)
-    for keyword, value in (
-        ("garp_lower_prio_repeat", garp.lower_prio_repeat),
-        ("garp_lower_prio_delay", garp.lower_prio_delay_s),
-    ):
-        if keyword in fields and value:
-            _warn(fields, keyword, f"strict mode has no {keyword}: ignored", "remove the line")
-    if "lower_prio_no_advert" in fields and not instance.lower_prio_no_advert:
-        _warn(fields, "lower_prio_no_advert", "in strict mode adverts of lower priority are not answered", "remove the line")
-    if "higher_prio_send_advert" in fields and instance.higher_prio_send_advert:
-        _warn(fields, "higher_prio_send_advert", "strict mode sends no more advert before giving way", "remove the line")
-    return msgspec.structs.replace(instance, lower_prio_no_advert=True, higher_prio_send_advert=False, **changes)
-
-
-def _refuse(instance: VrrpInstance, fields: Fields) -> None:
-    """Raise ``Rejected`` for an instance that strict mode does not have at all."""
     if not instance.addresses:
         message = f"vrrp_instance '{instance.name}' has no address in strict mode: left out; keepalived stops VRRP"
         fields.report(Severity.ERROR, "name", message, "add a virtual_ipaddress block")
         raise Rejected
+    _report_overruled(instance, fields)
+    return replace(
+        instance,
+        starts_as_master=instance.priority == PRIORITY_OWNER,
+        authentication=None,
+        preempt_delay_s=0.0,
+        down_timer_adverts=DOWN_TIMER_ADVERTS,
+        garp=replace(instance.garp, lower_prio_repeat=0, lower_prio_delay_s=0.0),
+        lower_prio_no_advert=True,
+        higher_prio_send_advert=False,
+    )
 
 
-def _warn(fields: Fields, keyword: str, message: str, hint: str) -> None:
-    fields.report(Severity.WARNING, keyword, message, hint)
+def _report_overruled(instance: VrrpInstance, fields: Fields) -> None:
+    """Warn of each setting of the instance that the RFC does not have."""
+
+    def warn(keyword: str, message: str, hint: str = "remove the line") -> None:
+        fields.report(Severity.WARNING, keyword, message, hint)
+
+    if instance.starts_as_master != (instance.priority == PRIORITY_OWNER):
+        warn("state", "in strict mode only a node with priority 255 is declared MASTER", "write state BACKUP, or priority 255")
+    if instance.authentication is not None:
+        warn("authentication", "strict mode has no authentication: adverts have none", "remove the block or vrrp_strict")
+    if instance.unicast_peers:  # Debian 12 and 13 run them: vrrp_complete_instance looks at a flag before it sets it
+        message = "the RFC has no unicast peers: used as by keepalived 2.2.7 to 2.3, other releases stop VRRP"
+        warn("unicast_peer", message, "remove vrrp_strict or the peers")
+    if instance.preempt_delay_s:
+        warn("preempt_delay", "strict mode has no preempt_delay: ignored")
+    if instance.down_timer_adverts != DOWN_TIMER_ADVERTS:
+        warn("down_timer_adverts", "in strict mode three adverts may be missed: ignored")
+    # Defaults and inherited values of the rest are overruled without a warning.
+    for keyword in ("garp_lower_prio_repeat", "garp_lower_prio_delay"):
+        if fields.get(keyword):
+            warn(keyword, f"strict mode has no {keyword}: ignored")
+    if fields.get("lower_prio_no_advert") is False:
+        warn("lower_prio_no_advert", "in strict mode adverts of lower priority are not answered")
+    if fields.get("higher_prio_send_advert"):
+        warn("higher_prio_send_advert", "strict mode sends no more advert before giving way")

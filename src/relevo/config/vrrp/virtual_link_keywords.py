@@ -26,11 +26,10 @@ from relevo.config.text.diagnostics import Severity
 
 _OCTET: Final = "[0-9A-Fa-f]{1,2}"
 _HARDWARE: Final = rf"{_OCTET}(:{_OCTET}){{4}}(:{_OCTET})?:?"
+_LIKE_AN_ADDRESS: Final = r"[0-9a-fA-F.:]*[.:][0-9a-fA-F.:]*(/\d+)?"
 _VIRTUAL_ROUTER: Final = ("00:00:5e:00:01", "00:00:5e:00:02")
-"""Begin the hardware addresses of virtual routers (RFC 9568 §7.3)."""
+"""The first five octets of the hardware addresses of virtual routers (RFC 9568 §7.3)."""
 MODES: Final = ("bridge", "private", "vepa")
-_DEFAULT_GROUPS: Final = {"default": 0}
-"""Groups of interfaces that have their name on every machine; others are in a file of iproute2."""
 
 
 class Vmac(msgspec.Struct, frozen=True):
@@ -51,41 +50,41 @@ class Ipvlan(msgspec.Struct, frozen=True):
 
 
 def _vmac(cursor: Cursor) -> Vmac:
-    vmac = Vmac()
+    options: dict[str, Any] = {}
     while cursor.more():
         word = cursor.word()
         if ":" in word:
-            vmac = _once(cursor, vmac, "hardware_address", _hardware_address(cursor, word))
+            _set_once(cursor, options, "hardware_address", _hardware_address(cursor, word))
         elif word == "netlink_notify_msg":
             cursor.report(Severity.NOTE, "netlink_notify_msg has no effect here: nothing waits for that message", "remove it")
         elif word == "group":
-            vmac = msgspec.structs.replace(vmac, group=_group(cursor))
+            options["group"] = _group(cursor)
         else:
-            vmac = _once(cursor, vmac, "name", _name(cursor, word))
-    return vmac
+            _set_once(cursor, options, "name", _name(cursor, word))
+    return Vmac(**options)
 
 
 def _ipvlan(cursor: Cursor) -> Ipvlan:
-    ipvlan = Ipvlan(mode="")
+    options: dict[str, Any] = {}
     while cursor.more():
         word = cursor.word()
         if word in MODES:
-            ipvlan = _once(cursor, ipvlan, "mode", word)
+            _set_once(cursor, options, "mode", word)
         elif word == "group":
-            ipvlan = msgspec.structs.replace(ipvlan, group=_group(cursor))
-        elif re.fullmatch(r"[0-9a-fA-F.:]*[.:][0-9a-fA-F.:]*(/\d+)?", word):
-            ipvlan = _once(cursor, ipvlan, "address", cursor.as_address(word.partition("/")[0], "an address"))
+            options["group"] = _group(cursor)
+        elif re.fullmatch(_LIKE_AN_ADDRESS, word):
+            _set_once(cursor, options, "address", cursor.as_address(word.partition("/")[0], "an address"))
         else:
-            ipvlan = _once(cursor, ipvlan, "name", _name(cursor, word))
-    return msgspec.structs.replace(ipvlan, mode=ipvlan.mode or MODES[0])
+            _set_once(cursor, options, "name", _name(cursor, word))
+    return Ipvlan(**options)
 
 
-def _once(cursor: Cursor, link: Any, field: str, value: str) -> Any:
-    """Return ``link`` with a field, unless it has the field already: the first one counts."""
-    if getattr(link, field) and value:
+def _set_once(cursor: Cursor, options: dict[str, Any], field: str, value: str) -> None:
+    """Keep the first valid value of a field. An invalid one is empty, and has been reported."""
+    if value and field in options:
         cursor.warn(f"{field.replace('_', ' ')} is given already: '{value}' is ignored", "remove one of the two")
-        return link
-    return msgspec.structs.replace(link, **{field: value}) if value else link
+    elif value:
+        options[field] = value
 
 
 def _name(cursor: Cursor, word: str) -> str:
@@ -99,19 +98,17 @@ def _name(cursor: Cursor, word: str) -> str:
 
 def _hardware_address(cursor: Cursor, word: str) -> str:
     if re.fullmatch(_HARDWARE, word) is None:
-        cursor.report(
-            Severity.ERROR, f"'{word}' is no hardware address: ignored", "write five or six octets, such as 02:00:00:00:00:01"
-        )
+        hint = "write five or six octets, such as 02:00:00:00:00:01"
+        cursor.report(Severity.ERROR, f"'{word}' is no hardware address: ignored", hint)
         return ""
     octets = [int(octet, 16) for octet in word.rstrip(":").split(":")]
     text = ":".join(f"{octet:02x}" for octet in octets)
-    if octets[0] & 1:  # the bit of groups (IEEE 802)
+    if octets[0] & 1:  # the multicast bit (IEEE 802)
         cursor.report(Severity.ERROR, f"{text} is a multicast address: ignored", "make the first octet an even number")
         return ""
     if text.startswith(_VIRTUAL_ROUTER):
-        cursor.report(
-            Severity.ERROR, f"{text} is a virtual router's own address: ignored", "leave it out: it follows virtual_router_id"
-        )
+        hint = "leave it out: it follows virtual_router_id"
+        cursor.report(Severity.ERROR, f"{text} is a virtual router's own address: ignored", hint)
         return ""
     return text
 
@@ -120,9 +117,10 @@ def _group(cursor: Cursor) -> int | None:
     word = cursor.value_of("group", "a number")
     if is_decimal(word, MAX_UINT):
         return int(word)
-    if word not in _DEFAULT_GROUPS:
-        cursor.report(Severity.ERROR, f"group '{word}' is not known: that of the interface is used", "write its number")
-    return _DEFAULT_GROUPS.get(word)
+    if word == "default":  # the one name that every machine has; others are in a file of iproute2
+        return 0
+    cursor.report(Severity.ERROR, f"group '{word}' is not known: that of the interface is used", "write its number")
+    return None
 
 
 def _prefix(cursor: Cursor) -> str:
