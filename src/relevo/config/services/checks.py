@@ -1,4 +1,4 @@
-"""What the kinds of checkers have in common: rows of settings, and what a kind is.
+"""Health checks: the keywords that all kinds share, the register of kinds, and ``checks``, which builds those of a server.
 
 Each kind has a file in ``checkers``. It declares its block, with ``CONNECTION`` if it goes over the network and with ``timing``
 if it runs by a clock, and registers the function that makes the model's check::
@@ -18,15 +18,18 @@ from collections.abc import Callable
 from typing import Any, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from relevo.config.language.arguments import FOREVER_S, MAX_UINT, address_with_zone, boolean, integer, interface, seconds
-from relevo.config.language.inheritance import Fields
+from relevo.config.language.inheritance import NO_BLOCKS, Fields
 from relevo.config.language.registry import Block, Keyword
 from relevo.config.text.diagnostics import Severity
 from relevo.model import Check, Endpoint
-from relevo.model.checks import CheckTiming
+from relevo.model.checks import NEVER, CheckTiming
 from relevo.model.discovery import ANY
 
+CHECKS: Final = "checks"
+"""Key of all checks in a server's block, whatever their kinds: they keep the order of the file."""
 LONGEST_DELAY_S: Final = 31 * 86_400.0
 """Longest interval or delay of a check."""
 SHORTEST_S: Final = 0.001
@@ -156,3 +159,59 @@ KINDS: Final[dict[str, Kind]] = {}
 def register(kind: Kind) -> None:
     """Register a kind of checker."""
     KINDS[kind.name] = kind
+
+
+# -- the checks of a server -------------------------------------------------------------------------------------------
+
+_OWN_ENDS: Final = frozenset((CONNECT_IP.key, BINDTO.key, BIND_PORT.key))
+"""The settings with which a check is no copy: it does not go to its server, or may have a finding."""
+
+
+def checks(server: Fields, declared: Endpoint, inherited_port: int) -> tuple[Check, ...]:
+    """Return the checks of a real server.
+
+    They go to the port that the server declares, even with DR and TUN. A server without a port is checked at ``inherited_port``.
+    """
+    blocks = server.get(CHECKS)
+    if not blocks:
+        return ()
+    above = server.above.with_heritage(server)
+    built: list[Check] = []
+    for fields in blocks:
+        fields.above = above
+        check = _check(fields, declared, inherited_port)
+        fields.above = NO_BLOCKS  # a cycle would keep the whole tree in memory
+        if isinstance(check, list):  # an old-style SMTP_CHECK yields a check for each ``host``
+            built += check
+        elif check is not None:
+            built.append(check)
+    return tuple(built)
+
+
+def _check(fields: Fields, declared: Endpoint, inherited_port: int) -> Check | list[Check] | None:
+    kind = KINDS[fields.block.name]
+    # Below the same blocks, checks with the same settings differ only in their server: copy the first one.
+    cache = fields.above.checks
+    settings = (kind.name, *fields.items()) if kind.alike and declared.port else None
+    original: Check | None = cache.get(settings)
+    if original is not None:
+        return replace(original, connect=Endpoint(declared.address, fields.get(CONNECT_PORT.key, declared.port)))
+    connect, bind = declared, None
+    if kind.over_network:
+        connect = connect_to(fields, kind.name, declared, inherited_port)
+        bind = bind_to(fields, connect)
+    if fields.get(LOG_ALL.key) is False and fields.above.value(LOG_ALL.sources, False):
+        message = "log_all_failures off counts here; with checker_log_all_failures keepalived logs them all the same"
+        fields.report(Severity.NOTE, LOG_ALL.key, message)
+    schedule = fields.shared(CheckTiming, _timing) if CheckTiming in fields.block.models else NEVER
+    check = kind.build(fields, Common(schedule, connect, bind, declared, inherited_port))
+    if settings is not None and _OWN_ENDS.isdisjoint(fields):
+        cache[settings] = check
+    return check
+
+
+def _timing(values: dict[str, Any]) -> CheckTiming:
+    """Build the timing of a check. As in keepalived, the warm-up and the retry delay default to ``delay_loop``."""
+    values.setdefault(WARMUP.target, values["delay_loop_s"])
+    values.setdefault("delay_before_retry_s", values["delay_loop_s"])
+    return CheckTiming(**values)

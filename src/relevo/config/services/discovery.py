@@ -6,7 +6,7 @@
     discover consul http://127.0.0.1:8500 shop every 5 token file:/etc/relevo/consul.token
     max_leaving 30%
 
-Several sources add up. What a server wants to see is in a file of its own: the configuration may be readable by all users, and a
+Several sources add up. A token is read from a file of its own: the configuration may be readable by all users, and a
 dump shows it.
 """
 
@@ -69,9 +69,8 @@ def _options(cursor: Cursor) -> dict[str, Any]:
             case "token":
                 path = cursor.value_of(option, "file:PATH")
                 if not path.startswith("file:/"):
-                    raise cursor.reject(
-                        "the token is read from a file, not from the configuration", "write token file:/full/path"
-                    )
+                    hint = "write token file:/full/path"
+                    raise cursor.reject("the token is read from a file, not from the configuration", hint)
                 options["token_file"] = path.removeprefix("file:")
             case "server":
                 address = cursor.as_address(cursor.value_of(option, "an address"), "the address of a name server", zone=True)

@@ -20,11 +20,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from relevo.config.language.arguments import Argument, Located, entries, listing
+from relevo.config.language.arguments import Located, entries, listing
 from relevo.config.language.cursor import Cursor, Rejected
 from relevo.config.language.inheritance import Fields
 from relevo.config.language.registry import OURS, Again, Keyword
@@ -79,14 +81,9 @@ def addresses(cursor: Cursor) -> list[str]:
 
 def _end(cursor: Cursor, first: IPv4Address | IPv6Address, text: str) -> int:
     """Return the last address of a range; its end is an address or the last byte of one (IPv6: last 16 bits, hexadecimal)."""
-    base, bits = (10, 8) if first.version == 4 else (16, 16)
-    try:
-        # ``int`` takes signs, underscores and the digits of all scripts too.
-        part = int(text, base) if text.isascii() and text.isalnum() else -1
-    except ValueError:
-        part = -1
-    if 0 <= part < 1 << bits:
-        return (int(first) >> bits << bits) | part  # 192.0.2.96-103: the last byte is replaced
+    digits, base, bits = ("[0-9]{1,9}", 10, 8) if first.version == 4 else ("[0-9a-fA-F]+", 16, 16)
+    if re.fullmatch(digits, text) and int(text, base) < 1 << bits:
+        return (int(first) >> bits << bits) | int(text, base)  # 192.0.2.96-103: the last byte is replaced
     from ipaddress import ip_address
 
     last = ip_address(cursor.as_address(text, "the end of a range"))
@@ -156,32 +153,20 @@ def _local_members(line: Cursor) -> Iterator[Member]:
         line.warn(f"interface '{line.word()}' is ignored: the address is used where the node has it", "remove the word")
 
 
-def _group(cursor: Cursor, members: Callable[[Cursor], Iterator[Member]]) -> Located[Group]:
+def _group(members: Callable[[Cursor], Iterator[Member]], cursor: Cursor) -> Located[Group]:
     name = str(cursor.word("a name"))
     listed: dict[Member, None] = {}  # a set that keeps its order: the first member decides the IP version
     for line in entries(cursor):
-        try:
+        with suppress(Rejected):  # that line is left out, with its finding, and the group stays
             for member in members(line):
                 if member in listed:
                     line.warn(f"{member.mark or member.endpoint} is listed twice: the second is left out", word=1)
                 listed[member] = None
-        except Rejected:  # that line is left out, with its finding, and the group stays
-            continue
     if len(listed) > MAX_MEMBERS:
         raise cursor.reject(f"'{name}' has {len(listed)} members: at most {MAX_MEMBERS}", "use a firewall mark for so many")
     if not listed:
         cursor.warn(f"'{name}' lists nothing", "list addresses", word=1)
     return Located(Group(name, tuple(listed)), cursor.statement)
-
-
-def virtual_server_group() -> Argument[Located[Group]]:
-    """A group of virtual addresses and marks."""
-    return listing(lambda cursor: _group(cursor, _service_members), "NAME { ADDRESS[-LAST|/LENGTH] [PORT[-LAST]] | fwmark N … }")
-
-
-def local_address_group() -> Argument[Located[Group]]:
-    """A pool of source addresses for FULLNAT."""
-    return listing(lambda cursor: _group(cursor, _local_members), "NAME { ADDRESS[-LAST|/LENGTH] … }")
 
 
 def named_groups(root: Fields, row: Keyword[Any]) -> dict[str, Group]:
@@ -197,10 +182,11 @@ def named_groups(root: Fields, row: Keyword[Any]) -> dict[str, Group]:
     return groups
 
 
+_SERVICE_GROUP: Final = listing(partial(_group, _service_members), "NAME { ADDRESS[-LAST|/LENGTH] [PORT[-LAST]] | fwmark N … }")
+_LOCAL_GROUP: Final = listing(partial(_group, _local_members), "NAME { ADDRESS[-LAST|/LENGTH] … }")
 SERVICE_GROUPS: Final[Keyword[Any]] = Keyword(
-    "virtual_server_group", virtual_server_group(), "addresses and firewall marks that one pool serves", again=Again.EACH
+    "virtual_server_group", _SERVICE_GROUP, "addresses and firewall marks that one pool serves", again=Again.EACH
 )
-
 LOCAL_GROUPS: Final[Keyword[Any]] = Keyword(
-    "local_address_group", local_address_group(), "source addresses for FULLNAT", again=Again.EACH, since=OURS
+    "local_address_group", _LOCAL_GROUP, "source addresses for FULLNAT", again=Again.EACH, since=OURS
 )

@@ -1,7 +1,7 @@
 """``virtual_server`` and ``real_server``: the words of load balancing.
 
-What belongs together and is more than a row has a page beside this one: ``forwarding``, ``persistence``, ``shield``, ``groups``,
-``discovery``, and ``checkers`` with a page for each kind of check. ``assembly`` and ``servers`` make the model of the values.
+Each block is a table of ``Keyword`` rows. Larger topics have modules beside this one: ``forwarding``, ``persistence``, ``shield``,
+``groups``, ``discovery``, and ``checkers`` for the kinds of checks. ``assembly`` and ``servers`` build the model from the values.
 
 A setting of checks may stand in ``virtual_server``, ``real_server`` or the check itself, and the nearest one counts.
 """
@@ -28,7 +28,7 @@ from relevo.config.language.reading import in_braces
 from relevo.config.language.registry import OURS, Again, Block, Keyword
 from relevo.config.language.standing import SERVICE_ROWS, unneeded
 from relevo.config.services.checkers import KINDS
-from relevo.config.services.checks import CONNECT_TIMEOUT, DELAY, DELAY_LOOP
+from relevo.config.services.checks import CHECKS, CONNECT_TIMEOUT, DELAY, DELAY_LOOP
 from relevo.config.services.discovery import DISCOVER
 from relevo.config.services.forwarding import METHOD_ARGUMENT, Method
 from relevo.config.services.groups import PORT_RANGE, mark
@@ -40,7 +40,6 @@ from relevo.model.discovery import ANY, Discovery
 
 MAX_WEIGHT: Final = 2**31 - 1
 """keepalived's limit: weights in IPVS are signed integers."""
-_FIRST: Final = Again.FIRST
 
 
 def _percent(cursor: Cursor) -> int:
@@ -73,8 +72,8 @@ def _inherited(name: str, argument: Argument[Any], help_text: str, **more: Any) 
 #     }
 
 
-def _server(cursor: Cursor, fields: Fields) -> None:
-    if ANY.address in cursor.statement.args[:1]:  # says how all servers are that ``discover`` finds
+def _server_head(cursor: Cursor, fields: Fields) -> None:
+    if ANY.address in cursor.statement.args[:1]:  # the template for all servers that ``discover`` finds
         cursor.word()
         fields["endpoint"] = Endpoint(ANY.address, cursor.port() if cursor.more() else 0)
         return
@@ -108,8 +107,6 @@ SLOW_START: Final = _inherited(
     default_text="off",
     since=OURS,
 )
-CHECKS: Final = "checks"
-"""Key of all checks of a server, whatever their kinds: they keep the order of the file."""
 
 REAL_SERVER: Final = Block(
     "real_server",
@@ -129,13 +126,13 @@ REAL_SERVER: Final = Block(
         SLOW_START,
         UTHRESHOLD,
         LTHRESHOLD,
-        Keyword("notify_up", script(), "script run when the server comes up", again=_FIRST),
-        Keyword("notify_down", script(), "script run when the server goes down", again=_FIRST),
+        Keyword("notify_up", script(), "script run when the server comes up", again=Again.FIRST),
+        Keyword("notify_down", script(), "script run when the server goes down", again=Again.FIRST),
         unneeded("snmp_name", text("a name"), "name in the SNMP MIB", "there is no SNMP agent"),
         *(Keyword(kind.name, in_braces(kind.block), kind.help, sets=CHECKS, again=Again.EACH, since=kind.since) for kind in KINDS.values()),
     ),
     models=(RealServer,),
-    header=_server,
+    header=_server_head,
     syntax="ADDRESS [PORT]",
 )  # fmt: skip
 
@@ -162,7 +159,7 @@ SCHEDULERS: Final = ("rr", "wrr", "lc", "wlc", "lblc", "lblcr", "sh", "mh", "dh"
 """Those of IPVS, by the names of its modules."""
 
 
-def _service(cursor: Cursor, fields: Fields) -> None:
+def _service_head(cursor: Cursor, fields: Fields) -> None:
     if cursor.peek() == "fwmark":
         cursor.word()
         fields["mark"] = mark(cursor)
@@ -175,11 +172,8 @@ def _service(cursor: Cursor, fields: Fields) -> None:
             hint = f"write the line '{fields['endpoint'].address} {written}' there, and here: virtual_server group NAME"
             cursor.report(Severity.NOTE, "a range of ports needs a virtual_server_group", hint)
     if cursor.more():  # published files have ``dev eth0`` here
-        cursor.warn(
-            f"'{' '.join(cursor.rest())}' behind a virtual server is ignored",
-            "the interface belongs to the VRRP address",
-            word=3,
-        )
+        message = f"'{' '.join(cursor.rest())}' behind a virtual server is ignored"
+        cursor.warn(message, "the interface belongs to the VRRP address", word=3)
 
 
 def _quorum(cursor: Cursor) -> int:
@@ -303,8 +297,8 @@ _SERVICE_ROWS: tuple[Keyword[Any], ...] = (
     Keyword("omega", flag(), "run the down-notifiers when stopping"),
     QUORUM,
     HYSTERESIS,
-    Keyword("quorum_up", script(), "script run when the quorum is gained", again=_FIRST),
-    Keyword("quorum_down", script(), "script run when the quorum is lost", again=_FIRST),
+    Keyword("quorum_up", script(), "script run when the quorum is gained", again=Again.FIRST),
+    Keyword("quorum_down", script(), "script run when the quorum is lost", again=Again.FIRST),
     SORRY_SERVER,
     Keyword("sorry_server_inhibit", flag(), "keep the sorry server at weight 0 rather than removing it", below=("sorry_server", "")),
     SORRY_METHOD,
@@ -322,7 +316,7 @@ VIRTUAL_SERVER: Final = Block(
     "virtual_server",
     _SERVICE_ROWS,
     (VirtualServer, Shield, Discovery),
-    header=_service,
+    header=_service_head,
     syntax="ADDRESS [PORT] | fwmark N | group NAME",
 )
 

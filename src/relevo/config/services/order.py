@@ -1,4 +1,4 @@
-"""Lines of a service whose place matters to keepalived, which hands a setting down when it reads the heir.
+"""Where the order of a service's lines matters: keepalived gives a server the ``lb_kind`` that it has read so far.
 
 ::
 
@@ -19,8 +19,9 @@ from typing import Final
 from relevo.config.language.cursor import Cursor, Rejected
 from relevo.config.language.inheritance import Fields
 from relevo.config.services.checkers.smtp import SMTP_CHECK
+from relevo.config.services.checks import CHECKS
 from relevo.config.services.forwarding import Method
-from relevo.config.services.keywords import CHECKS, KIND, METHOD, REAL_SERVERS, SORRY_METHOD, SORRY_SERVER
+from relevo.config.services.keywords import KIND, METHOD, REAL_SERVERS, SORRY_METHOD, SORRY_SERVER
 from relevo.config.text.diagnostics import Findings, Severity
 from relevo.config.text.tree import Statement
 

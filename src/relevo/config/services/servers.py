@@ -1,4 +1,4 @@
-"""Builds the real servers of a virtual server, and their checks, from ``real_server`` blocks.
+"""Builds the real servers of a virtual server from ``real_server`` blocks.
 
     real_server 10.0.0.1 80 {
         weight 2
@@ -6,34 +6,22 @@
     }
 
 A service may have ten thousand servers that differ in little but their addresses. So the first plain server of a service is built
-in full, and the others are copies of it (``_Defaults.plain``). Checks with equal settings are copied likewise.
+in full, and the others are copies of it (``_Defaults.plain``). ``checks`` builds their checks.
 """
 
 from __future__ import annotations
 
 from collections.abc import Set
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
 
 from relevo.config.language.inheritance import NO_BLOCKS, Fields, Outer, default_of
-from relevo.config.services.checks import (
-    BIND_PORT,
-    BINDTO,
-    CONNECT_IP,
-    CONNECT_PORT,
-    KINDS,
-    LOG_ALL,
-    WARMUP,
-    Common,
-    bind_to,
-    connect_to,
-)
+from relevo.config.services.checks import CHECKS, checks
 from relevo.config.services.discovery import DISCOVER
 from relevo.config.services.forwarding import Method
 from relevo.config.services.keywords import (
-    CHECKS,
     KIND,
     LTHRESHOLD,
     METHOD,
@@ -47,7 +35,7 @@ from relevo.config.services.keywords import (
 )
 from relevo.config.text.diagnostics import Severity
 from relevo.model import Check, Endpoint, Forwarding, RealServer
-from relevo.model.checks import NEVER, AgentCheck, CheckTiming, DnsCheck, HttpCheck, SmtpCheck, TcpCheck, UdpCheck
+from relevo.model.checks import AgentCheck, DnsCheck, HttpCheck, SmtpCheck, TcpCheck, UdpCheck
 from relevo.model.discovery import ANY
 
 KEEPS_PORT: Final = (Forwarding.DR, Forwarding.TUN)
@@ -55,8 +43,6 @@ KEEPS_PORT: Final = (Forwarding.DR, Forwarding.TUN)
 MIXING: Final = "lb_kind TUN, lb_kind FULLNAT and data_plane proxy may mix them"
 _PLAIN_KEYS: Final = frozenset(("endpoint", WEIGHT.key, CHECKS))
 """The settings of a plain server, which are all that most ``real_server`` blocks have."""
-_OWN_ENDS: Final = frozenset((CONNECT_IP.key, BINDTO.key, BIND_PORT.key))
-"""The settings with which a check is no copy: it does not go to its server, or may have a finding."""
 _STREAMS: Final = (TcpCheck, HttpCheck, SmtpCheck, AgentCheck)
 _DATAGRAMS: Final = (UdpCheck, DnsCheck)
 """The checks over TCP, and those over UDP."""
@@ -213,56 +199,3 @@ def _with_proxy_header(server: RealServer, service: Fields, port: int) -> RealSe
         else:
             adapted.append(check)
     return replace(server, checks=tuple(adapted))
-
-
-# -- checks ------------------------------------------------------------------------------------------------------------
-
-
-def checks(server: Fields, declared: Endpoint, inherited_port: int) -> tuple[Check, ...]:
-    """Return the checks of a real server.
-
-    They go to the port that the server declares, even with DR and TUN. A server without a port is checked at ``inherited_port``.
-    """
-    blocks = server.get(CHECKS)
-    if not blocks:
-        return ()
-    above = server.above.with_heritage(server)
-    checks: list[Check] = []
-    for fields in blocks:
-        fields.above = above
-        check = _check(fields, declared, inherited_port)
-        fields.above = NO_BLOCKS  # a cycle would keep the whole tree in memory
-        if isinstance(check, list):  # an old-style SMTP_CHECK yields a check for each ``host``
-            checks += check
-        elif check is not None:
-            checks.append(check)
-    return tuple(checks)
-
-
-def _check(fields: Fields, declared: Endpoint, inherited_port: int) -> Check | list[Check] | None:
-    kind = KINDS[fields.block.name]
-    # Below the same blocks, checks with the same settings differ only in their server: copy the first one.
-    cache = fields.above.checks
-    settings = (kind.name, *fields.items()) if kind.alike and declared.port else None
-    original: Check | None = cache.get(settings)
-    if original is not None:
-        return replace(original, connect=Endpoint(declared.address, fields.get(CONNECT_PORT.key, declared.port)))
-    connect, bind = declared, None
-    if kind.over_network:
-        connect = connect_to(fields, kind.name, declared, inherited_port)
-        bind = bind_to(fields, connect)
-    if fields.get(LOG_ALL.key) is False and fields.above.value(LOG_ALL.sources, False):
-        message = "log_all_failures off counts here; with checker_log_all_failures keepalived logs them all the same"
-        fields.report(Severity.NOTE, LOG_ALL.key, message)
-    timing = fields.shared(CheckTiming, _timing) if CheckTiming in fields.block.models else NEVER
-    check = kind.build(fields, Common(timing, connect, bind, declared, inherited_port))
-    if settings is not None and _OWN_ENDS.isdisjoint(fields):
-        cache[settings] = check
-    return check
-
-
-def _timing(values: dict[str, Any]) -> CheckTiming:
-    """Build the timing of a check. As in keepalived, the warm-up and the retry delay default to ``delay_loop``."""
-    values.setdefault(WARMUP.target, values["delay_loop_s"])
-    values.setdefault("delay_before_retry_s", values["delay_loop_s"])
-    return CheckTiming(**values)

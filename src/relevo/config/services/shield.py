@@ -23,12 +23,12 @@ from relevo.config.language.registry import OURS, Keyword
 from relevo.config.text.diagnostics import Severity
 from relevo.model import Protocol, Shield
 
-OFFICE: Final = 6000
-"""Connections of a thousand people behind one address, whose browsers have six each; all of them may begin at the same moment."""
+OFFICE_CONNECTIONS: Final = 6000
+"""A limit without a number admits an office behind one address: a thousand browsers that open six connections each at once."""
 OFFICE_RATE: Final = 200
-"""New ones a second that they open for longer."""
+"""The new connections a second that such an office may sustain."""
 MAX_CONN_RATE: Final = 1_000_000
-SOURCE: Final = (Shield().src_prefix_v4, Shield().src_prefix_v6)
+DEFAULT_PREFIXES: Final = (Shield().src_prefix_v4, Shield().src_prefix_v6)
 """Lengths of the prefixes that are one source, where the file names none."""
 
 
@@ -36,7 +36,7 @@ class ConnectionRate(msgspec.Struct, frozen=True):
     """New connections a second, and how many at once."""
 
     rate: int = OFFICE_RATE
-    burst: int = OFFICE
+    burst: int = OFFICE_CONNECTIONS
 
 
 def _syn_proof(cursor: Cursor) -> int | None:
@@ -57,13 +57,14 @@ def _conn_rate(cursor: Cursor) -> ConnectionRate:
 
 
 def _conn_cur(cursor: Cursor) -> int:
-    return cursor.integer(1, MAX_UINT, "a number of connections", lenient=False) if cursor.more() else OFFICE
+    return cursor.integer(1, MAX_UINT, "a number of connections", lenient=False) if cursor.more() else OFFICE_CONNECTIONS
 
 
 def _ipmask(cursor: Cursor) -> tuple[int, int]:
     v4 = cursor.integer(1, 32, "the length of a prefix", lenient=False)
-    # The host has the other 64 bits of an IPv6 address for itself, and changes them at will.
-    return v4, cursor.integer(1, 64, "the length of a prefix", lenient=False) if cursor.more() else SOURCE[1]
+    # A host chooses the last 64 bits of its IPv6 address itself, and changes them at will.
+    v6 = cursor.integer(1, 64, "the length of a prefix", lenient=False) if cursor.more() else Shield().src_prefix_v6
+    return v4, v6
 
 
 SYN_PROOF: Final[Keyword[int | None]] = Keyword(
@@ -78,14 +79,14 @@ SRC_CONN_RATE: Final[Keyword[ConnectionRate]] = Keyword(
     "src_conn_rate",
     Argument(_conn_rate, "[N [burst N]]", "/s", f"1..{MAX_CONN_RATE}"),
     "new connections a second that each source may open, and how many at once; without a value "
-    f"{OFFICE_RATE} burst {OFFICE}, for an office behind one address",
+    f"{OFFICE_RATE} burst {OFFICE_CONNECTIONS}, for an office behind one address",
     default_text="any number",
     since=OURS,
 )
 SRC_CONN_CUR: Final[Keyword[int]] = Keyword(
     "src_conn_cur",
     Argument(_conn_cur, "[N]", "", "1..2³²-1"),
-    f"open connections that each source may have; without a value {OFFICE}, for an office behind one address",
+    f"open connections that each source may have; without a value {OFFICE_CONNECTIONS}, for an office behind one address",
     default_text="any number",
     since=OURS,
 )
@@ -93,7 +94,7 @@ SRC_IPMASK: Final[Keyword[tuple[int, int]]] = Keyword(
     "src_ipmask",
     Argument(_ipmask, "N [N]", "bits", "1..32 1..64", written=lambda lengths: " ".join(map(str, lengths))),
     "length of the prefix that is one source to these limits, for IPv4 and for IPv6",
-    default=SOURCE,
+    default=DEFAULT_PREFIXES,
     since=OURS,
 )
 SHIELD_ROWS: Final = (SYN_PROOF, SRC_CONN_RATE, SRC_CONN_CUR, SRC_IPMASK)

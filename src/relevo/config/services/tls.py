@@ -20,6 +20,7 @@ from relevo.config.language.inheritance import Fields
 from relevo.config.language.reading import in_braces
 from relevo.config.language.registry import Again, Block, Keyword
 from relevo.config.services.checkers.http import URLS, VERIFY
+from relevo.config.services.checks import CHECKS
 from relevo.config.services.keywords import REAL_SERVERS, SERVICES
 from relevo.config.text.diagnostics import Severity
 from relevo.model.tls import TlsClient
@@ -62,7 +63,7 @@ def _note_unverified(root: Fields) -> None:
         check
         for service in root.given(SERVICES, ())
         for server in service.given(REAL_SERVERS, ())
-        for check in server.get("checks", ())
+        for check in server.get(CHECKS, ())
         if check.block.name == "SSL_GET" and URLS.key in check and VERIFY.key not in check
     ]
     if not unverified:

@@ -28,9 +28,8 @@ def _digits(cursor: Cursor) -> str:
     words = [cursor.word("bytes in hexadecimal"), *cursor.rest()]
     digits = "".join("".join(words).split())  # a word in quotes has blanks of its own
     if len(digits) % 2 or len(digits) > 2 * MOST:
-        raise cursor.reject(
-            f"'{digits[:40]}' is not a sequence of bytes", "two hexadecimal digits for each, with or without blanks"
-        )
+        hint = "two hexadecimal digits for each, with or without blanks"
+        raise cursor.reject(f"'{digits[:40]}' is not a sequence of bytes", hint)
     return digits
 
 
