@@ -25,6 +25,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from relevo.config.language.arguments import Argument, Located, entries, listing
@@ -42,10 +43,8 @@ def _usable(cursor: Cursor, read: Callable[[Cursor], Line]) -> tuple[Located[Lin
     """Return the lines of a block. One with a fault is left out, as in keepalived: half a route sends packets elsewhere."""
     lines = []
     for entry in entries(cursor):
-        try:
+        with suppress(Rejected):
             lines.append(Located(read(entry), entry.statement))
-        except Rejected:
-            continue
     return tuple(lines)
 
 

@@ -16,16 +16,17 @@ Options = dict[str, tuple[str, Callable[[Cursor, str], Any]]]
 """Words that take a value, each with the field of the model and how the value is read."""
 
 NO_EFFECT: Final = {
-    "no_track": (0, ""),  # it counts for what an instance tracks
-    "track_group": (1, "what another program removes is put back"),
-    "protocol": (1, "it is marked as keepalived's, to be found again"),
-    "expires": (1, "it goes when the node does"),
-    "ttl-propagate": (1, "it is for MPLS"),
-    "add": (0, "it comes before others"),
-    "append": (0, "it comes before others"),
-    "prepend": (0, ""),  # as it is anyway
+    "no_track": "",  # it counts for what an instance tracks
+    "track_group": "what another program removes is put back",
+    "protocol": "it is marked as keepalived's, to be found again",
+    "expires": "it goes when the node does",
+    "ttl-propagate": "it is for MPLS",
+    "add": "it comes before others",
+    "append": "it comes before others",
+    "prepend": "",  # as it is anyway
 }
-"""How many words follow each of these, and why it has no effect."""
+"""Words that change no route or rule, each with the reason that a note gives; one without a reason gets no note."""
+_WITH_VALUE: Final = ("track_group", "protocol", "expires", "ttl-propagate")
 _REFUSED: Final = {
     "encap": "encapsulation is not supported",
     "vrf": "name the table of the VRF instead",
@@ -62,26 +63,24 @@ def device(cursor: Cursor, option: str) -> str:
     """Return the interface after an option."""
     name = cursor.as_interface(cursor.value_of(option, "an interface"))
     if len(name) > MAX_INTERFACE_NAME:
-        raise cursor.reject(
-            f"'{name}' is no interface's name: the line is left out", f"names have up to {MAX_INTERFACE_NAME} letters"
-        )
+        hint = f"names have up to {MAX_INTERFACE_NAME} letters"
+        raise cursor.reject(f"'{name}' is no interface's name: the line is left out", hint)
     return name
 
 
 def table(cursor: Cursor, option: str) -> int | str:
     """Return the number of the table after an option, or its name: the compiler learns the names of the machine later."""
     word = cursor.value_of(option, "a table")
-    number = as_number(word)
-    return word if number is None else number
+    value = as_number(word)
+    return word if value is None else value
 
 
 def skip(cursor: Cursor, word: str) -> None:
     """Pass over a word of ``NO_EFFECT`` and what belongs to it."""
-    following, why = NO_EFFECT[word]
-    for _ in range(following):
+    if word in _WITH_VALUE:
         cursor.value_of(word, "a value")
-    if why:
-        cursor.report(Severity.NOTE, f"'{word}' has no effect here: {why}")
+    if NO_EFFECT[word]:
+        cursor.report(Severity.NOTE, f"'{word}' has no effect here: {NO_EFFECT[word]}")
 
 
 def refuse(cursor: Cursor, word: str, what: str) -> Rejected:

@@ -86,10 +86,7 @@ def _interval(what: str) -> Argument[float]:
     return Argument(read, "N", "s", f"0..{LONGEST_INTERVAL_S:g}")
 
 
-def _count() -> Argument[int]:
-    return integer(1, 2**31 - 1, "a count of results")
-
-
+_COUNT: Final = integer(1, 2**31 - 1, "a count of results")
 SCRIPT: Final = Keyword("script", script(identity=False), "the command; in quotes if it has arguments")
 TIMEOUT: Final = Keyword("timeout", _interval("a time limit"), "time limit of a run", default_text="that of `interval`")
 USER: Final = Keyword("user", user(), "user and group of the command", default_text="that of `script_user`")
@@ -106,8 +103,8 @@ VRRP_SCRIPT: Final = Block(
             default=Weight(0),
             merge=lambda former, latter, _: Weight(latter.value, former.reverse or latter.reverse),  # as in keepalived
         ),
-        Keyword("rise", _count(), "successes in a row that end a failure", resets=True),
-        Keyword("fall", _count(), "failures in a row that count", resets=True),
+        Keyword("rise", _COUNT, "successes in a row that end a failure", resets=True),
+        Keyword("fall", _COUNT, "failures in a row that count", resets=True),
         USER,
         Keyword("init_fail", flag(), "failed until the first success"),
     ),
@@ -183,10 +180,7 @@ def _match(cursor: Cursor) -> ParameterMatch:
     return ParameterMatch(cursor.choice(("initial", "partial"), "a kind of comparison"))
 
 
-def _delay() -> Argument[float]:
-    return seconds(0.000001, 3600, "a delay")
-
-
+_DELAY: Final = seconds(0.000001, 3600, "a delay")
 COMMAND: Final = Keyword(
     "process", Argument(_command, "NAME [PARAMETER …]"), "name of the processes, and parameters", again=Again.FIRST
 )
@@ -204,9 +198,9 @@ QUORUM_MAX: Final = Keyword(
     ),
     "processes that are allowed; 0: none may run",
 )
-DELAY: Final = Keyword("delay", _delay(), "both delays")
-FORK_DELAY: Final = Keyword("fork_delay", _delay(), "wait after a process began", target="fork_delay_s")
-TERMINATE_DELAY: Final = Keyword("terminate_delay", _delay(), "wait after a process ended", target="terminate_delay_s")
+DELAY: Final = Keyword("delay", _DELAY, "both delays")
+FORK_DELAY: Final = Keyword("fork_delay", _DELAY, "wait after a process began", target="fork_delay_s")
+TERMINATE_DELAY: Final = Keyword("terminate_delay", _DELAY, "wait after a process ended", target="terminate_delay_s")
 FULL_COMMAND: Final = Keyword("full_command", flag(), "compare with the first word of the command line, not with the short name")
 TRACK_PROCESS: Final = Block(
     "vrrp_track_process",

@@ -41,10 +41,6 @@ class Reference(msgspec.Struct, frozen=True):
     reverse: bool | None = None
 
 
-def _name(line: Cursor, expected: str) -> str:
-    return line.word(expected)
-
-
 def _service(line: Cursor, expected: str) -> str:
     """Read the words that stand after ``virtual_server`` too: ``ADDRESS [PORT [PROTOCOL]]``, ``fwmark N`` or ``group NAME``."""
     words: list[str] = []
@@ -85,7 +81,7 @@ def _weight(line: Cursor, largest: int) -> int | None:
 
 
 def _references(
-    expected: str, largest: int = MAX_WEIGHT, syntax: str = "", read_name: Callable[[Cursor, str], str] = _name
+    expected: str, largest: int = MAX_WEIGHT, syntax: str = "", read_name: Callable[[Cursor, str], str] = Cursor.word
 ) -> Argument[tuple[Located[Reference], ...]]:
     def read(cursor: Cursor) -> tuple[Located[Reference], ...]:
         references = []

@@ -20,6 +20,7 @@ members of sync groups leave some weights and lines out, each with a finding.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from functools import cached_property
 from typing import Final
 
 import msgspec
@@ -44,6 +45,22 @@ _DECLARED_BY: Final = {
     TrackerKind.PROCESS: "vrrp_track_process",
     TrackerKind.BFD: "bfd_instance",
 }
+
+
+class Line(msgspec.Struct, frozen=True):
+    """A line of the list ``keyword`` whose source exists."""
+
+    tracked: Tracked
+    at: Statement
+    keyword: str
+
+    def with_weight(self, weight: int) -> Line:
+        """Return the same line with another weight."""
+        return msgspec.structs.replace(self, tracked=msgspec.structs.replace(self.tracked, weight=weight))
+
+    def warn(self, fields: Fields, message: str, hint: str) -> None:
+        """Record a warning at the name of the source."""
+        fields.findings.add(Severity.WARNING, self.at.place(1), message, hint, self.keyword)
 
 
 def track(
@@ -82,28 +99,11 @@ def track(
     return tuple(tracking)
 
 
-class Line(msgspec.Struct, frozen=True):
-    """A line of the list ``keyword`` whose source exists."""
-
-    tracked: Tracked
-    at: Statement
-    keyword: str
-
-    def with_weight(self, weight: int) -> Line:
-        """Return the same line with another weight."""
-        return msgspec.structs.replace(self, tracked=msgspec.structs.replace(self.tracked, weight=weight))
-
-    def warn(self, fields: Fields, message: str, hint: str) -> None:
-        """Record a warning at the name of the source."""
-        fields.findings.add(Severity.WARNING, self.at.place(1), message, hint, self.keyword)
-
-
 class _Lists:
-    """The lists of instances and sync groups, and what their lines name."""
+    """Resolves the lines of ``track_…`` lists to the trackers and virtual servers that they name."""
 
     def __init__(self, known: Declared, services: Sequence[VirtualServer]) -> None:
         self._known, self._services = known, services
-        self._named_services: dict[str, list[str]] | None = None  # few files track virtual servers
 
     def lines(self, fields: Fields) -> list[Line]:
         """Return the lines of a block whose source exists, each source once."""
@@ -121,7 +121,7 @@ class _Lists:
         """Return what a line names: one source, or each virtual server that has the address."""
         line, at = entry.value, entry.at.place(1)
         if kind is TrackerKind.SERVICE:
-            services = self._services_named(line.name)
+            services = self._service_names.get(line.name, [])
             if not services:
                 message = f"virtual server '{line.name}' does not exist: ignored"
                 fields.findings.add(Severity.ERROR, at, message, "write what follows virtual_server in its own line", keyword)
@@ -139,27 +139,21 @@ class _Lists:
         weight = declared.value if line.weight is None else line.weight
         return [Tracked(kind, line.name, weight, declared.reverse if line.reverse is None else line.reverse)]
 
-    def _services_named(self, words: str) -> list[str]:
-        if self._named_services is None:
-            self._named_services = _by_words(self._services)
-        return self._named_services.get(words, [])
-
-
-def _by_words(services: Iterable[VirtualServer]) -> dict[str, list[str]]:
-    """Return the names of the virtual servers by the words that mean them: an address may stand without port and protocol."""
-    named: dict[str, list[str]] = {}
-    for service in services:
-        words = [f"fwmark {service.mark}"]
-        if service.group:
-            words.append(f"group {service.group}")
-        else:
+    @cached_property
+    def _service_names(self) -> dict[str, list[str]]:
+        """The names of the virtual servers by the words that mean them: an address may stand without port and protocol."""
+        names: dict[str, list[str]] = {}
+        for service in self._services:
             address, port = service.endpoint.address, service.endpoint.port
-            words += [f"{address} {port} {service.protocol.value}", f"{address} {port}"]
-            if not service.mark:
-                words.append(address)
-        for key in words:
-            named.setdefault(key, []).append(service.name)
-    return named
+            if service.group:
+                spellings = [f"group {service.group}"]
+            elif service.mark:
+                spellings = [f"fwmark {service.mark}"]
+            else:
+                spellings = [f"{address} {port} {service.protocol.value}", f"{address} {port}", address]
+            for words in spellings:
+                names.setdefault(words, []).append(service.name)
+        return names
 
 
 # -- the rules of owners and of sync groups --------------------------------------------------------------------------
