@@ -83,7 +83,7 @@ class Instances:
             self._places.record(self._positions(fields, name))
             self._take_sync_daemon(fields)
         daemon = self._defaults.given(SYNC_DAEMON)
-        if daemon is not None and daemon.instance and daemon.instance not in instances:
+        if blocks and daemon is not None and daemon.instance and daemon.instance not in instances:
             message = f"there is no vrrp_instance '{daemon.instance}': this node never sends its connections"
             self._defaults.report(Severity.ERROR, SYNC_DAEMON.key, message, "name an instance of this file, or none")
         return tuple(instances.values())
