@@ -19,7 +19,8 @@ from relevo.config.global_defs.keywords import (
 from relevo.config.global_defs.process import fifos, processes
 from relevo.config.language.inheritance import Fields
 from relevo.config.services.checkers.misc import MISC_CHECK
-from relevo.config.services.keywords import CHECKS, REAL_SERVERS, SERVICES
+from relevo.config.services.checks import CHECKS
+from relevo.config.services.keywords import REAL_SERVERS, SERVICES
 from relevo.config.text.diagnostics import Severity
 from relevo.config.trackers.keywords import SCRIPTS
 from relevo.config.vrrp.keywords import INSTANCES, PREEMPT_WHEN_SYNCED
