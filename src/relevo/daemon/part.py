@@ -118,6 +118,8 @@ class Entry(msgspec.Struct, frozen=True):
     """The users and privileges of the part's processes."""
     always: bool = False
     """Make the part at the start even if its worker is not needed yet, so that the part can keep news for a later worker."""
+    completes: bool = False
+    """The part has ``complete``. A plan that would need it first makes one and drops it, so making it must open nothing."""
 
 
 def later(name: str) -> Callable[[Daemon], Part]:

@@ -75,6 +75,15 @@ def test_a_reload_does_what_its_plan_says_and_a_refused_one_nothing(tmp_path: Pa
     assert (workers(after), after.reload_error, after.reloaded_at > before.reloaded_at) == (workers(before), "", True)
 
 
+def test_the_plan_of_a_first_source_keeps_the_servers_as_its_reload_does(tmp_path: Path, port: int) -> None:
+    (tmp_path / "servers").write_text(f"{FIRST}\n")
+    with Running(tmp_path, service(port, FIRST, check="")) as daemon:
+        daemon.shows(lambda snapshot: snapshot.balancer.services and servers(snapshot)[FIRST])
+        daemon.file.write_text(service(port, "*", check="").replace("lb_algo", f"discover file {tmp_path}/servers\nlb_algo"))
+        plan = daemon.ask(schema.Plan())
+        assert daemon.ask(schema.Reload()).steps == plan.steps != []
+
+
 def test_workers_come_and_go_with_what_the_file_needs_and_systemd_hears_of_each_step(
     tmp_path: Path, port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

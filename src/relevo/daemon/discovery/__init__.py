@@ -32,4 +32,5 @@ ENTRY: Final = Entry(
     later("relevo.daemon.discovery.part:DiscoveryPart"),
     lambda configuration, _: any(service.discovery is not None for service in configuration.virtual_servers),
     (ROLE,),
+    completes=True,
 )
