@@ -192,8 +192,8 @@ def test_no_plan_says_nothing_of_a_change_that_clients_feel(pair: Pair) -> None:
         clients = f"{met.lost} of {HELD} held lost | {met.failed} of {met.opened} new failed | {' → '.join(met.masters)}"
         sys.stdout.write(f"| {change.name} | {last} | {clients} |\n")
         assert not (NOTHING in last and met.felt), f"{change.name}: {met}\n{plan}"
-        # A master that has preempted the other knows its priority, and then knows more.
-        is_surer = change.name.startswith("priority") and change.felt and NOTICED in last
+        # A master that has preempted the other knows its priority, and then knows more. So does the ebpf plane of lb_kind.
+        is_surer = change.name.startswith(("priority", "lb_kind")) and change.felt and NOTICED in last
         if not (change.verdict in last or is_surer) or change.says not in plan or met.felt != change.felt:
             wrong.append(f"{change.name}: {met}\n{plan}")
         if "0 changes" not in last:

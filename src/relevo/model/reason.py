@@ -108,6 +108,7 @@ class Why(enum.StrEnum):
     CONNECTIONS_STAY = "connections_stay", "it ends no connection, and refuses none"
     ANOTHER_SERVER = "another_server", "a client's next connection may get another server"
     SERVER_LEAVES = "server_leaves", "no more clients go there, and open connections may end"
+    METHOD_BREAKS = "method_breaks", "on the ebpf plane open connections get the new lb_kind, and break: drain the server first"
     QUORUM_RETURNS = "quorum_returns", "the quorum is there again, and clients get the real servers"
     SERVICE_ENDS = "service_ends", "nobody serves it here any more, and its open connections may end"
     SERVERS_NEED = "servers_need", "with lb_kind {} a server needs {}, which no check shows"

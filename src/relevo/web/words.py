@@ -109,6 +109,9 @@ SPANISH: Final[dict[str, str]] = {
     "asked once, and passed: the server is out of service now, and may come back": (
         "preguntada una vez, y superada: el servidor está ahora fuera de servicio, y puede volver"
     ),
+    "on the ebpf plane open connections get the new lb_kind, and break: drain the server first": (
+        "en el plano ebpf las conexiones abiertas reciben el nuevo lb_kind y se cortan: vacíe antes el servidor"
+    ),
     "the quorum is there again, and clients get the real servers": "vuelve el quórum, y los clientes llegan a los servidores",
     "somebody has gone back to the former configuration": "alguien ha vuelto a la configuración anterior",
     "changes: {}, operations: {}": "cambios: {}, operaciones: {}",

@@ -170,9 +170,14 @@ def test_connections_survive_a_move_only_where_they_are_synchronised(plane, says
     ("kind", "needs"), [("DR", "address without ARP"), ("TUN", "tunnel"), ("FULLNAT", "all have the director's address")]
 )
 def test_another_lb_kind_says_once_what_the_servers_need(kind, needs):
-    (consequence,) = foreseen("lb_kind NAT", f"lb_kind {kind}")
+    (consequence,) = foreseen("lb_kind NAT", f"lb_kind {kind}", plane="ipvs")
     assert (consequence.certainty, len(consequence.subjects)) == (NOT_KNOWN, 2)
     assert needs in str(consequence.why)
+
+
+def test_another_lb_kind_breaks_open_connections_on_the_ebpf_plane():
+    breaks, needs = foreseen("lb_kind NAT", "lb_kind DR", plane="ebpf")
+    assert (breaks.certainty, breaks.why, needs.certainty) == (HAPPENS, Reason(Why.METHOD_BREAKS), NOT_KNOWN)
 
 
 def test_a_weight_is_harmless_only_where_the_balancer_has_rehearsed_it_and_nothing_breaks():

@@ -93,7 +93,8 @@ RULES: Final[dict[type, dict[str, Rule]]] = {
     RealServer: {
         "weight": services.weight,
         "checks": checks.comes_or_goes,
-        **_all(services.forwarding, "forwarding tunnel"),
+        "forwarding": services.method,
+        "tunnel": services.forwarding,
         **_all(script, "notify_up notify_down"),
         "smtp_alert": unnoticed,
     },

@@ -60,6 +60,12 @@ def forwarding(change: Change, situation: Situation) -> list[Consequence]:
     return _needs(change, change.around(RealServer).forwarding, situation)
 
 
+def method(change: Change, situation: Situation) -> list[Consequence]:
+    """Judge ``lb_kind`` of a real server. IPVS keeps the method with each connection, the ebpf plane with the server."""
+    breaks = change.means(Certainty.HAPPENS, Why.METHOD_BREAKS) if situation.plane == "ebpf" else []
+    return breaks + forwarding(change, situation)
+
+
 def default_forwarding(change: Change, situation: Situation) -> list[Consequence]:
     """Judge ``lb_kind`` of a service, for its sorry server: real servers inherit it, and are judged by themselves."""
     service = change.around(VirtualServer)
