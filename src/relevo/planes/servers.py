@@ -45,7 +45,7 @@ class Server:
     @property
     def place(self) -> tuple[int, int]:
         """Its address folded to 32 bits, and its port."""
-        return fold(address_number(self.entry.endpoint.address)[0]), self.entry.endpoint.port
+        return folded(self.entry.endpoint.address), self.entry.endpoint.port
 
     def update_overload(self) -> None:
         """Set or clear the overload flag: on at the upper threshold, off below the lower one, or below ¾ (IPVS)."""
@@ -61,6 +61,11 @@ class Server:
 
 
 @lru_cache(maxsize=16_384)
+def folded(address: str) -> int:
+    """Return an address as schedulers hash it: in 32 bits."""
+    return fold(address_number(address)[0])
+
+
 def address_number(address: str) -> tuple[int, int]:
     """Return an address as an integer, and its width in bits: 32 or 128."""
     family = socket.AF_INET6 if ":" in address else socket.AF_INET

@@ -41,9 +41,8 @@ from relevo.model.table import (
 from relevo.planes.persistence import Template, Templates, network_of, to_connection
 from relevo.planes.port import PickRefusal, Refused
 from relevo.planes.refusals import Kind, Refusal
-from relevo.planes.servers import Server, address_number
+from relevo.planes.servers import Server, folded
 from relevo.schedulers import SCHEDULERS, Scheduler
-from relevo.schedulers.base import fold
 
 
 class Assignment(msgspec.Struct):
@@ -219,7 +218,7 @@ class ServiceTable:
             if template is not None and (template.server in tried or not template.server.weight):
                 service.templates.remove(network)
                 template = None
-        server = template.server if template else self._schedule(service, fold(address_number(client)[0]), port, tried)
+        server = template.server if template else self._schedule(service, folded(client), port, tried)
         if server is None:
             if not tried:  # else the caller knows better why: servers are there, and refuse
                 service.refused[PickRefusal.NO_DESTINATION] += 1
@@ -245,7 +244,7 @@ class ServiceTable:
             expires_s = max(0.0, template.expires_at - now)
             return Trace(by=Traced.TEMPLATE, service=key, server=template.server.entry.endpoint, expires_s=expires_s)
         # A pick replaces what a scheduler remembers, and changes none of it in place: a copy keeps the original as it is.
-        picked = copy(service.scheduler).pick(service.servers, fold(address_number(flow.client.address)[0]), flow.client.port)
+        picked = copy(service.scheduler).pick(service.servers, folded(flow.client.address), flow.client.port)
         if picked is None:
             return Trace(by=Traced.NO_SERVER, service=key)
         assert isinstance(picked, Server)

@@ -8,10 +8,10 @@ from typing import Final
 
 from relevo.model import Endpoint, ServiceKey
 from relevo.model.table import Connection, Flow, ServerEntry, ServiceState, Trace, Traced
-from relevo.planes.servers import Server, address_number
+from relevo.planes.servers import Server, folded
 from relevo.planes.table import find_connection
 from relevo.schedulers import SCHEDULERS
-from relevo.schedulers.base import eligible, fold
+from relevo.schedulers.base import eligible
 
 FORESEEN: Final = frozenset(("lc", "wlc", "sed", "nq", "fo", "ovf", "sh"))
 """Schedulers that pick by what the kernel shows. The others go on from the last pick, or look into a table of their own."""
@@ -48,7 +48,7 @@ def trace(flow: Flow, services: Sequence[ServiceState], connections: Sequence[Co
     # Ours pick as the kernel's do: the conformance suite compares their sequences.
     scheduler = SCHEDULERS[state.service.scheduler](state.service.scheduler_flags)
     scheduler.changed(servers)
-    picked = scheduler.pick(servers, fold(address_number(flow.client.address)[0]), flow.client.port)
+    picked = scheduler.pick(servers, folded(flow.client.address), flow.client.port)
     if picked is None:
         return Trace(by=Traced.NO_SERVER, service=key)
     assert isinstance(picked, Server)

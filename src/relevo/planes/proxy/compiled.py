@@ -160,11 +160,10 @@ class CompiledMover:
                 events.append((client, what))
                 continue
             relay = relays[client]
-            server = relay.assignment.server
-            server.bytes_in += up
-            server.bytes_out += down
-            if seen:  # else the library has had no event of it yet
-                relay.seen = min(seen, now)  # the library has a clock of its own
+            if up or down:
+                server = relay.assignment.server
+                server.bytes_in += up
+                server.bytes_out += down
             if what & _ENDED:
                 del relays[client]
                 relay.closed = True
@@ -172,6 +171,7 @@ class CompiledMover:
             elif what & _FAILED:
                 owner.connect_failed(relay, what >> _ERROR_SHIFT)
             else:
+                relay.seen = seen if seen < now else now  # the library has a clock of its own; min() takes ten times as long
                 relay.connected = relay.connected or bool(what & _CONNECTED)  # a report has what is new
                 if what & _HALF_CLOSED:
                     owner.half_closed(relay)

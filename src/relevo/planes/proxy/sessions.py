@@ -13,6 +13,7 @@ import contextlib
 import socket
 from collections import OrderedDict, defaultdict
 from collections.abc import Iterator
+from itertools import takewhile
 from pathlib import Path
 from typing import Final
 
@@ -169,9 +170,12 @@ class Sessions:
     def expire(self, now: float) -> None:
         """Close the sessions that were idle for too long."""
         self._read_ports()  # an administrator may widen the range while this runs
-        for session in [*self._streams, *self._answered, *self._unanswered]:
-            if self.ends_at(session) <= now:
-                self.close(session)
+        # Only the front of each queue can have ended. To go through all of a busy name service would hold its queries up.
+        silent_since = now - min(DNS_S, self.idle_s)
+        for kind in (self._streams, self._answered, self._unanswered):
+            for session in list(takewhile(lambda session: session.seen <= silent_since, kind)):
+                if self.ends_at(session) <= now:
+                    self.close(session)
 
     def close(self, session: Session) -> None:
         """End a session."""
