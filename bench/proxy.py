@@ -2,6 +2,8 @@
 
 Relevo runs whole: ``relevo run`` with health checks, and the load through its virtual address. Also here: a gigabyte
 arrives byte-identical, and 10 000 idle connections are held, where the system grants so many descriptors.
+
+``python -m bench.proxy --instructions`` measures the requests alone, in short rounds: for a machine whose clock counts instructions.
 """
 
 from __future__ import annotations
@@ -12,14 +14,16 @@ import socket
 import subprocess
 import sys
 import time
+from functools import partial
 
-from bench.measure import HEADER, Comparison, pids_of, pss, save, show
+from bench.measure import HEADER, Comparison, in_turn, pids_of, pss, save, show
 from bench.rig import BIG, SERVERS, VIP, Rig, program
 from relevo.host.processes.privileges import raise_descriptor_limit
 
 SECONDS = 4
 IDLE = 10_000
 RELEVO_PORT, HAPROXY_PORT = 80, 81
+PORTS = {"Relevo": RELEVO_PORT, "HAProxy": HAPROXY_PORT}
 
 CONF = f"""
 global_defs {{
@@ -130,32 +134,41 @@ def hold_idle(rig: Rig, count: int) -> tuple[int, float, float]:
     return alive, times[len(times) // 2] * 1000, times[-1] * 1000
 
 
-def main(rounds: int = 7) -> None:
+def compare(rig: Rig, rounds: int, seconds: int, *, bulk: bool) -> list[Comparison]:
+    """Measure the running Relevo and a HAProxy in turn, and print the ratios."""
+    haproxy = start_haproxy(rig)
+    keep = Comparison("requests, kept alive", "/s", "HAProxy", "≥ 1.05")
+    close = Comparison("requests, a connection each", "/s", "HAProxy", "≥ 1.05")
+    big = Comparison("bulk", "GB/s", "HAProxy", "≥ 1.9")
+    loads = [
+        (keep, partial(rig.requests_per_s, seconds=seconds, close=False)),
+        (close, partial(rig.requests_per_s, seconds=seconds, close=True)),
+        *([(big, rig.download_gb_per_s)] if bulk else []),
+    ]
+    for number in range(rounds):
+        for name in in_turn(PORTS, number):
+            print(f"  round {number + 1} of {rounds}, {name}", file=sys.stderr)
+            for comparison, load in loads:
+                series = comparison.ours if name == "Relevo" else comparison.theirs
+                series.values.append(load(f"http://{VIP}:{PORTS[name]}"))
+    rig.end(haproxy)
+    show("Proxy plane beside HAProxy, mode tcp", [comparison.row() for comparison, _ in loads], HEADER)
+    return [comparison for comparison, _ in loads]
+
+
+def main(rounds: int = 7, *, instructions: bool = False) -> None:
     missing = [name for name in ("haproxy", "nginx", "wrk", "curl") if program(name) is None]
     if missing:
         print(f"proxy: not installed: {', '.join(missing)}; nothing to compare with", file=sys.stderr)
         return
     raise_descriptor_limit()
-    rig = Rig()
+    rig = Rig(big=not instructions)
     try:
         rig.start_nginx()
-        relevo, haproxy = start_relevo(rig), start_haproxy(rig)
-        keep = Comparison("requests, kept alive", "/s", "HAProxy", "≥ 1.0")
-        close = Comparison("requests, a connection each", "/s", "HAProxy", "≥ 1.0")
-        big = Comparison("bulk", "GB/s", "HAProxy", "≥ 1.9")
-        for number in range(rounds):
-            for port in (RELEVO_PORT, HAPROXY_PORT) if number % 2 == 0 else (HAPROXY_PORT, RELEVO_PORT):
-                print(f"  round {number + 1} of {rounds}, {'Relevo' if port == RELEVO_PORT else 'HAProxy'}", file=sys.stderr)
-                url = f"http://{VIP}:{port}"
-                for comparison, value in (
-                    (keep, rig.requests_per_s(url, SECONDS, close=False)),
-                    (close, rig.requests_per_s(url, SECONDS, close=True)),
-                    (big, rig.download_gb_per_s(url)),
-                ):
-                    (comparison.ours if port == RELEVO_PORT else comparison.theirs).values.append(value)
-        rig.end(haproxy)
-        comparisons = [keep, close, big]
-        show("Proxy plane beside HAProxy, mode tcp", [c.row() for c in comparisons], HEADER)
+        relevo = start_relevo(rig)
+        comparisons = compare(rig, rounds, 1 if instructions else SECONDS, bulk=not instructions)
+        if instructions:
+            return
         original = hashlib.sha256((rig.folder / "big").read_bytes()).hexdigest()
         length, digest = digest_through(rig, RELEVO_PORT)
         identical = length == BIG and digest == original
@@ -172,4 +185,4 @@ def main(rounds: int = 7) -> None:
 
 
 if __name__ == "__main__":
-    main()
+    main(instructions="--instructions" in sys.argv)

@@ -53,6 +53,9 @@ class Rig:
         self._join("client", "director", "10.1.0.2", "10.1.0.1", "c0")
         with self.inside("director"), netlink() as ip:
             ip.addr("add", index=index_of(ip, "c0d"), address=VIP, prefixlen=32)
+        with self.inside("client"):
+            # A client that closes first would use its ports up within seconds, and its search for one would be measured.
+            Path("/proc/sys/net/ipv4/tcp_max_tw_buckets").write_text("1000")
         for number, address in enumerate(SERVERS, 1):
             self._join(f"server-{number}", "director", address, f"10.2.{number}.1", f"s{number}")
         if big:
