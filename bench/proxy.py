@@ -3,7 +3,7 @@
 Relevo runs whole: ``relevo run`` with health checks, and the load through its virtual address. Also here: a gigabyte
 arrives byte-identical, and 10 000 idle connections are held, where the system grants so many descriptors.
 
-``python -m bench.proxy --instructions`` measures the requests alone, in short rounds: for a machine whose clock counts instructions.
+``python -m bench.proxy --instructions`` measures requests alone, in short rounds: for a clock that counts instructions.
 """
 
 from __future__ import annotations
