@@ -22,7 +22,8 @@ from typing import Final
 import msgspec
 
 from relevo.errors import PlaneError
-from relevo.host.files.prefix_lists import Tally, prefix_of, prefixes_in
+from relevo.host.files.prefix_lists import Tally, prefixes_in
+from relevo.host.files.prefix_notation import prefix_of
 from relevo.model.access import Access, AccessChange, AccessPart, Ended, Listing, Listings, ListRead
 from relevo.planes.ebpf.instance import Instance
 from relevo.planes.ebpf.layout import MAPPED, ConnectionFlag, SettingFlag, TcpState, signed

@@ -8,7 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from relevo.host.files.prefix_lists import Tally, parts_of, prefix_of, prefixes_in
+from relevo.host.files import prefix_lists
+from relevo.host.files.prefix_lists import Tally, parts_of, prefixes_in
+from relevo.host.files.prefix_notation import prefix_of
 
 
 @pytest.mark.parametrize(
@@ -86,3 +88,13 @@ def test_a_list_is_read_however_it_was_saved(tmp_path: Path, encoding: str) -> N
 )
 def test_a_reserved_prefix_of_ipv6_leaves_ipv4_alone(line: str, addresses: int) -> None:
     assert sum(2 ** (128 - bits) for bits, _ in prefixes_in(line.encode(), Tally())) == addresses
+
+
+@pytest.mark.parametrize("line_end", [b"\n", b"\r\n", b"\r"])
+@pytest.mark.parametrize("part", [25, 26, 27, 28])
+def test_no_part_ends_within_a_line(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, line_end: bytes, part: int) -> None:
+    """Else 192.0.2.0/24 could be read as 192.0.2.0/2."""
+    monkeypatch.setattr(prefix_lists, "PART", part)
+    lines = [b"192.0.2.0/24" + line_end] * 20
+    (tmp_path / "list").write_bytes(b"".join(lines))
+    assert [line for text in parts_of(str(tmp_path / "list")) for line in text.splitlines(keepends=True)] == lines
