@@ -16,9 +16,10 @@ from relevo.cli.output import echo
 from relevo.config import Surroundings, compile_text
 from relevo.config.files.formatting import formatted
 from relevo.errors import ConfigurationError
+from relevo.host.files.atomic_write import replace_configuration
 from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION, read_written_configuration
-from relevo.host.files.files import replace_configuration
-from relevo.host.files.includes import read_included, surroundings
+from relevo.host.files.includes import read_included
+from relevo.host.files.surroundings import surroundings
 from relevo.model import Configuration
 
 

@@ -16,7 +16,8 @@ from relevo.config.files.export import plain_finding
 from relevo.config.files.pair import peer_of
 from relevo.errors import ConfigurationError
 from relevo.host.files.configuration_file import read_written_configuration
-from relevo.host.files.includes import read_included, surroundings
+from relevo.host.files.includes import read_included
+from relevo.host.files.surroundings import surroundings
 
 
 @click.command()

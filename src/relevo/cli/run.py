@@ -17,7 +17,8 @@ from relevo.daemon.files.reading import read_apart
 from relevo.daemon.launch import Start, hand_over
 from relevo.daemon.options import Options
 from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION
-from relevo.host.files.folders import passed_over, runtime_directory, state_directory
+from relevo.host.files.folders import runtime_directory
+from relevo.host.files.state_folder import passed_over, state_directory
 
 EXIT_NO_CONFIGURATION: Final = 6
 """keepalived's exit status for a file that cannot be read (lib/scheduler.h)."""

@@ -16,7 +16,7 @@ from relevo.daemon.part import Daemon, Part
 from relevo.daemon.processes import Started
 from relevo.errors import HostError
 from relevo.host import libc
-from relevo.host.files.files import remove_pid_file, write_pid_file
+from relevo.host.files.atomic_write import remove_pid_file, write_pid_file
 from relevo.host.network import firewall
 from relevo.host.network.changes import Changes
 from relevo.host.network.kernel_setting import KernelSetting

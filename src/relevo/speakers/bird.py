@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from relevo.errors import SpeakerError, SpeakerRefusal
-from relevo.host.files.files import write_at_once
+from relevo.host.files.atomic_write import write_at_once
 from relevo.model.bgp import BgpRoute
 from relevo.speakers.bird_control import Control
 from relevo.wire import bird

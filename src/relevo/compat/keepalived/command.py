@@ -26,7 +26,8 @@ from relevo.daemon.options import Options, Scope
 from relevo.errors import ConfigurationError, RelevoError
 from relevo.host.files import state_mark
 from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION
-from relevo.host.files.folders import passed_over, private_directory, runtime_directory, state_directory
+from relevo.host.files.folders import private_directory, runtime_directory
+from relevo.host.files.state_folder import passed_over, state_directory
 from relevo.model.process import PlaneAtStop, Processes
 from relevo.observe.configuration import without_secrets
 

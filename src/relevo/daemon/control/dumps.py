@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 
 from relevo.daemon.part import Part
-from relevo.host.files.files import write_at_once
+from relevo.host.files.atomic_write import write_at_once
 from relevo.machines.said import Incident
 from relevo.model import Configuration
 from relevo.model.configuration import DumpFiles

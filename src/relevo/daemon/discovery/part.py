@@ -28,7 +28,8 @@ from relevo.discovery.listing import read_listing
 from relevo.discovery.names import names_in
 from relevo.discovery.port import checked, pause_of, readable
 from relevo.errors import HostError
-from relevo.host.files.files import read_token, write_at_once
+from relevo.host.files.atomic_write import write_at_once
+from relevo.host.files.secret_files import read_token
 from relevo.host.processes.run_command import output_of
 from relevo.host.processes.scripts import prepare
 from relevo.machines.events import Log

@@ -6,7 +6,8 @@ from typing import Final
 
 from relevo.config import Compiled, Places, Severity, compile_text, exit_status, flatten
 from relevo.host.files.configuration_file import read_configuration
-from relevo.host.files.includes import read_included, surroundings
+from relevo.host.files.includes import read_included
+from relevo.host.files.surroundings import surroundings
 
 BLOCKING: Final = (Severity.MISSING, Severity.FATAL)
 """Findings that forbid a start or reload."""

@@ -22,8 +22,8 @@ from msgspec.structs import replace
 
 from relevo.daemon.files.reading import Text, Texts
 from relevo.errors import ControlError
+from relevo.host.files.atomic_write import write_at_once
 from relevo.host.files.configuration_file import MAX_CONFIGURATION
-from relevo.host.files.files import write_at_once
 from relevo.host.files.regular_file import without_waiting
 from relevo.model import Configuration
 from relevo.octets import bytes_of, text_of

@@ -16,7 +16,7 @@ from relevo.config.files.remark import Remark
 from relevo.daemon.files.named import Path
 from relevo.errors import HostError
 from relevo.host.files import folders
-from relevo.host.files.files import read_key, read_password, read_token
+from relevo.host.files.secret_files import read_key, read_password, read_token
 from relevo.model import Configuration
 from relevo.model.configuration import is_url
 from relevo.model.discovery import SourceKind

@@ -325,7 +325,7 @@ def _compile(sock: socket.socket, file: str, config_id: str | None, strict: bool
     from relevo.config import Places, compile_text
     from relevo.daemon.files.configuration import blocking_problem
     from relevo.daemon.files.inspector import add_findings
-    from relevo.host.files.includes import surroundings
+    from relevo.host.files.surroundings import surroundings
 
     around = surroundings(file, config_id)  # before it is confined: the names of routing tables are in files
     gc.disable()  # the process ends before it has garbage

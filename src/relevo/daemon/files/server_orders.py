@@ -23,7 +23,7 @@ from msgspec.structs import replace
 
 from relevo.api import schema
 from relevo.errors import ControlError, UnknownName
-from relevo.host.files.files import write_at_once
+from relevo.host.files.atomic_write import write_at_once
 from relevo.host.files.regular_file import without_waiting
 from relevo.machines.events import Log
 from relevo.machines.said import Hold, Release, Say, hold_if

@@ -26,7 +26,7 @@ from relevo.daemon.web import ROLE
 from relevo.daemon.web.messages import ApiAnswer, ApiCall, Shown, ToWorker
 from relevo.errors import HostError, NoAnswer
 from relevo.host import libc
-from relevo.host.files.files import read_password
+from relevo.host.files.secret_files import read_password
 from relevo.host.files.tls_files import MAX_FILE, first_certificate
 from relevo.host.files.watched_files import read_beginning
 from relevo.host.files.written_text import has_mark

@@ -1,4 +1,4 @@
-"""Gives the configuration compiler, which does no I/O, what it needs from this machine: included files, and ``Surroundings``.
+"""Finds and reads the files of an ``include`` for the configuration compiler, which does no I/O.
 
     include sites/{web,mail}/*.conf
 
@@ -10,13 +10,12 @@ from __future__ import annotations
 import os
 import re
 import stat
-from collections.abc import Callable
 from typing import Final
 
-from relevo.config import Included, Surroundings
+from relevo.config import Included
 from relevo.errors import ConfigurationError
 from relevo.host.files.configuration_file import MAX_CONFIGURATION, read_configuration
-from relevo.octets import bytes_of, text_of
+from relevo.octets import bytes_of
 
 MAX_ALTERNATIVES: Final = 10_000
 """The most files, or alternatives in braces, that one include may name."""
@@ -27,10 +26,6 @@ _BRACES: Final = r"\{([^{}]*)\}"
 _WILDCARDS: Final = frozenset("*?[")
 _FNM_PERIOD: Final = 4
 """A flag of fnmatch(3): as in a shell, a wildcard does not match the dot of a hidden file."""
-_TABLE_NAMES: Final = ("/usr/share/iproute2/rt_tables", "/usr/lib/iproute2/rt_tables", "/etc/iproute2/rt_tables")
-"""The files in which iproute2 names routing tables; a later one overrides an earlier one. Each may have a folder ``.d``."""
-MAX_NAMES: Final = 1 << 16
-"""Bytes that are read of each of these files."""
 
 
 def read_included(pattern: str, including: str) -> list[Included]:
@@ -40,17 +35,18 @@ def read_included(pattern: str, including: str) -> list[Included]:
     """
     folder = os.path.dirname(os.path.abspath(including))
     files: list[Included] = []
-    size, search = 0, _Search()
+    size = 0
+    glob = _LimitedGlob()
     try:
         for alternative in _expand_braces(pattern):
             path = os.fsdecode(bytes_of(alternative))
-            matches = search.matches(folder, path)
+            matches = glob.matches(folder, path)
             if len(files) + len(matches) > MAX_ALTERNATIVES:
                 raise ConfigurationError(f"it names more than {MAX_ALTERNATIVES} files")
             if not matches:
                 files.append(Included(os.path.join(folder, path), error="no file matches", missing=True))
             for match in sorted(matches):
-                files.append(_include(match))
+                files.append(_read_file(match))
                 size += len(files[-1].text)
                 if size > MAX_CONFIGURATION:
                     raise ConfigurationError(f"its files have more than {MAX_CONFIGURATION} characters")
@@ -59,7 +55,7 @@ def read_included(pattern: str, including: str) -> list[Included]:
     return files
 
 
-def _include(path: str) -> Included:
+def _read_file(path: str) -> Included:
     """Read one file. As in keepalived, it must be a regular file that is not executable."""
     try:
         mode = os.stat(path).st_mode
@@ -88,14 +84,14 @@ def _expand_braces(pattern: str) -> list[str]:
     return expanded
 
 
-class _Search:
+class _LimitedGlob:
     """glob(3) with a limit: it raises ``ConfigurationError`` after ``MAX_LOOKED_AT`` directory entries."""
 
     def __init__(self) -> None:
         self._looked_at = 0
 
     def matches(self, folder: str, pattern: str) -> list[str]:
-        """Return the paths that match a pattern from ``folder`` on, whose own name is no pattern."""
+        """Return the paths that match ``pattern``, relative to ``folder``. Wildcards in ``folder`` itself are literal."""
         paths = ["/" if os.path.isabs(pattern) else folder]
         for part in pattern.split("/"):
             if _WILDCARDS.isdisjoint(part):
@@ -117,57 +113,3 @@ class _Search:
             raise ConfigurationError(f"the pattern leads to more than {MAX_LOOKED_AT} names")
         fnmatch = ctypes.CDLL(None).fnmatch  # keepalived's; Python's knows no [[:digit:]], and takes [^a] for "^ or a"
         return [name for name in names if fnmatch(os.fsencode(pattern), os.fsencode(name), _FNM_PERIOD) == 0]
-
-
-def surroundings(file: str, config_id: str | None = None) -> Surroundings:
-    """Return the facts of this machine that a configuration can use. ``config_id``, for ``@id``, defaults to the host's name."""
-
-    def draw(seed: int | None) -> Callable[[int, int], int]:
-        import random
-
-        return random.Random(seed).randint  # noqa: S311 - for ${_RANDOM}, not for secrets
-
-    return Surroundings(
-        config_id=os.uname().nodename.partition(".")[0] if config_id is None else config_id,
-        folder=os.path.dirname(os.path.abspath(file)),
-        environment={os.fsdecode(name): text_of(value) for name, value in os.environb.items()},
-        tables=routing_tables(),
-        random=draw,
-    )
-
-
-def routing_tables() -> dict[str, int]:
-    """Return the numbers of the routing tables that have names on this machine."""
-    tables: dict[str, int] = {}
-    for path in _TABLE_NAMES:
-        try:
-            drop_ins = sorted(f"{path}.d/{name}" for name in os.listdir(f"{path}.d") if name.endswith(".conf"))
-        except OSError:
-            drop_ins = []
-        for file in (path, *drop_ins):
-            tables |= _read_table_names(file)
-    return tables
-
-
-def _read_table_names(file: str) -> dict[str, int]:
-    """Parse lines such as ``254 main``. Like a missing file, an invalid line is skipped."""
-    try:
-        with open(file, "rb") as opened:
-            lines = opened.read(MAX_NAMES).decode("utf-8", "replace").splitlines()
-    except OSError:
-        return {}
-    tables = {}
-    for line in lines:
-        words = line.partition("#")[0].split()
-        if len(words) == 2 and (number := _table_number(words[0])) is not None:
-            tables[words[1]] = number
-    return tables
-
-
-def _table_number(text: str) -> int | None:
-    """Parse a decimal or hexadecimal table number; ``None`` if it is invalid."""
-    try:
-        number = int(text, 0) if text.isascii() and text.isalnum() else -1
-    except ValueError:
-        return None
-    return number if 0 <= number < 2**32 else None

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 import msgspec
 
 from relevo.errors import HostError
-from relevo.host.files.files import read_key
+from relevo.host.files.secret_files import read_key
 
 
 class Key(msgspec.Struct, frozen=True):

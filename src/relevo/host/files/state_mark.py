@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-from relevo.host.files.files import write_at_once
+from relevo.host.files.atomic_write import write_at_once
 from relevo.host.files.regular_file import open_regular
 
 FORMAT: Final = 1

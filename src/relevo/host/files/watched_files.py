@@ -24,8 +24,8 @@ IN_DELETE: Final = 0x200
 IN_Q_OVERFLOW: Final = 0x4000
 IN_IGNORED: Final = 0x8000
 IN_MASK_ADD: Final = 0x20000000
-WATCHED: Final = IN_CLOSE_WRITE | IN_MOVED_FROM | IN_MOVED_TO | IN_DELETE
 """Leaves the mask of a present watch in force, instead of replacing it while events may come."""
+WATCHED: Final = IN_CLOSE_WRITE | IN_MOVED_FROM | IN_MOVED_TO | IN_DELETE
 
 _EVENT: Final = struct.Struct("iIII")
 """``struct inotify_event``: the watch, what happened, a cookie, and the length of the name that follows."""
@@ -65,11 +65,11 @@ class FileWatcher:
     def changed(self) -> list[str]:
         """Read the waiting events; return the files that may have changed."""
         touched: set[_Entry] = set()
-        everything = False
+        events_lost = False
         for entry, mask in self._events():
             touched.add(entry)
-            everything |= bool(mask & (IN_Q_OVERFLOW | IN_IGNORED))  # the kernel has dropped events, or a directory is gone
-        files = [file for file, entries in self._entries.items() if everything or entries & touched]
+            events_lost |= bool(mask & (IN_Q_OVERFLOW | IN_IGNORED))  # the queue was full, or a directory is gone
+        files = [file for file, entries in self._entries.items() if events_lost or entries & touched]
         self._entries |= {file: self._watch_file(file) for file in files}  # a link may lead elsewhere now
         return files
 

@@ -12,8 +12,9 @@ import pytest
 
 from relevo.daemon.options import Options, with_own_folders
 from relevo.errors import HostError
-from relevo.host.files import folders, state_mark
-from relevo.host.files.folders import SOCKET_NAME, directory_of_daemon, runtime_directory, state_directory
+from relevo.host.files import folders, state_folder, state_mark
+from relevo.host.files.folders import SOCKET_NAME, directory_of_daemon, runtime_directory
+from relevo.host.files.state_folder import state_directory
 
 HOLDER = """
 import sys
@@ -97,7 +98,7 @@ def test_a_daemon_with_a_name_keeps_the_folder_of_a_release_that_had_one_daemon(
 def test_root_takes_over_the_state_of_another_user(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A link of that user changes the owner of nothing else."""
     state, other = tmp_path / "state", tmp_path / "other"
-    monkeypatch.setattr(folders, "STATE", state)
+    monkeypatch.setattr(state_folder, "STATE", state)
     (state / "mail").mkdir(parents=True, mode=0o700)
     (state / "mail" / "1.mail").touch()
     other.touch()
@@ -139,15 +140,15 @@ def test_a_usual_state_folder_that_is_passed_over_is_named_if_it_has_something(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     usual = tmp_path / "usual"
-    monkeypatch.setattr(folders, "_usual_state", lambda: usual)
+    monkeypatch.setattr(state_folder, "_usual_state", lambda: usual)
     monkeypatch.delenv("RELEVO_STATE_DIR", raising=False)
     usual.mkdir()
     usual.chmod(0o775)
-    assert (state_directory(None, tmp_path), folders.passed_over(None)) == (tmp_path / "state", ())
+    assert (state_directory(None, tmp_path), state_folder.passed_over(None)) == (tmp_path / "state", ())
     (usual / "orders.json").touch()
-    assert str(usual) in folders.passed_over(None)[0]
+    assert str(usual) in state_folder.passed_over(None)[0]
     usual.chmod(0o700)
-    assert (state_directory(None, tmp_path), folders.passed_over(None)) == (usual, ())
+    assert (state_directory(None, tmp_path), state_folder.passed_over(None)) == (usual, ())
 
 
 def test_what_the_user_of_the_daemon_may_not_read_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -158,8 +159,8 @@ def test_what_the_user_of_the_daemon_may_not_read_is_named(tmp_path: Path, monke
     user = os.geteuid()
     os.seteuid(user or 65534)
     try:
-        assert folders.why_unreadable(Path()) == "./mail/1.mail: Permission denied"
+        assert state_folder.why_unreadable(Path()) == "./mail/1.mail: Permission denied"
     finally:
         os.seteuid(user)
     (tmp_path / "mail" / "1.mail").chmod(0o600)
-    assert folders.why_unreadable(Path()) == ""
+    assert state_folder.why_unreadable(Path()) == ""
