@@ -13,7 +13,7 @@ from relevo.config import Severity, compile_text
 from relevo.machines.machine import Rule
 from relevo.machines.vrrp import State, Symbol, VrrpMachine, machine
 from relevo.machines.vrrp.actions import Actions
-from relevo.machines.vrrp.limits import Defence
+from relevo.machines.vrrp.defence import Defence
 from relevo.model.reason import Reason, Why
 from relevo.node.director import buffer
 from relevo.node.director.effects import InstanceChanged

@@ -36,7 +36,7 @@ from relevo.machines.vrrp import (
     Vouched,
     VrrpMachine,
 )
-from relevo.machines.vrrp.limits import MAX_SOURCES
+from relevo.machines.vrrp.throttle import MAX_SOURCES
 from relevo.model import GarpPolicy, VirtualAddress, VrrpTransport
 from relevo.model.problems import Mishap
 from relevo.severity import Severity

@@ -6,10 +6,10 @@
     ├─────────┼─────────┼─────────┼─────┤
     0 s       1 s       2 s       3 s   3.6 s     priority 100, an advert a second: now the master counts as down
 
-The last part is the skew, by which the backup of the highest priority is the first one to take over. A master may also be late,
-and not dead: after one a backup waits longer. Hosts stop a virtual machine for up to 0.1 s, every second if need be, when it has
-used up its share of a processor (``cpu.max``). With adverts every 10 ms, each such pause of the master would be a takeover, and
-another one back.
+The last part is the skew time, which lets the backup of the highest priority take over first.
+
+``Lateness`` extends the wait for a master that has been late before. A host may pause a virtual machine for up to 0.1 s in every
+second (``cpu.max``). With adverts every 10 ms, each such pause would cause a takeover, and another one back.
 """
 
 from __future__ import annotations
@@ -17,23 +17,13 @@ from __future__ import annotations
 from typing import Final
 
 MAX_SILENCE_S: Final = 0.25
-"""A master that was silent for longer has been away."""
+"""The longest silence that counts as lateness. A longer one is an outage, and extends no wait."""
 MARGIN: Final = 3
-"""How many times the longest silence a backup waits: as many as the adverts that may be lost."""
+"""The extended wait is this multiple of the longest silence, as three adverts may be lost."""
 MAX_WAIT_S: Final = 0.3
-"""Wait at the most. With adverts every 0.1 s or more, nothing changes."""
+"""The cap of the extended wait. With adverts every 0.1 s or slower, the RFC's wait is that long already."""
 MEMORY_S: Final = 600.0
-"""Seconds after the last such silence at which it is forgotten."""
-LISTEN: Final = 1.25
-"""Advert intervals for which a backup listens after it stood still itself: one, and a margin for a late advert."""
-MAX_ABSENCES: Final = 3
-"""How often that prolongs one wait. A node that stalls all the time must still take over from a dead master."""
-ROUND_TRIP_S: Final = 0.2
-"""For an advert with priority 0 and the successor's first one, on a slow network."""
-SHORTEST_INTERVAL_S: Final = 0.01
-"""The unit of intervals in version 3. An advert that says 0 counts as this, or the timer would fire without end."""
-LONGEST_LEAVING_S: Final = 1.0
-"""How long a master that stops waits for its successor at the most."""
+"""Seconds without lateness after which the RFC's wait applies again."""
 
 
 def skew_s(version: int, priority: int, advert_interval_s: float) -> float:
@@ -48,7 +38,7 @@ def master_down_s(version: int, priority: int, advert_interval_s: float, adverts
 
 
 class Lateness:
-    """What a backup has learnt of silences; ``wait_s`` is how long it waits because of them."""
+    """Measures the silences between a master's adverts. ``wait_s`` is the extended wait; 0 while the master is punctual."""
 
     def __init__(self) -> None:
         self.wait_s = 0.0
@@ -57,16 +47,20 @@ class Lateness:
         self._forget_at = 0.0
 
     def hear(self, master: str, usual_s: float, now: float) -> float:
-        """Note an advert of ``master``; return the silence before it, in seconds, if that makes the wait longer.
+        """Record an advert; return the silence before it if that has extended the wait, else 0.
 
-        Silences up to ``usual_s`` are usual. Those of this node count too: a host that stops one may stop the other.
+        A silence of up to ``usual_s`` is no lateness. A pause of this node counts too: its host may pause the master as well.
         """
         silence_s = now - self._heard_at
-        known, self._master, self._heard_at = master == self._master, master, now
+        same_master = master == self._master
+        self._master, self._heard_at = master, now
         if now >= self._forget_at:
             self.wait_s = 0.0
-        if not known or not usual_s < silence_s <= MAX_SILENCE_S:
+        if not same_master or not usual_s < silence_s <= MAX_SILENCE_S:
             return 0.0
         self._forget_at = now + MEMORY_S
-        before, self.wait_s = self.wait_s, max(self.wait_s, min(MARGIN * silence_s, MAX_WAIT_S))
-        return silence_s if self.wait_s > before else 0.0
+        wait_s = min(MARGIN * silence_s, MAX_WAIT_S)
+        if wait_s <= self.wait_s:
+            return 0.0
+        self.wait_s = wait_s
+        return silence_s
