@@ -1,18 +1,19 @@
-"""Tells within 0.4 s that another director is gone, by small signed datagrams (*beats*) that all exchange ten times a second.
+"""Detects within 0.4 s that another director is gone. All directors exchange small signed datagrams (*beats*) ten times a second.
 
-    last beat   missed     doubted               lost
-    ├───────────┼┬┬┬┬┬┬┬┬┬┬┼┬┬┬┬┬┬┬┬┬┬┬┬┬┬┬┬┬┬┬┬┬┤     a question every 10 ms; a director answers each at once
+When a peer's beat is overdue, this node sends it *questions*: beats that ask for an immediate answer.
+
+    last beat   overdue    DOUBTED               LOST
+    ├───────────┼┬┬┬┬┬┬┬┬┬┬┼┬┬┬┬┬┬┬┬┬┬┬┬┬┬┬┬┬┬┬┬┬┤     a question every 10 ms
     0           0.12       0.2                   0.4 s
 
-Questions are counted, not seconds: a node that stood still has asked nothing, and so has missed nothing. If a third of all
-packets is lost, every other question fails, and all of them once in ten million times.
+The machine counts unanswered questions, not seconds, so a node that was paused does not blame its peers. Even if a third of all
+packets is lost, all questions fail only once in ten million times.
 
-Against replays, each beat carries the sender's clock, and an *echo* of the receiver's: its last reading plus the time since then.
-A beat counts only if the echo matches this node's clock. That clock has a random origin, which the sender can only have learnt in
-this run. So a replayed, late or blindly forged beat is ignored, and no two clocks need agree.
+Against replays, each beat carries the sender's clock and an *echo*: the sender's estimate of the receiver's clock. A beat is
+accepted only if its echo is right. Each clock has a random origin, which a peer can only have learnt from a beat of this run.
 
-The director's worker runs this machine beside the node, and passes on only what changes (``Heard``): twenty beats a second would
-cost the node's time, and push all else out of its recording.
+The director's worker runs this machine, and gives the node only the changes (``Heard``): twenty beats a second would cost the
+node's time, and push everything else out of its recording.
 """
 
 from __future__ import annotations
@@ -32,36 +33,36 @@ from relevo.wire import beats
 from relevo.wire.beats import Beat, Stance
 
 BEAT_S: Final = 0.1
-"""Between beats to a director that has sent one."""
+"""Seconds between beats to a peer that has sent a beat itself."""
 CALL_S: Final = 1.0
-"""Between beats to a director that has never sent one: keepalived, a former release, or a machine that is off."""
+"""Seconds between beats to a peer that has never sent one: keepalived, a former release, or a machine that is off."""
 MISSED_S: Final = 0.12
-"""A beat is missed so long after the one before: a little late is not missing."""
+"""Seconds after a peer's beat at which its next beat is overdue."""
 QUESTION_S: Final = 0.01
-"""Between questions from then on. A question is a beat that asks for one."""
+"""Seconds between questions."""
 DOUBTED_AFTER: Final = 8
 LOST_AFTER: Final = 28
-"""Questions without an answer. A pause of 0.25 s that begins just before a beat is due ends after 23."""
+"""Unanswered questions. A peer that pauses for 0.25 s, just before a beat is due, leaves 23 unanswered."""
 SHORTEST_LOSS_S: Final = MISSED_S + LOST_AFTER * QUESTION_S - BEAT_S
-"""A director that is away for less is not lost."""
+"""The shortest pause by which a peer can be lost."""
 LATE_S: Final = 0.2
-"""A beat may have been on its way so long, together with the one whose clock it echoes."""
+"""The tolerance for an echo, and so the longest round trip."""
 DRIFT: Final = 0.001
-"""By so much two clocks may run apart: NTP slews each by 500 ppm at the most."""
+"""The greatest relative drift of two clocks: NTP slews each by 500 ppm at most."""
 ORIGINS_S: Final = 1e12
-"""The range of origins. A double still tells milliseconds there."""
-_LAG_S: Final = 0.005
-"""By so much a director that follows the other's pace lets that one beat first."""
-_TICK_S: Final = 0.001
-"""The least by which the clocks in two beats differ."""
-_SAME_RUN_S: Final = 86_400.0
-"""A clock that is behind the last one by more is that of a new run."""
+"""The range of a clock's random origin. A float of this size still resolves milliseconds."""
 CUT_S: Final = 2.5
-"""Seconds for which beats must fail before it is said, and for which that lasts after a hello: those come every second."""
+"""Seconds for which beats must fail, while hellos arrive, before that is reported. Hellos come every second."""
+_LAG_S: Final = 0.005
+"""A node that beats in step with a peer waits this much longer, so that the peer's beat comes first."""
+_TICK_S: Final = 0.001
+"""The least difference between the clocks of two beats, so that the clock orders all beats."""
+_SAME_RUN_S: Final = 86_400.0
+"""A peer whose clock has gone back by more than this has restarted with a new origin."""
 
 
 class Hearing(enum.StrEnum):
-    """What this node has of another director."""
+    """Whether the beats of another director arrive."""
 
     HEARD = "heard"
     DOUBTED = "doubted"
@@ -69,12 +70,12 @@ class Hearing(enum.StrEnum):
 
 
 class Heard(msgspec.Struct, frozen=True):
-    """What is known of the director at ``address`` has changed. Of one that is not heard, it is what it said last."""
+    """The new state of the director at ``address``. While it is not heard, the fields keep the values of its last beat."""
 
     address: str
     hearing: Hearing
     hears_us: bool = False
-    """Whether it says that the beats of this node arrive."""
+    """Whether the director reports that this node's beats arrive."""
     stances: tuple[Stance, ...] = ()
     silent_since: float = 0.0
     """When its last beat came; set once it is doubted."""
@@ -95,42 +96,46 @@ class SendBeat(msgspec.Struct, frozen=True):
 
 
 class _Peer(msgspec.Struct):
-    heard: Heard  # what the node was told last
+    """The timers and clocks for one other director."""
 
-    # Beats to it.
-    beat_at: float
+    heard: Heard  # the state last reported to the node
+
+    # Sending.
+    beat_at: float  # when the next beat is due
     sent_at: float = -math.inf
-    follows: bool = False  # whether the beat that is due answers one of the other
-    ask_at: float = math.inf
+    in_step: bool = False  # the beat that is due was brought forward to follow the peer's
+    ask_at: float = math.inf  # when the next question is due; never, while the peer is lost
     unanswered: int = 0
 
-    # Its last beat that counted.
-    counted_clock: float = -math.inf
-    counted_at: float = -math.inf
+    # The peer's last accepted beat: its clock, and when it came.
+    accepted_clock: float = -math.inf
+    accepted_at: float = -math.inf
 
-    # The beat whose clock is echoed. It need not have counted, if it had the right key: one side must echo first.
+    # The peer's beat that this node echoes. It had the right key, but need not have been accepted: one side must echo first.
     read_clock: float = 0.0
     read_at: float | None = None
 
-    # Its hellos, while beats fail.
+    # The peer's hellos, which show that it lives while beats fail.
     fails_since: float | None = None
     hello_at: float = -math.inf
 
 
 class Heartbeat:
-    """Beats between ``own`` and ``others``, signed with ``key``. ``chance`` is a random number in [0, 1)."""
+    """Exchanges beats between the addresses ``own`` and ``others``, signed with ``key``. ``chance`` is random, in [0, 1)."""
 
     def __init__(self, own: str, others: Iterable[str], key: bytes, chance: float, now: float) -> None:
         self._own = own
         self._key = key
         self._origin = chance * ORIGINS_S
         self._started_at = now
-        self._clock = 0.0  # in the last beat
+        self._clock = 0.0  # as sent in the last beat
         self._stances: tuple[Stance, ...] = ()
-        self._peers = {address: _Peer(Heard(address, Hearing.LOST), now) for address in others}
+        self._peers = {address: _Peer(Heard(address, Hearing.LOST), beat_at=now) for address in others}
+
+    # -- sending -----------------------------------------------------------------------------------------------
 
     def say(self, stances: tuple[Stance, ...], now: float) -> None:
-        """Tell the others of these virtual routers from now on."""
+        """Put these states of this node's virtual routers into every beat, and send the first at once."""
         self._stances = stances
         for peer in self._peers.values():
             peer.beat_at = now
@@ -153,7 +158,7 @@ class Heartbeat:
         former = peer.heard
         peer.ask_at = now + QUESTION_S
         if peer.unanswered == DOUBTED_AFTER:
-            peer.heard = replace(former, hearing=Hearing.DOUBTED, silent_since=peer.counted_at)
+            peer.heard = replace(former, hearing=Hearing.DOUBTED, silent_since=peer.accepted_at)
         elif peer.unanswered == LOST_AFTER:
             peer.heard, peer.ask_at = replace(former, hearing=Hearing.LOST), math.inf
         peer.unanswered += 1
@@ -161,42 +166,57 @@ class Heartbeat:
         return [question] if peer.heard is former else [question, peer.heard]
 
     def _beat(self, peer: _Peer, now: float, *, asks: bool = False) -> SendBeat:
-        self._clock = max(self._origin + now, self._clock + _TICK_S)  # it orders beats, also those of one moment
-        pause_s = BEAT_S + _LAG_S if peer.follows else BEAT_S
-        peer.sent_at, peer.beat_at, peer.follows = now, now + (CALL_S if peer.read_at is None else pause_s), False
-        age_s = 0.0 if peer.read_at is None else now - peer.read_at
-        beat = Beat(self._clock, peer.read_clock + age_s, age_s, peer.heard.hearing is Hearing.HEARD, asks, self._stances)
-        return SendBeat(peer.heard.address, beats.encode(beat, self._key, self._own, peer.heard.address))
+        """Return a beat for the peer, and schedule the next."""
+        if peer.read_at is None:
+            age_s, pause_s = 0.0, CALL_S
+        else:
+            age_s, pause_s = now - peer.read_at, BEAT_S + _LAG_S if peer.in_step else BEAT_S
+        peer.sent_at, peer.beat_at, peer.in_step = now, now + pause_s, False
+        self._clock = max(self._origin + now, self._clock + _TICK_S)
+        address, hears = peer.heard.address, peer.heard.hearing is Hearing.HEARD
+        beat = Beat(self._clock, echo=peer.read_clock + age_s, echo_age_s=age_s, hears=hears, asks=asks, stances=self._stances)
+        return SendBeat(address, beats.encode(beat, self._key, self._own, address))
+
+    # -- receiving ---------------------------------------------------------------------------------------------
 
     def receive(self, source: str, payload: bytes, now: float) -> list[Heard]:
-        """Take a datagram. An answer to it is due at once."""
+        """Process a datagram; return the peer's state if it has changed. ``expire`` sends any answer."""
         peer = self._peers.get(source)
-        if peer is None or (beat := beats.decode(payload, self._key, source, self._own)) is None:
+        if peer is None:
             return []
-        if 0 <= peer.counted_clock - beat.clock < _SAME_RUN_S:  # doubled, or overtaken by a newer one
+        beat = beats.decode(payload, self._key, source, self._own)
+        if beat is None or 0 <= peer.accepted_clock - beat.clock < _SAME_RUN_S:  # forged, duplicated or overtaken
             return []
         former = peer.heard
         is_first, was_heard = peer.read_at is None, former.hearing is Hearing.HEARD
-        # Stances seldom change, so their addresses are not parsed ten times a second.
-        counts = self._is_fresh(beat, now) and (beat.stances == former.stances or beats.are_sound(beat.stances))
-        if counts or not was_heard:  # else a replay would spoil the echoes of a way that works
+        accepted = self._is_acceptable(beat, former, now)
+        if accepted or not was_heard:  # while beats work, a replay must not spoil our echo
             peer.read_clock, peer.read_at = beat.clock, now
-        if counts:
-            peer.heard = Heard(source, Hearing.HEARD, beat.hears, beat.stances)
-            peer.counted_clock, peer.counted_at = beat.clock, now
-            peer.ask_at, peer.unanswered = now + MISSED_S, 0
-            if beat.hears:
-                peer.fails_since = None
-        if is_first or (counts and (beat.asks or not was_heard)):
-            peer.beat_at = min(peer.beat_at, max(now, peer.sent_at + QUESTION_S / 2))  # however many ask, answers keep a pace
-        elif counts and now - peer.sent_at > BEAT_S / 2:
-            peer.beat_at, peer.follows = now, True  # two that beat in step wake up half as often, and that is what costs
+        if accepted:
+            self._accept(peer, beat, now)
+
+        if is_first or (accepted and (beat.asks or not was_heard)):
+            answer_at = max(now, peer.sent_at + QUESTION_S / 2)  # a flood of questions must not cause a flood of answers
+            peer.beat_at = min(peer.beat_at, answer_at)
+        elif accepted and now - peer.sent_at > BEAT_S / 2:
+            peer.beat_at, peer.in_step = now, True  # sending right after receiving saves every other wake-up
         return [] if peer.heard == former else [peer.heard]
 
-    def _is_fresh(self, beat: Beat, now: float) -> bool:
-        """Whether a beat echoes the clock of this run. The longer ago the sender has read that, the more it may have drifted."""
-        age_s = min(beat.echo_age_s, now - self._started_at)  # the sender's word alone could make any echo pass
-        return abs(self._origin + now - beat.echo) <= LATE_S + DRIFT * age_s
+    def _is_acceptable(self, beat: Beat, former: Heard, now: float) -> bool:
+        """Whether a beat echoes the clock of this run, and has valid stances."""
+        # An older reading may have drifted further. The age is capped, or a sender could make any echo pass by claiming more.
+        age_s = min(beat.echo_age_s, now - self._started_at)
+        is_fresh = abs(self._origin + now - beat.echo) <= LATE_S + DRIFT * age_s
+        return is_fresh and (beat.stances == former.stances or beats.are_sound(beat.stances))  # only changes are parsed
+
+    def _accept(self, peer: _Peer, beat: Beat, now: float) -> None:
+        peer.heard = Heard(peer.heard.address, Hearing.HEARD, beat.hears, beat.stances)
+        peer.accepted_clock, peer.accepted_at = beat.clock, now
+        peer.ask_at, peer.unanswered = now + MISSED_S, 0
+        if beat.hears:
+            peer.fails_since = None
+
+    # -- other evidence about a peer ---------------------------------------------------------------------------
 
     def is_awaited(self, address: str) -> bool:
         """Whether a director has sent beats, and is not lost yet."""
@@ -211,11 +231,11 @@ class Heartbeat:
         return [peer.heard]
 
     def end(self) -> list[Heard]:
-        """Return the last news of this machine, which another one replaces: it has lost everybody, and knows nothing."""
+        """Report every peer that has sent beats as lost, because a new ``Heartbeat`` replaces this one."""
         return [Heard(address, Hearing.LOST) for address, peer in self._peers.items() if peer.read_at is not None]
 
     def hear_hello(self, address: str, now: float) -> list[Hold]:
-        """Note that a director lives and sends beats, as its hello says; return the condition if they fail."""
+        """Record a hello in which a director says that it sends beats; return a condition if beats have failed for ``CUT_S``."""
         peer = self._peers.get(address)
         if peer is None or peer.heard.is_mutual:
             return []
@@ -226,7 +246,7 @@ class Heartbeat:
             return []
         if peer.heard.hearing is Hearing.HEARD:
             why = Reason(Why.BEATS_NOT_TAKEN)
-        elif peer.read_at is not None and now - peer.read_at < CUT_S:  # they come with the right key, and do not count
+        elif peer.read_at is not None and now - peer.read_at < CUT_S:  # beats arrive with the right key, but are not accepted
             why = Reason(Why.BEATS_LATE, (f"{LATE_S:g} s",))
         else:
             why = Reason(Why.BEATS_MISSING)

@@ -1,12 +1,14 @@
-"""Which of two directors serves a virtual router when adverts do not pass between them, and beats do.
+"""Decides which of two directors serves a virtual router when VRRP adverts are cut between them, but heartbeats still pass.
 
-Each has its own stance and that of the other, so both come to the same result alone. The first line that applies counts:
+Each heartbeat carries its sender's ``Stance``: its priority, who answers it on the clients' network (``reach``), and whether the
+other director answers its ARP requests (``together``). Both directors have both stances, so each comes to the same result alone.
+The first row that applies decides:
 
-    the other hears no beats                      the other: nothing can make it yield
-    one answers the other by ARP                  by priority: they are on one network, and a filter drops the adverts
-    one reaches more of the clients' side         that one: the witness is more than a neighbour, and that more than nobody
-    both reach as much of it                      by priority
-    neither reaches anybody                       both, as in VRRP: either may be the one that has the clients
+    the other director hears no heartbeats        the other director: nothing can make it yield
+    one answers the other's ARP                   by priority: they share a network, and a filter drops the adverts
+    one has the better reach                      that director: the witness beats a neighbour, and a neighbour beats nobody
+    both have the same reach                      by priority
+    neither reaches anybody                       both, as in plain VRRP: either may have the clients
 """
 
 from __future__ import annotations
@@ -48,12 +50,12 @@ def precedence(ours: Stance, theirs: Stance, *, hears_us: bool) -> Precedence:
 
 
 def _towards(stance: Stance, other: Stance) -> Stance:
-    """Return a stance without what it says of a third director: that one's answer proves nothing of these two."""
+    """Clear ``together`` if it refers to a third director: an answer from there proves nothing about these two."""
     return stance if stance.counterpart in ("", other.source) else replace(stance, together=False)
 
 
 def _of_deaf(ours: Stance, theirs: Stance) -> Precedence:
-    """Leave the addresses to a master that hears no beats, unless it seems to hear no clients either."""
+    """Leave the addresses to a master that hears no heartbeats, unless it seems to hear no clients either."""
     if theirs.together:  # its link works, so its firewall is what keeps everything out
         return Precedence.BOTH
     if ours.reach is None or theirs.reach is None:
@@ -62,7 +64,7 @@ def _of_deaf(ours: Stance, theirs: Stance) -> Precedence:
 
 
 def outranks(one: Stance, other: Stance) -> bool:
-    """Whether adverts would prefer ``one`` (RFC 9568 §6.4.3). They may pass in one direction, and must not decide otherwise."""
+    """Whether ``one`` wins by VRRP's rule (RFC 9568 §6.4.3). Adverts may still pass in one direction, so the rules must agree."""
     if one.priority != other.priority:
         return one.priority > other.priority
     return address_rank(one.source) > address_rank(other.source)

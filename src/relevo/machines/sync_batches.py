@@ -1,6 +1,7 @@
-"""Which batches of another director have come, and which ones to ask for again.
+"""Loss recovery for connection sync: which of a master's numbered batches have arrived, and which to request again.
 
-::
+A batch is a message with connection entries. A *resync* is a run of batches that holds the master's whole table. This node is up
+to date if it has received a resync and every batch since. Batches are not held back behind a gap::
 
     41  42  ··  44  45      43 is missing, and asked for. 44 and 45 are imported at once: a crash must not cost them too.
             43  44  45      43 comes. It may have older states of their connections, so they are imported once more.
@@ -18,21 +19,22 @@ from relevo.wire.sync_messages import MAX_MISSING
 KEPT: Final = 4096
 """The most batches that a sender keeps until they are acknowledged: 6 MB on Ethernet, and 2.5 s of a resync."""
 ASK_AGAIN_S: Final = 0.2
-"""A question without an answer for this long counts as lost."""
+"""Seconds after which an unanswered request is repeated."""
 
 
 class Batches:
-    """What has come of one session's batches, of which it has ``sent`` so many."""
+    """The receiver's record of one sender's batches. ``sent`` is the highest number that the sender is known to have used."""
 
     def __init__(self, sent: int = 0) -> None:
         self.sent = sent
         self.has_table = False
         """Whether a resync has ended, and every batch since its first one has come or can still be asked for."""
-        self._counted_from = sent + 1  # earlier ones are neither here nor asked for
-        # Since when, by rising number. A plain dict finds its first key only after all that were removed before it.
+        self._counted_from = sent + 1  # a resync that began before this batch cannot be completed
+        # Number → when the gap was noticed, in rising order. A plain dict would scan its deleted entries to find the first key.
         self._missing: OrderedDict[int, float] = OrderedDict()
-        self._ahead: dict[int, bytes] = {}  # those that came while an earlier one was missing
-        self._awaited, self._ask_at = 0, 0.0  # the last number of the open question, and when that counts as lost
+        self._ahead: dict[int, bytes] = {}  # batches that came while an earlier batch was missing
+        self._last_asked = 0  # the highest number in the latest request
+        self._ask_again_at = 0.0
 
     @property
     def received_up_to(self) -> int:
@@ -56,12 +58,13 @@ class Batches:
         """Note that the batches up to ``sent`` have been sent."""
         if sent <= self.sent:
             return
-        gone = sent - KEPT  # the sender has none up to this one any more
-        lost = gone if gone > self.sent else 0
-        self._missing |= dict.fromkeys(range(max(self.sent, gone) + 1, sent + 1), now)
+        discarded = sent - KEPT  # the sender cannot repeat batches up to this number
+        self._missing |= dict.fromkeys(range(max(self.sent, discarded) + 1, sent + 1), now)
+        last_lost = discarded if discarded > self.sent else 0
         self.sent = sent
-        if lost := max(lost, self._drop_up_to(gone)):
-            self._counted_from, self.has_table = lost + 1, False
+        last_lost = max(last_lost, self._drop_up_to(discarded))
+        if last_lost:  # only another resync can make up for it
+            self._counted_from, self.has_table = last_lost + 1, False
 
     def record(self, number: int, now: float) -> bool:
         """Note that a batch has come; return whether it was missing."""
@@ -69,31 +72,32 @@ class Batches:
         return self._missing.pop(number, None) is not None
 
     def in_order(self, number: int, batch: bytes) -> list[bytes]:
-        """Return what to import for a batch that was missing: itself, and again those that have overtaken it."""
+        """Return what to import when a missing batch arrives: the batch, then again the batches that have overtaken it."""
         if number > self._first_missing:
             self._ahead[number] = batch
             return [batch]
         return [batch, *self._take_ahead()]
 
     def end_resync(self, first: int) -> None:
-        """Note the end of a resync that began with the batch ``first``, which makes all earlier ones needless."""
+        """Note the end of a resync that began with batch ``first``. Earlier batches are no longer needed."""
         if first >= self._counted_from:
             self.has_table = True
             self._drop_up_to(first - 1)
 
     def to_ask(self, now: float) -> tuple[int, ...]:
-        """Return the numbers to ask for now. One question is open at a time, so answers come as fast as they are read."""
-        if not self._missing or (self._awaited in self._missing and now < self._ask_at):
+        """Return the numbers to request now. One request is open at a time, so batches come no faster than they are read."""
+        request_is_open = self._last_asked in self._missing and now < self._ask_again_at
+        if not self._missing or request_is_open:
             return ()
         numbers = tuple(islice(self._missing, MAX_MISSING))
-        self._awaited, self._ask_at = numbers[-1], now + ASK_AGAIN_S
+        self._last_asked, self._ask_again_at = numbers[-1], now + ASK_AGAIN_S
         return numbers
 
     def _drop_up_to(self, number: int) -> int:
-        """Wait no longer for the batches up to ``number``; return the last one of them that was missing, or 0."""
+        """Give up the missing batches up to ``number``; return the highest number given up, or 0."""
         last = 0
         while self._missing and self._first_missing <= number:
-            del self._missing[last := self._first_missing]
+            last, _ = self._missing.popitem(last=False)
         if last:
             self._take_ahead()
         return last
