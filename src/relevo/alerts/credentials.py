@@ -1,4 +1,4 @@
-"""What a receiver of alerts wants to see: a password, or a URL that is a secret. One that was refused is not shown again soon."""
+"""The secret for sending alerts: an SMTP password or a webhook's URL. A refused secret is not tried again for a while."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ REFUSED_S: Final = 900.0
 """Seconds before credentials are shown again that were refused. A login may fail by three methods, and fail2ban bans an address
 after five failures in ten minutes (its jail.conf, ``maxretry`` and ``findtime``)."""
 LOOK_S: Final = 3.0
-"""Seconds between two looks whether there are others."""
+"""Seconds between two checks whether the secret has changed."""
 
 Secret = Callable[[], Awaitable[str]]
 """Reads a secret from its file; ``ConfigurationError`` if that cannot be."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import singledispatchmethod
-from typing import Protocol
+from typing import Final, Protocol
 
 from relevo.alerts.fifo import Fifos
 from relevo.alerts.message import (
@@ -43,18 +43,24 @@ class Outbox(Protocol):
 
 
 Record = Callable[[EventKind, str, str, str | Reason, str], None]
-"""Keeps an event: its kind, name, state, reason, and the real server."""
+"""Adds an event to the history: its kind, name, state, reason, and real server (empty for other kinds)."""
+
+INSTANCE: Final = "INSTANCE"
+GROUP: Final = "GROUP"
+"""The two kinds of VRRP objects, as the pipes and notify scripts spell them."""
+GROUP_PRIORITY: Final = 0
+"""Stands where an instance has its priority: a group has none."""
 
 
 class Dispatcher:
-    """Holds the configuration and the last state of each instance and group."""
+    """Passes each event on to the history (``record``), the pipes, the notify scripts and the outbox, as configured."""
 
     def __init__(self, outbox: Outbox, notifier: Notifier, fifos: Fifos, record: Record) -> None:
         self._outbox = outbox
         self._record = record
         self._fifos = fifos
         self._notifier = notifier
-        self._states: dict[tuple[str, str], str] = {}  # by "INSTANCE" or "GROUP", and name
+        self._states: dict[tuple[str, str], str] = {}  # (INSTANCE or GROUP, name) → the last state seen
         self._priorities: dict[str, int] = {}  # of instances, for ``repeat_states``
         self._quorums: dict[str, bool] = {}  # whether each service was up when it was last alerted
         self._configuration = Configuration()
@@ -66,7 +72,7 @@ class Dispatcher:
         Objects that only the former configuration has are kept until the next reload, because their last events come later.
         """
         former, self._configuration = self._configuration, configuration
-        both = (former, configuration)  # the later one counts
+        both = (former, configuration)  # in this order, so that a new declaration replaces the former
         self._instances = {instance.name: instance for file in both for instance in file.vrrp_instances}
         self._groups = {group.name: group for file in both for group in file.sync_groups}
         self._services = {service.name: service for file in both for service in file.virtual_servers}
@@ -82,29 +88,31 @@ class Dispatcher:
 
     def has_subject(self, subject: str) -> bool:
         """Whether the instance, group, route or server that a notify script ran for is still configured."""
-        if self._subjects is None:  # made when a script fails: there may be ten thousand
+        if self._subjects is None:  # built on demand: there may be ten thousand, and only a failed script asks
             self._subjects = set(_subjects_of(self._configuration))
         return subject in self._subjects
 
     def repeat_states(self) -> None:
-        """Write the states of all instances and groups to the pipes again, where a reload shall do so."""
+        """After a reload, write the states of all instances and groups to the pipes again, if that is configured."""
         if not self._fifos.repeats_states:
             return
         for (kind, name), state in self._states.items():
-            if kind == "INSTANCE" and name in self._instances:
+            if kind == INSTANCE and name in self._instances:
                 self._fifos.vrrp(kind, name, state, self._priorities.get(name, 0))
-            elif kind == "GROUP" and name in self._groups:
-                self._fifos.vrrp(kind, name, state, 0)  # a group has no priority
+            elif kind == GROUP and name in self._groups:
+                self._fifos.vrrp(kind, name, state, GROUP_PRIORITY)
 
     @singledispatchmethod
     def hear(self, news: object) -> None:
         """Alert an effect of a node by the method that is registered for its type; other effects are ignored."""
 
+    # -- VRRP --------------------------------------------------------------------------------------------------
+
     @hear.register
     def _instance(self, event: InstanceChanged) -> None:
         """Alert a transition of a virtual router."""
         name, state, priority, reason = event.name, event.state, event.priority, event.reason
-        if not self._note_state("INSTANCE", name, state):
+        if not self._note_state(INSTANCE, name, state):
             return
         self._record(EventKind.INSTANCE, name, state, reason, "")
         self._priorities[name] = priority
@@ -113,7 +121,7 @@ class Dispatcher:
             return
         if state == "DELETED" and not instance.notify_deleted:
             state = "FAULT"  # as in keepalived
-        self._notify(instance.notify, "INSTANCE", name, state, priority)
+        self._notify(instance.notify, INSTANCE, name, state, priority)
         self._outbox.send(vrrp_alert("Instance", name, state, str(reason)), mail=instance.smtp_alert and self._is_mailed(state))
 
     @hear.register
@@ -121,7 +129,7 @@ class Dispatcher:
         """Write a change of priority, or an advert of lower priority, to the pipes; the latter has a script too."""
         instance = self._instances.get(event.name)
         self._priorities[event.name] = event.priority
-        self._fifos.vrrp("INSTANCE", event.name, event.what, event.priority)
+        self._fifos.vrrp(INSTANCE, event.name, event.what, event.priority)
         if instance is not None and event.what == "MASTER_RX_LOWER_PRI":
             self._notifier.run(event.name, instance.notify.lower_priority)
 
@@ -138,14 +146,34 @@ class Dispatcher:
         """Alert a transition of a sync group."""
         name, state = event.name, event.state
         group = self._groups.get(name)
-        if group is not None and self._note_state("GROUP", name, state):
+        if group is not None and self._note_state(GROUP, name, state):
             self._record(EventKind.GROUP, name, state, "", "")
-            self._notify(group.notify, "GROUP", name, state, 0)
+            self._notify(group.notify, GROUP, name, state, GROUP_PRIORITY)
             self._outbox.send(vrrp_alert("Group", name, state), mail=group.smtp_alert and self._is_mailed(state))
+
+    def _note_state(self, kind: str, name: str, state: str) -> bool:
+        """Remember a state, and return whether it differs from the last one."""
+        former = self._states.get((kind, name))
+        self._states[kind, name] = state
+        return former != state
+
+    def _is_mailed(self, state: str) -> bool:
+        return not (state == "FAULT" and self._configuration.global_defs.no_email_faults)
+
+    def _notify(self, notify: VrrpNotify, kind: str, name: str, state: str, priority: int) -> None:
+        """Write a transition to the pipes, then run the script for the new state, then the general ``notify`` script."""
+        scripts = {"MASTER": notify.master, "BACKUP": notify.backup, "FAULT": notify.fault, "STOP": notify.stop}
+        self._fifos.vrrp(kind, name, state, priority)
+        subject = name if kind == INSTANCE else f"group {name}"
+        self._notifier.begin(subject)
+        self._notifier.run(subject, notify.deleted if state == "DELETED" else scripts[state])
+        self._notifier.run(subject, notify.any, kind, name, state, str(priority))
+
+    # -- real and virtual servers ------------------------------------------------------------------------------
 
     @hear.register
     def _server(self, event: ServerChanged) -> None:
-        """Alert a check's new verdict. Pipes and scripts hear of it only if the server enters or leaves service."""
+        """Alert a check's new verdict. Pipes and scripts get it only if the server enters or leaves service."""
         service, server, up = event.service, event.server, event.up
         declared = self._servers.get((service, server))
         if declared is None:
@@ -157,9 +185,10 @@ class Dispatcher:
         self._record(EventKind.SERVER, service, state, why, server)
         if event.transition:
             self._fifos.services(f"RS {server} {service} {state}")
-            self._notifier.begin(_server_subject(service, server))
-            self._notifier.run(_server_subject(service, server), declared.notify_up if up else declared.notify_down)
-        if event.in_maintenance:  # its machine is switched off and on again: neither is news, and it stays out
+            subject = _server_subject(service, server)
+            self._notifier.begin(subject)
+            self._notifier.run(subject, declared.notify_up if up else declared.notify_down)
+        if event.in_maintenance:  # checks are expected to fail and recover during maintenance
             return
         mail = declared.smtp_alert and (event.transition or not self._configuration.global_defs.no_checker_emails)
         self._outbox.send(server_alert(service, server, up, event.check, str(event.reason or "")), mail=mail)
@@ -174,7 +203,7 @@ class Dispatcher:
 
     @hear.register
     def _quorum(self, event: QuorumChanged, *, stopping: bool = False) -> None:
-        """Alert a quorum that is gained or lost, or goes with the daemon. What a restarted balancer finds again is no news."""
+        """Alert a gained or lost quorum, unless a restarted balancer only repeats it. ``stopping``: the daemon ends."""
         service, up, weight = event.service, event.up, event.weight
         declared = self._services.get(service)
         if declared is None or (self._quorums.get(service) is up and not stopping):
@@ -188,6 +217,16 @@ class Dispatcher:
         self._notifier.run(spelled(service), script)
         alert = stopping_alert(service) if stopping else quorum_alert(service, up, declared.quorum, declared.hysteresis, weight)
         self._outbox.send(alert, mail=declared.smtp_alert)
+
+    def shutdown(self, services: Mapping[str, Sequence[str]]) -> None:
+        """When the daemon stops, report each service with ``omega`` as down: first its real servers, then its quorum."""
+        reason = in_words("the director is stopping")
+        for name, servers in services.items():
+            for server in servers:
+                self._server(ServerChanged(name, server, up=False, transition=True, check="shutdown", reason=reason))
+            self._quorum(QuorumChanged(name, up=False, weight=0), stopping=True)
+
+    # -- other directors, and BGP ------------------------------------------------------------------------------
 
     @hear.register
     def _director(self, event: DirectorChanged) -> None:
@@ -206,37 +245,13 @@ class Dispatcher:
         self._notifier.run(prefix, declared.notify if declared is not None else None, "ROUTE", prefix, state, reason)
         self._outbox.send(route_alert(prefix, announced, reason))
 
-    def shutdown(self, services: Mapping[str, Sequence[str]]) -> None:
-        """Alert that ``omega`` services go with the daemon, each after its servers."""
-        for name, servers in services.items():
-            for server in servers:
-                reason = in_words("the director is stopping")
-                self._server(ServerChanged(name, server, up=False, transition=True, check="shutdown", reason=reason))
-            self._quorum(QuorumChanged(name, up=False, weight=0), stopping=True)
-
-    def _note_state(self, kind: str, name: str, state: str) -> bool:
-        """Remember a state, and return whether it differs from the last one."""
-        former = self._states.get((kind, name))
-        self._states[(kind, name)] = state
-        return former != state
-
-    def _is_mailed(self, state: str) -> bool:
-        return not (state == "FAULT" and self._configuration.global_defs.no_email_faults)
-
-    def _notify(self, notify: VrrpNotify, kind: str, name: str, state: str, priority: int) -> None:
-        """Write a transition to the pipes, then run the script of the state, then that of ``notify``."""
-        scripts = {"MASTER": notify.master, "BACKUP": notify.backup, "FAULT": notify.fault, "STOP": notify.stop}
-        self._fifos.vrrp(kind, name, state, priority)
-        subject = name if kind == "INSTANCE" else f"group {name}"
-        self._notifier.begin(subject)
-        self._notifier.run(subject, notify.deleted if state == "DELETED" else scripts[state])
-        self._notifier.run(subject, notify.any, kind, name, state, str(priority))
-
 
 def _subjects_of(configuration: Configuration) -> Iterator[str]:
+    """Yield every name under which ``Notifier`` may queue scripts."""
     yield from (instance.name for instance in configuration.vrrp_instances)
     yield from (f"group {group.name}" for group in configuration.sync_groups)
-    yield from (announced.route.prefix for announced in (configuration.bgp.announcements if configuration.bgp else ()))
+    if configuration.bgp:
+        yield from (announced.route.prefix for announced in configuration.bgp.announcements)
     for service in configuration.virtual_servers:
         yield spelled(service.name)
         yield from (_server_subject(service.name, server.endpoint.formatted(service.protocol)) for server in service.real_servers)

@@ -1,7 +1,12 @@
-"""Writes the daemon's log: to the journal or syslog if there is one, else to standard error. Priorities are those of syslog.
+"""Writes the daemon's log. ``Journal`` chooses the destination by the first row that applies:
 
-Writing never blocks, so a stalled reader cannot stop the daemon. Lines that it does not accept are queued; beyond ``MAX_WAITING``
-they are dropped, and a later line says how many.
+    under systemd, with a facility or keepalived's tags    syslog
+    under systemd                                          standard error, as ``<6>Relevo: text``
+    ``console``, or there is no syslog                     standard error, with a time stamp
+    otherwise                                              syslog
+
+Writing never blocks, so a stalled reader cannot stop the daemon. Lines that the destination does not accept are queued; beyond
+``MAX_WAITING`` they are dropped, and a later line says how many.
 """
 
 from __future__ import annotations
@@ -22,17 +27,13 @@ from relevo.octets import written_out
 from relevo.severity import Severity
 
 _SOCKET: Final = "/dev/log"
-_FACILITY_DAEMON: Final = 3
-FACILITIES: Final = {
-    "user": 1,
-    "daemon": _FACILITY_DAEMON,
-    **{f"local{number}": 16 + number for number in range(8)},
-    **{str(number): 16 + number for number in range(8)},
-}
+_LOCAL: Final = {str(number): 16 + number for number in range(8)}
+FACILITIES: Final = {"user": 1, "daemon": 3, **{f"local{name}": code for name, code in _LOCAL.items()}, **_LOCAL}
+"""The codes of syslog's facilities (RFC 5424 §6.2.1). A bare digit is short for local0 to local7."""
 _KEEPALIVED_TAGS: Final = {"director": "Keepalived_vrrp", "balancer": "Keepalived_healthcheckers"}
 """The names under which keepalived's children log (its vrrp_daemon.c and check_daemon.c); its first process is "Keepalived"."""
 MAX_LINE: Final = 4000
-"""Bytes of a line: a pipe takes so many at once or not at all (pipe(7), PIPE_BUF)."""
+"""The longest line in bytes. A write of this size to a pipe is atomic (pipe(7), PIPE_BUF)."""
 MAX_WAITING: Final = 1000
 STDERR: Final = 2
 _NOBODY_READS: Final = frozenset((errno.EPIPE, errno.EBADF, errno.EIO))
@@ -46,11 +47,12 @@ class _Line(msgspec.Struct, frozen=True):
 
 
 class Journal:
-    """A log destination. ``console`` forces standard error; ``facility`` is syslog's: local0 to local7, user or daemon.
+    """The daemon's log.
 
-    ``file`` gets every line besides; ``file_error`` says why it has not got the last one. With the settings of a daemon
-    ``as_keepalived``, lines have that program's tags and go its way, by syslog: rules of rsyslog and ``journalctl -t`` select by
-    them. With ``echo``, standard error gets what syslog gets.
+    ``console`` asks for standard error; under systemd it overrides a ``facility``, which is a key of ``FACILITIES``.
+    ``echo`` copies the lines for syslog to standard error.
+    ``file`` gets a copy of every line; ``file_error`` says why the last copy failed.
+    ``as_keepalived`` has the settings for keepalived's tags, by which rules of rsyslog and ``journalctl -t`` select lines.
     """
 
     def __init__(
@@ -59,25 +61,24 @@ class Journal:
         self.file_error = ""
         self._file = file
         self._as_keepalived = as_keepalived
-        self._facility = FACILITIES.get(facility, _FACILITY_DAEMON)
-        self._socket: socket.socket | None = None
-        self._in_journal = _stderr_is_journal()
-        # The journal behind standard error takes no facility and no tag (sd-daemon(3)); its socket for syslog does.
-        self._by_stderr = console
-        if self._in_journal:
-            self._by_stderr = as_keepalived is None and (console or not facility)
-        self._echo = echo and not self._in_journal  # which would have each line twice
-        self._sent: _Line | None = None  # syslog has it, and its echo may still wait
+        self._syslog = _Syslog(FACILITIES.get(facility, FACILITIES["daemon"]))
+        self._under_systemd = _stderr_is_journal()
+        if self._under_systemd:  # the journal takes no facility and no tag by standard error (sd-daemon(3)), only by syslog
+            self._uses_syslog = as_keepalived is not None or (bool(facility) and not console)
+        else:
+            self._uses_syslog = not console
+        self._echo = echo and not self._under_systemd  # the journal would get each line twice
+        self._last_in_syslog: _Line | None = None  # must not be sent again while its echo waits
         self._waiting: deque[_Line] = deque()
-        self._lost = 0
+        self._lost = 0  # lines dropped since the queue was full
 
     def write(self, text: str, severity: int = Severity.INFO, process: str = "") -> bool:
-        """Write one line, or let it wait; return whether none waits. Nobody can forge lines: control characters are escaped."""
-        clean = "".join(c if c.isprintable() else written_out(c) for c in text)
+        """Write or queue a line; return whether the queue is empty. Control characters are escaped: they could forge lines."""
+        clean = "".join(char if char.isprintable() else written_out(char) for char in text)
         line = _Line(time.time(), severity, self._tag(process), clean)
         if self._file:
             self.file_error = _append(self._file, _for_people(line))
-        if len(self._waiting) < MAX_WAITING and not self._lost:  # one gap, at the place of the line that counts it
+        if len(self._waiting) < MAX_WAITING and not self._lost:  # drop until the queue is empty, so that there is only one gap
             self._waiting.append(line)
         else:
             self._lost += 1
@@ -99,31 +100,43 @@ class Journal:
         return not self._waiting
 
     def _tag(self, process: str) -> str:
-        if (daemon := self._as_keepalived) is not None:
-            return "_".join(filter(None, (_KEEPALIVED_TAGS.get(process, "Keepalived"), daemon.net_namespace, daemon.instance)))
-        return f"Relevo_{process}" if process else "Relevo"
+        settings = self._as_keepalived
+        if settings is None:
+            return f"Relevo_{process}" if process else "Relevo"
+        parts = (_KEEPALIVED_TAGS.get(process, "Keepalived"), settings.net_namespace, settings.instance)
+        return "_".join(part for part in parts if part)
 
     def _put(self, line: _Line) -> bool:
-        if self._by_stderr:
-            return _write_to_stderr(_for_journal(line) if self._in_journal else _for_people(line))
+        """Hand a line to its destination; return false if it must be tried again later."""
+        if not self._uses_syslog:
+            return _write_to_stderr(_for_journal(line) if self._under_systemd else _for_people(line))
         try:
-            if line is not self._sent and not self._send(line):
+            if line is not self._last_in_syslog and not self._syslog.send(line):
                 return False
-        except OSError:  # there is no syslog, or no longer
-            # A daemon in the background has nothing there: its lines wait for a syslog that starts later.
+        except OSError:
+            # There is no syslog. A daemon in the background has no standard error either, and waits for a syslog to start.
             return not _stderr_is_null() and _write_to_stderr(_for_people(line))
-        self._sent = line
-        return not self._echo or _write_to_stderr(_for_people(line))
+        self._last_in_syslog = line
+        return _write_to_stderr(_for_people(line)) if self._echo else True
 
-    def _send(self, line: _Line) -> bool:
-        """Send a line to syslog; return whether it was taken. ``OSError`` if nobody is there."""
+
+class _Syslog:
+    """A non-blocking connection to the local syslog daemon, opened on demand."""
+
+    def __init__(self, facility: int) -> None:
+        self._facility = facility
+        self._socket: socket.socket | None = None
+
+    def send(self, line: _Line) -> bool:
+        """Send a line (RFC 3164 §4.1); return whether it was accepted. ``OSError`` if no daemon listens."""
+        priority = self._facility * 8 + line.severity
         stamp = time.strftime("%b %e %H:%M:%S", time.localtime(line.time))
-        data = f"<{self._facility * 8 + line.severity}>{stamp} {line.tag}[{os.getpid()}]: {line.text}".encode()[:MAX_LINE]
-        for _ in range(2):  # the second time to one that was started again
+        data = f"<{priority}>{stamp} {line.tag}[{os.getpid()}]: {line.text}".encode()[:MAX_LINE]
+        for _attempt in range(2):  # the second connects anew, as syslog may have been restarted
             if self._socket is None:
                 self._socket = _connected()
             try:
-                # On a stream a NUL ends the line, as with syslog(3). Linux takes so few bytes at once or not at all.
+                # On a stream a NUL ends the line, as with syslog(3). Linux does not split a write of this size.
                 self._socket.send(data + b"\0" if self._socket.type == socket.SOCK_STREAM else data)
             except BlockingIOError:
                 return False
@@ -158,8 +171,8 @@ def _for_people(line: _Line) -> str:
 
 
 def _append(path: str, line: str) -> str:
-    """Add a line to a file; return why that fails, or nothing. It is opened each time, so that rotation needs no signal."""
-    # Root writes into a folder that may be everybody's: what another user has put there could lead to any file.
+    """Append a line to a file; return the error, or an empty string. Opening it each time lets logrotate do without a signal."""
+    # Links are refused: in a folder that others can write to, a link could make root write to any file.
     flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
     try:
         with open(os.open(path, flags, 0o600), "ab") as file:
@@ -173,9 +186,9 @@ def _append(path: str, line: str) -> str:
 
 
 def _write_to_stderr(line: str) -> bool:
-    """Write a line at once or not at all; return whether that is done with, also because nobody will ever read it."""
+    """Write a line without blocking; return false if it must be tried again. A line that nobody can ever read counts as done."""
     data = line.encode()[:MAX_LINE] + b"\n"
-    try:  # without O_NONBLOCK, which would hold for everybody who has this standard error, such as the shell
+    try:  # O_NONBLOCK is not set, because it would affect every process that shares the descriptor, such as the shell
         if stat.S_ISSOCK(os.fstat(STDERR).st_mode):
             with socket.socket(fileno=os.dup(STDERR)) as sock:
                 sock.send(data, socket.MSG_DONTWAIT)
@@ -189,7 +202,7 @@ def _write_to_stderr(line: str) -> bool:
 
 
 def _stderr_is_journal() -> bool:
-    """Whether standard error is systemd's journal: a process can inherit the variable with another one (systemd.exec(5))."""
+    """Whether standard error is systemd's journal. The variable alone may be inherited past a redirection (systemd.exec(5))."""
     stderr = _stat(STDERR)
     return stderr is not None and os.environ.get("JOURNAL_STREAM") == f"{stderr.st_dev}:{stderr.st_ino}"
 

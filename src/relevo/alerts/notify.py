@@ -1,7 +1,10 @@
-"""Notify scripts: those of a subject one after the other, in the order of its events. ``host.run_command`` runs each of them.
+"""Runs notify scripts. Each *subject* (an instance, group, server or route) has a queue, so its scripts run in order.
 
-One that fails is a condition of its subject until that changes its state again: the script may have been the one that brings
-clients here.
+    notifier.begin("VI_1")          # VI_1 has entered a new state
+    notifier.run("VI_1", script)    # a script for that state
+
+A failed script is reported as a condition until its subject changes state again, because the script may have been needed to bring
+clients to this node.
 """
 
 from __future__ import annotations
@@ -9,7 +12,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Collection
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -21,11 +24,16 @@ from relevo.model import GlobalDefs, Script
 from relevo.model.problems import Kind, Mishap
 
 MAX_WAITING: Final = 25_000
-"""Scripts that may wait for slow ones, as many as mails: ten thousand servers may leave and return. Further ones are dropped,
-logged and counted.
-"""
+"""The most entries in all queues: ten thousand servers may leave and return. Further scripts are dropped, and count as failed."""
 MAX_RUNNING: Final = 100
 """Scripts that run at the same time."""
+
+
+class _Job(NamedTuple):
+    """An entry of a queue. Without a script it marks the beginning of a new state."""
+
+    script: Script | None
+    arguments: tuple[str, ...] = ()
 
 
 class Notifier:
@@ -36,11 +44,11 @@ class Notifier:
         self._say = say
         self._exists = exists  # whether the configuration still has a subject
         self._globals = GlobalDefs()
-        self._queues: dict[str, deque[tuple[Script | None, tuple[str, ...]]]] = {}  # ``None``: a new state begins
-        self._failed: dict[str, Script] = {}  # by subject
+        self._queues: dict[str, deque[_Job]] = {}  # by subject
+        self._failures: dict[str, Script] = {}  # subject → the first script that has failed in its present state
         self._waiting = 0  # entries of all queues
         self._slots = asyncio.Semaphore(MAX_RUNNING)
-        self._tasks: set[asyncio.Task[None]] = set()  # one for each queue; both end when that is empty
+        self._tasks: set[asyncio.Task[None]] = set()  # one for each queue; it removes the queue when that is empty
 
     def configure(self, global_defs: GlobalDefs) -> None:
         """Use the script user, the time limit and ``enable_script_security`` of ``global_defs`` from now on."""
@@ -48,41 +56,40 @@ class Notifier:
 
     @property
     def holds_failures(self) -> bool:
-        """Whether a script of some present state has failed."""
-        return bool(self._failed)
+        """Whether any subject has a failed script."""
+        return bool(self._failures)
 
     def keep_failures_of(self, scripts: Collection[Script]) -> None:
-        """Forget the failures of all other scripts, and of subjects that are gone."""
-        for subject, script in list(self._failed.items()):
+        """After a reload, forget the failures of scripts that are not among ``scripts``, and of subjects that are gone."""
+        for subject, script in list(self._failures.items()):
             if script not in scripts or not self._exists(subject):
                 self._forget_failure(subject)
 
     def begin(self, subject: str) -> None:
-        """Note that a subject has a new state: after the scripts of the former one, their failure is of no concern any more."""
+        """Mark a new state of a subject. Its failure is forgotten as soon as the scripts queued before have run."""
         if subject in self._queues:
             self._waiting += 1
-            self._queues[subject].append((None, ()))
+            self._queues[subject].append(_Job(script=None))
         else:
             self._forget_failure(subject)
 
     def run(self, subject: str, script: Script | None, *arguments: str) -> None:
-        """Have a script run after those of the same subject; ``arguments`` follow its own."""
+        """Queue a script, if there is one. ``arguments`` are appended to its command line."""
         if script is None:
             return
         if self._waiting >= MAX_WAITING:
             self._fail(subject, script, f"not run: {MAX_WAITING} others are waiting")
             return
         self._waiting += 1
-        if subject in self._queues:
-            self._queues[subject].append((script, arguments))
-            return
-        self._queues[subject] = deque([(script, arguments)])
-        task = asyncio.create_task(self._work(subject), name=f"notify scripts of {subject}")
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        if subject not in self._queues:
+            self._queues[subject] = deque()
+            task = asyncio.create_task(self._work(subject), name=f"notify scripts of {subject}")
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
+        self._queues[subject].append(_Job(script, arguments))
 
     async def flush(self, limit_s: float) -> None:
-        """Wait until every queued script has run, at most ``limit_s``; then end those that run, and name them."""
+        """Wait up to ``limit_s`` for all queued scripts. Those that have not finished then are ended, and count as failed."""
         if not self._tasks:
             return
         _, running = await asyncio.wait(self._tasks, timeout=limit_s)
@@ -94,7 +101,7 @@ class Notifier:
     async def _work(self, subject: str) -> None:
         queue = self._queues[subject]
         try:
-            while queue:  # nothing awaits between this look and `del`: no script can come in between and stay behind
+            while queue:  # there is no `await` between this test and the `del` below, so no script can be left behind
                 async with self._slots:
                     self._waiting -= 1
                     script, arguments = queue.popleft()
@@ -111,33 +118,31 @@ class Notifier:
         finally:
             del self._queues[subject]
 
-    def _fail(self, subject: str, script: Script, reason: str) -> None:
-        self.failed += 1
-        text = f"script {script.argv[0]}: {reason}"
-        if not self._exists(subject):  # no other state will come
-            self._say(Incident(text, kind=Mishap.GONE_ON))
-        elif subject in self._failed:  # the first failure of a state stays its reason: the script for that very state runs first
-            self._say(Symptom(text, kind=Kind.NOTIFY_FAILED))
-        else:
-            self._failed[subject] = script
-            self._say(Hold(Kind.NOTIFY_FAILED, subject, text))
-
-    def _forget_failure(self, subject: str) -> None:
-        if self._failed.pop(subject, None) is not None:
-            self._say(Release(Kind.NOTIFY_FAILED, subject))
-
     async def _run(self, subject: str, script: Script, arguments: tuple[str, ...]) -> None:
         try:
-            failure = await self._failure(script, arguments)
+            command = prepare(script, self._globals)
+        except HostError as error:
+            self._fail(subject, script, not_started(str(error)).reason)
+            return
+        try:
+            failure = await failure_of(replace(command, argv=(*command.argv, *arguments)), self._globals.script_timeout_s)
         except asyncio.CancelledError:
             self._fail(subject, script, "ended: it still ran when the daemon stopped")
             raise
         if failure:
             self._fail(subject, script, failure)
 
-    async def _failure(self, script: Script, arguments: tuple[str, ...]) -> str:
-        try:
-            command = prepare(script, self._globals)
-        except HostError as error:
-            return not_started(str(error)).reason
-        return await failure_of(replace(command, argv=(*command.argv, *arguments)), self._globals.script_timeout_s)
+    def _fail(self, subject: str, script: Script, reason: str) -> None:
+        self.failed += 1
+        text = f"script {script.argv[0]}: {reason}"
+        if not self._exists(subject):  # no new state would ever end a condition
+            self._say(Incident(text, kind=Mishap.GONE_ON))
+        elif subject in self._failures:  # the condition keeps the first failure: the state's own script runs before `notify`
+            self._say(Symptom(text, kind=Kind.NOTIFY_FAILED))
+        else:
+            self._failures[subject] = script
+            self._say(Hold(Kind.NOTIFY_FAILED, subject, text))
+
+    def _forget_failure(self, subject: str) -> None:
+        if self._failures.pop(subject, None) is not None:
+            self._say(Release(Kind.NOTIFY_FAILED, subject))

@@ -1,10 +1,11 @@
-"""A queue of alerts on disk, which leave in order, and again until they arrive. It runs in the mail process.
+"""The base class of the mail and webhook queues: it stores alerts on disk, delivers them in order, and retries after failures.
 
     send ─▶ spool, the disk ─▶ machine ─── Deliver ──▶ deliver, a mail or a request
                                   ▲  ▲                   │
                              timer   └── Sent, Failed ───┘
 
-The machine (``machines.mail_queue``) decides what leaves when, and what leaves together; an outbox does it.
+``MailQueueMachine`` decides when to send and what to batch, and knows alerts only by their numbers in the ``Spool``. ``Outbox``
+executes its effects on the event loop. A subclass implements ``deliver`` and ``is_configured``.
 """
 
 from __future__ import annotations
@@ -40,12 +41,12 @@ from relevo.model.problems import Kind, Mishap
 
 
 class Outbox(ABC):
-    """The queue, its disk and its deliveries. ``changed`` is called whenever the queue has changed."""
+    """A queue for one destination. ``changed`` is called whenever the queue has changed."""
 
     what: str
-    """What is delivered, in log lines."""
+    """The name of one delivery in log lines, such as "SMTP alert"."""
     way: str
-    """The subject of its conditions."""
+    """The name of the destination in conditions."""
 
     def __init__(self, spool: Spool, say: Say, credentials: Credentials, changed: Callable[[], None] = lambda: None) -> None:
         self.spool = spool
@@ -57,12 +58,13 @@ class Outbox(ABC):
         self.dropped = 0
         self._say = say
         self._changed = changed
-        self._timer: asyncio.TimerHandle | None = None  # while the machine waits: for the next try, or for more alerts
-        self._delivery: asyncio.Task[None] | None = None  # the last one; there is one at a time
-        self._disk_errors = 0  # the spool's count at the last look
-        self._disk_error = ""
+        self._disk_errors = 0  # how many of the spool's errors have been seen
+        self._disk_error = ""  # why the latest alerts could not be stored
+        # Background work; at most one of each runs at a time.
+        self._timer: asyncio.TimerHandle | None = None  # while the machine waits for a retry, or for more alerts
+        self._delivery: asyncio.Task[None] | None = None
         self._syncing: asyncio.Task[None] | None = None
-        self._looking: asyncio.Task[None] | None = None  # for other credentials, after the server has refused these
+        self._credentials_watch: asyncio.Task[None] | None = None  # while the server refuses the password
 
     @property
     def waiting(self) -> int:
@@ -84,7 +86,7 @@ class Outbox(ABC):
         """Deliver one alert or several together; return ``Sent`` or ``Failed`` with ``number``."""
 
     def configure(self, mail: Mail, router_id: str) -> None:
-        """Use these recipients and this server from now on, at once if others were to be tried later."""
+        """Use these recipients and this server from now on. A change ends a back-off: it may have mended the failure."""
         former, self.mail = self.mail, mail
         self.router_id = router_id
         if former != mail:
@@ -100,15 +102,15 @@ class Outbox(ABC):
         self._report_disk_error()
 
     def send(self, alerts: Sequence[tuple[Alert, float]]) -> None:
-        """Queue alerts that came together, each with its time, if they are wanted: they are on disk then."""
+        """Queue new alerts, each with the time of its event. They are ignored if this destination is not configured."""
         if not alerts or not self.is_configured:
             return
         host = socket.gethostname() or "localhost"
-        # Every try has the same identification: a mail whose server was cut off after it took it comes twice, and is known by it.
+        # The Message-ID is stored, so that a reader can recognise a mail that a retry has delivered twice.
         self.keep([StoredAlert(at, alert.subject, alert.body, _identification(host)) for alert, at in alerts])
 
     def keep(self, alerts: Sequence[StoredAlert]) -> None:
-        """Queue alerts that came together."""
+        """Write alerts to the spool, and queue them."""
         numbers = self.spool.add_all([msgspec.json.encode(alert) for alert in alerts])
         self._report_disk_error()
         if self._syncing is None:
@@ -117,7 +119,7 @@ class Outbox(ABC):
             self._receive(Queued(number))
 
     async def _sync(self) -> None:
-        """Have the disk take the queue, while others go on: ten thousand alerts at once take it seconds."""
+        """Flush the spool to disk in a thread: for ten thousand alerts that takes seconds."""
         while await asyncio.to_thread(self.spool.sync):
             pass  # more may have come meanwhile
         self._syncing = None
@@ -129,17 +131,17 @@ class Outbox(ABC):
         try:
             async with asyncio.timeout(limit_s):
                 while self.machine.state is State.SENDING and self._delivery is not None:
-                    await asyncio.wait({self._delivery})  # its end begins the next one
+                    await asyncio.wait({self._delivery})  # a delivery that ends starts the next
         except TimeoutError:
             pass
         if self._timer is not None:
             self._timer.cancel()
-        for task in (self._delivery, self._looking):
+        for task in (self._delivery, self._credentials_watch):
             if task is not None:
                 task.cancel()
 
     def _report_disk_error(self) -> None:
-        """Say that the disk takes no alerts: once, until it takes one again or refuses for another reason."""
+        """Report a new error of the spool. The same error is not reported twice in a row."""
         former, self._disk_error = self._disk_error, ""
         if self.spool.errors > self._disk_errors:
             self._disk_errors, self._disk_error = self.spool.errors, self.spool.last_error
@@ -152,19 +154,19 @@ class Outbox(ABC):
         self._execute(self.machine.receive(event, time.monotonic()))
 
     def _try_now(self) -> None:
-        """Do not wait for the time of the next try, or for more alerts."""
+        """Cut the machine's wait short."""
         if self._timer is not None:
             self._timer.cancel()
-            self._due()
+            self._end_wait()
 
     async def _await_credentials(self) -> None:
         await self.credentials.change()
-        self._looking = None
+        self._credentials_watch = None
         self._try_now()
 
-    def _due(self) -> None:
+    def _end_wait(self) -> None:
         self._timer = None
-        # `_try_now` comes before the machine's deadline, when the machine would do nothing.
+        # The machine does nothing before its deadline, so it is told that the deadline has come.
         self._execute(self.machine.expire(max(time.monotonic(), self.machine.deadline() or 0.0)))
 
     def _execute(self, effects: list[Effect]) -> None:
@@ -174,18 +176,21 @@ class Outbox(ABC):
                     self._delivery = asyncio.create_task(self._deliver(numbers), name=f"{self.what} {numbers[0]}")
                 case Forget():
                     self._forget(effect)
-                case Postponed(delay_s=delay_s, reason=reason):
-                    text = f"{self.what} not sent ({reason}): trying again in {delay_s:g} s, {len(self.machine)} waiting"
-                    self._say(Symptom(text, kind=Kind.ALERTS_STUCK))
-                    # Only alerts that wait are in danger. Else the alert about this condition would cause the next one.
-                    if self._disk_error:
-                        self._say(Hold(Kind.STATE_NOT_KEPT, f"the queue of {self.way}", self._disk_error))
-                    self._timer = asyncio.get_running_loop().call_later(delay_s, self._due)
-                    if self.credentials.are_refused and self._looking is None:
-                        self._looking = asyncio.create_task(self._await_credentials(), name="look for other credentials")
+                case Postponed():
+                    self._postpone(effect)
                 case Gathering(delay_s=delay_s):
-                    self._timer = asyncio.get_running_loop().call_later(delay_s, self._due)
+                    self._timer = asyncio.get_running_loop().call_later(delay_s, self._end_wait)
         self._changed()
+
+    def _postpone(self, effect: Postponed) -> None:
+        text = f"{self.what} not sent ({effect.reason}): trying again in {effect.delay_s:g} s, {len(self.machine)} waiting"
+        self._say(Symptom(text, kind=Kind.ALERTS_STUCK))
+        # A disk error becomes a condition only while alerts wait. Otherwise the alert about it would cause the next error.
+        if self._disk_error:
+            self._say(Hold(Kind.STATE_NOT_KEPT, f"the queue of {self.way}", self._disk_error))
+        self._timer = asyncio.get_running_loop().call_later(effect.delay_s, self._end_wait)
+        if self.credentials.are_refused and self._credentials_watch is None:
+            self._credentials_watch = asyncio.create_task(self._await_credentials(), name="look for other credentials")
 
     def _forget(self, effect: Forget) -> None:
         count = len(effect.numbers)
@@ -198,21 +203,22 @@ class Outbox(ABC):
         else:
             self.dropped += count
             self._say(Incident(f"{self.what} dropped: {effect.reason}", kind=Mishap.LOST))
-            if self.is_configured:  # else nobody wants them any more
+            if self.is_configured:  # alerts for a destination that was removed are no loss
                 self._say(Hold(Kind.ALERTS_LOST, self.way, effect.reason, ask="relevo alert test"))
         if not len(self.machine):
             self._say(Release(Kind.STATE_NOT_KEPT, f"the queue of {self.way}"))
 
     async def _deliver(self, numbers: tuple[int, ...]) -> None:
+        """Read alerts from the spool, deliver them, and give the outcome to the machine."""
         first = numbers[0]
         try:
             alerts = [_read(text, number) for number in numbers if (text := self.spool.read(number)) is not None]
             if alerts:
                 outcome = await self.deliver(first, alerts)
             else:
-                gone = not self.spool.holds(first)  # a disk that fails to read may do so later
+                gone = not self.spool.holds(first)  # a file that exists may be readable later
                 outcome = Failed(first, self.spool.last_error or "the queued alert is gone", permanent=gone)
-        except Exception as error:  # without an outcome the machine would wait for ever, and with it all that follows
+        except Exception as error:  # without an outcome, the whole queue would wait for ever
             outcome = Failed(first, f"{type(error).__name__}: {error}")
         self._receive(outcome)
 
@@ -222,7 +228,7 @@ def _identification(host: str) -> str:
 
 
 def _read(text: bytes, number: int) -> StoredAlert:
-    """Return a stored alert; of a damaged one what says so."""
+    """Decode a stored alert. A damaged alert is replaced by a notice of the damage."""
     try:
         return msgspec.json.decode(text, type=StoredAlert)
     except msgspec.MsgspecError:
