@@ -1,4 +1,8 @@
-"""TLS of probes: what certificates are accepted and shown, and the bytes between the wire and an exchange."""
+"""TLS for health probes.
+
+``TlsContexts`` builds the OpenSSL contexts that all probes share, with the configured authorities and client certificate. ``Tls``
+is one connection. It works on memory buffers, so the caller keeps its non-blocking socket and moves the bytes itself.
+"""
 
 from __future__ import annotations
 
@@ -21,24 +25,23 @@ NO_FILES: Final = TlsFiles()
 
 
 class TlsContexts:
-    """The settings of OpenSSL for the probes, with the certificates in ``files``.
+    """A cache of client contexts, made from the certificates in ``files``.
 
-    What cannot be used is left out, and ``problems`` says so: a check that cannot be made as declared must not take every server
-    out of service.
+    An unusable certificate is left out and listed in ``problems``: a bad file must not take every server out of service.
     """
 
     def __init__(self, files: TlsFiles = NO_FILES) -> None:
         self.problems = list(files.problems)
         self._files = files
-        self._contexts: dict[tuple[bool, bool], ssl.SSLContext] = {}
-        self._verifies = bool(files.authorities)
+        self._contexts: dict[tuple[bool, bool], ssl.SSLContext] = {}  # by (verify, named)
+        self._can_verify = bool(files.authorities)
         if files != NO_FILES:
             self.context(verify=True, named=True)  # so that problems are known before a check needs it
 
     def context(self, *, verify: bool, named: bool) -> ssl.SSLContext:
-        """Return the settings of a probe that verifies the server's certificate or not, and its name if that is known."""
-        verify &= self._verifies
-        named &= verify
+        """Return a context. With ``verify`` it checks the server's certificate, and with ``named`` also the name in it."""
+        verify = verify and self._can_verify
+        named = named and verify
         if (verify, named) not in self._contexts:
             self._contexts[verify, named] = self._make(verify, named)
         return self._contexts[verify, named]
@@ -50,29 +53,29 @@ class TlsContexts:
         context.check_hostname = named  # before `verify_mode`: Python refuses to compare names that nothing verifies
         context.verify_mode = ssl.CERT_REQUIRED if verify else ssl.CERT_NONE
         if self._files.certificate:
-            self._show_certificate(context)
+            self._load_client_certificate(context)
         if verify:
-            self._trust(context)
+            self._load_authorities(context)
         return context
 
-    def _trust(self, context: ssl.SSLContext) -> None:
+    def _load_authorities(self, context: ssl.SSLContext) -> None:
         try:
             # As text, because bytes are taken for DER. It must be ASCII, and comments between certificates are in any script.
             context.load_verify_locations(cadata=self._files.authorities.decode("ascii", "ignore"))
         except (ssl.SSLError, ValueError, TypeError) as error:
             self._note(f"ca: {_reason(error)}; certificates are not verified")
-            self._verifies = context.check_hostname = False
+            self._can_verify = context.check_hostname = False
             context.verify_mode = ssl.CERT_NONE
 
-    def _show_certificate(self, context: ssl.SSLContext) -> None:
-        """Load certificate and key, which OpenSSL reads from files alone: from pipes, as this process may open no file."""
+    def _load_client_certificate(self, context: ssl.SSLContext) -> None:
+        """Load the client certificate and key through pipes: ``ssl`` takes only paths, and this process may open no file."""
         readers = []
         try:
             for content in (self._files.certificate, self._files.key):
                 reader, writer = os.pipe()
                 readers.append(reader)
                 with open(writer, "wb", buffering=0) as pipe:
-                    os.set_blocking(writer, False)  # nobody reads yet: what the pipe does not take would wait for ever
+                    os.set_blocking(writer, False)  # nobody reads yet, so a write that does not fit would block for ever
                     if pipe.write(content) != len(content):
                         raise ValueError(f"more than {MAX_PIPED} bytes")
             certificate, key = (f"/proc/self/fd/{reader}" for reader in readers)
@@ -95,11 +98,11 @@ def _reason(error: Exception) -> str:
 
 
 _certificates: WeakValueDictionary[bytes, Certificate] = WeakValueDictionary()
-"""Certificates by their digests, as long as the result of a check has them."""
+"""Parsed certificates by their digests. An entry lives as long as the result of some check refers to it."""
 
 
 def read_once(data: bytes) -> Certificate | None:
-    """Return what a certificate says, ``None`` if it cannot be read. A thousand servers may show the same one every second."""
+    """Parse a DER certificate; ``None`` if it is malformed. It is cached: a thousand servers may send it every second."""
     digest = sha256(data).digest()
     certificate = _certificates.get(digest)
     if certificate is None:
@@ -111,16 +114,16 @@ def read_once(data: bytes) -> Certificate | None:
 
 
 class Tls:
-    """The TLS side of a connection, between the bytes on the wire and those of the exchange."""
+    """One TLS connection. ``feed`` it what the socket receives, and send what ``write`` returns, also during the handshake."""
 
     def __init__(self, context: ssl.SSLContext, server_name: str) -> None:
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._object = context.wrap_bio(self._incoming, self._outgoing, server_hostname=server_name or None)
-        self.ready = False
-        self.ended = False
+        self.ready = False  # the handshake is complete
+        self.ended = False  # the server has closed the connection
 
     def feed(self, data: bytes) -> None:
-        """Take bytes of the wire; none are its end."""
+        """Add bytes from the socket; empty bytes mean the end of the stream."""
         if data:
             self._incoming.write(data)
         else:
@@ -142,7 +145,7 @@ class Tls:
         return read_once(shown) if shown else None
 
     def read(self) -> bytes:
-        """Return what the server has sent, decrypted; nothing if there is no more."""
+        """Return the next decrypted bytes; empty if more must be fed, or if the connection has ``ended``."""
         try:
             data = self._object.read(READ_SIZE)
         except ssl.SSLWantReadError:
@@ -153,7 +156,7 @@ class Tls:
         return data
 
     def write(self, data: bytes) -> bytes:
-        """Return the bytes for the wire, with ``data`` encrypted."""
+        """Encrypt ``data``; return all records that are waiting to be sent."""
         if data:
             self._object.write(data)
         return self._outgoing.read()
