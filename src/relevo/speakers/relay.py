@@ -1,8 +1,9 @@
-"""The process that ExaBGP runs: it passes the daemon's commands on, and withdraws the routes if the daemon is gone.
+"""``relevo exabgp``, the process that ExaBGP runs. It forwards the daemon's commands, and withdraws its routes if it dies.
 
-    daemon ── socket ── relevo exabgp ── its standard output and input ── ExaBGP
+    daemon ── commands ──▶ Unix socket ──▶ relay ──▶ stdout ──▶ ExaBGP
+    daemon ◀── replies ─── Unix socket ◀── relay ◀── stdin ◀─── ExaBGP
 
-ExaBGP answers commands in their order, and gives no answer a number. So this process counts those that are still to come.
+The relay lives as long as ExaBGP, and connects again whenever the daemon is restarted.
 """
 
 from __future__ import annotations
@@ -18,86 +19,77 @@ from relevo.wire import exabgp
 
 RETRY_S: Final = 0.5
 """Seconds between two attempts to reach the daemon."""
-_SIZE: Final = 1 << 16
+_READ_SIZE: Final = 1 << 16
+_STDIN, _STDOUT = 0, 1
 
 
-def relay(path: str, commands: int = 1, answers: int = 0) -> None:
-    """Connect ExaBGP, which reads ``commands`` and writes ``answers``, with the daemon at ``path``, until ExaBGP ends."""
-    sides = _Sides(commands, answers)
-    while sides.wait(RETRY_S if sides.used else 0.0):
-        daemon = _connect(path) if not sides.owed else None  # a late answer would be taken for that to another command
-        if daemon is not None:
-            with daemon:
-                sides.connect(daemon)
-            sides.withdraw()
+def relay(path: str) -> None:
+    """Connect ExaBGP with the daemon whose socket is at ``path``, until ExaBGP ends."""
+    speaker = _ExaBgpPipes()
+    pause_s = 0.0
+    while speaker.discard_replies(pause_s):
+        pause_s = RETRY_S
+        if speaker.unanswered:  # replies carry no id: a new daemon would take a late reply for that to its own command
+            continue
+        with socket.socket(socket.AF_UNIX) as daemon, contextlib.suppress(OSError):  # the daemon is not there, or has died
+            daemon.connect(path)
+            _forward(daemon, speaker)
+        speaker.withdraw_all()
 
 
-def _connect(path: str) -> socket.socket | None:
-    daemon = socket.socket(socket.AF_UNIX)
-    try:
-        daemon.connect(path)
-    except OSError:
-        daemon.close()
-        return None
-    return daemon
-
-
-class _Sides:
-    """Passes lines between ExaBGP and the daemon. ``owed`` counts the commands that ExaBGP has not answered."""
-
-    def __init__(self, commands: int, answers: int) -> None:
-        self.owed = 0
-        self.used = False
-        self._commands = commands
-        self._answers = answers
-        self._announced: set[str] = set()
-        self._unfinished = b""
-
-    def connect(self, daemon: socket.socket) -> None:
-        """Pass lines in both directions until one side ends."""
-        self.used = True
-        unfinished = b""
-        while True:
-            readable, _, _ = select.select([daemon.fileno(), self._answers], [], [])
-            try:
-                if self._answers in readable:
-                    data = self._read()
-                    if not data:
-                        return
-                    daemon.sendall(data)
-                if daemon.fileno() in readable:
-                    data = daemon.recv(_SIZE)
-                    if not data:
-                        return
-                    *lines, unfinished = (unfinished + data).split(b"\n")
-                    for line in lines:
-                        self._say(line.decode("utf-8", "replace"))
-            except OSError:
+def _forward(daemon: socket.socket, speaker: _ExaBgpPipes) -> None:
+    """Pass commands and replies on until one side closes."""
+    partial_command = b""
+    while True:
+        readable, _, _ = select.select([daemon.fileno(), _STDIN], [], [])
+        if _STDIN in readable:
+            replies = speaker.read()
+            if not replies:
                 return
+            daemon.sendall(replies)
+        if daemon.fileno() in readable:
+            data = daemon.recv(_READ_SIZE)
+            if not data:
+                return
+            *commands, partial_command = (partial_command + data).split(b"\n")
+            for command in commands:
+                speaker.send(command.decode("utf-8", "replace"))
 
-    def withdraw(self) -> None:
-        """Withdraw what a daemon announced that is gone: for ExaBGP a route does not end with an interface."""
+
+class _ExaBgpPipes:
+    """ExaBGP, behind standard input and output. ``unanswered`` counts the commands whose reply is still to come."""
+
+    def __init__(self) -> None:
+        self.unanswered = 0
+        self._announced: set[str] = set()  # prefixes
+        self._partial_reply = b""
+
+    def send(self, command: str) -> None:
+        """Send a command, and note which route it announces or withdraws."""
+        exabgp.remember(command, self._announced)
+        with contextlib.suppress(OSError):  # ExaBGP has ended, which the next read shows
+            os.write(_STDOUT, f"{command}\n".encode())
+            self.unanswered += 1
+
+    def read(self) -> bytes:
+        """Return the next bytes of the replies; empty if ExaBGP has ended."""
+        data = os.read(_STDIN, _READ_SIZE)
+        *lines, self._partial_reply = (self._partial_reply + data).split(b"\n")
+        completed = sum(line.decode("utf-8", "replace").strip() in exabgp.DONE for line in lines)
+        self.unanswered = max(0, self.unanswered - completed)
+        return data
+
+    def withdraw_all(self) -> None:
+        """Withdraw the routes that the daemon has announced. ExaBGP would keep them, and attract traffic to a dead node."""
         for prefix in sorted(self._announced):
-            self._say(exabgp.withdraw(prefix))
+            self.send(exabgp.withdraw(prefix))
 
-    def wait(self, limit_s: float) -> bool:
-        """Read what ExaBGP says to nobody, for a while; return whether it is still there."""
-        until = time.monotonic() + limit_s
+    def discard_replies(self, duration_s: float) -> bool:
+        """Read and drop replies for ``duration_s``, while no daemon is connected; return whether ExaBGP still runs."""
+        until = time.monotonic() + duration_s
         while True:
-            readable, _, _ = select.select([self._answers], [], [], max(0.0, until - time.monotonic()))
+            readable, _, _ = select.select([_STDIN], [], [], max(0.0, until - time.monotonic()))
             if not readable:
                 return True
-            if not self._read():
+            if not self.read():
                 return False
-
-    def _say(self, command: str) -> None:
-        exabgp.remember(command, self._announced)
-        with contextlib.suppress(OSError):  # ExaBGP has ended
-            os.write(self._commands, f"{command}\n".encode())
-            self.owed += 1
-
-    def _read(self) -> bytes:
-        data = os.read(self._answers, _SIZE)
-        *lines, self._unfinished = (self._unfinished + data).split(b"\n")
-        self.owed -= min(self.owed, sum(line.decode("utf-8", "replace").strip() in exabgp.DONE for line in lines))
-        return data

@@ -8,6 +8,8 @@ import sys
 
 import pytest
 
+from relevo.speakers.relay import relay
+
 RELAY = "import sys; from relevo.speakers.relay import relay; relay(sys.argv[1])"
 LIMIT_S = 20
 
@@ -82,3 +84,18 @@ def test_a_late_answer_reaches_nobody_who_has_not_asked(rig):
         rig.answers("Peer")
         assert again.recv(100) == b"Peer\n"
         rig.answers()
+
+
+def test_it_pauses_between_attempts_to_reach_a_daemon_that_has_never_run(tmp_path, monkeypatch):
+    pauses_s = []
+
+    def wait(_readers, _writers, _others, limit_s):
+        pauses_s.append(limit_s)
+        if len(pauses_s) == 3:
+            raise KeyboardInterrupt
+        return [], [], []
+
+    monkeypatch.setattr(select, "select", wait)
+    with pytest.raises(KeyboardInterrupt):
+        relay(str(tmp_path / "absent"))
+    assert all(pauses_s[1:])
