@@ -43,8 +43,8 @@ class Bird:
     name = "BIRD"
 
     def __init__(self, control: str, file: str, interface: str) -> None:
-        self._control = Control(control)
-        self.odd = self._control.odd
+        self.odd: set[str] = set()
+        self._control = Control(control, self._note_odd)
         self._file = file
         self._interface = interface
         self._possible: dict[str, BgpRoute] = {}
@@ -55,6 +55,9 @@ class Bird:
         self._loaded = ""  # the one last seen in use
         self._loaded_for_us = ""  # the one loaded by our last `configure`
         self._blocked: _Blocked | None = None
+
+    def _note_odd(self, lines: set[str]) -> None:
+        self.odd |= lines
 
     def expect(self, routes: Collection[BgpRoute]) -> None:
         """Add routes that may be announced later. None is ever removed, because that would need a ``configure``."""

@@ -23,7 +23,7 @@ class Speaker(Protocol):
 
     name: str
     odd: set[str]
-    """Lines of its answers that are not understood, and left out."""
+    """Lines of its answers that are not understood, and left out. The caller collects them by putting an empty set here."""
 
     def expect(self, routes: Collection[BgpRoute]) -> None:
         """Take the routes that may have to be announced: one that must be prepared need not wait for it."""

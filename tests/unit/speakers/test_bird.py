@@ -221,3 +221,15 @@ def test_another_configuration_is_noticed(play, monkeypatch):
         await asyncio.wait_for(changed, 10)
 
     play(story)
+
+
+def test_lines_that_are_not_understood_are_noted_also_after_the_worker_has_collected_some(play):
+    async def story(speaker, fake):
+        answer = fake.answer
+        for line in ("first oddity", "second oddity"):
+            fake.answer = lambda command, line=line: f"{line}\n{answer(command)}"
+            await speaker.routes()
+            odd, speaker.odd = speaker.odd, set()
+            assert odd == {line}
+
+    play(story)
