@@ -12,7 +12,6 @@ every packet still has a route. Each step ends after a second without a packet (
 from __future__ import annotations
 
 import enum
-from collections import deque
 from collections.abc import Collection, Mapping
 from copy import copy
 from typing import Final
@@ -133,20 +132,24 @@ class Serving(msgspec.Struct, frozen=True):
         return Withholding(Withheld.QUORUM, f"{failed[0]} has no quorum")
 
 
-class _RouteState(msgspec.Struct):
+class RouteState(msgspec.Struct, frozen=True):
     """The last decision for a prefix: the announced ``route``, or ``why`` there is none."""
 
-    announcement: Announcement
     route: BgpRoute | None = None
     why: Withheld | None = Withheld.STARTING
-    withdrawn_at: deque[float] = msgspec.field(default_factory=lambda: deque(maxlen=REMEMBERED))
+    withdrawn_at: tuple[float, ...] = ()
+    """When failures have withdrawn the route, oldest first."""
+
+    def recent_withdrawals(self, now: float) -> int:
+        """Return how often the route was withdrawn in the last ``REMEMBERED_S``."""
+        return sum(at > now - REMEMBERED_S for at in self.withdrawn_at)
 
     def waits_until(self, now: float) -> float:
         """Return when the route may be announced again: at once after one withdrawal, then after 2, 4, 8 … seconds."""
-        recent = [at for at in self.withdrawn_at if at > now - REMEMBERED_S]
-        if len(recent) <= 1:
+        withdrawals = self.recent_withdrawals(now)
+        if withdrawals <= 1:
             return now
-        return recent[-1] + min(LONGEST_WAIT_S, 2.0 ** (len(recent) - 1))
+        return self.withdrawn_at[-1] + min(LONGEST_WAIT_S, 2.0 ** (withdrawals - 1))
 
 
 class _Draining(msgspec.Struct, frozen=True):
@@ -166,8 +169,9 @@ class BgpRoutes:
     """The state of every ``announce`` line, and of draining."""
 
     def __init__(self) -> None:
+        self.states: dict[str, RouteState] = {}  # by prefix
+        self._announcements: dict[str, Announcement] = {}  # by prefix
         self._declared: Bgp | None = None
-        self._states: dict[str, _RouteState] = {}  # by prefix
         self._draining: _Draining | None = None
         self._due_at: float | None = None
         self._in_speaker: frozenset[BgpRoute] = frozenset()
@@ -175,71 +179,69 @@ class BgpRoutes:
     def copy(self) -> BgpRoutes:
         """Return a copy for ``relevo plan``, which can be reconfigured without affecting this object."""
         twin = copy(self)
-        twin._states = {prefix: replace(state, withdrawn_at=state.withdrawn_at.copy()) for prefix, state in self._states.items()}
+        twin.states = dict(self.states)
         return twin
 
     def configure(self, declared: Bgp | None) -> list[Effect]:
         """Apply a ``bgp`` block. A prefix that stays keeps its state; one that was removed is withdrawn."""
         self._declared = declared
-        former, self._states = self._states, {}
-        for announcement in declared.announcements if declared is not None else ():
-            prefix = announcement.route.prefix
-            state = self._states[prefix] = former.pop(prefix, _RouteState(announcement))
-            state.announcement = announcement
-        return [RouteChanged(prefix, None) for prefix in former]
+        announcements = declared.announcements if declared is not None else ()
+        self._announcements = {announcement.route.prefix: announcement for announcement in announcements}
+        removed = [prefix for prefix in self.states if prefix not in self._announcements]
+        self.states = {prefix: self.states.get(prefix, RouteState()) for prefix in self._announcements}
+        return [RouteChanged(prefix, None) for prefix in removed]
 
     def judge(self, serving: Serving, now: float) -> list[Effect]:
         """Decide about every route; return the changes."""
         effects: list[Effect] = []
         waits = []
-        for prefix, state in self._states.items():
-            decision = self._decide(state, serving, now)
+        for prefix in self._announcements:
+            decision = self._decide(prefix, serving, now)
             if isinstance(decision, Withholding) and decision.why is Withheld.FLAPPING:
-                waits.append(state.waits_until(now))
-            effects += self._change(prefix, state, decision, now)
+                waits.append(self.states[prefix].waits_until(now))
+            effects += self._change(prefix, decision, now)
         if self._draining is not None and not self._draining.done:
             waits.append(now + LOOK_S)
         self._due_at = min(waits, default=None)
         return effects
 
-    def _decide(self, state: _RouteState, serving: Serving, now: float) -> Withholding | BgpRoute:
+    def _decide(self, prefix: str, serving: Serving, now: float) -> Withholding | BgpRoute:
         if self._draining is not None and not self._draining.marked:
             return Withholding(Withheld.DRAINED, "this node leaves")
-        decision = serving.judge(state.announcement)
+        decision = serving.judge(self._announcements[prefix])
         if isinstance(decision, Withholding):
             return decision
         if self._draining is not None:
             return decision.marked()
+        state = self.states[prefix]
         if state.route is None and state.waits_until(now) > now:
-            wait_s = state.waits_until(now) - now
-            return Withholding(
-                Withheld.FLAPPING, f"it was withdrawn {len(state.withdrawn_at)} times lately: {wait_s:.0f} s to wait"
-            )
+            text = f"it was withdrawn {state.recent_withdrawals(now)} times lately: {state.waits_until(now) - now:.0f} s to wait"
+            return Withholding(Withheld.FLAPPING, text)
         return decision
 
-    @staticmethod
-    def _change(prefix: str, state: _RouteState, decision: Withholding | BgpRoute, now: float) -> list[Effect]:
+    def _change(self, prefix: str, decision: Withholding | BgpRoute, now: float) -> list[Effect]:
         """Record a decision; return its effects if it differs from the last one."""
+        state = self.states[prefix]
         was_announced = state.route is not None
         if isinstance(decision, BgpRoute):
             if decision == state.route:
                 return []
-            state.route, state.why = decision, None
+            self.states[prefix] = replace(state, route=decision, why=None)
             text = f"Announcing {prefix} with other attributes" if was_announced else f"Announcing {prefix}"
             return [Log(text), RouteChanged(prefix, decision)]
         if decision.why in UNDECIDED or decision.why is state.why:
             return []
-        state.route, state.why = None, decision.why
         is_planned = decision.why in (Withheld.DRAINED, Withheld.ELSEWHERE)
         if was_announced and not is_planned:  # only failures count as flapping
-            state.withdrawn_at.append(now)
+            state = replace(state, withdrawn_at=(*state.withdrawn_at, now)[-REMEMBERED:])
+        self.states[prefix] = replace(state, route=None, why=decision.why)
         text = f"{'Withdrawing' if was_announced else 'Not announcing'} {prefix}: {decision.text}"
         line = Log(text) if is_planned else Symptom(text, kind=CAUSES.get(decision.why, Kind.ROUTE_UNHEARD))
         return [line, RouteChanged(prefix, None, decision.why, decision.text)]
 
     def announced(self) -> list[str]:
         """Return the prefixes that are announced."""
-        return [prefix for prefix, state in self._states.items() if state.route is not None]
+        return [prefix for prefix, state in self.states.items() if state.route is not None]
 
     def deadline(self) -> float | None:
         """Return when ``judge`` must be called again."""
@@ -280,7 +282,7 @@ class BgpRoutes:
         if draining is None or draining.done:
             return []
         # Quiet counts only once the routing daemon has the marked routes: before that, neighbours had no reason to move.
-        routes = (state.route for state in self._states.values() if state.route)
+        routes = (state.route for state in self.states.values() if state.route)
         mark_pending = draining.marked and not self._in_speaker.issuperset(routes)
         if traffic != draining.traffic or mark_pending:
             draining = replace(draining, traffic=traffic, quiet_since=now)

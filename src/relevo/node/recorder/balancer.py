@@ -18,11 +18,12 @@ from relevo.machines.events import QuorumChanged, ServerChanged
 from relevo.machines.pool import State
 from relevo.model import Configuration, ServerOrder, ServiceKey
 from relevo.model.checks import ObservedCheck
-from relevo.model.table import AddService, Desired, EditService, Operation, ServerState, ServiceState, Traffic
+from relevo.model.table import Desired, Operation, ServerState, ServiceState, Traffic
 from relevo.node.balancer.balancer import Balancer
-from relevo.node.balancer.bgp import RouteChanged
+from relevo.node.balancer.bgp import RouteChanged, RouteState
 from relevo.node.balancer.checks import CheckKey, CheckRunner
 from relevo.node.balancer.cluster import Parting
+from relevo.node.balancer.drift import key_of
 from relevo.node.balancer.effects import Effect
 from relevo.node.balancer.inputs import HelloHeard, Input, Leave, ProbeFinished, TableMatched, UseConfiguration
 from relevo.node.balancer.table import reconcile
@@ -54,7 +55,7 @@ class BalancerStart(msgspec.Struct, frozen=True, kw_only=True):
     """The snapshot at the beginning of a segment. For a balancer that has just started, only the first three fields count.
 
     For one that has been running (``resumed``), the other fields bring a fresh balancer to the same verdicts: the last input of
-    each kind, the ``checks`` that are not simply up, the services without a quorum, and whether its BGP routes are ``drained``.
+    each kind, the ``checks`` that are not simply up, the services without a quorum, and the state of its BGP ``routes``.
     """
 
     name: str
@@ -70,6 +71,9 @@ class BalancerStart(msgspec.Struct, frozen=True, kw_only=True):
     without_quorum: frozenset[str] = frozenset()
     silent: tuple[str, ...] = ()
     drained: bool = False
+    routes: dict[str, RouteState] = {}
+    slow_starts_end_at: float = 0.0
+    """When the last of the running slow starts ends. A replay has the full weights from the beginning."""
 
 
 class BalancerRecorder(Recorder):
@@ -179,8 +183,7 @@ def _repeats(machine: CheckMachine, result: Result) -> bool:
 
 def _deviation(desired: Iterable[Desired], operations: Iterable[Operation], observed: Iterable[ServiceState]) -> list[Operation]:
     """Return the operations from the desired back to the observed table, for the services that ``operations`` touch."""
-    services = (AddService, EditService)
-    keys = {operation.service.key if isinstance(operation, services) else operation.key for operation in operations}
+    keys = {key_of(operation) for operation in operations}
     states = (state for state in observed if state.service.key in keys)
     present = [Desired(state.service, tuple(server.server for server in state.servers)) for state in states]
     return reconcile(present, as_observed(entry for entry in desired if entry.service.key in keys))
@@ -210,7 +213,14 @@ def snapshot(balancer: Balancer, start: BalancerStart) -> BalancerStart:
         checks=tuple(_checked(runner) for runner in services.checks.runners.values() if not _is_simply_up(runner)),
         without_quorum=frozenset(name for name, pool in balancer.pools.items() if pool.state is State.DOWN),
         silent=tuple(balancer.cluster.silent),
+        routes=dict(balancer.routes.states),
+        slow_starts_end_at=_slow_starts_end_at(balancer),
     )
+
+
+def _slow_starts_end_at(balancer: Balancer) -> float:
+    servers = (health for pool in balancer.pools.values() for health in pool.servers.values())
+    return max((health.since + health.server.slow_start_s for health in servers if health.grows_at() is not None), default=0.0)
 
 
 def _is_simply_up(runner: CheckRunner) -> bool:

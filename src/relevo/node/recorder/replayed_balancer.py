@@ -52,7 +52,7 @@ class ReplayedBalancer:
     def begin(self, now: float) -> Sequence[Any]:
         """Bring a resumed balancer to the verdicts of the recorded one."""
         if self._start.resumed:
-            self.settled_at = now + SETTLED_S
+            self.settled_at = max(now, self._start.slow_starts_end_at) + SETTLED_S
             self._resume(now - LONG_AGO_S)
             self._balancer.expire(now)
         return ()
@@ -66,6 +66,7 @@ class ReplayedBalancer:
             inputs.append(Leave(gone=True))
         for observed in (*inputs, UseConfiguration(start.configuration)):
             balancer.receive(observed, now)
+        balancer.routes.states.update(start.routes)
         known = {checked.key: checked for checked in start.checks}
         for key in balancer.services.checks.runners:
             self._lead(known.get(key) or Checked(key, CheckState.UP), now)
@@ -114,7 +115,7 @@ class ReplayedBalancer:
         return self._balancer.receive(replace(finished, key=asking.key), now)
 
 
-def _changed(table: Iterable[ServiceState], operations: Iterable[Operation]) -> list[ServiceState]:
+def _changed(table: Sequence[ServiceState], operations: Iterable[Operation]) -> list[ServiceState]:
     """Return a table after these operations."""
     services = {state.service.key: state.service for state in table}
     servers = {state.service.key: {server.server.endpoint: server for server in state.servers} for state in table}

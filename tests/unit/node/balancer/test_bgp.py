@@ -268,3 +268,13 @@ def test_it_can_come_back():
 def test_a_node_without_routes_has_left_at_once():
     story = Story(service(server(1))).wait(2.0)
     assert Drained() in story.host.balancer.receive(Leave(), story.host.now)
+
+
+def test_withdrawals_of_long_ago_are_not_counted_as_recent():
+    story = announced().wait(2.0)
+    for now in (10.0, 1000.0, 1010.0):
+        announce(story.host.balancer, None, now)
+        announce(story.host.balancer, None, now + 1.0)
+        effects = announce(story.host.balancer, [ServiceState(service=ServiceEntry(key=service().keys[0]))], now + 2.0)
+    (change,) = (effect for effect in effects if isinstance(effect, RouteChanged))
+    assert change.text == "it was withdrawn 2 times lately: 1 s to wait"

@@ -8,12 +8,14 @@ from itertools import count
 import pytest
 from msgspec.structs import replace
 
+from relevo.config import compile_text
 from relevo.model import Configuration, GlobalDefs, TrackerKind, VirtualAddress, VrrpInstance
 from relevo.model.bfd import BfdSession
 from relevo.model.bgp import Announcement, Bgp, BgpRoute
 from relevo.model.configuration import Directors
-from relevo.node.balancer.bgp import RouteChanged
-from relevo.node.balancer.inputs import HelloHeard, Leave, OthersKnown, TableMatched, UseConfiguration
+from relevo.model.table import EditServer
+from relevo.node.balancer.bgp import RouteChanged, Withheld
+from relevo.node.balancer.inputs import HelloHeard, Leave, OthersKnown, PlaneFailed, TableMatched, UseConfiguration
 from relevo.node.director.director import Director
 from relevo.node.director.effects import DirectorChanged, InstanceChanged, OpenPort, SessionChanged
 from relevo.node.director.observation import (
@@ -36,6 +38,7 @@ from relevo.node.recorder.notes import Gap
 from relevo.node.recorder.recorder import PAUSE_S
 from relevo.node.recorder.replay import Ended, replay
 from relevo.node.recorder.tape import SIZE
+from relevo.sim.services import ServiceHost
 from relevo.wire.bfd import ControlPacket, SessionState, encode
 from relevo.wire.hello import Hello
 from relevo.wire.vrrp import Advert, Envelope
@@ -232,3 +235,31 @@ def test_routes_stay_withdrawn_where_a_replay_begins_after_a_hand_over() -> None
     node.receive(TableMatched(()), 200.0)
     (change,) = recordings.decisions(recordings.segments(balancer=memory)[1:], RouteChanged)
     assert change.route is not None
+
+
+def test_a_route_that_has_flapped_before_a_replay_begins_waits_there_too() -> None:
+    node, memory = started_balancer(Configuration(bgp=Bgp(announcements=(Announcement(BgpRoute("10.0.0.100/32"), ()),))))
+
+    def flap(at: float) -> None:
+        node.receive(TableMatched(()), at)
+        node.receive(PlaneFailed("no answer"), at + 1.0)
+        node.receive(PlaneFailed("no answer"), at + 2.0)
+        node.receive(TableMatched(()), at + 3.0)
+
+    flap(10.0)
+    node.begin(30.0)
+    flap(200.0)
+    *_, last = recordings.decisions(recordings.segments(balancer=memory)[1:], RouteChanged)
+    assert last.why == Withheld.FLAPPING
+
+
+def test_a_slow_start_that_runs_where_a_replay_begins_is_no_difference() -> None:
+    server = "real_server 10.0.0.1 80 {\n weight 20\n slow_start 300\n TCP_CHECK {\n }\n }"
+    text = f"virtual_server 192.0.2.1 80 {{\n protocol TCP\n alpha\n {server}\n }}"
+    host = ServiceHost(lambda check: True)
+    host.configure(compile_text(text, "a.conf").configuration)
+    host.run(30.0)
+    host.recorder.begin(30.0)
+    host.run(400.0)
+    *_, last = recordings.decisions(recordings.segments(balancer=host.recording)[1:], EditServer)
+    assert last.server.weight == 20
