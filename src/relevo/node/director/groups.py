@@ -1,39 +1,44 @@
-"""The sync groups of a node: their machines, members, and members with faults."""
+"""The sync groups of a node (``vrrp_sync_group``): which routers belong together, and what a member must know of the others.
+
+The members of a group change state together. So a fault of one member is a fault of all, and all wait for a tracker that one of
+them waits for. ``machines.sync_group`` decides the state of a group, and ``virtual_routers`` passes its orders to the members.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
 from relevo.machines.sync_group import Effect, Report, Symbol, SyncGroupMachine
 from relevo.machines.tracker import Standing
 from relevo.machines.vrrp import State
 from relevo.model import SyncGroup
 
-Orders = list[tuple[SyncGroupMachine, list[Effect]]]
-
 
 class Groups:
-    """Machines by name, and the group of each member."""
+    """The state machines of the groups: ``machines`` by the name of the group, and ``of`` by the name of a member."""
 
     def __init__(self) -> None:
         self.machines: dict[str, SyncGroupMachine] = {}
         self.of: dict[str, SyncGroupMachine] = {}
 
-    def configure(self, declared: tuple[SyncGroup, ...], routers: Mapping[str, object], now: float) -> Orders:
-        """Use the declared groups, with those members that are in ``routers``; stop removed groups."""
-        present, self.machines, self.of = self.machines, {}, {}
-        names = {group.name for group in declared}
-        gone = [machine for name, machine in present.items() if name not in names]
+    def configure(self, declared: tuple[SyncGroup, ...], routers: Collection[str]) -> list[SyncGroupMachine]:
+        """Use the declared groups, with those members that are among ``routers``; return the groups that are removed."""
+        former, self.machines, self.of = self.machines, {}, {}
         for group in declared:
             members = tuple(name for name in group.members if name in routers)
-            machine = self.machines[group.name] = present.get(group.name) or SyncGroupMachine(group.name, members)
+            machine = self.machines[group.name] = former.get(group.name) or SyncGroupMachine(group.name, members)
             machine.set_members(members)
             self.of.update(dict.fromkeys(members, machine))
-        return [(machine, machine.receive(Report(Symbol.STOP), now)) for machine in gone]
+        return [machine for name, machine in former.items() if name not in self.machines]
+
+    def together_with(self, router: str) -> tuple[str, ...]:
+        """Return the members of a router's group, or the router alone if it has no group."""
+        group = self.of.get(router)
+        return (router,) if group is None else group.members
 
     def failed(self, standings: Mapping[str, Standing]) -> dict[str, set[str]]:
         """Return the members of each group that have faults of their own."""
-        return {name: {m for m in group.members if standings[m].faults} for name, group in self.machines.items()}
+        return {name: {member for member in group.members if standings[member].faults} for name, group in self.machines.items()}
 
     def others_failed(self, member: str, failed: Mapping[str, set[str]]) -> bool:
         """Whether another member of the same group has a fault of its own."""
@@ -42,22 +47,19 @@ class Groups:
 
     def is_failing(self, member: str, standings: Mapping[str, Standing]) -> bool:
         """Whether a tracker with a weight fails in a router or its group: a backup takes all members of a group, or none."""
-        group = self.of.get(member)
-        return any(standings[name].failing for name in (group.members if group is not None else (member,)))
+        return any(standings[name].failing for name in self.together_with(member))
 
-    def awaited(self, member: str, awaited: Mapping[str, str]) -> str:
-        """Return the tracker that a router waits for, or another member of its group; empty if there is none.
+    def awaited(self, member: str, trackers: Mapping[str, str]) -> str:
+        """Return the tracker that a router or its group waits for, given the ``trackers`` by router; empty if there is none.
 
-        A member that did not wait would ask the group for mastery, and lose it with the first fault of another.
+        A member that did not wait would make its group master, and lose that with the first fault of another member.
         """
-        group = self.of.get(member)
-        members = (member, *group.members) if group is not None else (member,)
-        return next((awaited[name] for name in members if awaited.get(name)), "")
+        return next((trackers[name] for name in (member, *self.together_with(member)) if trackers.get(name)), "")
 
 
-def judge(group: SyncGroupMachine, failed: bool, now: float) -> list[Effect]:
-    """Start a new group, and update its FAULT state. One that starts with a fault is never BACKUP for its scripts."""
-    effects = group.receive(Report(Symbol.START), now) if group.state is State.INIT else []
-    if (group.state is State.FAULT) is not failed:
-        return group.receive(Report(Symbol.FAIL if failed else Symbol.RECOVER), now)
-    return effects
+def judge(group: SyncGroupMachine, now: float, *, has_fault: bool) -> list[Effect]:
+    """Start a new group, and update its FAULT state. For its scripts, a group that starts with a fault was never BACKUP."""
+    started = group.receive(Report(Symbol.START), now) if group.state is State.INIT else []
+    if (group.state is State.FAULT) is has_fault:
+        return started
+    return group.receive(Report(Symbol.FAIL if has_fault else Symbol.RECOVER), now)

@@ -1,6 +1,11 @@
-"""Passes received adverts to the virtual routers that they are for, and the ARP and neighbour claims of other hosts too.
+"""Passes what arrives from the LAN to the virtual routers: VRRP adverts, and *claims*, the ARP and NDP packets of other hosts.
 
-An advert that a router refuses is counted, and logged once. ``floods`` limits useless adverts; ``rivals`` finds two masters.
+    advert ─▶ the routers with its virtual router id ─┬─ refused  ─▶ counted, and logged once for each reason
+                                                      └─ accepted ─▶ the router's state machine
+    claim  ─▶ the routers that have its address       ─────────────▶ the router's state machine
+
+Two objects watch this traffic. ``floods`` counts the adverts that are of no use, and filters a socket that gets too many.
+``rivals`` is told of every advert or claim after which a router is still master: two hosts may then have the same address.
 """
 
 from __future__ import annotations
@@ -30,7 +35,7 @@ OTHER_CLUSTER_S: Final = 30.0
 
 
 class Hearing:
-    """Finds the routers that a packet is for. ``unknown`` counts those that are for none, by reason."""
+    """The part of the director that receives. ``unknown`` counts the adverts that are for no router here, by reason."""
 
     INPUTS: ClassVar[tuple[type, ...]] = (observation.PacketReceived, observation.AddressClaimed, observation.PortOpened)
 
@@ -54,34 +59,39 @@ class Hearing:
                 return self.floods.forget(name)
         raise AssertionError(heard)
 
+    # -- adverts -----------------------------------------------------------------------------------------------
+
     def _take_packet(self, packet: observation.PacketReceived, now: float) -> list[Effect]:
-        routers, number = self._situation.routers, wire.virtual_router_id(packet.payload)
-        # Every socket of an interface receives the adverts of all virtual routers: count only VRIDs that no local router uses.
-        if number is not None and number not in self._routers.by_number:
+        routers, router_id = self._situation.routers, wire.virtual_router_id(packet.payload)
+        # Every socket of an interface receives the adverts of all virtual routers: count only ids that no local router uses.
+        if router_id is not None and router_id not in self._routers.by_number:
             self.unknown[AdvertRefusal.UNKNOWN_ROUTER] += 1
-            return [*self._tell_of_unknown(number, packet), *self.floods.take(packet, routers, now, useful=False)]
-        names = packet.routers if number is None else self._routers.by_number[number]  # too short for a number: all refuse it
-        # One number may be in use on several interfaces: only the routers whose socket has received the packet get it.
-        hearers = [routers[name] for name in names if name in packet.routers and name in routers]
-        hearers = [router for router in hearers if not router.is_deaf]
-        if not hearers:
+            return [*self._report_unknown(router_id, packet), *self.floods.take(packet, routers, now, useful=False)]
+        # A packet that is too short to have an id is refused by all routers of its socket.
+        names = packet.routers if router_id is None else self._routers.by_number[router_id]
+        # One id may be in use on several interfaces: only the routers whose socket has received the packet get it.
+        receivers = [routers[name] for name in names if name in packet.routers and name in routers and not routers[name].is_deaf]
+        if not receivers:
             return []
-        effects, useful = list[Effect](), False
-        for router in hearers:
-            was_useful, following = self._give_packet(router, packet, now)
-            useful |= was_useful  # a refusal does not make an advert useless that another router of the same number has taken
-            effects += following
+
+        source = packet.envelope.source if packet.envelope is not None else "?"
+        effects: list[Effect] = []
+        useful = False  # to any of the receivers
+        for router in receivers:
+            advert = router.adverts.decode(packet.payload, packet.envelope)
+            if isinstance(advert, AdvertRefusal):
+                effects += self._refuse(router, advert, source, now)
+                continue
+            effects += self._accept(router, advert, source, now)
+            # An advert of a lower priority than ours is of use only from the master that a backup follows.
+            useful |= advert.priority >= router.machine.priority or source == router.machine.master_address
         return [*effects, *self.floods.take(packet, routers, now, useful=useful)]
 
-    def _give_packet(self, router: Router, packet: observation.PacketReceived, now: float) -> tuple[bool, list[Effect]]:
-        """Give a router an advert; return whether it was of use, and what follows."""
-        source = packet.envelope.source if packet.envelope is not None else "?"
-        advert = router.adverts.decode(packet.payload, packet.envelope)
-        if isinstance(advert, AdvertRefusal):
-            return False, self._refuse(router, advert, source, now)
-        stays_master = advert.priority != wire.PRIORITY_STOP
+    def _accept(self, router: Router, advert: wire.Advert, source: str, now: float) -> list[Effect]:
+        """Give a valid advert to a router."""
+        sender_is_master = advert.priority != wire.PRIORITY_STOP
         router.highest_heard = max(router.highest_heard, advert.priority)
-        if stays_master:
+        if sender_is_master:
             router.advert_source, router.advert_at = source, now
         effects = self._routers.feed(router, vrrp.AdvertReceived(advert, source), now)
         effects += self._peers.hear(source)
@@ -89,16 +99,14 @@ class Hearing:
             router.had_stranger = True
             text = f"adverts of {source} count, though it is no unicast_peer: check_unicast_src would drop them"
             effects.append(Incident(f"({router.instance.name}) {text}", kind=Mishap.ADVICE))
-        if stays_master and router.machine.state is State.MASTER:  # the machine has had the advert, and has not given way
+        if sender_is_master and router.machine.state is State.MASTER:  # the machine has had the advert, and has not given way
             effects += self.rivals.hear_advert(router, source, advert.interval_s, now)
-        elif stays_master:
+        elif sender_is_master:
             router.placing.heard(router.instance, now)
-        # Adverts of lower priority than ours are of use only from the master that a backup follows.
-        useful = advert.priority >= router.machine.priority or source == router.machine.master_address
-        return useful, [*effects, *self._look_at_clock(router, source, now)]
+        return effects + self._check_clock(router, source, now)
 
     def _refuse(self, router: Router, refusal: AdvertRefusal, source: str, now: float) -> list[Effect]:
-        """Count a refused advert, and tell of the first one only: anybody on the LAN could fill the log with them."""
+        """Count a refused advert, and log only the first: anybody on the LAN could fill the log with them."""
         name, is_news = router.instance.name, router.refuse(refusal, source, now)
         if refusal is AdvertRefusal.OTHER_CLUSTER:  # a condition: it lasts until somebody changes a number
             why = f"{source} advertises other addresses with it, and is ignored"
@@ -108,7 +116,7 @@ class Hearing:
         text = f"({name}) advert from {source} dropped: {refusal.value.replace('_', ' ')}; further ones are only counted"
         return [Incident(text, kind=Mishap.LEFT_OUT)]
 
-    def _look_at_clock(self, router: Router, source: str, now: float) -> list[Effect]:
+    def _check_clock(self, router: Router, source: str, now: float) -> list[Effect]:
         """Warn before a clock differs by so much that signed adverts are dropped: each node would then be master."""
         signing, name = router.instance.auth_hmac, router.instance.name
         if signing is None or abs(router.adverts.signatures.skew_s) <= signing.time_window_s / 2:
@@ -118,20 +126,24 @@ class Hearing:
         lasts_s = 3 + 3 * router.machine.master_interval_s  # adverts renew it, and a few may be lost
         return self._situation.hold(Hold(Kind.CLOCKS_DIFFER, name, text, lasts_s=lasts_s), now)
 
-    def _tell_of_unknown(self, number: int, packet: observation.PacketReceived) -> list[Effect]:
+    def _report_unknown(self, router_id: int, packet: observation.PacketReceived) -> list[Effect]:
         if not self._situation.configuration.global_defs.log_unknown_vrids or packet.envelope is None:
             return []
         source = packet.envelope.source
-        text = f"advert of unknown virtual router {number} from {source}"
-        return self._situation.warn_once((source, str(number)), text, Mishap.LEFT_OUT)
+        text = f"advert of unknown virtual router {router_id} from {source}"
+        return self._situation.warn_once((source, str(router_id)), text, Mishap.LEFT_OUT)
+
+    # -- claims ------------------------------------------------------------------------------------------------
 
     def _take_claim(self, claim: observation.AddressClaimed, now: float) -> list[Effect]:
-        """Tell the routers of an address that somebody else uses it."""
-        situation, effects = self._situation, list[Effect]()
+        """Tell the routers of an address that another host uses it."""
+        situation = self._situation
         if any(link.hardware_address == claim.hardware_address for link in situation.world.links.values()):
             return []  # a loop of the network brings back what this node sends
-        # The owner of a virtual address has it as its own, and whoever stands in for the owner is no clone.
-        if claim.address in {router.local_source for router in situation.routers.values()} - situation.virtual():
+        effects: list[Effect] = []
+        # Without virtual addresses: an address owner sends from one, and a router that stands in for the owner is no clone.
+        own_addresses = {router.local_source for router in situation.routers.values()} - situation.virtual()
+        if claim.address in own_addresses:
             effects += self.rivals.hear_claim(Kind.ADDRESS_TAKEN, claim.address, claim, now)
         for router in situation.routers.values():
             interface = router.instance.interface
@@ -143,21 +155,23 @@ class Hearing:
         return effects
 
     def match_claims(self, asked: frozenset[str]) -> list[Effect]:
-        """Hear who else has the virtual addresses, and who has those that are ``asked`` for. With UDP they are on no LAN."""
+        """Have the driver report claims to the virtual addresses, to the sources of adverts, and to the ``asked`` addresses."""
         routers = self._situation.routers.values()
-        instances = [router.instance for router in routers if not router.instance.transport.udp_port]
-        addresses = frozenset(address.address for instance in instances for address in virtual_addresses(instance))
-        if addresses:  # and who else has an address that adverts come from
-            addresses |= frozenset(filter(None, (router.local_source for router in routers)))
+        on_lan = [router.instance for router in routers if not router.instance.transport.udp_port]
+        addresses = frozenset(virtual.address for instance in on_lan for virtual in virtual_addresses(instance))
+        if addresses:
+            addresses |= {router.local_source for router in routers if router.local_source}
         standing_in = [router.instance for router in routers if router.may_stand_in]
         borrowed = frozenset(virtual.address for instance in standing_in for virtual in instance.addresses)
         former, self._heard = self._heard, HearClaims(addresses | asked, borrowed & addresses)
         return [] if self._heard == former else [self._heard]
+
+    # -- time --------------------------------------------------------------------------------------------------
 
     def deadline(self) -> float | None:
         """Return when ``expire`` must be called next."""
         return earliest((self.floods.deadline(), self.rivals.deadline()))
 
     def expire(self, now: float) -> list[Effect]:
-        """Listen to everybody again where a flood has ended, and ask after rivals."""
+        """Listen to everybody again where a flood has ended, and probe for rivals."""
         return [*self.floods.expire(self._situation.routers, now), *self.rivals.expire(now)]

@@ -1,9 +1,10 @@
-"""What this node has on its interfaces: links, addresses, routes and rules of the routers that are master, and the static ones.
+"""Keeps the links, addresses, routes and rules on this host in line with the routers that are master, and with the static ones.
 
-Every change is an order to the kernel that is taken for done at once. Its refusal comes later as an input::
+``links``, ``addresses`` and ``routes`` each compute their operations. This module returns them as effects, and updates
+``situation.world`` as if each had succeeded, because the next decision cannot wait for the kernel. A refusal undoes the update::
 
     AddAddress      ─▶ kernel    ``situation.world`` has the address from now on
-    OperationFailed ◀─           and has it no more: the order is due again after five seconds, or when the network changes
+    OperationFailed ◀─           it has the address no more; the operation is retried after a pause, or when the network changes
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from relevo.node.director.virtual_routers import VirtualRouters
 
 
 class Interfaces:
-    """Compares what the routers need with what is there, and orders the difference."""
+    """The part of the director that changes the network. The director calls ``match_links``, then ``match_network``."""
 
     INPUTS: ClassVar[tuple[type, ...]] = (
         observation.NetworkObserved,
@@ -49,34 +50,21 @@ class Interfaces:
     # -- inputs ------------------------------------------------------------------------------------------------
 
     def receive(self, observed: observation.Input, now: float) -> list[Effect]:
-        """Process a look at the network, or the kernel's refusal to change it."""
-        situation = self._situation
+        """Process a new state of the network, or the kernel's refusal to change it."""
         match observed:
             case observation.NetworkObserved(world=world):
-                self._use_world(self.link_delays.seen(situation.world, world, now), now)
+                self._use_world(self.link_delays.seen(self._situation.world, world, now), now)
                 return []
-            case observation.LinkFailed(name=name, raising=raising, reason=reason):
-                if raising and name in situation.world.links:
-                    lowered = LowerLink(name, situation.world.links[name].index)
-                    situation.world = links.expected_after(situation.world, lowered)
-                situation.links.refuse(observed, now)  # one that was not made or removed is seen at the next look
-                subject = f"interface {name}"
-            case observation.RouteFailed(entry=entry, adding=adding, reason=reason):
-                situation.world = routes.expected_after(situation.world, RemoveRoute(entry) if adding else AddRoute(entry))
-                self._routes.refused.add(entry, reason, now)
-                subject = f"{type(entry).__name__.lower()} {entry}"
-            case observation.OperationFailed(address=address, adding=adding, reason=reason):
-                situation.world = expected_after(situation.world, RemoveAddress(address) if adding else AddAddress(address))
-                situation.addresses.refuse(observed, now)
-                subject = f"address {address.address}"
-                if adding:
-                    self._tell_of_refusal(address, reason, now)
-            case _:
-                raise AssertionError(observed)
-        return situation.hold(Hold(Kind.KERNEL_REFUSES, subject, reason, lasts_s=REFUSED_S), now)
+            case observation.LinkFailed():
+                return self._link_refused(observed, now)
+            case observation.RouteFailed():
+                return self._route_refused(observed, now)
+            case observation.OperationFailed():
+                return self._address_refused(observed, now)
+        raise AssertionError(observed)
 
     def _use_world(self, world: World, now: float) -> None:
-        """Look at the network as it is now: what failed before may work since."""
+        """Use a new state of the network, and retry what has failed: it may work now."""
         situation = self._situation
         former, situation.world = situation.world, world
         situation.addresses.observe(world)
@@ -92,8 +80,35 @@ class Interfaces:
             router.placing.observe(world)
             self._announcements.link_changed(router, former, world, now)
 
-    def _tell_of_refusal(self, refused: SetAddress, reason: str, now: float) -> None:
-        """Tell the routers that want an address that they cannot have it."""
+    def _link_refused(self, failure: observation.LinkFailed, now: float) -> list[Effect]:
+        situation = self._situation
+        link = situation.world.links.get(failure.name)
+        if failure.raising and link is not None:  # a failure to create or remove a link shows in the next ``NetworkObserved``
+            situation.world = links.expected_after(situation.world, LowerLink(failure.name, link.index))
+        situation.links.refuse(failure, now)
+        return self._report_refusal(f"interface {failure.name}", failure.reason, now)
+
+    def _route_refused(self, failure: observation.RouteFailed, now: float) -> list[Effect]:
+        entry = failure.entry
+        undo = RemoveRoute(entry) if failure.adding else AddRoute(entry)
+        self._situation.world = routes.expected_after(self._situation.world, undo)
+        self._routes.refused.add(entry, failure.reason, now)
+        return self._report_refusal(f"{type(entry).__name__.lower()} {entry}", failure.reason, now)
+
+    def _address_refused(self, failure: observation.OperationFailed, now: float) -> list[Effect]:
+        address = failure.address
+        undo = RemoveAddress(address) if failure.adding else AddAddress(address)
+        self._situation.world = expected_after(self._situation.world, undo)
+        self._situation.addresses.refuse(failure, now)
+        if failure.adding:
+            self._tell_routers(address, failure.reason, now)
+        return self._report_refusal(f"address {address.address}", failure.reason, now)
+
+    def _report_refusal(self, subject: str, reason: str, now: float) -> list[Effect]:
+        return self._situation.hold(Hold(Kind.KERNEL_REFUSES, subject, reason, lasts_s=REFUSED_S), now)
+
+    def _tell_routers(self, refused: SetAddress, reason: str, now: float) -> None:
+        """Tell the routers that have asked for an address that they cannot have it."""
         for router in self._situation.routers.values():
             tracked = [address for address in virtual_addresses(router.instance) if address.tracked]
             resolved = (resolve(address, router.instance, self._situation.world) for address in tracked)
@@ -110,7 +125,7 @@ class Interfaces:
         return earliest((*(refused.retry_at for refused in refusals), self.link_delays.deadline))
 
     def expire(self, now: float) -> list[Effect]:
-        """Let refused operations be tried again, and changes of links count whose delay is over."""
+        """Retry the refused operations that are due, and apply the changes of links whose delay is over."""
         for refused in (self._situation.addresses.refused, self._situation.links.refused, self._routes.refused):
             self._situation.unsettled |= refused.expire(now)
         if self.link_delays.deadline is not None and self.link_delays.deadline <= now:
@@ -122,12 +137,13 @@ class Interfaces:
 
     def match_links(self) -> list[Effect]:
         """Make and remove the links of instances, and set them up and down: up before an advert, down after the last one."""
-        situation, effects = self._situation, list[Effect]()
-        staying = (
-            router for router in situation.routers.values() if not (situation.stopping and router.machine.state is State.INIT)
-        )
-        # A link is up for an advert too that tries whether sending works again: it leaves by it.
-        wanted = wanted_links((router.instance, router.probes or self._routers.has_addresses(router)) for router in staying)
+        situation = self._situation
+        routers = list(situation.routers.values())
+        if situation.stopping:
+            routers = [router for router in routers if router.machine.state is not State.INIT]
+        # A link is also up while its router ``probes``: the trial advert leaves by that link.
+        wanted = wanted_links((router.instance, router.probes or self._routers.has_addresses(router)) for router in routers)
+        effects: list[Effect] = []
         for operation in situation.links.operations(situation.world, wanted):
             situation.world = links.expected_after(situation.world, operation)
             effects.append(operation)
@@ -135,15 +151,23 @@ class Interfaces:
 
     def match_network(self, now: float, *, finished: bool) -> list[Effect]:
         """Add and remove addresses, routes and rules; announce the addresses that a master gets without a takeover."""
-        situation, effects = self._situation, list[Effect]()
+        situation = self._situation
         active = [router for router in situation.routers.values() if self._routers.has_addresses(router)]
         static = static_network(situation.configuration)
-        # ``holders`` want their addresses here now. ``instances`` are all: what only the others name is to be removed.
-        holders = [*([] if finished else [static]), *(router.instance for router in active)]
+        # The addresses of ``holders`` must be here now. Those of the other ``instances`` must not.
         instances = [static, *(router.instance for router in situation.routers.values())]
+        holders = [router.instance for router in active]
+        if not finished:
+            holders.insert(0, static)
+        effects: list[Effect] = []
         for operation in situation.addresses.operations(situation.world, holders, instances):
             situation.world = expected_after(situation.world, operation)
-            effects += [operation, *self._tell_of(operation, active, now)]
+            effects.append(operation)
+            if isinstance(operation, AddAddress):
+                effects += self._announce_added(operation.address, active, now)
+            elif operation.address.key not in situation.addresses.placed:
+                text = f"removing address {operation.address.address}, which this node has not set: it belongs to the master"
+                effects.append(Incident(text, kind=Mishap.SET_RIGHT))
             situation.addresses.done(operation)
         for change in self._routes.operations(situation.world, holders, instances):
             situation.world = routes.expected_after(situation.world, change)
@@ -151,20 +175,15 @@ class Interfaces:
         situation.addresses.lost.clear()
         return [*effects, *self._local_addresses(active)]
 
-    def _tell_of(self, operation: AddAddress | RemoveAddress, active: list[Router], now: float) -> list[Effect]:
-        """Announce an address that is added, and say what an administrator may wonder about."""
-        address, addresses = operation.address, self._situation.addresses
-        if isinstance(operation, AddAddress):
-            put_back = address.key in addresses.lost
-            routers = self._announcements.added(address, active, now)
-            may_lapse = self._situation.configuration.directors.yields_without_proof
-            cause = "has lapsed, or was removed by another program" if may_lapse else "was removed by another program"
-            text = f"address {address.address} {cause}: putting it back"
-            return [Incident(f"({router.instance.name}) {text}", kind=Mishap.SET_RIGHT) for router in routers if put_back]
-        if address.key not in addresses.placed:
-            text = f"removing address {address.address}, which this node has not set: it belongs to the master"
-            return [Incident(text, kind=Mishap.SET_RIGHT)]
-        return []
+    def _announce_added(self, address: SetAddress, active: list[Router], now: float) -> list[Effect]:
+        """Queue the announcements of an added address, and report an incident if the address had gone missing."""
+        routers = self._announcements.added(address, active, now)
+        if address.key not in self._situation.addresses.lost:
+            return []
+        may_lapse = self._situation.configuration.directors.yields_without_proof
+        cause = "has lapsed, or was removed by another program" if may_lapse else "was removed by another program"
+        text = f"address {address.address} {cause}: putting it back"
+        return [Incident(f"({router.instance.name}) {text}", kind=Mishap.SET_RIGHT) for router in routers]
 
     def _local_addresses(self, active: list[Router]) -> list[Effect]:
         """Report the virtual addresses on this node if they have changed: the checks and the plane follow them."""

@@ -1,14 +1,21 @@
-"""What a node does that has lost other directors, and cannot tell whether they are dead or it is cut off.
+"""What a node does that has lost other directors, and cannot tell whether they are dead or it is cut off itself.
 
-without_proof serve   it serves, as in VRRP: two masters rather than none
-without_proof yield   it is in FAULT unless it hears most directors, or a witness; its addresses have ``leases``
-fence_script          it takes over from a lost master only after the script has switched that off
+The configuration chooses:
+
+    without_proof serve   The node serves, as in VRRP: two masters are better than none.
+    without_proof yield   The node is in FAULT unless it has *proof*: it hears most directors, or a witness answers ARP.
+    fence_script          The node takes over from a lost master only after the script has switched that master off.
+
+For each lost director the script goes through these states; any of them ends when the director is heard again::
+
+    fence() ─▶ running ── success ─▶ fenced
+                  └────── failure ─▶ pausing ── FENCE_AGAIN_S ─▶ ``fence`` may run the script again
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import ClassVar, Final
+from typing import ClassVar, Final, NamedTuple
 
 from relevo.machines.faults import Fault, FaultKind
 from relevo.machines.heartbeat import Heard, Hearing
@@ -26,6 +33,13 @@ FENCE_AGAIN_S: Final = 5.0
 """Seconds after which a fence script that has failed may run again."""
 
 
+class _Fencing(NamedTuple):
+    """A run of the fence script. It is still running if it has neither ``succeeded`` nor failed, which sets ``again_at``."""
+
+    succeeded: bool = False
+    again_at: float | None = None
+
+
 class Proof:
     """Puts a node without proof into FAULT, and runs the fence script. ``directors`` is what is known of the others."""
 
@@ -35,10 +49,9 @@ class Proof:
         self._situation = situation
         self._roll_call = roll_call
         self._directors = directors
-        self._met_at: float | None = None  # the end of ``MEETING_S``, while that runs
-        self._fenced: dict[str, bool] = {}  # by director: False while the script runs, and in the pause after a failure
-        self._again_at: dict[str, float] = {}
-        self._misplaced = ""  # the witnesses that cannot be asked, as they were reported
+        self._meeting_ends_at: float | None = None  # ``None`` when ``MEETING_S`` is over
+        self._fencings: dict[str, _Fencing] = {}  # by the address of the director
+        self._unusable_witnesses = ""  # as last reported
 
     @property
     def fences(self) -> bool:
@@ -47,89 +60,102 @@ class Proof:
 
     @property
     def yields(self) -> bool:
-        """Whether this node lets go without proof. A pair without a witness never does: it would not survive the loss of one."""
+        """Whether this node gives up without proof. A pair without a witness never does: the loss of one would stop both."""
         declared = self._situation.configuration.directors
         return declared.yields_without_proof and (len(declared.addresses) > 2 or bool(self._witnesses()))
+
+    # -- without_proof yield -----------------------------------------------------------------------------------
 
     def configure(self, now: float) -> None:
         """Give the directors time to meet. A node that is in FAULT for lack of proof stays there: a reload proves nothing."""
         if self._situation.configuration.directors.yields_without_proof and not self._situation.faults:
-            self._met_at = now + MEETING_S
-
-    def _witnesses(self) -> list[Host]:
-        interfaces = dict.fromkeys(instance.interface for instance in self._situation.configuration.vrrp_instances)
-        return self._roll_call.witnesses(interfaces)
-
-    def _is_outnumbered(self, *hearing: Hearing) -> bool:
-        declared = self._situation.configuration.directors
-        heard = sum(self._directors[address].hearing in hearing for address in declared.addresses if address in self._directors)
-        return declared.yields_without_proof and 2 * (1 + heard) <= len(declared.addresses)
+            self._meeting_ends_at = now + MEETING_S
 
     def witnesses_to_ask(self, *, has_lost: bool) -> list[Host]:
         """Return the witnesses if their answer may soon be the only proof, or be needed before a lost master is fenced."""
-        return self._witnesses() if self._is_outnumbered(Hearing.HEARD) or (has_lost and self.fences) else []
+        return self._witnesses() if self._lacks_majority(Hearing.HEARD) or (has_lost and self.fences) else []
 
     def match(self) -> list[Effect]:
-        """Give all routers a fault if this node must yield, and name a witness that cannot be asked."""
+        """Give all routers a fault if this node must yield, and report the witnesses that cannot be asked."""
+        witnesses = self._witnesses() if self._situation.configuration.directors.witnesses else []
+        is_alone = self.yields and self._meeting_ends_at is None and self._lacks_majority(Hearing.HEARD, Hearing.DOUBTED)
+        must_yield = is_alone and self._roll_call.answers(witnesses) is False  # ``None``: the answers are not in yet
+        self._situation.faults = (Fault(FaultKind.NO_PROOF),) if must_yield else ()
+        return self._report_unusable(witnesses)
+
+    def _witnesses(self) -> list[Host]:
+        """Return the witnesses that can be asked on the interface of any instance."""
+        interfaces = dict.fromkeys(instance.interface for instance in self._situation.configuration.vrrp_instances)
+        return self._roll_call.witnesses(interfaces)
+
+    def _lacks_majority(self, *counted: Hearing) -> bool:
+        """Whether a majority is required, and this node with the directors in the ``counted`` states is at most half of all."""
         declared = self._situation.configuration.directors
-        witnesses = self._witnesses() if declared.witnesses else []
-        is_alone = self.yields and self._met_at is None and self._is_outnumbered(Hearing.HEARD, Hearing.DOUBTED)
-        self._situation.faults = (Fault(FaultKind.NO_PROOF),) if is_alone and self._roll_call.answers(witnesses) is False else ()
-        askable = {address for _, address in witnesses}
-        misplaced = " ".join(witness for witness in declared.witnesses if witness not in askable)
-        if misplaced == self._misplaced:
+        others = sum(self._directors[address].hearing in counted for address in declared.addresses if address in self._directors)
+        return declared.yields_without_proof and 2 * (1 + others) <= len(declared.addresses)
+
+    def _report_unusable(self, witnesses: list[Host]) -> list[Effect]:
+        usable = {address for _, address in witnesses}
+        unusable = " ".join(address for address in self._situation.configuration.directors.witnesses if address not in usable)
+        if unusable == self._unusable_witnesses:
             return []
-        self._misplaced = misplaced
-        why = misplaced and f"{misplaced} is no other host in the subnet of an own address of an instance's interface"
+        self._unusable_witnesses = unusable
+        why = f"{unusable} is no other host in the subnet of an own address of an instance's interface" if unusable else ""
         return [hold_if(Kind.NOT_IN_FORCE, "witness", why)]
+
+    # -- fence_script ------------------------------------------------------------------------------------------
+
+    def fence(self, address: str) -> list[Effect]:
+        """Have the script run for a director, unless it has just run. A node that reaches no witness switches nobody off."""
+        witnesses = self._witnesses()  # of all interfaces: the script is for the whole machine, whichever instance wants it
+        if address in self._fencings or (witnesses and not self._roll_call.answers(witnesses)):
+            return []
+        self._fencings[address] = _Fencing()
+        return [Fence(address)]
 
     def is_fenced(self, address: str) -> bool:
         """Whether the script has succeeded since the director was last heard."""
-        return self._fenced.get(address, False)
-
-    def fence(self, address: str) -> list[Effect]:
-        """Have the script run, unless it has just been. A node that does not reach its witness switches nobody off."""
-        witnesses = self._witnesses()  # of all interfaces: the script is for the whole machine, whichever instance wants it
-        if address in self._fenced or (witnesses and not self._roll_call.answers(witnesses)):
-            return []
-        self._fenced[address] = False
-        return [Fence(address)]
+        return address in self._fencings and self._fencings[address].succeeded
 
     def forget(self, address: str) -> None:
-        """Count no run of the script for a director any more: it lives."""
-        self._fenced.pop(address, None)
-        self._again_at.pop(address, None)
+        """Discard the run of the script for a director, so that it can be fenced again."""
+        self._fencings.pop(address, None)
 
     def receive(self, observed: Fenced | Heard, now: float) -> list[Effect]:
-        """Take the result of the script. It counts until the director is heard again."""
-        address = observed.address
-        if address not in self._fenced:
+        """Process the result of the script, or news of a director for which it has run."""
+        address, subject = observed.address, f"director {observed.address}"
+        fencing = self._fencings.get(address)
+        if fencing is None:
             return []
-        subject = f"director {address}"
-        if isinstance(observed, Heard):
-            if observed.hearing is not Hearing.HEARD:
-                return []
-            self.forget(address)
-        elif observed.failure:
-            self._again_at[address] = now + FENCE_AGAIN_S
-            return [Hold(Kind.NOT_FENCED, subject, observed.failure, Level.CRITICAL, lasts_s=self._patience_s())]
-        else:
-            self._fenced[address] = True
-        return [Release(Kind.NOT_FENCED, subject)]
+        match observed:
+            case Heard(hearing=Hearing.HEARD):
+                self.forget(address)
+                return [Release(Kind.NOT_FENCED, subject)]
+            case Fenced(failure=""):
+                self._fencings[address] = fencing._replace(succeeded=True)
+                return [Release(Kind.NOT_FENCED, subject)]
+            case Fenced(failure=failure):
+                self._fencings[address] = fencing._replace(again_at=now + FENCE_AGAIN_S)
+                # The condition lasts until the next result is due, and so ends by itself if the script is no longer needed.
+                lasts_s = 2 * FENCE_AGAIN_S + self._situation.configuration.global_defs.script_timeout_s
+                return [Hold(Kind.NOT_FENCED, subject, failure, Level.CRITICAL, lasts_s=lasts_s)]
+        return []
 
-    def _patience_s(self) -> float:
-        """Return within how long the next result comes, if the script is still needed."""
-        return 2 * FENCE_AGAIN_S + self._situation.configuration.global_defs.script_timeout_s
+    # -- time --------------------------------------------------------------------------------------------------
 
     def deadline(self) -> float | None:
         """Return when ``expire`` must be called next."""
-        return earliest((self._met_at, *self._again_at.values()))
+        if not self._fencings:  # the usual case, and this is called after every input
+            return self._meeting_ends_at
+        return earliest((self._meeting_ends_at, *(fencing.again_at for fencing in self._fencings.values())))
 
     def expire(self, now: float) -> list[Effect]:
-        """End the time to meet, and the pauses after failures."""
-        if self._met_at is not None and self._met_at <= now:
-            self._met_at, self._situation.unsettled = None, True
-        for address in [address for address, at in self._again_at.items() if at <= now]:
-            del self._again_at[address], self._fenced[address]
+        """End the time to meet, and the pauses after failures of the script."""
+        if self._meeting_ends_at is not None and self._meeting_ends_at <= now:
+            self._meeting_ends_at = None
             self._situation.unsettled = True
+        for address, fencing in list(self._fencings.items()):
+            if fencing.again_at is not None and fencing.again_at <= now:
+                self.forget(address)
+                self._situation.unsettled = True
         return []

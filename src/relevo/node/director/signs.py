@@ -1,10 +1,12 @@
-"""Signs of life that a master gives on the link when its beats fail, lest a backup take it for dead.
+"""Signs of life that a master sends on the link when its beats (``machines.heartbeat``) fail, so that no backup takes over.
+
+A backup that misses beats, and gets no advert either, may conclude within half a second that its master is dead.
 
     when                       the master sends     because
-    beats fail                 adverts in a hurry   those of once a second would come after the backup has lost the master
+    beats fail                 adverts in a hurry   the next regular advert would come after the backup has taken over
     a backup hears no beats    announcements        its firewall may keep out adverts too, but not ARP
 
-Both are ordinary packets, which keepalived and the neighbours take as they take any other.
+Both are ordinary packets, which keepalived and the neighbours treat like any other.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ from relevo.node.director.situation import Situation
 from relevo.node.director.virtual_routers import VirtualRouters
 
 HURRY_S: Final = 0.5
-"""For so long a master hurries: until a backup that began to doubt a beat later has lost it."""
+"""How long a master hurries: until a backup that noticed the failure one beat later has decided too."""
 HURRIED_S: Final = 0.025
 """Between adverts in a hurry. One that arrives is enough."""
 MISSING: Final = 1.5
@@ -32,7 +34,7 @@ MISSING: Final = 1.5
 
 
 class Signs:
-    """Gives them as master, and takes the announcements as backup."""
+    """Sends the signs for the routers that are master, and lets those that are backup react to an announcement."""
 
     INPUTS: ClassVar[tuple[type, ...]] = (AddressClaimed,)
 
@@ -56,16 +58,16 @@ class Signs:
             self._announce_at = earliest(now + router.instance.advert_interval_s for router in self._unheard_masters())
 
     def receive(self, claim: AddressClaimed, now: float) -> list[Effect]:
-        """Have a backup wait anew that gets neither beats nor adverts of its master, but an announcement."""
+        """Restart the timer of a backup that gets neither beats nor adverts of its master, but an announcement."""
         if not claim.announced:  # the kernel of a master whose daemon is dead still answers ARP, but announces nothing
             return []
         effects: list[Effect] = []
         for name in self._others.lost:
             router = self._situation.routers[name]
-            is_unheard = now - router.advert_at > MISSING * router.machine.master_interval_s
-            is_its = any(virtual.address == claim.address for virtual in router.instance.addresses)
-            if is_unheard and is_its and router.machine.state is State.BACKUP:
-                effects += self._routers.feed(router, vrrp.Order(State.BACKUP), now)  # to a backup that means: wait anew
+            misses_adverts = now - router.advert_at > MISSING * router.machine.master_interval_s
+            is_its_address = any(virtual.address == claim.address for virtual in router.instance.addresses)
+            if misses_adverts and is_its_address and router.machine.state is State.BACKUP:
+                effects += self._routers.feed(router, vrrp.Order(State.BACKUP), now)  # this restarts a backup's timer
         return effects
 
     def deadline(self) -> float | None:
@@ -75,12 +77,15 @@ class Signs:
         return earliest((self._hurry_at, self._announce_at))
 
     def expire(self, now: float) -> list[Effect]:
-        """Give the signs that are due."""
+        """Send the signs that are due."""
         if self._announce_at is not None and self._announce_at <= now:
             self._announce_at = None
             for router in self._unheard_masters():
                 self._announcements.all(router, 1, now)
             self.match(now)
+        return self._hurried_adverts(now)
+
+    def _hurried_adverts(self, now: float) -> list[Effect]:
         if self._hurry_at is None or self._hurry_at > now:
             return []
         self._hurry_at = now + HURRIED_S if now < self._hurry_until else None
@@ -91,7 +96,7 @@ class Signs:
         return [router for router in routers if router is not None and router.machine.state is State.MASTER]
 
     def _unheard_masters(self) -> list[Router]:
-        """Return the masters with a backup that lives, and hears no beats of this node."""
+        """Return the masters that have a living backup which hears no beats of this node."""
         return [
             router
             for router in self._masters(self._others.numbers)

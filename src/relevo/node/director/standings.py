@@ -69,7 +69,7 @@ class Standings:
         if self._situation.stopping or self._waits(group):
             return []
         before = group.state
-        transitions = judge(group, has_fault, now)[-1:]  # one that starts in FAULT was never BACKUP
+        transitions = judge(group, now, has_fault=has_fault)[-1:]  # one that starts in FAULT was never BACKUP
         effects = self._routers.carry_orders(group, transitions, now)
         if group.state is not before:
             effects += self._routers.unite(group, now)  # members that joined meanwhile may be master

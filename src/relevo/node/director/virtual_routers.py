@@ -160,8 +160,7 @@ class VirtualRouters:
 
     def _hand_over(self, request: observation.HandOverRequested, now: float) -> list[Effect]:
         """Hand an instance over, or allow preemption again; the members of a sync group stay together."""
-        group = self.groups.of.get(request.instance)
-        members = group.members if group is not None else (request.instance,)
+        members = self.groups.together_with(request.instance)
         order = vrrp.Restore() if request.back else vrrp.HandOver()
         routers = [self._situation.routers[name] for name in members if name in self._situation.routers]
         return [effect for router in routers for effect in self.feed(router, order, now)]
@@ -219,8 +218,8 @@ class VirtualRouters:
             router.machine.was_announced = self._has_leftover_address(instance)
             router.machine.preemption.suppressed = instance.name in self._handed_over
         effects: list[Effect] = []
-        for stopped, orders in self.groups.configure(configuration.sync_groups, routers, now):
-            effects += self.carry_orders(stopped, orders, now)  # first, so that no group reacts to a member that is removed
+        for removed in self.groups.configure(configuration.sync_groups, routers):
+            effects += self.report(removed, sync_group.Symbol.STOP, "", now)  # first, so that it reacts to no deleted member
         for instance in instances.removed:
             effects += self._delete(instance.name, now)
         # Keep the order of the file, as keepalived does: logs and notify scripts then follow that order.
