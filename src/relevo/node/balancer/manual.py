@@ -1,17 +1,23 @@
-"""Manual changes of the plane's table (``relevo ipvsadm``): services that the configuration does not own, and zeroed counters."""
+"""What an administrator has changed in the data plane's table by ``relevo ipvsadm``, since the balancer began.
+
+- A service that was added by hand is not in the configuration, and reconciliation must leave it alone.
+- ``--zero`` resets the counters. A plane only counts up, so the present counters are stored, and subtracted from later readings.
+"""
 
 from __future__ import annotations
 
 import msgspec
+from msgspec.structs import replace
 
 from relevo.model import Endpoint, ServiceKey
-from relevo.model.table import AddService, DeleteServer, DeleteService, Operation, ServerState, ServiceState, Traffic
+from relevo.model.table import AddService, DeleteServer, DeleteService, Operation, ServiceState, Traffic
 
 Place = tuple[ServiceKey, Endpoint | None]
+"""Whose counters: those of a server of a service, or with ``None`` those of the service itself."""
 
 
 class ManualChanges(msgspec.Struct):
-    """What an administrator has changed since the balancer began. Planes only count up: zeroing stores the present counters."""
+    """The ``services`` that were added by hand, and the counters as they were at the last zeroing."""
 
     services: set[ServiceKey] = set()
     _zeros: dict[Place, Traffic] = {}
@@ -29,7 +35,7 @@ class ManualChanges(msgspec.Struct):
     def forget(self, operation: Operation) -> None:
         """Delete the stored counters of a removed service or server: if it is added again, it counts from 0."""
         if isinstance(operation, DeleteService):
-            self._zeros = {place: zero for place, zero in self._zeros.items() if place[0] != operation.key}
+            self._zeros = {(key, server): zero for (key, server), zero in self._zeros.items() if key != operation.key}
         elif isinstance(operation, DeleteServer):
             self._zeros.pop((operation.key, operation.endpoint), None)
 
@@ -43,19 +49,14 @@ class ManualChanges(msgspec.Struct):
 
     def since_zero(self, observed: list[ServiceState]) -> list[ServiceState]:
         """Return the table with counters relative to the last zeroing."""
-        if not self._zeros:
-            return observed
-        return [
-            msgspec.structs.replace(
-                state,
-                traffic=self._since(state.traffic, (state.service.key, None)),
-                servers=tuple(self._server(server, state.service.key) for server in state.servers),
-            )
-            for state in observed
-        ]
+        return [self._service_since_zero(state) for state in observed] if self._zeros else observed
 
-    def _server(self, server: ServerState, key: ServiceKey) -> ServerState:
-        return msgspec.structs.replace(server, traffic=self._since(server.traffic, (key, server.server.endpoint)))
+    def _service_since_zero(self, state: ServiceState) -> ServiceState:
+        key = state.service.key
+        servers = (
+            replace(server, traffic=self._since(server.traffic, (key, server.server.endpoint))) for server in state.servers
+        )
+        return replace(state, traffic=self._since(state.traffic, (key, None)), servers=tuple(servers))
 
     def _since(self, traffic: Traffic, place: Place) -> Traffic:
         zero = self._zeros.get(place)

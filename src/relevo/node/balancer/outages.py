@@ -1,16 +1,17 @@
 """Decides which servers keep their connections while failed checks have taken them out of the table.
 
-To reset a connection helps its client only if another server takes it and the former one stays away. While the link to all
+Resetting a connection helps its client only if another server takes over and the failed server stays away. When the link to all
 servers is down, they fail one after the other, and come back one after the other; TCP outlasts that by itself. So a server is
-*spared* until one of these is known::
+*spared*, and keeps its connections, until it is clear that the fault is its own::
 
-    it answers, and fails     refused, status, script     as soon as another server or a sorry server is there
-    it does not answer        time-out, unreachable       when it fails again, and in between another one has passed
+    the server                its check reports           its connections are reset
+    answers, but fails        refused, status, script     as soon as another server or a sorry server is there
+    does not answer           time-out, unreachable       when it fails again, and another server has passed in between
 
 A server that starts as down (``alpha``) may have connections of a former daemon: it is spared until a check fails.
 
-Whom an administrator removes is never spared. The planes ``ebpf`` and ``proxy`` reset the connections of a removed server that is
-not spared, or no longer; IPVS resets none.
+A server that an administrator removes is never spared. The planes ``ebpf`` and ``proxy`` reset the connections of every removed
+server that is not spared; IPVS resets none.
 """
 
 from __future__ import annotations
@@ -29,8 +30,8 @@ from relevo.model.table import Spared
 from relevo.node.balancer.checks import CheckKey, CheckRunner
 
 SILENT: Final = frozenset((Failure.TIMEOUT, Failure.UNREACHABLE, Failure.LOCAL))
-"""The failures that a broken link causes too. That of a script is none: it may say that a database is no longer the primary,
-and clients must not go on writing to it for another round of checks."""
+"""The failures that a broken link causes too. A failed script is not among them: it may say that a database is no longer the
+primary, and clients must not go on writing to it for another round of checks."""
 
 
 class Absence(msgspec.Struct):
@@ -57,11 +58,12 @@ class Outages:
         self._outages: dict[str, Outage] = {}
 
     def note(self, pool: PoolMachine, key: CheckKey, result: Result, now: float, *, was_up: bool) -> bool:
-        """Process a result that the pool has; ``was_up``: its check was up before. Return whether a server is given up."""
+        """Process a result after the pool has; return whether it ends the sparing. ``was_up``: the check was up before."""
         if result.passed and not self._outages:  # nearly every probe
             return False
         health, outage = pool.servers[key.server], self._outages.get(key.service)
-        if was_up and health.failing.keys() == {key.check}:
+        has_just_failed = was_up and health.failing.keys() == {key.check}
+        if has_just_failed:
             outage = self._outages.setdefault(key.service, Outage())
             outage.absent[key.server] = Absence(now, result.failure in SILENT)
         if outage is None:
@@ -74,17 +76,19 @@ class Outages:
             if health.passes:
                 self._forget(key.service, key.server)
             return False
+        first_failing_check = next(iter(health.failing), None)  # of several checks that fail, only this one counts rounds
         absence = outage.absent.get(key.server)
-        if absence is None or key.check != next(iter(health.failing), None):  # of several checks that fail, one counts rounds
+        if absence is None or key.check != first_failing_check:
             return False
-        if outage.shaken_at <= absence.at < outage.passed_at:
+        link_has_worked = outage.shaken_at <= absence.at < outage.passed_at  # since this server's previous failure
+        if link_has_worked:
             self._forget(key.service, key.server)
             return True
         absence.at, absence.is_silent = now, result.failure in SILENT
         return False
 
     def configure(self, pools: Mapping[str, PoolMachine]) -> None:
-        """Forget the servers that a reload has removed, or whose failing checks it has."""
+        """Forget the servers that a reload has removed, and those whose failing checks it has removed."""
         for name, outage in list(self._outages.items()):
             servers = pools[name].servers if name in pools else {}
             for endpoint in [endpoint for endpoint in outage.absent if endpoint not in servers or servers[endpoint].passes]:
@@ -108,23 +112,25 @@ class Outages:
 
 
 def _spared_of(pool: PoolMachine, outage: Outage | None, runners: Mapping[CheckKey, CheckRunner]) -> list[Endpoint]:
+    """Return the spared servers of one pool."""
     spared = [
-        endpoint
-        for endpoint, health in pool.servers.items()
-        if health.failing
-        and all(_has_no_result(runners.get(CheckKey(pool.service.name, endpoint, check))) for check in health.failing)
+        endpoint for endpoint, health in pool.servers.items() if health.failing and _only_started_as_down(pool, endpoint, runners)
     ]
     if outage is not None:
         has_alternative = pool.live_weight() or pool.uses_sorry
         spared += [endpoint for endpoint, absence in outage.absent.items() if absence.is_silent or not has_alternative]
     spared = [endpoint for endpoint in spared if not _is_in_maintenance(pool.servers[endpoint])]
-    if spared and pool.uses_sorry:  # it also replaces servers that have not failed yet, or are back before the others
+    if (
+        spared and pool.uses_sorry
+    ):  # the sorry server also replaces servers that have not failed yet, or are back before the others
         spared += [endpoint for endpoint, health in pool.servers.items() if health.up]
     return spared
 
 
-def _has_no_result(runner: CheckRunner | None) -> bool:
-    return runner is not None and runner.machine.last is None
+def _only_started_as_down(pool: PoolMachine, server: Endpoint, runners: Mapping[CheckKey, CheckRunner]) -> bool:
+    """Whether none of the checks that keep a server down has had a result yet."""
+    failing = (runners.get(CheckKey(pool.service.name, server, check)) for check in pool.servers[server].failing)
+    return all(runner is not None and runner.machine.last is None for runner in failing)
 
 
 def _is_in_maintenance(health: ServerHealth) -> bool:

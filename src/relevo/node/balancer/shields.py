@@ -1,4 +1,8 @@
-"""What a node tells of its shields: each that goes up or down, and a line of the log a minute at the most."""
+"""Reports what the *shields* of virtual servers do: the data plane's defences against SYN floods and against greedy sources.
+
+The plane raises and lowers a shield by itself, and shows its state in the table. ``ShieldWatch`` compares each table with the one
+before. Every difference becomes a ``ShieldChanged``, but the log gets at most one line a minute, which sums up all services.
+"""
 
 from __future__ import annotations
 
@@ -30,6 +34,9 @@ class ShieldEvent(enum.StrEnum):
     LIMITS_NOBODY = "LIMITS NOBODY"
 
 
+Activity = tuple[str, ShieldEvent]
+"""The name of a service, and what its shield does."""
+
 ENDS: Final = {ShieldEvent.UP: ShieldEvent.DOWN, ShieldEvent.LIMITS: ShieldEvent.LIMITS_NOBODY}
 WORDS: Final = {
     ShieldEvent.UP: "up for {}: unknown clients prove their address first",
@@ -48,12 +55,12 @@ class ShieldChanged(msgspec.Struct, frozen=True, tag=True):
 
 
 class ShieldWatch:
-    """Follows what shields do by themselves. One that is always up is as configured, and no news."""
+    """Follows what shields do by themselves. A shield that is configured to be always up is not reported."""
 
     def __init__(self) -> None:
-        self._present: dict[tuple[str, ShieldEvent], str] = {}
-        self._said: frozenset[tuple[str, ShieldEvent]] = frozenset()
-        self._said_at = -math.inf
+        self._present: dict[Activity, str] = {}  # with the reasons
+        self._logged: frozenset[Activity] = frozenset()
+        self._logged_at = -math.inf
 
     def follow(self, observed: Iterable[ServiceState], now: float) -> list[ShieldChanged | Log]:
         """Return what has changed since the last call."""
@@ -62,16 +69,20 @@ class ShieldWatch:
             ShieldChanged(name, state, reason) for (name, state), reason in self._present.items() if (name, state) not in former
         ]
         effects += [ShieldChanged(name, ENDS[state]) for name, state in former if (name, state) not in self._present]
-        # The line compares with the last line, and not with the last look: what came and went in between is not in the log.
+        return effects + self._log_changes(now)
+
+    def _log_changes(self, now: float) -> list[Log]:
+        """Log what differs from the last line. An activity that began and ended in between is not logged."""
         present = frozenset(self._present)
-        if present != self._said and now - self._said_at >= SAID_EVERY_S:
-            changes = [*(present - self._said), *((name, ENDS[state]) for name, state in self._said - present)]
-            effects.append(Symptom(_line(changes), kind=Kind.UNDER_ATTACK))
-            self._said, self._said_at = present, now
-        return effects
+        if present == self._logged or now - self._logged_at < SAID_EVERY_S:
+            return []
+        begun = present - self._logged
+        ended = [(name, ENDS[state]) for name, state in self._logged - present]
+        self._logged, self._logged_at = present, now
+        return [Symptom(_line([*begun, *ended]), kind=Kind.UNDER_ATTACK)]
 
 
-def _events(observed: Iterable[ServiceState]) -> dict[tuple[str, ShieldEvent], str]:
+def _events(observed: Iterable[ServiceState]) -> dict[Activity, str]:
     """Return what shields do now, each with its reason."""
     events = {}
     for state in observed:
@@ -81,17 +92,18 @@ def _events(observed: Iterable[ServiceState]) -> dict[tuple[str, ShieldEvent], s
         if shield.up and shield.above:
             events[name, ShieldEvent.UP] = f"{shield.strangers_per_s} SYNs a second of unknown clients"
         if shield.offenders:
-            events[name, ShieldEvent.LIMITS] = _some([offender.source for offender in shield.offenders])
+            events[name, ShieldEvent.LIMITS] = _first_names([offender.source for offender in shield.offenders])
     return events
 
 
-def _line(changes: Iterable[tuple[str, ShieldEvent]]) -> str:
+def _line(changes: Iterable[Activity]) -> str:
     names: dict[ShieldEvent, list[str]] = {}
     for name, state in sorted(changes):
         names.setdefault(state, []).append(name)
-    return f"shield: {'; '.join(WORDS[state].format(_some(names[state])) for state in ShieldEvent if state in names)}"
+    clauses = (WORDS[state].format(_first_names(names[state])) for state in ShieldEvent if state in names)
+    return "shield: " + "; ".join(clauses)
 
 
-def _some(names: Sequence[str]) -> str:
+def _first_names(names: Sequence[str]) -> str:
     more = len(names) - MAX_NAMED
     return ", ".join(names[:MAX_NAMED]) + (f" and {more} others" if more > 0 else "")

@@ -23,11 +23,15 @@ from relevo.wire import vrrp as wire
 from relevo.wire.checksum import internet_checksum
 from relevo.wire.vrrp import AdvertRefusal, Envelope
 
-SHORT, LONG = wire.AUTH_LENGTH, 32
-"""Bytes of a VRRP password, and of a key of ``auth_hmac``."""
-_HEADER: Final = 8
-_SIGNATURE: Final = 16
+PASSWORD_BYTES: Final = wire.AUTH_LENGTH
+KEY_BYTES: Final = 32
+"""The length of a key of ``auth_hmac``."""
+_HEADER_BYTES: Final = 8
 _CHECKSUM: Final = slice(6, 8)
+"""The place of the checksum in an advert: the end of its header."""
+_DIGEST_BYTES: Final = 16
+"""The digest is the end of an ``auth_hmac`` trailer."""
+_WRONG_PASSWORD: Final = b"that of nobody here"
 _MALFORMED: Final = (AdvertRefusal.TRUNCATED, AdvertRefusal.VERSION, AdvertRefusal.TYPE, AdvertRefusal.LENGTH)
 
 
@@ -67,9 +71,9 @@ class StandIns:
     def _field(self, name: str, secret: Any) -> Any:
         match name, secret:
             case "password", str():
-                return self.of(bytes_of(secret)[:SHORT].ljust(SHORT, b"\0"), SHORT).decode()
+                return self.of(bytes_of(secret)[:PASSWORD_BYTES].ljust(PASSWORD_BYTES, b"\0"), PASSWORD_BYTES).decode()
             case "secret", bytes():
-                return self.of(secret, LONG)
+                return self.of(secret, KEY_BYTES)
             case _, str() | bytes():
                 return MASK  # no decision depends on this secret
         return self.masked(secret)
@@ -78,19 +82,24 @@ class StandIns:
 
     def packet(self, packet: PacketReceived) -> PacketReceived:
         """Return a packet with stand-ins. A malformed one keeps only its header and length, which decide why it is refused."""
-        payload, envelope = packet.payload, packet.envelope
+        original, envelope = packet.payload, packet.envelope
         if envelope is None:
-            return replace(packet, payload=payload[:_HEADER].ljust(len(payload), b"\0"))
+            return replace(packet, payload=_header_only(original))
+        payload = self._payload(original, envelope)
+        return replace(packet, payload=payload, envelope=self._authenticate(original, payload, envelope))
+
+    def _payload(self, payload: bytes, envelope: Envelope) -> bytes:
+        """Return an advert and its trailer with the stand-ins of their password and key."""
         original, trailer = wire.split(payload, envelope, auth_hmac.LENGTH)
         if wire.decode(original, replace(envelope, ttl=None)) in _MALFORMED:
-            advert, trailer = payload[:_HEADER].ljust(len(payload), b"\0"), b""
-        else:
-            advert = original
-            if original[0] >> 4 == 2:  # VRRP version 2 ends with the password
-                advert = original[:-SHORT] + self.of(original[-SHORT:], SHORT)
-            trailer = self._sign(original, advert, trailer, envelope.source)
-            advert = _with_checksum(advert, trailer if ":" in envelope.source else b"", payload)
-        return replace(packet, payload=advert + trailer, envelope=self._authenticate(payload, advert + trailer, envelope))
+            return _header_only(payload)
+        advert, version = original, original[0] >> 4
+        if version == 2:  # it ends with the password
+            advert = original[:-PASSWORD_BYTES] + self.of(original[-PASSWORD_BYTES:], PASSWORD_BYTES)
+        trailer = self._sign(original, advert, trailer, envelope.source)
+        if ":" in envelope.source:  # in IPv6 the checksum covers the trailer too
+            return _with_checksum(advert + trailer, payload)
+        return _with_checksum(advert, original) + trailer
 
     def _sign(self, original: bytes, advert: bytes, trailer: bytes, source: str) -> bytes:
         """Return the ``auth_hmac`` trailer for ``advert``: signed if that of the ``original`` was genuine, else with zeros."""
@@ -98,22 +107,30 @@ class StandIns:
         if signature is not None:
             for key in self._keys:
                 if auth_hmac.is_genuine(signature, original, source, key):
-                    return auth_hmac.sign(advert, source, signature.key, self.of(key, LONG), signature.sequence)
-        return trailer[:-_SIGNATURE].ljust(len(trailer), b"\0")
+                    return auth_hmac.sign(advert, source, signature.key, self.of(key, KEY_BYTES), signature.sequence)
+        return trailer[:-_DIGEST_BYTES].ljust(len(trailer), b"\0")
 
     def _authenticate(self, original: bytes, payload: bytes, envelope: Envelope) -> Envelope:
         """Return the envelope with a new digest in its authentication header, which is valid only if the original was."""
         if not envelope.headers:
             return envelope
         genuine = (password for password in self._passwords if isinstance(ah.verify(original, envelope, password), int))
-        password = next(genuine, b"that of nobody here")
-        return ah.signed_again(envelope, payload, self.of(password, SHORT))
+        password = next(genuine, _WRONG_PASSWORD)
+        return ah.signed_again(envelope, payload, self.of(password, PASSWORD_BYTES))
 
 
-def _with_checksum(advert: bytes, trailer: bytes, original: bytes) -> bytes:
-    """Return the advert with its checksum updated incrementally (RFC 1624), so that it is valid only if the original was."""
-    packet = advert + trailer
-    before, after = (data[:6] + b"\0\0" + data[8:] for data in (original[: len(packet)], packet))  # with a checksum of zero
-    (checksum,) = struct.unpack("!H", original[_CHECKSUM])
-    changed = struct.pack("!HHH", ~checksum & 0xFFFF, internet_checksum(before), ~internet_checksum(after) & 0xFFFF)
-    return advert[:6] + internet_checksum(changed).to_bytes(2, "big") + advert[8:]
+def _header_only(payload: bytes) -> bytes:
+    return payload[:_HEADER_BYTES].ljust(len(payload), b"\0")
+
+
+def _with_checksum(changed: bytes, original: bytes) -> bytes:
+    """Return ``changed`` with its checksum updated incrementally (RFC 1624): it is valid only if that of ``original`` was."""
+    old_checksum = int.from_bytes(original[_CHECKSUM], "big")
+    without_old_words = internet_checksum(_put_checksum(original, 0))  # a checksum is the complement of the sum of the words
+    new_words = ~internet_checksum(_put_checksum(changed, 0)) & 0xFFFF
+    terms = struct.pack("!3H", ~old_checksum & 0xFFFF, without_old_words, new_words)  # equation 3: ~(~HC + ~m + m')
+    return _put_checksum(changed, internet_checksum(terms))
+
+
+def _put_checksum(advert: bytes, checksum: int) -> bytes:
+    return advert[: _CHECKSUM.start] + checksum.to_bytes(2, "big") + advert[_CHECKSUM.stop :]
