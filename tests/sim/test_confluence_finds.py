@@ -67,12 +67,12 @@ def a_changed_check_is_a_new_check(monkeypatch):
     """A check that is edited while its server is down puts the server back (keepalived #1163, #608, #2318)."""
     keep = checks.Checks._keep
 
-    def anew(self, runner, server, check, now):
+    def anew(self, runner, server, check, now, turns):
         changed = runner.check != check
-        abandoned = keep(self, runner, server, check, now)
+        abandoned = keep(self, runner, server, check, now, turns)
         if changed:
             runner.machine = CheckMachine(check.timing, now + 1.0)
-            self._arm(runner)
+            self._schedule(runner)
         return abandoned
 
     monkeypatch.setattr(checks.Checks, "_keep", anew)
