@@ -9,7 +9,7 @@ from typing import Final
 from relevo.daemon.messages import StepsTaken
 from relevo.model import Configuration
 from relevo.model.plan import Do, Step
-from relevo.node.plan import tracker_steps
+from relevo.node.plan.trackers import tracker_steps
 from relevo.observe.plan import line_of
 
 _LOGGED: Final = frozenset(

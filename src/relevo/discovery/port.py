@@ -21,7 +21,7 @@ from relevo.host.sockets.http_client import Response
 from relevo.model.discovery import Answer, FoundServer, PartialAnswer, Source
 from relevo.model.endpoint import Endpoint
 from relevo.model.secret import MASK
-from relevo.node.discovery import MAX_FOUND, normal, too_many
+from relevo.node.discovery.found_servers import MAX_FOUND, normal, too_many
 
 LIMIT_S: Final = 10.0
 """Timeout of a request that is not a watch, in seconds."""

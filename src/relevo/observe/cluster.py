@@ -8,7 +8,7 @@ from __future__ import annotations
 from msgspec import UNSET
 
 from relevo.node.balancer.balancer import Balancer
-from relevo.node.balancer.cluster import SILENT_S
+from relevo.node.balancer.roster import SILENT_S
 from relevo.observe.snapshot import DirectorPeerSnapshot, SilentDirectorSnapshot
 
 
@@ -16,7 +16,7 @@ def silent(balancer: Balancer, now: float, offset: float) -> tuple[SilentDirecto
     """Return the directors that should be heard and are not."""
     return tuple(
         SilentDirectorSnapshot(address=address, name=name, since_at=since + offset)
-        for address, (name, since) in sorted(balancer.cluster.silent.items())
+        for address, (name, since) in sorted(balancer.cluster.roster.silent.items())
         if now - since > SILENT_S
     )
 
@@ -28,8 +28,8 @@ def members(balancer: Balancer, now: float, offset: float) -> tuple[DirectorPeer
     cluster, announced = balancer.cluster, balancer.routes.announced()
     own = DirectorPeerSnapshot(
         name=cluster.name,
-        services=cluster.services,
-        table=cluster.table,
+        services=cluster.agreement.services.digest,
+        table=cluster.agreement.table.digest,
         routes=len(announced),
         announced=tuple(announced),
         connections=cluster.connections,
@@ -58,6 +58,6 @@ def members(balancer: Balancer, now: float, offset: float) -> tuple[DirectorPeer
             masters=peer.hello.masters,
             heard_at=peer.heard_at + offset,
         )
-        for address, peer in sorted(cluster.peers.items())
+        for address, peer in sorted(cluster.roster.peers.items())
     )
     return (own, *others)

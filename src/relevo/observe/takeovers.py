@@ -19,7 +19,7 @@ from typing import Final
 import msgspec
 
 from relevo.model.reason import Reason, Why
-from relevo.node.balancer.cluster import LOST_S, SILENT_S
+from relevo.node.balancer.roster import LOST_S, SILENT_S
 from relevo.octets import in_one_line
 from relevo.wire.hello import MAX_NAME, Hello, shortened
 

@@ -35,7 +35,7 @@ from relevo.node.director.links import links_to_observe
 from relevo.node.director.observation import Input, Observation, World
 from relevo.node.director.sources import SourceKey
 from relevo.node.ledger import Ledger
-from relevo.node.plan import DirectorBefore, director_steps, rehearse_director
+from relevo.node.plan.director import DirectorBefore, director_steps, rehearse_director
 from relevo.node.recorder.director import DirectorRecorder, DirectorStart
 from relevo.node.recorder.tape import SIZE
 from relevo.sim.beats import Beats

@@ -27,7 +27,7 @@ from relevo.model.table import (
 from relevo.node.balancer.checks import CheckKey
 from relevo.node.balancer.effects import AbandonProbe, Effect, MatchTable, StartProbe
 from relevo.node.balancer.inputs import ProbeFinished, TableMatched, UseConfiguration
-from relevo.node.plan import BalancerBefore, balancer_steps, rehearse_balancer
+from relevo.node.plan.balancer import BalancerBefore, balancer_steps, rehearse_balancer
 from relevo.node.recorder.balancer import BalancerRecorder, BalancerStart
 from relevo.node.recorder.tape import SIZE
 

@@ -7,7 +7,7 @@ import pytest
 from relevo.daemon.discovery.messages import FromWorker, SourceAnswer
 from relevo.discovery.port import LONGEST_REFUSAL, MAX_TEXT, _error_message, checked, reason_of, weighted
 from relevo.model.discovery import FoundServer, Source, SourceKind
-from relevo.node.discovery import MAX_FOUND, normal
+from relevo.node.discovery.found_servers import MAX_FOUND, normal
 from relevo.wire.framing import decoder
 
 SOURCE = Source(kind=SourceKind.HTTP, at="http://192.0.2.1/")

@@ -6,7 +6,10 @@ import pytest
 from relevo.config import compile_text
 from relevo.model import Endpoint
 from relevo.model.discovery import FoundServer, PartialAnswer
-from relevo.node.discovery import LEAVING_S, MAX_FOUND, PEAK_S, Discovered
+from relevo.node.discovery.discovered import Discovered
+from relevo.node.discovery.found_servers import MAX_FOUND
+from relevo.node.discovery.guard import PEAK_S
+from relevo.node.discovery.service import LEAVING_S
 
 CONF = """
 virtual_server 192.0.2.1 80 {
@@ -185,7 +188,7 @@ def test_the_only_server_can_move():
 
 
 def test_others_are_added_as_far_as_there_is_room(monkeypatch):
-    monkeypatch.setattr("relevo.node.discovery.MAX_FOUND", 6)
+    monkeypatch.setattr("relevo.node.discovery.service.MAX_FOUND", 6)
     story = Story()
     story.say(found(1, 2, 3, 4))
     story.say(found(5, 6, 7, 8))

@@ -22,7 +22,8 @@ from relevo.model import (
 from relevo.model.checks import CheckTiming, HttpCheck, Url
 from relevo.model.plan import Do
 from relevo.model.table import ServerEntry
-from relevo.node.plan import rehearse_balancer, tracker_steps
+from relevo.node.plan.balancer import rehearse_balancer
+from relevo.node.plan.trackers import tracker_steps
 from relevo.observe.plan import line_of
 from relevo.schedulers.moves import moved_share
 from relevo.sim.services import ServiceHost

@@ -49,7 +49,7 @@ from relevo.node.director.director import startup_hold_s
 from relevo.node.director.links import links_to_observe
 from relevo.node.director.observation import World
 from relevo.node.director.routes import has_routes
-from relevo.node.plan import DirectorBefore, director_steps, rehearse_director
+from relevo.node.plan.director import DirectorBefore, director_steps, rehearse_director
 from relevo.node.recorder.director import DirectorRecorder, DirectorStart
 from relevo.node.recorder.tape import Memory
 from relevo.observe.director import director_snapshot

@@ -38,7 +38,7 @@ from relevo.model import Configuration
 from relevo.model.discovery import Answer, FoundServer, PartialAnswer, Source, SourceKind, partly
 from relevo.model.problems import Kind, Level, Mishap
 from relevo.node.balancer.inputs import UseConfiguration
-from relevo.node.discovery import Discovered
+from relevo.node.discovery.discovered import Discovered
 from relevo.observe.snapshot import SourceSnapshot
 
 PAUSE_S: Final = 1.0

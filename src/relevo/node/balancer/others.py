@@ -29,7 +29,7 @@ class Others:
             case HelloHeard(address=address, said=said):
                 return self.cluster.hear(address, said, now)
             case OthersKnown(addresses=addresses):
-                self.cluster.await_others(addresses, now)
+                self.cluster.roster.await_others(addresses, now)
             case Parting():
                 return self.cluster.part(observed, *self._presence(), now)
             case Standing():

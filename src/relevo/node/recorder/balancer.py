@@ -212,7 +212,7 @@ def snapshot(balancer: Balancer, start: BalancerStart) -> BalancerStart:
         observed=tuple(Observation(kind, number, name) for (kind, name), number in services.checks.numbers.items()),
         checks=tuple(_checked(runner) for runner in services.checks.runners.values() if not _is_simply_up(runner)),
         without_quorum=frozenset(name for name, pool in balancer.pools.items() if pool.state is State.DOWN),
-        silent=tuple(balancer.cluster.silent),
+        silent=tuple(balancer.cluster.roster.silent),
         routes=dict(balancer.routes.states),
         slow_starts_end_at=_slow_starts_end_at(balancer),
     )

@@ -27,7 +27,7 @@ from relevo.model.process import PlaneAtStop
 from relevo.model.table import AddService, EditService, Operation, ServiceEntry
 from relevo.node.balancer.bgp import BgpRoutes
 from relevo.node.balancer.inputs import UseConfiguration
-from relevo.node.plan import BalancerBefore
+from relevo.node.plan.balancer import BalancerBefore
 from relevo.node.recorder.tape import SIZE
 from relevo.planes.memory import MemoryPlane
 from relevo.planes.refusals import Kind

@@ -9,7 +9,9 @@ from relevo.model.bgp import Bgp
 from relevo.model.checks import CheckTiming, TcpCheck
 from relevo.model.configuration import Directors, GlobalDefs
 from relevo.model.table import ServerEntry, ServerState, ServiceEntry, ServiceState
-from relevo.node.balancer.cluster import FILE_PATIENCE_S, LOST_S, TABLE_PATIENCE_S, Cluster, DirectorChanged, SendHello
+from relevo.node.balancer.agreement import FILE_PATIENCE_S, TABLE_PATIENCE_S
+from relevo.node.balancer.cluster import Cluster, DirectorChanged, SendHello
+from relevo.node.balancer.roster import LOST_S
 from relevo.wire.hello import MAX_HELLO, Hello
 from relevo.wire.signed_hello import decode, encode
 from tests.unit.node.balancer.test_balancer import server, service
@@ -139,7 +141,7 @@ def test_who_falls_silent_counts_no_more():
     group.talk(2)
     group.talk(LOST_S + 3, silent=(0,))
     assert group.differing == ["", "", ""]
-    assert "10.0.0.1" not in group.directors[1].peers
+    assert "10.0.0.1" not in group.directors[1].roster.peers
 
 
 def test_who_announces_nothing_has_no_say():
@@ -168,22 +170,22 @@ def test_slow_checks_are_waited_for():
 def test_a_recorded_message_does_not_bring_back_who_fell_silent():
     group = Group((1,), (1,))
     group.talk(5)
-    heard = group.directors[0].peers["10.0.0.2"].hello
+    heard = group.directors[0].roster.peers["10.0.0.2"].hello
     group.talk(LOST_S + 3, silent=(1,))
     assert group.directors[0].hear("10.0.0.2", heard, group.now) == []
-    assert not group.directors[0].peers
+    assert not group.directors[0].roster.peers
     assert group.directors[0].hear("10.0.0.2", msgspec.structs.replace(heard, number=1000), group.now)
-    assert list(group.directors[0].peers) == ["10.0.0.2"]
+    assert list(group.directors[0].roster.peers) == ["10.0.0.2"]
 
 
 def test_old_messages_do_not_count():
     group = Group((1,), (1,))
     group.talk(5)
-    heard = group.directors[0].peers["10.0.0.2"].hello
+    heard = group.directors[0].roster.peers["10.0.0.2"].hello
     old = msgspec.structs.replace(heard, number=1, services="other")
     assert group.directors[0].hear("10.0.0.2", old, group.now) == []
-    assert group.directors[0].peers["10.0.0.2"].hello == heard
-    assert group.directors[0].refused == {"old": 1}
+    assert group.directors[0].roster.peers["10.0.0.2"].hello == heard
+    assert group.directors[0].roster.refused == {"old": 1}
 
 
 def test_messages_are_signed():
@@ -212,7 +214,7 @@ def test_a_director_that_a_reload_removes_is_not_missed_until_another_one_brings
     three = ("10.0.0.1", "10.0.0.2", "10.0.0.3")
     for now, addresses in ((100.0, three), (110.0, three[:1]), (120.0, three)):
         cluster.configure(Configuration(global_defs=GlobalDefs(directors=Directors(addresses))), now)
-        cluster.await_others(addresses[1:], now)
+        cluster.roster.await_others(addresses[1:], now)
         if now == 100.0:
             cluster.hear("10.0.0.2", Hello("b", 50.0, 1, "", "", 0, (), 0), now + 5)
         told.append([effect.address for effect in cluster.expire([], now + 5) if isinstance(effect, DirectorChanged)])
@@ -223,7 +225,7 @@ def test_a_director_that_falls_silent_is_told_once_and_so_is_its_return():
     """One that was never heard is told too: its daemon may not run, or a firewall keeps it out."""
     cluster, now = Cluster("a", 50.0), 100.0
     cluster.configure(Configuration(global_defs=GlobalDefs(directors=Directors(("10.0.0.1", "10.0.0.2", "10.0.0.3")))), now)
-    cluster.await_others(("10.0.0.2", "10.0.0.3"), now)
+    cluster.roster.await_others(("10.0.0.2", "10.0.0.3"), now)
     told = []
     for second in range(30):
         now += 1
@@ -236,4 +238,4 @@ def test_a_director_that_falls_silent_is_told_once_and_so_is_its_return():
         (13, DirectorChanged("10.0.0.2", "b", heard=False)),
         (20, DirectorChanged("10.0.0.2", "b", heard=True)),
     ]
-    assert list(cluster.silent) == ["10.0.0.3"]
+    assert list(cluster.roster.silent) == ["10.0.0.3"]

@@ -30,7 +30,7 @@ from relevo.node.director.observation import (
     SetAddress,
     World,
 )
-from relevo.node.plan import rehearse_director
+from relevo.node.plan.director import rehearse_director
 from relevo.node.recorder.balancer import BalancerRecorder, BalancerStart
 from relevo.node.recorder.calls import Segment
 from relevo.node.recorder.director import DirectorRecorder, DirectorStart

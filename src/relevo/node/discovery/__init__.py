@@ -1,0 +1,14 @@
+"""Merges the real servers that sources list (DNS, Consul, etcd, …) into the configuration.
+
+With the default ``max_leaving`` of 50 %:
+
+    answer               in service
+    A B C D              A B C D
+    B C D E              B C D E       A is drained: it gets weight 0, and is removed a minute later.
+    an error             B C D E       A source that fails removes no server.
+    F                    B C D E F     The answer is held back: only its additions are used, and a warning is logged.
+    F, after a reload    F             A reload soon after the warning confirms the answer. For a registry, five minutes do.
+
+``discovered`` is the entry point. It has a ``service`` for each virtual server, which asks a ``guard`` before it lets servers go.
+``found_servers`` validates a listed server, and turns it into a real server.
+"""

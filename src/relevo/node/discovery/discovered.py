@@ -1,0 +1,177 @@
+"""The discovered servers of all virtual servers, and how they are carried over reloads and restarts.
+
+    discovered.configure(configuration, now)
+    discovered.take(source, answer, now)  # for every answer of DNS, Consul, etcd, …
+    configuration = discovered.applied(configuration)
+
+Neither a reload nor a restart empties a pool. A source starts with the servers that it had before, and the servers of a removed
+source stay until the sources that replace it have answered. ``Service`` decides what an answer does.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from copy import deepcopy
+from hashlib import sha256
+
+from msgspec.structs import replace
+
+from relevo.machines.events import Log
+from relevo.machines.machine import earliest
+from relevo.model import Configuration, VirtualServer
+from relevo.model.discovery import Answer, FoundServer, Source
+from relevo.node.discovery.found_servers import validated
+from relevo.node.discovery.service import Service, SourceState
+
+
+class Discovered:
+    """Passes each answer to the services that use its source. ``known`` is the result of ``remembered`` before a restart."""
+
+    def __init__(self, known: Mapping[str, Mapping[str, Sequence[FoundServer]]] | None = None) -> None:
+        self._known = known or {}
+        self._services: dict[str, Service] = {}  # by name
+        self._last_answers: dict[Source, Answer] = {}
+
+    def take(self, source: Source, answer: Answer, now: float) -> list[Log]:
+        """Process an answer of a source."""
+        self._last_answers[source] = answer
+        log: list[Log] = []
+        for service in self._services.values():
+            if source in service.sources:
+                log += service.consider(source, answer, now) + service.log_remark(source, answer)
+        return log
+
+    def deadline(self) -> float | None:
+        """Return when ``expire`` must be called next."""
+        return earliest(service.deadline() for service in self._services.values())
+
+    def expire(self, now: float) -> list[Log]:
+        """Process every timer that is due."""
+        return [line for service in self._services.values() for line in service.expire(now)]
+
+    # -- results -----------------------------------------------------------------------------------------------
+
+    @property
+    def changes(self) -> int:
+        """The number of answers that have changed servers since the last reload."""
+        return sum(service.changes for service in self._services.values())
+
+    def applied(self, configuration: Configuration) -> Configuration:
+        """Return the configuration with the discovered servers."""
+        if not self._services:
+            return configuration
+        virtual_servers = tuple(
+            self._services[declared.name].applied(declared) if declared.name in self._services else declared
+            for declared in configuration.virtual_servers
+        )
+        return replace(configuration, virtual_servers=virtual_servers)
+
+    def lacks(self) -> bool:
+        """Whether a service is without servers only because a source has not answered yet."""
+        for service in self._services.values():
+            states = service.sources.values()
+            is_waiting = any(state.changed_at is None for state in states) and not all(state.problem for state in states)
+            if is_waiting and not service.declared.real_servers and not service.servers():
+                return True
+        return False
+
+    def sources(self) -> Iterator[tuple[str, Source, SourceState]]:
+        """Yield every source with the name of its virtual server."""
+        for name, service in self._services.items():
+            for source, state in service.sources.items():
+                yield name, source, state
+
+    def remembered(self) -> dict[str, dict[str, tuple[FoundServer, ...]]]:
+        """Return the servers by virtual server and source, to be stored for the next start."""
+        return {name: _by_text(service.sources) for name, service in self._services.items()}
+
+    # -- reloads -----------------------------------------------------------------------------------------------
+
+    def configure(self, configuration: Configuration, now: float, running: Configuration | None = None) -> list[Log]:
+        """Use a configuration in place of the ``running`` one. That confirms the answers that were held back just before."""
+        written = {declared.name: declared for declared in running.virtual_servers} if running else {}
+        previous, self._services = self._services, {}
+        log: list[Log] = []
+        for declared in configuration.virtual_servers:
+            if declared.discovery is None:
+                continue
+            is_new = declared.name not in previous
+            before = _without_sources(declared, written.get(declared.name)) if is_new else previous[declared.name]
+            servers_before = before.servers()
+            service = self._services[declared.name] = self._carried_over(declared, before, is_new=is_new)
+            log += self._catch_up(service, now)
+            service.drain_missing(servers_before, now)
+        self._known = {}
+        in_use = {source for service in self._services.values() for source in service.sources}
+        self._last_answers = {source: answer for source, answer in self._last_answers.items() if source in in_use}
+        return log
+
+    def rehearsed(self, configuration: Configuration, now: float, running: Configuration | None = None) -> Configuration:
+        """Return the result of ``applied`` after a reload with this configuration, without changing anything."""
+        copy = deepcopy(self)
+        copy.configure(configuration, now, running)
+        return copy.applied(configuration)
+
+    def _carried_over(self, declared: VirtualServer, before: Service, *, is_new: bool) -> Service:
+        """Return a service whose sources start with their servers from before the reload, or from before the restart."""
+        assert declared.discovery is not None
+        sources = declared.discovery.sources
+        removed = {source: state for source, state in before.sources.items() if source not in sources}
+        remembered = self._known.get(declared.name, {}) if is_new else _by_text(removed)
+        heirs = {str(source): source for source in sources}  # of several commands with one text, the last inherits
+
+        service = Service(declared, leaving=before.leaving)
+        for source in sources:
+            if source in before.sources:
+                service.sources[source] = before.sources[source]
+            else:
+                inherited = remembered.get(str(source), ()) if heirs[str(source)] == source else ()
+                servers, _ = validated(remembered.get(_exact_text(source), inherited))
+                service.sources[source] = SourceState(servers)
+            if source in before.awaited or not (is_new or source in before.sources):
+                service.awaited.add(source)
+        kept = {key for state in service.sources.values() for key in state.servers}
+        service.former = {key: server for key, server in before.servers().items() if key not in kept}
+        return service
+
+    def _catch_up(self, service: Service, now: float) -> list[Log]:
+        """Confirm the held-back answers of a service, and give its new sources the answers that other services have had."""
+        log: list[Log] = []
+        for source, state in service.sources.items():
+            if state.held_back is not None:
+                log += service.confirm(source, state.held_back, now)
+            elif state.changed_at is None and source in self._last_answers:
+                log += service.consider(source, self._last_answers[source], now)
+        return log
+
+
+def _without_sources(declared: VirtualServer, previous: VirtualServer | None) -> Service:
+    """Return the state of a service before its first sources. The written servers that they replace await their answers."""
+    assert declared.discovery is not None
+    service = Service(declared)
+    kept = {server.endpoint for server in declared.real_servers}
+    default_port = 0 if declared.group else declared.endpoint.port
+    for server in previous.real_servers if previous else ():
+        if server.endpoint not in kept:
+            address, port = server.endpoint.address, server.endpoint.port or default_port
+            service.former[address, port] = FoundServer(address, port, server.weight)
+    if service.former:
+        service.awaited.update(declared.discovery.sources)
+    return service
+
+
+def _by_text(sources: Mapping[Source, SourceState]) -> dict[str, tuple[FoundServer, ...]]:
+    """Return the servers by the text of their source, which stays the same when only an option of the source changes."""
+    uses = Counter(map(str, sources))
+    return {
+        _exact_text(source) if uses[str(source)] > 1 else str(source): tuple(state.servers.values())
+        for source, state in sources.items()
+    }
+
+
+def _exact_text(source: Source) -> str:
+    """Return a text that tells the commands of one program apart, by a digest: their arguments may hold secrets."""
+    if source.command is None:
+        return str(source)
+    return f"{source} {sha256(ascii(source.command.argv).encode()).hexdigest()[:8]}"

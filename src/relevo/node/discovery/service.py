@@ -1,0 +1,237 @@
+"""The discovered servers of one virtual server, and what an answer of one of its sources does to them.
+
+    the answer is        its new servers    the servers that it lacks    the log
+    an error             -                  stay                         a warning
+    held back (guard)    are added          stay                         a warning, with the way to confirm the answer
+    accepted             are added          are drained                  the number of servers
+
+A drained server has weight 0 for ``LEAVING_S``, and is then removed. A warning is not repeated while its cause stays the same.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import Final, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from relevo.machines.events import Log
+from relevo.machines.said import Symptom
+from relevo.model import VirtualServer
+from relevo.model.discovery import Answer, FoundServer, PartialAnswer, Source, SourceKind
+from relevo.model.problems import Kind
+from relevo.node.discovery.found_servers import MAX_FOUND, Key, Servers, count_same, real_server, too_many, useful, validated
+from relevo.node.discovery.guard import PEAK_S, Comparison, Guard, Objection
+
+LEAVING_S: Final = 60.0
+"""Seconds for which a server that is no longer listed keeps its connections."""
+REGISTRIES: Final = frozenset((SourceKind.KUBERNETES, SourceKind.CONSUL, SourceKind.ETCD))
+"""Sources that say when an answer is incomplete. A file, a command or a name server may lose most servers and not know it."""
+MAX_QUOTED: Final = 60
+"""Characters of an invalid address that a warning shows."""
+
+
+class HeldBack(NamedTuple):
+    """An answer to which the guard has objected. ``defect`` describes the part of the answer that was unusable, if any."""
+
+    servers: Servers
+    defect: str
+    accept_at: float | None
+
+    def as_answer(self) -> PartialAnswer:
+        return PartialAnswer(tuple(self.servers.values()), self.defect)
+
+
+class SourceState(msgspec.Struct):
+    """The state of one source of one virtual server."""
+
+    servers: Servers = {}
+    """The servers in use. Until the first accepted answer they are those from before the restart or reload."""
+    provisional: set[Key] = set()
+    """The ``servers`` that only held-back answers have listed. The guard does not count them."""
+    changed_at: float | None = None
+    """When an accepted answer last changed ``servers``; ``None`` before the first."""
+    held_back: HeldBack | None = None
+    guard: Guard = msgspec.field(default_factory=Guard)
+    problem: str = ""
+    """Why the last answer is not used as it is; empty if it is. It was logged at ``warned_at``."""
+    warned_at: float = 0.0
+    remark: str = ""
+    """The last remark of the source that was logged."""
+
+    def drop_held_back(self) -> None:
+        self.held_back = None
+        self.guard.restart_waits()
+
+
+class Service(msgspec.Struct):
+    """A virtual server with ``discover`` lines."""
+
+    declared: VirtualServer
+    sources: dict[Source, SourceState] = {}
+    awaited: set[Source] = set()
+    """The sources that a reload has added, and that have not answered yet."""
+    former: Servers = {}
+    """The servers that a reload has removed, with their source or from the file. They stay while a source is ``awaited``."""
+    leaving: dict[Key, tuple[FoundServer, float]] = {}
+    """The servers that are being drained, each with the time of its removal."""
+    changes: int = 0
+    """Counts the answers that have changed servers."""
+
+    # -- servers -----------------------------------------------------------------------------------------------
+
+    def servers(self) -> Servers:
+        """Return the servers in use."""
+        servers = dict(self.former) if self.awaited else {}
+        for state in self.sources.values():
+            servers |= state.servers
+        return servers
+
+    def applied(self, declared: VirtualServer) -> VirtualServer:
+        """Return the virtual server with the discovered and the drained servers. A server written in the file has priority."""
+        origins = {key: str(source) for source, state in self.sources.items() for key in state.servers}
+        real_servers = {server.endpoint: server for server in declared.real_servers}
+        for key, listed in sorted(self.servers().items()):
+            if (server := real_server(declared, listed)) is not None:
+                real_servers.setdefault(server.endpoint, replace(server, source=origins.get(key, "a former source")))
+        for _, (listed, _) in sorted(self.leaving.items()):
+            if (server := real_server(declared, listed)) is not None:
+                real_servers.setdefault(server.endpoint, replace(server, weight=0, source="a source that no longer names it"))
+        return replace(declared, real_servers=tuple(real_servers.values()))
+
+    def drain_missing(self, before: Servers, now: float) -> int:
+        """Start to drain the servers of ``before`` that are no longer in use; return how many servers are new."""
+        after = self.servers()
+        self.leaving = {key: leaver for key, leaver in self.leaving.items() if key not in after}
+        for key, server in before.items():
+            if key not in after:
+                self.leaving[key] = (server, now + LEAVING_S)
+        return len(after.keys() - before.keys())
+
+    # -- time --------------------------------------------------------------------------------------------------
+
+    def deadline(self) -> float | None:
+        """Return when the next drained server is removed, or the next held-back answer is judged again."""
+        times = [until for _, until in self.leaving.values()]
+        for state in self.sources.values():
+            if state.held_back is not None and state.held_back.accept_at is not None:
+                times.append(state.held_back.accept_at)
+        return min(times, default=None)
+
+    def expire(self, now: float) -> list[Log]:
+        """Remove the servers whose draining has ended, and judge the held-back answers that are due."""
+        self.leaving = {key: (server, until) for key, (server, until) in self.leaving.items() if until > now}
+        log: list[Log] = []
+        for source, state in self.sources.items():
+            held_back = state.held_back
+            if held_back is not None and held_back.accept_at is not None and held_back.accept_at <= now:
+                log += self.consider(source, held_back.as_answer(), now)
+        return log
+
+    # -- answers -----------------------------------------------------------------------------------------------
+
+    def consider(self, source: Source, answer: Answer, now: float) -> list[Log]:
+        """Reject an answer, hold it back, or accept it."""
+        if isinstance(answer, str):
+            return self._reject(source, answer, now)
+        listed, defect = (answer.servers, answer.problem) if isinstance(answer, PartialAnswer) else (answer, "")
+        servers, invalid = validated(listed)
+        if len(servers) > MAX_FOUND:
+            return self._reject(source, too_many(len(servers)), now)
+        if invalid is not None and not defect:
+            defect = f"'{invalid.address[:MAX_QUOTED]}' is no server: left out"
+        objection = self._ask_guard(source, servers, defect, now)
+        if objection is not None:
+            return self._hold_back(source, servers, defect, objection, now)
+        return self._accept(source, servers, defect, now)
+
+    def confirm(self, source: Source, held_back: HeldBack, now: float) -> list[Log]:
+        """Accept a held-back answer at a reload. A reload long after the warning has other reasons, and only repeats it."""
+        state = self.sources[source]
+        if now < state.warned_at + PEAK_S:
+            state.guard.forget_peak()
+            return self._accept(source, held_back.servers, held_back.defect, now)
+        state.problem = ""
+        return self.consider(source, held_back.as_answer(), now)
+
+    def _ask_guard(self, source: Source, servers: Servers, defect: str, now: float) -> Objection | None:
+        state, discovery = self.sources[source], self.declared.discovery
+        assert discovery is not None
+        accepted = [server for key, server in state.servers.items() if key not in state.provisional]
+        listed = useful(self.declared, servers.values())
+        if accepted:
+            in_use = useful(self.declared, accepted)
+            common = count_same(in_use, listed)
+        else:  # a new source must list enough servers to replace the former source's, but they may all be different
+            in_use = useful(self.declared, self.former.values() if source in self.awaited else ())
+            common = len(listed)
+        is_complete = not defect and source.kind in REGISTRIES
+        # Only Kubernetes may empty a pool: it gives the addresses of deleted pods to other pods, which may pass the checks.
+        vouched = is_complete and (bool(listed) or source.kind is SourceKind.KUBERNETES)
+        return state.guard.judge(Comparison(len(in_use), len(listed), common), discovery.max_leaving, now, vouched=vouched)
+
+    def _reject(self, source: Source, problem: str, now: float) -> list[Log]:
+        self.sources[source].drop_held_back()
+        return self._warn(source, problem, now)
+
+    def _hold_back(self, source: Source, servers: Servers, defect: str, objection: Objection, now: float) -> list[Log]:
+        """Use only the additions of an answer, up to ``MAX_FOUND`` servers in all."""
+        state, before = self.sources[source], self.servers()
+        state.held_back = HeldBack(servers, defect, objection.accept_at)
+        additions = ((key, server) for key, server in servers.items() if key not in state.servers)
+        added = dict(islice(additions, max(0, MAX_FOUND - len(state.servers))))
+        state.provisional |= added.keys()
+        state.servers = state.servers | added
+
+        log: list[Log] = []
+        if new := self.drain_missing(before, now):
+            self.changes += 1
+            log.append(Log(f"VS {self.declared.name}: {new} new servers"))
+        remedy = f"within {PEAK_S / 60:g} minutes accepts that" if objection.accept_at is None else "accepts that at once"
+        problem = f"{objection.text}; relevo reload {remedy}"
+        return log + self._warn(source, f"{defect}; {problem}" if defect else problem, now)
+
+    def _accept(self, source: Source, servers: Servers, defect: str, now: float) -> list[Log]:
+        state = self.sources[source]
+        log: list[Log] = []
+        if state.problem and not defect:
+            log.append(Log(f"VS {self.declared.name}: {source} answers again"))
+        if state.problem != defect:
+            state.problem = ""
+        state.drop_held_back()
+        state.provisional.clear()
+        if servers != state.servers or state.changed_at is None:
+            before = self.servers()
+            state.servers, state.changed_at = servers, now
+            self.awaited.discard(source)
+            self.changes += 1
+            new = self.drain_missing(before, now)
+            log.append(Log(f"VS {self.declared.name}: {source} names {len(servers)} servers, {new} of them new"))
+        if defect:
+            log += self._warn(source, defect, now, accepted=True)
+        return log
+
+    # -- the log -----------------------------------------------------------------------------------------------
+
+    def log_remark(self, source: Source, answer: Answer) -> list[Log]:
+        """Log the remark of an answer, unless it was the last one logged: a source may repeat it every second."""
+        state = self.sources[source]
+        if not isinstance(answer, PartialAnswer) or answer.remark in ("", state.remark):
+            return []
+        state.remark = answer.remark
+        return [Log(f"VS {self.declared.name}: {source}: {answer.remark}")]
+
+    def _warn(self, source: Source, problem: str, now: float, *, accepted: bool = False) -> list[Log]:
+        """Report a problem, unless it was the last one reported. ``accepted``: the rest of the answer is used."""
+        state = self.sources[source]
+        if problem == state.problem:
+            return []
+        state.problem, state.warned_at = problem, now
+        if not state.servers:
+            consequence = "it has no servers from there"
+        elif accepted:
+            consequence = f"{len(state.servers)} servers are used"
+        else:
+            consequence = f"its {len(state.servers)} servers stay"
+        return [Symptom(f"VS {self.declared.name}: {source}: {problem}; {consequence}", kind=Kind.SOURCE_UNUSABLE)]

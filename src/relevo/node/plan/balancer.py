@@ -1,0 +1,79 @@
+"""Describes what a reload does to a balancer, as steps: its table, its checks, and the quorums of its services.
+
+``relevo plan`` calls ``rehearse_balancer``. A real reload takes a ``BalancerBefore`` first, and calls ``balancer_steps`` after.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+
+from relevo.machines.events import QuorumChanged
+from relevo.model import Check, Configuration
+from relevo.model.plan import Do, Step
+from relevo.model.table import (
+    Operation,
+    ServiceState,
+)
+from relevo.node.balancer.balancer import Balancer
+from relevo.node.balancer.checks import CheckKey
+from relevo.node.balancer.effects import Effect as BalancerEffect
+from relevo.node.balancer.inputs import UseConfiguration
+from relevo.node.plan.settings import changed_settings
+from relevo.node.plan.table import table_steps
+
+
+class BalancerBefore:
+    """What a balancer was before a reload: its checks, and the services that waited for them."""
+
+    def __init__(self, balancer: Balancer) -> None:
+        self.checks: Mapping[CheckKey, Check] = {key: runner.check for key, runner in balancer.services.checks.runners.items()}
+        self.awaited = frozenset(balancer.services.first_round.awaited)
+
+
+def rehearse_balancer(
+    balancer: Balancer, configuration: Configuration, observed: Sequence[ServiceState], now: float, *, shared: bool
+) -> list[Step]:
+    """Return the steps with which ``balancer`` would take a configuration, for a plane with the ``observed`` table.
+
+    The balancer itself is not changed. ``shared``: other programs may have services in the table.
+    """
+    copy = balancer.copy()
+    before, effects = BalancerBefore(balancer), copy.receive(UseConfiguration(configuration), now)
+    # What is due anyway, as after a change by ``relevo ipvsadm``, is not the reload's doing.
+    due = set(balancer.table.copy(balancer.services).operations(observed, shared=shared))
+    operations = [operation for operation in copy.table.operations(observed, shared=shared) if operation not in due]
+    return balancer_steps(before, effects, operations, observed, copy)
+
+
+def balancer_steps(
+    before: BalancerBefore,
+    effects: Iterable[BalancerEffect],
+    operations: Sequence[Operation],
+    observed: Sequence[ServiceState],
+    balancer: Balancer,
+) -> list[Step]:
+    """Describe a reload: its ``effects``, and ``operations`` on the ``observed`` table; ``balancer`` is as it is afterwards."""
+    steps = table_steps(operations, observed)
+    for name in sorted(balancer.services.first_round.awaited.keys() - before.awaited):
+        steps += [Step(Do.ADD_SERVICE, str(key), "after the first checks") for key in balancer.pools[name].service.keys]
+    steps += _check_steps(before.checks, BalancerBefore(balancer).checks)
+    for effect in effects:
+        if isinstance(effect, QuorumChanged):
+            change, breaks = ("gained", "") if effect.up else ("lost", "its servers get no clients any more")
+            steps.append(Step(Do.CHANGE_QUORUM, effect.service, f"{change} with weight {effect.weight}", breaks))
+    return steps
+
+
+def _check_steps(before: Mapping[CheckKey, Check], after: Mapping[CheckKey, Check]) -> list[Step]:
+    steps = [Step(Do.DELETE_CHECK, _check_text(key)) for key in before if key not in after]
+    for key, check in after.items():
+        if key not in before:
+            steps.append(Step(Do.ADD_CHECK, _check_text(key)))
+        elif before[key] != check:
+            steps.append(Step(Do.EDIT_CHECK, _check_text(key), changed_settings(before[key], check)))
+    return steps
+
+
+def _check_text(key: CheckKey) -> str:
+    service, endpoint, (kind, number) = key
+    return f"{kind} of {endpoint} in {service}" + (f" (number {number + 1})" if number else "")

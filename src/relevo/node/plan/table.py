@@ -1,0 +1,94 @@
+"""Describes operations on the data plane's table as steps, each with what it costs the clients.
+
+A deleted server or service breaks its connections. With a hashing scheduler, a change of the servers also sends some clients of
+the remaining servers elsewhere; their share is computed from the tables before and after.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Final
+
+from relevo.model import ServiceKey
+from relevo.model.plan import Do, Step
+from relevo.model.table import (
+    AddServer,
+    AddService,
+    DeleteServer,
+    DeleteService,
+    EditServer,
+    EditService,
+    Operation,
+    ServerEntry,
+    ServerState,
+    ServiceState,
+)
+from relevo.node.plan.settings import changed_settings
+from relevo.schedulers.moves import HASHING, moved_share
+
+LEAST_MOVE: Final = 0.0005
+"""If a smaller share of a service's clients gets another server, the plan omits it: it would be shown as 0.0 %."""
+
+
+def table_steps(operations: Sequence[Operation], table: Iterable[ServiceState]) -> list[Step]:
+    """Describe operations on an observed table."""
+    observed = {state.service.key: state for state in table}
+    touched = {operation.key for operation in operations if isinstance(operation, EditServer | DeleteServer)}
+    servers = {key: {server.server.endpoint: server for server in observed[key].servers} for key in touched}
+    steps: list[Step] = []
+    for operation in operations:
+        match operation:
+            case AddService(service=service):
+                steps.append(Step(Do.ADD_SERVICE, str(service.key), service.scheduler))
+            case EditService(service=service):
+                steps.append(Step(Do.EDIT_SERVICE, str(service.key), changed_settings(observed[service.key].service, service)))
+            case DeleteService(key=key):
+                broken = sum(map(_connections, observed[key].servers))
+                steps.append(Step(Do.DELETE_SERVICE, str(key), "", _breaks(broken)))
+            case AddServer(key=key, server=server):
+                steps.append(Step(Do.ADD_SERVER, f"{server.endpoint} to {key}", f"weight {server.weight}"))
+            case EditServer(key=key, server=server):
+                former = servers[key][server.endpoint].server
+                steps.append(Step(Do.EDIT_SERVER, f"{server.endpoint} of {key}", changed_settings(former, server)))
+            case DeleteServer(key=key, endpoint=endpoint):
+                broken = _connections(servers[key][endpoint])
+                steps.append(Step(Do.DELETE_SERVER, f"{endpoint} of {key}", "", _breaks(broken)))
+    return [*steps, *_rehash_steps(operations, observed)]
+
+
+def _connections(server: ServerState) -> int:
+    return server.active + server.inactive
+
+
+def _breaks(connections: int) -> str:
+    return f"{connections} connection{'' if connections == 1 else 's'}" if connections else ""
+
+
+def _rehash_steps(operations: Sequence[Operation], observed: Mapping[ServiceKey, ServiceState]) -> Iterator[Step]:
+    """Yield a step for each service with a hashing scheduler of which clients get another server."""
+    by_service: dict[ServiceKey, list[Operation]] = {}
+    for operation in operations:
+        if isinstance(operation, AddServer | EditServer | DeleteServer) and operation.key in observed:
+            by_service.setdefault(operation.key, []).append(operation)
+    for key, server_operations in by_service.items():
+        scheduler = observed[key].service.scheduler
+        if scheduler in HASHING:
+            before = [state.server for state in observed[key].servers]
+            share = moved_share(scheduler, before, _servers_after(server_operations, before))
+            if share >= LEAST_MOVE:
+                yield Step(Do.EDIT_SERVICE, str(key), "hash table", f"about {share:.1%} of its clients get another server")
+
+
+def _servers_after(operations: Iterable[Operation], before: Iterable[ServerEntry]) -> list[ServerEntry]:
+    """Return the servers of a service after these operations, in the order of the data plane."""
+    added: list[ServerEntry] = []
+    kept = {server.endpoint: server for server in before}
+    for operation in operations:
+        match operation:
+            case AddServer(server=server):
+                added.append(server)
+            case EditServer(server=server):
+                kept[server.endpoint] = server
+            case DeleteServer(endpoint=endpoint):
+                kept.pop(endpoint, None)
+    return [*reversed(added), *kept.values()]  # an added one is at the head of the list, as in IPVS
