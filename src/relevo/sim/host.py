@@ -29,10 +29,9 @@ from relevo.model.condition import Condition
 from relevo.model.plan import Step
 from relevo.node.director import effects as do
 from relevo.node.director import observation
-from relevo.node.director.addresses import AddressKey
 from relevo.node.director.director import Director
 from relevo.node.director.links import links_to_observe
-from relevo.node.director.observation import Input, Observation, World
+from relevo.node.director.observation import AddressKey, Input, Observation, World
 from relevo.node.director.sources import SourceKey
 from relevo.node.ledger import Ledger
 from relevo.node.plan.director import DirectorBefore, director_steps, rehearse_director

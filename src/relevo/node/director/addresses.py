@@ -7,10 +7,8 @@ from collections.abc import Iterable
 from relevo.model import VrrpInstance
 from relevo.node.director.effects import AddAddress
 from relevo.node.director.network import Operation, left_over, reconcile, set_for_owners, wanted_addresses
-from relevo.node.director.observation import OperationFailed, SetAddress, World
+from relevo.node.director.observation import AddressKey, OperationFailed, SetAddress, World
 from relevo.node.director.refusals import Refusals
-
-AddressKey = tuple[int, str, int]
 
 
 class Addresses:

@@ -18,14 +18,13 @@ from relevo.machines.machine import earliest
 from relevo.machines.vrrp import State
 from relevo.model import Configuration
 from relevo.node.director import leases, observation
-from relevo.node.director.addresses import AddressKey
 from relevo.node.director.announcements import Announcements
 from relevo.node.director.bfd import Sessions
 from relevo.node.director.buffer import EffectBuffer
 from relevo.node.director.effects import Confirm, Effect, OpenPort
 from relevo.node.director.hearing import Hearing
 from relevo.node.director.interfaces import Interfaces
-from relevo.node.director.observation import Input, SetAddress, World
+from relevo.node.director.observation import AddressKey, Input, SetAddress, World
 from relevo.node.director.peers import Peers
 from relevo.node.director.router import Router
 from relevo.node.director.second_way import SecondWay
@@ -35,14 +34,25 @@ from relevo.node.director.standings import Standings
 from relevo.node.director.virtual_routers import VirtualRouters
 from relevo.node.part import Part
 
+_FREQUENT = (
+    observation.PacketReceived,
+    observation.BfdReceived,
+    observation.AddressClaimed,
+    observation.PeersMissed,
+    observation.StoodStill,
+)
+"""After these inputs the director settles only if a part has set ``situation.unsettled``: they come by the thousand."""
+
 
 class Director:
-    """All virtual routers. ``resume`` and ``placed`` are the masters and addresses of a worker that died.
+    """All virtual routers. These arguments say what has happened before this director began:
 
-    ``handed_over`` are the routers that somebody gave to another node: they do not take over by their priority. Nor does a router
-    while the data plane lacks its services (``plane_ready``), and with ``preempt_when_synced`` the connections (``synced``).
-    ``sources`` are the values of trackers that are known already. No router takes over in the first ``hold_s`` seconds.
-    ``draw`` returns random numbers in [0, 1), ``utc`` the seconds since 1970, with which adverts are signed.
+    resume, placed        the instances that were master, and the addresses that were set
+    handed_over           the instances that ``relevo failover`` has given away: they do not preempt
+    plane_ready, synced   no router preempts before the plane has its services, nor with ``preempt_when_synced`` its connections
+    sources               the values of trackers that are known already
+
+    No router takes over in the first ``hold_s`` seconds. ``draw`` returns random numbers in [0, 1), ``utc`` Unix seconds.
     """
 
     def __init__(
@@ -155,7 +165,7 @@ class Director:
                     self.situation.unsettled |= self.virtual_routers.confirm()
                 case _:
                     self._hand_out(observed, now)
-                    self.situation.unsettled |= not isinstance(observed, _HEARD)
+                    self.situation.unsettled |= not isinstance(observed, _FREQUENT)
         return self._finish(now)
 
     def deadline(self) -> float | None:
@@ -210,16 +220,6 @@ class Director:
             self._announcements.settle()
             self.situation.unsettled = False
         return self._out.flush(self.virtual_routers.is_master)
-
-
-_HEARD = (
-    observation.PacketReceived,
-    observation.BfdReceived,
-    observation.AddressClaimed,
-    observation.PeersMissed,
-    observation.StoodStill,
-)
-"""Inputs that come by the thousand, and change nothing by themselves: a part that changes state says so (``unsettled``)."""
 
 
 def assume_success(director: Director, effects: list[Effect], now: float) -> list[Effect]:

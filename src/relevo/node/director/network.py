@@ -21,7 +21,7 @@ from relevo.model import Configuration, VirtualAddress, VrrpInstance
 from relevo.model.configuration import StaticNetwork
 from relevo.model.vrrp import PRIORITY_OWNER
 from relevo.node.director.effects import AddAddress, RemoveAddress
-from relevo.node.director.observation import ObservedAddress, SetAddress, World, is_local_everywhere
+from relevo.node.director.observation import AddressKey, ObservedAddress, SetAddress, World, is_local_everywhere
 from relevo.wire import rtnetlink
 
 SCOPES = {"global": 0, "site": 200, "link": 253, "host": 254, "nowhere": 255}
@@ -37,9 +37,9 @@ _OPTIONS: Final = {
 Operation = AddAddress | RemoveAddress
 
 
-def wanted_addresses(instances: Iterable[VrrpInstance], world: World) -> dict[tuple[int, str, int], SetAddress]:
+def wanted_addresses(instances: Iterable[VrrpInstance], world: World) -> dict[AddressKey, SetAddress]:
     """Return the addresses of these instances by ``SetAddress.key``. Of two declarations of an address, the first wins."""
-    desired: dict[tuple[int, str, int], SetAddress] = {}
+    desired: dict[AddressKey, SetAddress] = {}
     for instance in instances:
         for address in virtual_addresses(instance):
             resolved = resolve(address, instance, world)
@@ -64,17 +64,14 @@ def left_over(instances: Iterable[VrrpInstance], world: World) -> frozenset[tupl
     return frozenset(declared)
 
 
-def set_for_owners(instances: Iterable[VrrpInstance], world: World) -> set[tuple[int, str, int]]:
+def set_for_owners(instances: Iterable[VrrpInstance], world: World) -> set[AddressKey]:
     """Return the keys of those addresses of owners that are not the interface's own: this run or a previous one has set them."""
     owned = wanted_addresses((instance for instance in instances if instance.priority == PRIORITY_OWNER), world)
     return {observed.set.key for observed in world.addresses if observed.marked and observed.set.key in owned} if owned else set()
 
 
 def reconcile(
-    desired: dict[tuple[int, str, int], SetAddress],
-    world: World,
-    ours: Iterable[tuple[int, str, int]],
-    declared: frozenset[tuple[int, str]],
+    desired: dict[AddressKey, SetAddress], world: World, ours: Iterable[AddressKey], declared: frozenset[tuple[int, str]]
 ) -> list[Operation]:
     """Return the operations that lead from the observed to the desired addresses; none if they are equal.
 
@@ -82,11 +79,11 @@ def reconcile(
     """
     ours = frozenset(ours)
     present = {observed.set.key: observed for observed in world.addresses}
-    surplus = []
-    for key, observed in present.items():
-        if key not in desired and (key in ours or (observed.set.index, observed.set.address) in declared):
-            surplus.append(observed)
 
+    def is_removable(address: SetAddress) -> bool:
+        return address.key in ours or (address.index, address.address) in declared
+
+    surplus = [observed for key, observed in present.items() if key not in desired and is_removable(observed.set)]
     kept = [observed for observed in world.addresses if observed not in surplus]
     # A new address becomes secondary to any address of its subnet that is still there, so it must survive that one's removal.
     kept += [ObservedAddress(address, secondary=True) for key, address in desired.items() if key not in present]
@@ -96,7 +93,7 @@ def reconcile(
     for key, address in desired.items():
         if key not in present:
             operations.append(AddAddress(address))
-        elif present[key].set != address and (key in ours or key[:2] in declared):  # an owner's own address stays as it is
+        elif present[key].set != address and is_removable(address):
             # An attribute has changed, and the kernel refuses a second address with this key.
             operations += [removal(present[key], kept), AddAddress(address)]
     return operations + [removal(observed, kept) for observed in surplus]

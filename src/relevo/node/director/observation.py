@@ -19,6 +19,9 @@ from relevo.model.reason import Reason
 from relevo.model.routes import Route, Rule
 from relevo.wire.vrrp import Envelope
 
+AddressKey = tuple[int, str, int]
+"""The index of an interface, an address, and its prefix length."""
+
 # -- the network of this host, as the kernel reports it ----------------------------------------------------------------
 
 
@@ -58,7 +61,7 @@ class SetAddress(msgspec.Struct, frozen=True):
     peer: str = ""
 
     @property
-    def key(self) -> tuple[int, str, int]:
+    def key(self) -> AddressKey:
         """The fields by which the kernel tells addresses apart."""
         return (self.index, self.address, self.prefix_length)
 

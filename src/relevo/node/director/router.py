@@ -75,6 +75,7 @@ class Dropped(msgspec.Struct, frozen=True):
     reason: str
     at: float
     pace_s: float
+    """Seconds since the refused advert before it; 0 if there was none within ``SLOWEST_PACE_S``."""
 
 
 class Router:
@@ -83,20 +84,23 @@ class Router:
     def __init__(self, instance: VrrpInstance, *, grouped: bool, utc: Callable[[], float]) -> None:
         self.instance = instance
         self.machine = VrrpMachine(instance, "", grouped=grouped)
-        self.spec: PortSpec | None = None  # the socket that was requested
-        self.opened = False  # whether the worker has confirmed it
-        self.awaited = ""  # the tracker for whose first value the start waits
-        self.port = Backoff(FaultKind.SOCKET)
-        self.sending = Backoff(FaultKind.SENDING)
         self.adverts = Adverts(self.machine, utc)
-        self._failed_adverts = 0
-        self.send_errors: dict[str, str] = {}  # of the last advert, by destination
-        self.dropped: Dropped | None = None
-        self.highest_heard = 0  # of the priorities in the adverts of others
-        self.advert_source, self.advert_at = "", -math.inf  # of the last advert of a master
-        self.had_stranger = False  # whether a unicast advert of another source than the peers was taken
         self.placing = Placing()
-        self.probes = False  # a trial advert is under way, to see whether sending works again
+        self.awaited = ""  # the tracker for whose first value the start waits
+        # The socket:
+        self.spec: PortSpec | None = None  # as requested from the worker
+        self.opened = False  # whether the worker has confirmed it
+        self.port = Backoff(FaultKind.SOCKET)
+        # Sending:
+        self.send_errors: dict[str, str] = {}  # of the last advert, by destination
+        self._failed_adverts = 0  # in a row
+        self.sending = Backoff(FaultKind.SENDING)
+        self.probes = False  # whether a trial advert is under way, to see if sending works again
+        # Receiving:
+        self.advert_source, self.advert_at = "", -math.inf  # of the last advert of a master
+        self.highest_heard = 0  # the highest priority in the adverts of other routers
+        self.had_stranger = False  # whether an advert was accepted from a source that is no ``unicast_peer``
+        self.dropped: Dropped | None = None
 
     @property
     def is_deaf(self) -> bool:

@@ -9,10 +9,10 @@ from relevo.machines.faults import Fault
 from relevo.machines.said import Hold, Incident
 from relevo.model import Configuration
 from relevo.model.problems import Kind, Mishap
-from relevo.node.director.addresses import Addresses, AddressKey
+from relevo.node.director.addresses import Addresses
 from relevo.node.director.effects import Effect
 from relevo.node.director.links import Links
-from relevo.node.director.observation import World
+from relevo.node.director.observation import AddressKey, World
 from relevo.node.director.router import Router
 from relevo.node.director.sources import Sources
 

@@ -10,13 +10,10 @@ from collections.abc import Iterable, Mapping, Sequence
 from relevo.machines.events import QuorumChanged
 from relevo.model import Check, Configuration
 from relevo.model.plan import Do, Step
-from relevo.model.table import (
-    Operation,
-    ServiceState,
-)
+from relevo.model.table import Operation, ServiceState
 from relevo.node.balancer.balancer import Balancer
 from relevo.node.balancer.checks import CheckKey
-from relevo.node.balancer.effects import Effect as BalancerEffect
+from relevo.node.balancer.effects import Effect
 from relevo.node.balancer.inputs import UseConfiguration
 from relevo.node.plan.settings import changed_settings
 from relevo.node.plan.table import table_steps
@@ -47,7 +44,7 @@ def rehearse_balancer(
 
 def balancer_steps(
     before: BalancerBefore,
-    effects: Iterable[BalancerEffect],
+    effects: Iterable[Effect],
     operations: Sequence[Operation],
     observed: Sequence[ServiceState],
     balancer: Balancer,

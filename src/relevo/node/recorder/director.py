@@ -14,10 +14,9 @@ from msgspec.structs import replace
 from relevo.machines.heartbeat import Heard
 from relevo.model import Configuration, Tracked
 from relevo.node.director import observation as see
-from relevo.node.director.addresses import AddressKey
 from relevo.node.director.director import Director
 from relevo.node.director.effects import DirectorChanged, Effect, GroupChanged, InstanceChanged, SessionChanged
-from relevo.node.director.observation import Input, Observation, World
+from relevo.node.director.observation import AddressKey, Input, Observation, World
 from relevo.node.director.sources import declared_sources
 from relevo.node.recorder.recorder import Recorder
 from relevo.node.recorder.tape import Memory

@@ -105,7 +105,8 @@ class Recorder:
         self._turned_at = now
         self._noter = Noter(lambda note: notes.append(packed(note)))
         try:
-            notes += packed(Called(now, (self._noter.note(self.state(now)),))), packed(Decided(self._utc()))
+            snapshot = self._noter.note(self.state(now))  # this appends to ``notes``
+            notes += [packed(Called(now, (snapshot,))), packed(Decided(self._utc()))]
             size = sum(map(len, notes))
             problem = f"the state of the node alone takes {size >> 10} KB" if size > MAX_STATE else ""
         except Exception as error:
@@ -131,7 +132,7 @@ class Recorder:
     def _start_pause(self, reason: str, now: float, pause_s: float, count: int = 0) -> None:
         self._write(Gap(reason, now))
         self._write(Decided(self._utc()))  # the time of day at which the gap begins
-        self._pause = _Pause(reason, now, now, now + pause_s, count, count)
+        self._pause = _Pause(reason, since=now, window_start=now, ends_at=now + pause_s, inputs=count, recent_inputs=count)
 
     def _try_resume(self, pause: _Pause, count: int, now: float) -> bool:
         """End the pause if it is over and the inputs have slowed down; otherwise count them. Return whether recording resumes."""
