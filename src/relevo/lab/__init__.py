@@ -3,5 +3,5 @@
 the files       sealing (nothing reaches beyond the lab) → topology (which machines) → rewrite (fit for the stage)
 the machines    stages: namespaces, or loopback addresses
 what runs       cluster starts and stops: processes, servers, routing, dashboards
-the checks      drill, with failover for VRRP and spread for BGP; they share a context and a client
+the checks      drill runs the steps, which send their requests through client
 """

@@ -33,6 +33,8 @@ ON_INTERFACE = (
 )
 """Keywords followed by an interface, or by a block of them."""
 FORWARDING = ("lb_kind", "lvs_method", "sorry_server_lvs_method")
+_PROXY_PLANE = "\nglobal_defs {\n    data_plane proxy\n}\n"
+"""``data_plane auto`` takes the proxy if every service has a loopback address. A firewall mark has no address."""
 
 
 class Changes(msgspec.Struct, frozen=True):
@@ -57,7 +59,8 @@ def rewrite(text: str, changes: Changes) -> str:
     edits = Edits(tree.sources[""])
     for statement in tree.statements:
         _visit(statement, changes, edits)
-    return edits.apply()
+    needs_proxy_named = changes.proxied and any(map(_declares_mark, tree.statements))
+    return edits.apply() + (_PROXY_PLANE if needs_proxy_named else "")
 
 
 def shortened_timeout(timeout_s: float, speed_up: float) -> int:
@@ -78,7 +81,7 @@ def _visit(statement: Statement, changes: Changes, edits: Edits) -> None:
         _speed_up(statement, changes.speed_up, edits)
     if statement.keyword == "smtp_server" and changes.mail_server:
         _move_mail_server(statement, changes.mail_server, edits)
-    elif statement.keyword in HEADS:
+    elif statement.keyword in HEADS and not _declares_mark(statement):
         _move_port(statement, 2, changes, edits)
     elif statement.keyword == "connect_port" or ADDRESS.fullmatch(statement.keyword):  # the latter is a member of a group
         _move_port(statement, 1, changes, edits)
@@ -110,6 +113,12 @@ def _proxy(statement: Statement, edits: Edits) -> None:
         _replace_from(statement, 1, "NAT", edits)  # a tunnel has more words
     elif statement.keyword == "preempt_when_synced":
         _replace_from(statement, 0, "", edits)
+
+
+def _declares_mark(statement: Statement) -> bool:
+    if statement.keyword == "virtual_server_group":
+        return any(member.keyword == "fwmark" for member in statement.block or ())
+    return statement.keyword == "virtual_server" and statement.args[:1] == ["fwmark"]
 
 
 def _speed_up(statement: Statement, speed_up: float, edits: Edits) -> None:

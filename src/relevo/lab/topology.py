@@ -116,25 +116,31 @@ def plan(files: list[tuple[str, Configuration]]) -> Topology:
 
 def _servers(models: list[Configuration]) -> dict[str, Host]:
     """Return the machines of real and sorry servers, by address."""
-    hosts: dict[str, Host] = {}
+    programs: dict[str, list[Service]] = {}
     sorry_addresses: set[str] = set()
     for service in (service for model in models for service in model.virtual_servers):
-        sorry = [service.sorry_server] if service.sorry_server else []
-        for endpoint in [*(server.endpoint for server in service.real_servers), *sorry]:
+        endpoints = [server.endpoint for server in service.real_servers]
+        if service.sorry_server:
+            endpoints.append(service.sorry_server)
+            sorry_addresses.add(service.sorry_server.address)
+        for endpoint in endpoints:
+            running = programs.setdefault(endpoint.address, [])
             program = Service(kind_of(endpoint.port, service.protocol), endpoint.port)
-            host = hosts.setdefault(endpoint.address, Host("", endpoint.address))
-            if program not in host.services:  # a server may be one of several virtual servers
-                host.services.append(program)
-        sorry_addresses.update(endpoint.address for endpoint in sorry)
-    roles = {"http": "web", "smtp": "mail", "udp": "udp"}
-    names: set[str] = set()
-    for host in hosts.values():
-        role = "sorry" if host.address in sorry_addresses else roles[host.services[0].kind]
-        octets = host.address.split(".")
-        short, long = f"{role}-{octets[-1]}", f"{role}-{'.'.join(octets[-2:])}"  # two octets differ within ``SHORTEST_LAN``
-        host.name = long if short in names else short
-        names.add(host.name)
+            if endpoint.port and program not in running:  # a server may be one of several virtual servers
+                running.append(program)
+    hosts: dict[str, Host] = {}
+    for address, running in programs.items():
+        role = "sorry" if address in sorry_addresses else _role(running)
+        octets = address.split(".")
+        name = f"{role}-{octets[-1]}"
+        if any(host.name == name for host in hosts.values()):
+            name = f"{role}-{'.'.join(octets[-2:])}"  # two octets differ within ``SHORTEST_LAN``
+        hosts[address] = Host(name, address, services=running)
     return hosts
+
+
+def _role(programs: list[Service]) -> str:
+    return {"http": "web", "smtp": "mail", "udp": "udp"}[programs[0].kind] if programs else "server"
 
 
 def _addresses_on_lan(models: list[Configuration]) -> set[str]:
@@ -146,7 +152,7 @@ def _addresses_on_lan(models: list[Configuration]) -> set[str]:
         addresses.update(instance.source_address for instance in model.vrrp_instances)
         if model.bgp is not None:
             addresses.update(model.bgp.directors)
-        served = (service.endpoint.address for service in model.virtual_servers)
+        served = (service.endpoint.address for service in model.virtual_servers if not is_by_mark(service))
         addresses.update(address for address in served if not any(route.covers(address) for route in routes))
     return addresses - {""}  # an instance need not name its source address
 
@@ -198,7 +204,8 @@ def prepare_for_packets(topology: Topology) -> None:
     """Note on each server what it needs behind a plane that forwards packets: all but the proxy plane."""
     for director in topology.directors:
         for service in director.model.virtual_servers:
-            _prepare_servers(topology, service)
+            if not is_by_mark(service):
+                _prepare_servers(topology, service)
 
 
 def _prepare_servers(topology: Topology, service: VirtualServer) -> None:
@@ -222,3 +229,8 @@ def kind_of(port: int, protocol: Protocol) -> str:
     if protocol is Protocol.UDP:
         return "udp"
     return "smtp" if port in SMTP_PORTS or port - PORT_SHIFT in SMTP_PORTS else "http"
+
+
+def is_by_mark(service: VirtualServer) -> bool:
+    """Whether a service, or the first member of its group, has a firewall mark in place of an address."""
+    return bool(service.keys[0].mark)

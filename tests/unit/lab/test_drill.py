@@ -8,6 +8,7 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -16,11 +17,13 @@ import pytest
 from relevo.api import schema
 from relevo.api.client import ask
 from relevo.daemon.files.configuration import compile_file
-from relevo.lab import client, context, drill, failover, servers
+from relevo.lab import client, servers
 from relevo.lab.cluster import Cluster
-from relevo.lab.context import SLACK_S, Context, StepFailed
 from relevo.lab.drill import Drill
 from relevo.lab.stages import Loopback
+from relevo.lab.steps import balance, context, failover, outages, records
+from relevo.lab.steps.context import StepFailed
+from relevo.lab.steps.files import SLACK_S
 from relevo.lab.topology import plan
 from relevo.model import ServerMode
 from tests.unit.running import main
@@ -84,8 +87,9 @@ def hurried(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "execv", run_here)  # another Python would take a second
     monkeypatch.setattr(servers, "nginx", lambda: None)
     monkeypatch.setattr(context, "POLL_S", 0.02)
-    monkeypatch.setattr(drill, "REQUESTS", 30)
-    monkeypatch.setattr(drill, "time", SimpleNamespace(monotonic=time.monotonic, sleep=lambda seconds: time.sleep(seconds / 5)))
+    monkeypatch.setattr(balance, "REQUESTS", 30)
+    for module in (outages, records):
+        monkeypatch.setattr(module, "time", SimpleNamespace(sleep=lambda seconds: time.sleep(seconds / 5)))
 
 
 def test_every_step_about_servers_passes_and_each_notices_what_it_is_for(tmp_path: Path) -> None:
@@ -95,13 +99,14 @@ def test_every_step_about_servers_passes_and_each_notices_what_it_is_for(tmp_pat
         assert (len(outcomes), outcomes["web: 30 requests by weight"].measured) == (10, "web-4 20, web-5 10 (wrr)")
         assert "Entering MASTER state" in outcomes["every mail arrived, once and in order"].detail
 
-        (director,), (service,) = steps.context.directors, steps.context.services()
+        (director,), (service,) = steps.context.files.directors, steps.context.files.services
         ask(steps.cluster.run_dir(director), schema.Server("127.0.43.100:8080", "127.0.43.5:8080", ServerMode.WEIGHT, 2))
         steps.context.wait("it weighs", lambda: steps.context.everywhere(service, lambda pool: pool.live_weight == 4), 5)
-        steps.context.expected_mails[director.name].groups.insert(0, Counter(["one"]))
-        steps.context.expected_mails[director.name].groups.pop()
+        steps.context.expected.mails[director.name].insert(0, Counter(["one"]))
+        steps.context.expected.mails[director.name].pop()
         steps.cluster.log_file(director).write_text("")
-        for step in (lambda: steps.weights(service), lambda: steps.persistence_holds(service), steps.mails, steps.logs):
+        of_service = (partial(step, service) for step in (steps.balance.weights, steps.balance.persistence_holds))
+        for step in (*of_service, steps.records.mails, steps.records.logs):
             with pytest.raises(StepFailed):
                 step()
     assert not steps.cluster.folder.exists()
@@ -141,11 +146,11 @@ def test_of_two_active_directors_the_first_fails_and_returns(tmp_path: Path, mon
     second = "vrrp_instance W {\ninterface eth0\nversion 3\nvirtual_router_id 2\npriority %d\nadvert_int 0.1\nsmtp_alert\n"
     text = FILE + second + "virtual_ipaddress { 127.0.43.101 }\n}\n"
     with drilled(tmp_path, text % (150, 100), text % (100, 150)) as steps:
-        assert steps.start().endswith("not drilled, as another director is preferred: W")
-        assert steps.address_on_master().startswith("127.0.43.100 on director-1")
+        assert steps.start.everything().endswith("not drilled, as another director is preferred: W")
+        assert steps.start.address_on_master().startswith("127.0.43.100 on director-1")
         assert steps.failover.master_stops().startswith("director-2 answers")
         assert steps.failover.master_returns().startswith("director-1 is master")
-        steps.mails()
+        steps.records.mails()
 
 
 def test_what_is_expected_follows_from_the_files(tmp_path: Path) -> None:
@@ -153,18 +158,16 @@ def test_what_is_expected_follows_from_the_files(tmp_path: Path) -> None:
         "wrr", "wrr\nquorum 2\nsmtp_alert\npersistence_timeout 9"
     )
     with drilled(tmp_path, text % 100, text % 150) as steps:
-        expects: Context = steps.context
-        (service,) = expects.services()
+        files, expected, running = steps.context.files, steps.context.expected, steps.context
+        (service,) = files.services
         heavy, light = (server.endpoint for server in service.real_servers)
-        assert expects.preferred_master().name == "director-2"
-        assert expects.removal_bound_s(service) == pytest.approx(0.1 + 2 * (3 + 1) + 1 + SLACK_S)
-        assert (expects.takeover_bound_s(), expects.shutdown_bound_s()) == pytest.approx(
-            (0.361 + SLACK_S, 0.1 + SLACK_S), abs=0.01
-        )
-        assert [subject.split()[0] for subject in expects.server_subjects({light}, "DOWN")] == ["Realserver"]
-        assert expects.server_subjects({heavy}, "UP")[1:] == ["Virtualserver [127.0.43.100]:tcp:8080 - UP"]
-        assert not {*expects.fresh_clients(3)} & {*expects.fresh_clients(3)}
-        assert (expects.master(), expects.snapshots(), expects.everywhere(service, bool)) == (None, {}, False)
+        assert files.preferred_master.name == "director-2"
+        assert files.removal_bound_s(service) == pytest.approx(0.1 + 2 * (3 + 1) + 1 + SLACK_S)
+        assert (files.takeover_bound_s(), files.shutdown_bound_s()) == pytest.approx((0.361 + SLACK_S, 0.1 + SLACK_S), abs=0.01)
+        assert [subject.split()[0] for subject in expected.server_subjects({light}, up=False)] == ["Realserver"]
+        assert expected.server_subjects({heavy}, up=True)[1:] == ["Virtualserver [127.0.43.100]:tcp:8080 - UP"]
+        assert not {*running.fresh_clients(3)} & {*running.fresh_clients(3)}
+        assert (running.master(), running.snapshots(), running.everywhere(service, bool)) == (None, {}, False)
         names = [name for name, _ in steps.steps()]
         assert (
             names.index("web: a client keeps its server")
@@ -178,24 +181,51 @@ def test_a_takeover_is_measured_with_its_gap_and_the_connections_that_it_costs(
 ) -> None:
     monkeypatch.setattr(failover, "time", SimpleNamespace(sleep=lambda seconds: time.sleep(seconds / 2)))
     with drilled(tmp_path, FILE % 100, FILE % 150) as steps:
-        steps.start()
-        assert steps.address_on_master().startswith("127.0.43.100 on director-2")
+        steps.start.everything()
+        assert steps.start.address_on_master().startswith("127.0.43.100 on director-2")
         measured = steps.failover.master_crashes()
         assert (measured.startswith("director-1 answers"), measured.endswith("20 of 20 held connections lost")) == (True, True)
         with pytest.raises(StepFailed):
-            steps.address_on_master()
+            steps.start.address_on_master()
 
 
 @pytest.mark.parametrize("line", ["nopreempt", pytest.param("preempt_delay 5", marks=pytest.mark.full)])
 def test_a_master_that_is_told_not_to_take_over_at_once_passes(tmp_path: Path, line: str) -> None:
     text = FILE.replace("smtp_alert", f"smtp_alert\n{line}")
     with drilled(tmp_path, text % 100, text % 150) as steps:
-        steps.start()
+        steps.start.everything()
         steps.failover.master_stops()
         assert steps.failover.master_returns().startswith("director-2 is master")
-        steps.mails()
+        steps.records.mails()
 
 
 @pytest.mark.parametrize(("answers", "gap_s"), [([], 10.0), ([4.0, 5.0, 9.0], 4.0), ([1.0, 2.0], 8.0), ([7.0, 9.0], 7.0)])
 def test_a_gap_may_be_at_the_beginning_or_last_to_the_end(answers: list[float], gap_s: float) -> None:
     assert client.Probes(0.1, begun_at=0.0, ended_at=10.0, answers=answers).longest_gap_s() == gap_s
+
+
+def test_a_pair_without_virtual_servers_passes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(failover, "time", SimpleNamespace(sleep=lambda seconds: time.sleep(seconds / 5)))
+    text = FILE.partition("virtual_server")[0]
+    with drilled(tmp_path, text % 150, text % 100) as steps:
+        assert failures(steps) == []
+
+
+def test_steps_of_two_web_services_have_different_names(tmp_path: Path) -> None:
+    text = FILE % 100 + f"virtual_server 127.0.43.100 81 {{\nprotocol TCP\n{PAIR}}}\n"
+    with drilled(tmp_path, text) as steps:
+        names = [name for name, _ in steps.steps() if name.endswith("a server stops")]
+    assert names == ["web 127.0.43.100:80: a server stops", "web 127.0.43.100:81: a server stops"]
+
+
+def test_a_service_that_the_lab_cannot_serve_is_named_and_fails_no_step(tmp_path: Path) -> None:
+    secure = real_server("127.0.43.6 443", 1).replace("TCP_CHECK { retry 0 }", "SSL_GET {\nretry 0\nurl {\npath /\n}\n}")
+    others = {"127.0.43.100 443": secure, "fwmark 7": PAIR + real_server("127.0.43.7", 1)}
+    text = "".join(f"virtual_server {head} {{\nprotocol TCP\ndelay_loop 0.1\n{body}}}\n" for head, body in others.items())
+    with drilled(tmp_path, FILE % 100 + text) as steps:
+        outcomes = list(steps.run())
+    assert [outcome for outcome in outcomes if not outcome.passed] == []
+    assert outcomes[0].measured.split("; not drilled, as ")[1:] == [
+        "the lab's servers have no TLS for SSL_GET: [127.0.43.100]:tcp:443",
+        "no firewall marks the lab's packets: FWM 7",
+    ]

@@ -123,3 +123,12 @@ def test_a_speed_up_divides_the_times_that_count_however_the_file_gives_them(lin
     (service,) = model(rewrite(text, Changes(speed_up=10))).virtual_servers
     timing = service.real_servers[0].checks[0].timing
     assert (timing.delay_loop_s, timing.warmup_s, service.persistence_timeout_s) == times_s
+
+
+@pytest.mark.parametrize("head", ["virtual_server fwmark 7", "virtual_server_group g {\nfwmark 7\n}\nvirtual_server group g"])
+def test_a_firewall_mark_keeps_its_number_and_brings_no_plane_of_the_kernel(head: str) -> None:
+    text = f"{head} {{\nprotocol TCP\nreal_server 10.0.0.2 80 {{\n}}\n}}\n"
+    stage = Loopback("a test")
+    topology = stage.build(plan([("x.conf", model(text))]))
+    after = model(rewrite(text, stage.changes(topology, topology.directors[0])))
+    assert (after.global_defs.plane, after.virtual_servers[0].keys[0].mark) == ("proxy", 7)
