@@ -21,8 +21,9 @@ from relevo.sim import lan
 from relevo.sim.assembly import cluster_of
 from relevo.sim.events import Event, Trouble
 from relevo.sim.generator import HISTORY_S, random_cluster, random_events, random_files
-from relevo.sim.history import Masters, run, shrunk
+from relevo.sim.history import run, shrunk
 from relevo.sim.invariants import Invariant
+from relevo.sim.spells import Masters
 from tests.size import seeds, sized
 
 SEEDS = [int(os.environ["RELEVO_SEED"])] if "RELEVO_SEED" in os.environ else seeds(40, 10_000)

@@ -25,7 +25,8 @@ from relevo.sim.assembly import cluster_of
 from relevo.sim.cluster import Cluster
 from relevo.sim.events import WORDS
 from relevo.sim.generator import HISTORY_S
-from relevo.sim.history import Masters, Moment
+from relevo.sim.history import Moment
+from relevo.sim.spells import Masters
 from relevo.sim.survey import SEVERAL, Cost, Survey, not_known
 
 TIMELINE: Final = 12

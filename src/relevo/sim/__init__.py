@@ -32,6 +32,10 @@ events     the troubles that happen to a cluster
 generator  random clusters, and random events
 stage      a cluster on hosts, where events happen
 invariants what must hold whatever happens
+limits     how long two masters, or none, are tolerated
+judge      applies both to a running history
+spells     records when clients had no master, or two
+phase      recognises a cluster that repeats itself
 history    runs events, skips quiet time, and shrinks
 survey     the worst of many histories, for ``relevo simulate``
 services   the side of checks and tables, driven as by the balancer's worker

@@ -1,9 +1,16 @@
-"""The second way of a simulated host: a real ``Heartbeat``, driven as by ``relevo.daemon.director.beating``."""
+"""The beats of a simulated host: datagrams by which the nodes listed in ``directors`` hear of each other beside VRRP.
+
+``Beats`` drives a real ``Heartbeat`` as ``relevo.daemon.director.beating`` does, with the simulated LAN in place of a UDP socket:
+
+    _execute ── beat ──▶ _receive       of the other host, which gives it to its heartbeat
+    _refuse ◀── ICMP ─── _receive       "port unreachable", if that host is up and its director is not
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from functools import partial
+from typing import NamedTuple
 
 from relevo.machines.heartbeat import Heard, Heartbeat, SendBeat
 from relevo.model.configuration import Directors
@@ -11,39 +18,53 @@ from relevo.sim.lan import Simulation
 from relevo.wire.beats import Stance
 
 
+class _Settings(NamedTuple):
+    """A heartbeat begins anew when one of these changes."""
+
+    own_address: str
+    directors: tuple[str, ...]
+    key_file: str
+
+
 class Beats:
-    """Of the host ``name``. ``segment_of`` returns where one of its addresses can send and receive now, or ``None``."""
+    """The port for beats of the host ``name``.
+
+    ``segment_of`` returns where an address of the host can send and receive now, or ``None``. ``give`` passes what is heard of
+    other directors to the host's own.
+    """
 
     def __init__(
         self, name: str, simulation: Simulation, segment_of: Callable[[str], str | None], give: Callable[[Heard], None]
     ) -> None:
-        self.heartbeat: Heartbeat | None = None
+        self.heartbeat: Heartbeat | None = None  # ``None`` while the port is closed
         self.filtered = False
         """Whether the host's firewall drops the beats that come in."""
         self._name = name
         self._simulation = simulation
         self._segment_of = segment_of
         self._give = give
-        self._settings: tuple[str, tuple[str, ...], str] | None = None
+        self._settings: _Settings | None = None
         self._stances: tuple[Stance, ...] = ()
         self._own = ""  # it stays after a crash: the host still has the address, and answers that the port is closed
 
     def configure(self, directors: Directors, own: str) -> None:
-        """Begin anew if the directors or their key are others. The name of the key's file stands for the key."""
-        settings = (own, directors.addresses, directors.key_file)
+        """Start, replace or end the heartbeat. ``own`` is the host's address among the directors, or empty."""
+        settings = _Settings(own, directors.addresses, directors.key_file)
         if settings == self._settings:
             return
-        former, self.heartbeat, self._settings = self.heartbeat, None, settings
+        self._settings = settings
+        former, self.heartbeat = self.heartbeat, None
         if former is not None:
             self._execute(former.end())
         if own:
-            simulation, others = self._simulation, [address for address in directors.addresses if address != own]
             self._own = own
-            self.heartbeat = Heartbeat(own, others, directors.key_file.encode(), simulation.random.random(), simulation.now)
+            others = [address for address in directors.addresses if address != own]
+            key = directors.key_file.encode()  # no file is read: equal names stand for equal keys
+            self.heartbeat = Heartbeat(own, others, key, self._simulation.random.random(), self._simulation.now)
             self.tell(self._stances)
 
     def crash(self) -> None:
-        """Close the port without a word."""
+        """Close the port, and send no last beat."""
         self.heartbeat, self._settings, self._stances = None, None, ()
 
     def tell(self, stances: tuple[Stance, ...]) -> None:

@@ -21,6 +21,20 @@ class Cluster(msgspec.Struct, frozen=True):
     nodes: dict[str, Node]
     routers: tuple[VirtualRouter, ...]
 
+    def instances(self) -> list[VrrpInstance]:
+        """Return the instances of all nodes, shared or not."""
+        return [instance for node in self.nodes.values() for instance in node.configuration.vrrp_instances]
+
+    def router_of(self, node: str, instance: str) -> VirtualRouter | None:
+        """Return the router of a node's instance; ``None`` if no other node shares it."""
+        on_node = (router for router in self.routers if node in router.instances)
+        return next((router for router in on_node if router.instances[node].name == instance), None)
+
+    def nodes_by_address(self) -> dict[str, str]:
+        """Return the name of the node for each own address."""
+        ports = [(name, port) for name, node in self.nodes.items() for port in node.ports.values()]
+        return {address: name for name, port in ports for address, _ in port.addresses}
+
 
 class VirtualRouter(msgspec.Struct, frozen=True):
     """The instances that can take over from each other, by node, and the LAN segment on which they send adverts."""

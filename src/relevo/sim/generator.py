@@ -34,7 +34,7 @@ _AMOUNTS: Final = {  # the values of ``Event.amount``
     Trouble.EDIT: (20, 110, 220),  # below, between and above the usual priorities
     Trouble.CLOCK: (-86_400, -3, 3, 86_400),
     Trouble.LOSS: (0.1, 0.3, 0.6),
-    Trouble.DELAY: (0.005, 0.02, 0.05),  # the judge's limits allow for the longest (``invariants._ON_THE_WAY_S``)
+    Trouble.DELAY: (0.005, 0.02, 0.05),  # the judge's limits allow for the longest (``limits._ON_THE_WAY_S``)
 }
 _WEIGHTS: Final = {Trouble.CRASH: 3, Trouble.STOP: 2, Trouble.PAUSE: 2, Trouble.LINK_DOWN: 2, Trouble.CHECK_FAILS: 2}
 """How much more often these are drawn than the other troubles."""

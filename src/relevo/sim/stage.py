@@ -1,4 +1,15 @@
-"""A cluster on simulated hosts: makes events happen, and says who has an address and who hears whom."""
+"""A cluster on simulated hosts. A ``Stage`` makes events happen to it, and tells the facts by which it is judged.
+
+    stage = Stage(cluster, seed)
+    for host in stage.hosts.values():
+        stage.start(host)
+    stage.act(Event(0.0, Trouble.CRASH, "lb1"), begins=True)
+    stage.simulation.run(until=10.0)
+    stage.masters(cluster.routers[0])                        # ["lb2"]
+
+A trouble acts on a node's daemon, on its host, or on the packets of one link; a new trouble needs a case in the method for its
+place. Facts about who reaches whom come from cables and segments, never from what a director believes.
+"""
 
 from __future__ import annotations
 
@@ -8,8 +19,9 @@ from typing import Final
 from msgspec.structs import replace
 
 from relevo.machines.vrrp import State, VrrpMachine
+from relevo.model import Configuration
 from relevo.model.vrrp import PRIORITY_OWNER
-from relevo.node.director.director import startup_hold_s
+from relevo.node.director.director import Director, startup_hold_s
 from relevo.node.director.observation import HandOverRequested, NeighboursListed, Observation, SetAddress, Synced
 from relevo.sim.cluster import Cluster, VirtualRouter
 from relevo.sim.events import OF_DAEMON, OF_PACKETS, Event, Trouble
@@ -32,18 +44,20 @@ class Stage:
         self.hosts = {name: Host(name, self.simulation) for name in cluster.nodes}
         self.troubles: list[Event] = []
         self._stranger = Host(STRANGER, Simulation())  # it only ever sends
-        self._moving: set[tuple[str, str]] = set()  # the virtual addresses of each node that it has only as master
+        self._moving: set[tuple[str, str]] = set()  # node and virtual address, unless that is the node's own address too
         for name, host in self.hosts.items():
             node = cluster.nodes[name]
             host.clock_s = EPOCH_S
             host.sources = {tracker: node.tracker_value(tracker, fails=False) for tracker in node.trackers().values()}
             self._reset_network(host)
-            self._moving |= {(name, r.address) for r in cluster.routers if r.address and not host.has(r.address)}
+            for router in cluster.routers:
+                if router.address and not host.has(router.address):
+                    self._moving.add((name, router.address))
 
     # -- events ------------------------------------------------------------------------------------------------
 
     def start(self, host: Host, *, booted: bool = True) -> None:
-        """Start a daemon. There are no connections, so it has them all at once."""
+        """Start a daemon. It is in sync at once, as no connections are simulated."""
         configuration = self.cluster.nodes[host.name].configuration
         uptime_s = 0.0 if booted else math.inf  # `vrrp_delay_after_boot` holds after a boot only
         host.start(configuration, hold_s=startup_hold_s(configuration, uptime_s))
@@ -73,7 +87,7 @@ class Stage:
             case Trouble.STOP, True:
                 host.stop()
             case Trouble.CRASH | Trouble.KILL | Trouble.STOP, False:
-                host.stop()  # one that still waits for its successor has to end first
+                host.stop()  # a daemon that still waits for its successor has to end first
                 self.start(host, booted=event.trouble is Trouble.CRASH)
             case Trouble.PAUSE, True:
                 host.paused_at = self.simulation.now
@@ -82,27 +96,21 @@ class Stage:
             case (Trouble.RELOAD, True) | (Trouble.EDIT, False):
                 host.reload(configuration)
             case Trouble.EDIT, True:
-                instances = configuration.vrrp_instances
-                edited = (i if i.priority == PRIORITY_OWNER else replace(i, priority=int(event.amount)) for i in instances)
-                host.reload(replace(configuration, vrrp_instances=tuple(edited)))
+                host.reload(_with_priority(configuration, int(event.amount)))
             case Trouble.HAND_OVER, _:
-                for instance in configuration.vrrp_instances:
-                    # The command refuses an instance that is not master.
-                    if not begins or (host.director and host.director.routers[instance.name].machine.state is State.MASTER):
-                        host.observe_source(HandOverRequested(instance.name, back=not begins))
+                _run_failover(host, configuration, back=not begins)
 
     def _on_host(self, event: Event, begins: bool) -> None:
         host, node = self.hosts[event.node], self.cluster.nodes[event.node]
         match event.trouble, begins:
             case Trouble.CHECK_FAILS, _:
-                kind, name = tracker = node.trackers()[event.subject]
+                tracker = node.trackers()[event.subject]
+                kind, name = tracker
                 host.observe_source(Observation(kind, node.tracker_value(tracker, fails=begins), name))
             case Trouble.CLOCK, _:
                 host.clock_s = EPOCH_S + (event.amount if begins else 0.0)
             case Trouble.ADDRESS_REMOVED, True:
-                # All others survive, as with `promote_secondaries`: the event takes this address and no more.
-                for present in [present for present in host.kernel.addresses if present.set.address == event.subject]:
-                    host.kernel.remove(present.set, tuple(other.set for other in host.kernel.addresses))
+                _remove_address(host.kernel, event.subject)
                 host.observe()
             case Trouble.ADDRESS_CLAIMED, True:
                 router = next(router for router in self.cluster.routers if router.address == event.subject)
@@ -117,7 +125,7 @@ class Stage:
             amounts = lan.losses if event.trouble is Trouble.LOSS else lan.delays_s
             amounts[event.node] = event.amount if begins else 0.0
             return
-        hosts = {
+        affected_nodes = {
             Trouble.CUT: lan.cut,
             Trouble.CUT_IN: lan.cut_in,
             Trouble.CUT_OUT: lan.cut_out,
@@ -125,9 +133,9 @@ class Stage:
             Trouble.DUPLICATES: lan.doubled,
         }[event.trouble]
         if begins:
-            hosts.add(event.node)
+            affected_nodes.add(event.node)
         else:
-            hosts.discard(event.node)
+            affected_nodes.discard(event.node)
 
     def _reset_network(self, host: Host) -> None:
         """Give a host the links and addresses that it has after a boot. A cable that is pulled stays pulled."""
@@ -148,19 +156,31 @@ class Stage:
         """Whether a node has one of these troubles now."""
         return any(event.node == node and event.trouble in kinds for event in self.troubles)
 
-    def machine(self, node: str, router: VirtualRouter) -> VrrpMachine | None:
-        """Return a node's state machine; ``None`` while its daemon does not run, or stands still."""
+    def director(self, node: str) -> Director | None:
+        """Return a node's director; ``None`` while its daemon does not run, or stands still."""
         host = self.hosts[node]
         if host.director is None or host.director.finished or host.paused_at is not None:
             return None
-        return host.director.routers[router.instances[node].name].machine
+        return host.director
+
+    def machine(self, node: str, router: VirtualRouter) -> VrrpMachine | None:
+        """Return a node's state machine for a router; ``None`` without a ``director``."""
+        director = self.director(node)
+        return None if director is None else director.routers[router.instances[node].name].machine
+
+    def masters(self, router: VirtualRouter) -> list[str]:
+        """Return the nodes whose machines claim a router's addresses."""
+        return [node for node in router.instances if self._claims(node, router)]
+
+    def _claims(self, node: str, router: VirtualRouter) -> bool:
+        machine = self.machine(node, router)
+        return machine is not None and machine.has_addresses
 
     def holds(self, node: str, router: VirtualRouter) -> bool:
         """Whether a node has a router's address. Where that tells nothing, because it is the node's own, its state counts."""
         if (node, router.address) in self._moving:
             return self.hosts[node].has(router.address)
-        machine = self.machine(node, router)
-        return machine is not None and machine.has_addresses
+        return self._claims(node, router)
 
     def is_plugged(self, node: str, router: VirtualRouter) -> bool:
         """Whether the link of a node's instance has a carrier."""
@@ -176,8 +196,11 @@ class Stage:
         lan = self.simulation.segment(router.segment)
         if not (self.is_plugged(sender, router) and self.is_plugged(receiver, router) and lan.carries_adverts(sender, receiver)):
             return False
+        if not surely:
+            return True
         clocks_differ = self.hosts[sender].clock_s != self.hosts[receiver].clock_s
-        return not (surely and (lan.losses.get(sender) or (clocks_differ and router.instances[receiver].auth_hmac)))
+        may_be_refused = clocks_differ and router.instances[receiver].auth_hmac is not None
+        return not may_be_refused and not lan.losses.get(sender)
 
     def beats_reach(self, sender: str, receiver: str, *, surely: bool) -> bool:
         """Whether beats of one node get to another; ``surely``: all of them."""
@@ -188,7 +211,7 @@ class Stage:
         return lan.joins(sender, receiver) and not (surely and lan.losses.get(sender))
 
     def is_candidate(self, node: str, router: VirtualRouter) -> bool:
-        """Whether a node could be master. Its word that it has a fault is taken only while something is wrong with it."""
+        """Whether a node could be master. The state FAULT excuses it only while a trouble explains that state."""
         machine = self.machine(node, router)
         if machine is None or self.has_trouble(node, Trouble.STOP):
             return False
@@ -200,5 +223,29 @@ class Stage:
     def group(self, node: str, router: VirtualRouter) -> list[VirtualRouter]:
         """Return the routers that fail over together with one on a node, itself too."""
         name = router.instances[node].name
-        members = next((g.members for g in self.cluster.nodes[node].configuration.sync_groups if name in g.members), (name,))
+        groups = self.cluster.nodes[node].configuration.sync_groups
+        members = next((group.members for group in groups if name in group.members), (name,))
         return [other for other in self.cluster.routers if node in other.instances and other.instances[node].name in members]
+
+
+def _run_failover(host: Host, configuration: Configuration, *, back: bool) -> None:
+    """Run ``relevo failover`` for every instance. Without ``--back`` the command refuses an instance that is not master."""
+    for instance in configuration.vrrp_instances:
+        if back or (host.director and host.director.routers[instance.name].machine.state is State.MASTER):
+            host.observe_source(HandOverRequested(instance.name, back=back))
+
+
+def _with_priority(configuration: Configuration, priority: int) -> Configuration:
+    """Give every instance a priority, except the owner of an address."""
+    instances = tuple(
+        instance if instance.priority == PRIORITY_OWNER else replace(instance, priority=priority)
+        for instance in configuration.vrrp_instances
+    )
+    return replace(configuration, vrrp_instances=instances)
+
+
+def _remove_address(kernel: Kernel, address: str) -> None:
+    """Take an address off every link. Its secondary addresses survive, as with ``promote_secondaries``."""
+    for present in list(kernel.addresses):
+        if present.set.address == address:
+            kernel.remove(present.set, survivors=tuple(other.set for other in kernel.addresses))

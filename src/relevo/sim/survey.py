@@ -1,4 +1,12 @@
-"""The worst that happens to one cluster in many histories. ``Survey`` is what ``relevo simulate --json`` prints."""
+"""The worst that happens to one cluster in many random histories.
+
+    survey = Survey(list(cluster.nodes), not_known(cluster))
+    for seed in range(100):
+        survey.add(cluster, seed)
+    survey.costs["crash"][Masters.NONE].longest_s       # the longest time without a master that a crash has cost
+
+A ``Survey`` is what ``relevo simulate --json`` prints, so the names of its fields and of their types are promised.
+"""
 
 from __future__ import annotations
 
@@ -7,13 +15,14 @@ from typing import Final
 import msgspec
 
 from relevo.sim.cluster import Cluster
-from relevo.sim.events import Trouble
+from relevo.sim.events import Event, Trouble
 from relevo.sim.generator import HISTORY_S, random_events
-from relevo.sim.history import History, Masters, Moment, Spell, run, shrunk
+from relevo.sim.history import History, Moment, run, shrunk
 from relevo.sim.invariants import Violation
+from relevo.sim.spells import Masters, Spell
 
 TROUBLES: Final = tuple(trouble for trouble in Trouble if trouble is not Trouble.EDIT)
-"""With other priorities the files would be another cluster."""
+"""The troubles that a survey draws. An edit of the priorities would make the files another cluster."""
 SEVERAL: Final = "several"
 """The key of ``costs`` for spells with more than one cause."""
 _PARTING: Final = (Trouble.CUT, Trouble.CUT_IN, Trouble.CUT_OUT, Trouble.FILTER, Trouble.LOSS, Trouble.KILL)
@@ -68,36 +77,52 @@ class Survey(msgspec.Struct):
         """Run the history of a seed, and take it into account."""
         events = random_events(cluster, seed, troubles=TROUBLES)
         history = run(cluster, events, seed, seconds=HISTORY_S)
-        self.violations += history.violation is not None
-        happened = [moment.event for moment in history.moments if moment.event is not None]
+        happened = dict.fromkeys(moment.event for moment in history.moments if moment.event is not None)
         for event in happened:  # a trouble that has cost nothing gets its row too
             self._costs_of(event.trouble)
-        are_signed = any(instance.auth_hmac for router in cluster.routers for instance in router.instances.values())
-        parting = (*_PARTING, Trouble.CLOCK) if are_signed else _PARTING  # a signed advert with a wrong time is dropped
         for spell in history.spells:
-            self._take(spell, history, seed, adverts_lost=any(event.trouble in parting for event in spell.causes))
-        self.events += len(set(happened))  # an event has two moments
+            self._note_cost(spell)
+            self._note_length(spell, history, seed, adverts_lost=_loses_adverts(cluster, spell))
+        self.events += len(happened)
         self.simulated_s += history.simulated_s
         self.skipped_s += history.skipped_s
         self.histories += 1
-        if history.violation is not None and self.violated is None:
-            self.violated = Violated(history.violation, seed, len(events), history.moments)  # shrinking may be interrupted
-            needed = shrunk(cluster, events, seed, history.violation.invariant)
-            least = run(cluster, needed, seed)
-            self.violated = Violated(least.violation or history.violation, seed, len(needed), least.moments)
+        if history.violation is not None:
+            self.violations += 1
+            if self.violated is None:
+                self.violated = Violated(history.violation, seed, len(events), history.moments)  # shrinking may be interrupted
+                self.violated = _shortest(cluster, events, seed, history.violation)
         return history
 
     def _costs_of(self, cause: str) -> dict[Masters, Cost]:
         return self.costs.setdefault(cause, {masters: Cost() for masters in Masters})
 
-    def _take(self, spell: Spell, history: History, seed: int, *, adverts_lost: bool) -> None:
-        cost = self._costs_of(spell.causes[0].trouble if len(spell.causes) == 1 else SEVERAL)[spell.masters]
-        cost.longest_s, cost.until_mended = max(cost.longest_s, spell.lasts_s), cost.until_mended or spell.lasting
+    def _note_cost(self, spell: Spell) -> None:
+        cause = spell.causes[0].trouble if len(spell.causes) == 1 else SEVERAL
+        cost = self._costs_of(cause)[spell.masters]
+        cost.longest_s = max(cost.longest_s, spell.lasts_s)
+        cost.until_mended |= spell.lasting
+
+    def _note_length(self, spell: Spell, history: History, seed: int, *, adverts_lost: bool) -> None:
+        """Keep a spell with its timeline, if it is the longest of its kind."""
         kind = spell.masters, adverts_lost
         kinds = {(longest.masters, longest.adverts_lost): longest for longest in self.longest}
         if kind not in kinds or spell.lasts_s > kinds[kind].lasts_s:
             kinds[kind] = Longest(*kind, spell.router, spell.lasts_s, spell.lasting, seed, _timeline(spell, history))
             self.longest = sorted(kinds.values(), key=lambda longest: (longest.adverts_lost, longest.masters))
+
+
+def _loses_adverts(cluster: Cluster, spell: Spell) -> bool:
+    causes = {event.trouble for event in spell.causes}
+    are_signed = any(instance.auth_hmac for router in cluster.routers for instance in router.instances.values())
+    return not causes.isdisjoint(_PARTING) or (are_signed and Trouble.CLOCK in causes)  # a signed advert has the time
+
+
+def _shortest(cluster: Cluster, events: tuple[Event, ...], seed: int, violation: Violation) -> Violated:
+    """Return a violation with the history of only those events that it takes."""
+    needed = shrunk(cluster, events, seed, violation.invariant)
+    history = run(cluster, needed, seed)
+    return Violated(history.violation or violation, seed, len(needed), history.moments)
 
 
 def _timeline(spell: Spell, history: History) -> list[Moment]:
