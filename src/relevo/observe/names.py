@@ -16,14 +16,17 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from functools import lru_cache
+from functools import lru_cache, partial
 from ipaddress import IPv6Address
 from typing import TYPE_CHECKING, Final
 
 from relevo.model.endpoint import Endpoint
 
 if TYPE_CHECKING:
-    from relevo.observe.snapshot import InstanceSnapshot, ServerSnapshot, ServiceSnapshot, Snapshot
+    from relevo.observe.snapshot import BgpRouteSnapshot, InstanceSnapshot, ServerSnapshot, ServiceSnapshot, Snapshot
+
+Matcher = Callable[..., bool]
+"""Takes all names of an instance, a service or the like, and returns whether a subject is one of them."""
 
 _IN_LOGS: Final = re.compile(r"\[(?P<address>[^]]+)\]:(?P<protocol>tcp|udp|sctp):(?P<port>\d+)")
 _SHORT: Final = re.compile(r"(?P<protocol>tcp|udp|sctp) +(?P<rest>.+)")
@@ -104,6 +107,11 @@ def is_named(match: Callable[[str, str], bool], subject: str, *names: str) -> bo
     return any(match(subject, name) for name in names if name)
 
 
+def matcher(subject: str, match: Callable[[str, str], bool] = is_same) -> Matcher:
+    """Return ``is_named`` for one subject."""
+    return partial(is_named, match, subject)
+
+
 def similar(subject: str, names: Iterable[str]) -> list[str]:
     """Return the names that may have been meant, the likeliest first."""
     from difflib import get_close_matches  # imported late: a daemon suggests no names
@@ -112,7 +120,7 @@ def similar(subject: str, names: Iterable[str]) -> list[str]:
     return [by_spelling[spelling] for spelling in get_close_matches(plain(subject)[1], by_spelling, cutoff=0.7)]
 
 
-# -- what the things of a snapshot are called ---------------------------------------------------------------------------
+# -- what the parts of a snapshot are called ---------------------------------------------------------------------------
 
 
 def names_of_service(virtual: ServiceSnapshot) -> tuple[str, ...]:
@@ -143,6 +151,11 @@ def names_in_router(router: InstanceSnapshot) -> tuple[str, ...]:
     addresses = (*router.addresses, *(address.partition("/")[0] for address in router.addresses))
     trackers = (tracker.name for tracker in router.trackers)
     return (*addresses, router.own_address, router.master_address, *map(str, former), router.interface, *trackers)
+
+
+def names_of_route(announced: BgpRouteSnapshot) -> tuple[str, ...]:
+    """Return what a route can be called: its prefix, with or without the length."""
+    return announced.prefix, announced.prefix.partition("/")[0]
 
 
 def names_of_director(name: str, address: str) -> tuple[str, ...]:

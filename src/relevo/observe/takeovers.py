@@ -34,7 +34,7 @@ LATE_S: Final = 1.0
 
 
 class Amended(msgspec.Struct, frozen=True):
-    """The takeover of ``instance`` had the ``former`` reason, and has a better one."""
+    """A better ``reason`` for the takeover of ``instance``, which replaces the ``former`` one."""
 
     instance: str
     former: Reason
@@ -46,8 +46,15 @@ class _Hello(msgspec.Struct, frozen=True):
     at: float
 
 
+class _Claim(msgspec.Struct, frozen=True):
+    """When a director last said in a hello that it is master of an instance."""
+
+    director: str
+    at: float
+
+
 class _Unexplained(msgspec.Struct):
-    """A takeover of which more may be heard. ``director`` is the address of the master's hellos, if it sends any."""
+    """A takeover whose cause may still become known. ``director`` is the address of the master's hellos, if it sends any."""
 
     reason: Reason
     router_id: int
@@ -59,22 +66,24 @@ class Takeovers:
     """The last takeover of each instance, as long as its cause is open, and the last hello of each director."""
 
     def __init__(self) -> None:
-        self._open: dict[str, _Unexplained] = {}
-        self._heard: dict[str, _Hello] = {}
-        self._masters: dict[str, tuple[str, float]] = {}  # by instance: the director that last claimed to be master, and when
+        self._open: dict[str, _Unexplained] = {}  # by instance
+        self._heard: dict[str, _Hello] = {}  # by the address of the director
+        self._claims: dict[str, _Claim] = {}  # by the name of the instance, as shortened in hellos
 
     def begin(self, instance: str, router_id: int, reason: Reason, now: float) -> Reason:
         """Note that an instance has become master; return its reason with what is known already."""
         self._open.pop(instance, None)
         if reason.kind not in (Why.MASTER_SILENT, Why.MASTER_GAVE_UP):
             return reason
-        silence_s = float(str(reason.values[1]).removesuffix(" s")) if reason.kind == Why.MASTER_SILENT else 0.0
-        takeover = _Unexplained(reason, router_id, now, self._director_of(instance, master_of(reason), now - silence_s))
-        if (last := self._heard.get(takeover.director)) is not None:
-            if (cause := _reported_cause(last, takeover)) is not None:
+        silence_s = _silence_s(reason)
+        director = self._director_of(instance, master_of(reason), last_advert_at=now - silence_s)
+        takeover = _Unexplained(reason, router_id, now, director)
+        if (heard := self._heard.get(director)) is not None:
+            if (cause := _reported_cause(heard, takeover)) is not None:
                 return _with_cause(reason, cause)
-            # It may have lived for an interval after its last advert, which is less than two thirds of any silence.
-            if last.at > now - silence_s / 3:
+            # A master that died may have sent hellos for one interval after its last advert, but not in the last third of the
+            # silence. A hello from then shows that its daemon lived.
+            if heard.at > now - silence_s / 3:
                 return _with_cause(reason, Reason(Why.DAEMON_THERE))
         self._open[instance] = takeover
         return reason
@@ -83,17 +92,14 @@ class Takeovers:
         """Return where the hellos of a master come from: adverts may have another address, such as a link-local one."""
         if master in self._heard:
             return master
-        director, claimed_at = self._masters.get(shortened(instance, MAX_NAME), ("", 0.0))
-        return director if last_advert_at - claimed_at <= LOST_S else ""
+        claim = self._claims.get(shortened(instance, MAX_NAME))
+        return claim.director if claim is not None and last_advert_at - claim.at <= LOST_S else ""
 
     def hear(self, director: str, hello: Hello, now: float) -> list[Amended]:
-        """Take the hello of another director."""
+        """Take the hello of another director; return the takeovers from that director which the hello explains."""
         before, heard = self._heard.get(director), _Hello(hello, now)
         self._heard[director] = heard
-        for instance, (claimant, claimed_at) in list(self._masters.items()):
-            if claimant == director and now - claimed_at > LOST_S:
-                del self._masters[instance]
-        self._masters |= dict.fromkeys(hello.masters, (director, now))
+        self._note_claims(director, hello, now)
         if before is None:
             return []
         is_same_daemon = hello.started_at == before.hello.started_at
@@ -110,6 +116,13 @@ class Takeovers:
                 del self._open[instance]
         return amended
 
+    def _note_claims(self, director: str, hello: Hello, now: float) -> None:
+        """Renew the claims of a director, and forget those that it has not repeated for ``LOST_S``."""
+        for instance, claim in list(self._claims.items()):
+            if claim.director == director and now - claim.at > LOST_S:
+                del self._claims[instance]
+        self._claims |= dict.fromkeys(hello.masters, _Claim(director, now))
+
     def learn(self, master: str, cause: Why, now: float) -> list[Amended]:
         """Take what the network says of the host of a former master: a cause of ``OF_THE_NETWORK``."""
         amended = []
@@ -117,8 +130,9 @@ class Takeovers:
             former = takeover.reason
             if master_of(former) != master or now - takeover.at > EVIDENCE_S:
                 continue
-            fits = former.kind == Why.MASTER_SILENT or cause is Why.DAEMON_GONE  # one that gave it up was there to do so
-            if fits and OF_THE_NETWORK.index(cause) > OF_THE_NETWORK.index(cause_of(former).kind):
+            # Whether the host answers explains a silence. A master that gave up had a host when it said so.
+            explains = former.kind == Why.MASTER_SILENT or cause is Why.DAEMON_GONE
+            if explains and OF_THE_NETWORK.index(cause) > OF_THE_NETWORK.index(cause_of(former).kind):
                 takeover.reason = _with_cause(former, Reason(cause))
                 amended.append(Amended(instance, former, takeover.reason))
         return amended
@@ -141,12 +155,17 @@ def cause_of(reason: Reason) -> Reason:
     return cause
 
 
+def _silence_s(reason: Reason) -> float:
+    """Return for how long no advert came before a takeover. A reason has that as text: ``3.6 s``."""
+    return float(str(reason.values[1]).removesuffix(" s")) if reason.kind == Why.MASTER_SILENT else 0.0
+
+
 def _reported_cause(heard: _Hello, takeover: _Unexplained) -> Reason | None:
     """Return why a director says that it left this virtual router. What happened to it after the takeover is not its cause."""
     for departure in heard.hello.departures:
         if takeover.router_id in departure.routers and heard.at - departure.ago_s <= takeover.at + LATE_S:
             return _sanitised(departure.why)
-    # A daemon that ends gives up at once what it has. One that was silent before had another cause.
+    # A daemon that ends sends priority 0 at once. So its end explains a master that gave up just then, and no silence.
     is_near = takeover.reason.kind == Why.MASTER_GAVE_UP and abs(heard.at - takeover.at) <= LOST_S
     return _sanitised(heard.hello.ending) if is_near and heard.hello.ending is not None else None
 

@@ -43,7 +43,7 @@ def said() -> set[str]:
     words = set()
     for template in (FOLDER / "templates").iterdir():
         words |= {text for _, text in re.findall(r"""\b_\((["'])(.*?)\1\)""", template.read_text(encoding="utf-8"))}
-    for module in (*FOLDER.glob("*.py"), Path(explain.__file__)):
+    for module in (*FOLDER.glob("*.py"), *Path(explain.__file__).parent.glob("*.py")):
         for node in ast.walk(ast.parse(module.read_text(encoding="utf-8"))):
             if isinstance(node, ast.Call):
                 places = SPEAKERS.get(getattr(node.func, "id", getattr(node.func, "attr", "")), ())

@@ -1,0 +1,97 @@
+"""Finds what a name means in a snapshot, and explains each thing that it means under a heading.
+
+A name may mean several things: an address is that of every virtual server on it. The things' own names are tried first. Only if
+none fits, a name that merely occurs in something counts, such as the interface of an instance.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from relevo.model.reason import Reason, Why
+from relevo.observe import names
+from relevo.observe.explain.routers import instance, route
+from relevo.observe.explain.sentence import Sentence, span
+from relevo.observe.explain.servers import server
+from relevo.observe.explain.services import elsewhere, other_service, service
+from relevo.observe.names import Matcher, matcher, title
+from relevo.observe.snapshot import ServiceSnapshot, Snapshot
+
+Explanation = tuple[str, list[Sentence]]
+"""A heading, and the sentences below it."""
+
+
+def explain(snapshot: Snapshot, subject: str) -> list[Explanation]:
+    """Explain everything that ``subject`` names, in any spelling. ``SERVER of SERVICE`` names the server in that service only."""
+    subject, of_service = names.server_and_service(subject)
+    is_meant = matcher(subject)
+    explained = [*_instances_and_routes(snapshot, is_meant)]
+    if of_service:
+        is_that_service = matcher(of_service)
+        for virtual in snapshot.balancer.services:
+            if is_that_service(*names.names_of_service(virtual)):
+                explained += _servers(snapshot, virtual, is_meant)
+    else:
+        explained += _services(snapshot, is_meant)
+    return explained or [*_by_secondary_names(snapshot, is_meant), *_directors(snapshot, is_meant)]
+
+
+def _instances_and_routes(snapshot: Snapshot, is_meant: Matcher) -> Iterator[Explanation]:
+    members = {name for group in snapshot.director.groups if is_meant(group.name) for name in group.members}
+    for router in snapshot.director.instances:
+        if router.name in members or is_meant(router.name):
+            yield router.name, [*instance(router, snapshot.taken_at)]
+    for announced in snapshot.bgp.routes:
+        if is_meant(*names.names_of_route(announced)):
+            yield announced.prefix, [*route(announced, snapshot.taken_at)]
+
+
+def _services(snapshot: Snapshot, is_meant: Matcher) -> Iterator[Explanation]:
+    balancer = snapshot.balancer
+    for virtual in balancer.services:
+        if is_meant(*names.names_of_service(virtual)):
+            yield title(virtual), [*service(virtual, balancer, snapshot.taken_at), *elsewhere(snapshot, virtual)]
+        yield from _servers(snapshot, virtual, is_meant)
+    for name in balancer.other_services:
+        if is_meant(*names.names_of_other(name)):
+            yield name, [*other_service(balancer)]
+
+
+def _servers(snapshot: Snapshot, virtual: ServiceSnapshot, is_meant: Matcher) -> Iterator[Explanation]:
+    for real in virtual.servers:
+        if is_meant(*names.names_of_server(real, virtual)):
+            yield f"{real.endpoint} of {title(virtual)}", [*server(real, snapshot.taken_at), *elsewhere(snapshot, virtual)]
+
+
+def _by_secondary_names(snapshot: Snapshot, is_meant: Matcher) -> Iterator[Explanation]:
+    """Explain an instance by its address, interface or tracker; a sorry server; a BFD session."""
+    now = snapshot.taken_at
+    for router in snapshot.director.instances:
+        if is_meant(*names.names_in_router(router)):
+            yield router.name, [*instance(router, now)]
+    for virtual in snapshot.balancer.services:
+        if is_meant(*names.names_of_sorry_server(virtual)):
+            sorry = Sentence("It is the sorry server: it answers while the quorum is missing.")
+            unused = Sentence("It is not in the data plane, and gets no connections.")
+            yield f"{virtual.sorry_server} of {title(virtual)}", [sorry, unused]
+    for session in snapshot.director.sessions:
+        if is_meant(session.name, session.neighbour):
+            values = {"state": session.state, "time": span(now - session.since_at), "reason": session.reason}
+            yield session.name, [Sentence("{state} for {time}: {reason}.", **values)]
+
+
+def _directors(snapshot: Snapshot, is_meant: Matcher) -> Iterator[Explanation]:
+    """Explain another director: since when it is silent, or else what it last said."""
+    now = snapshot.taken_at
+    silent = {director.address: director for director in snapshot.balancer.silent_directors}
+    for missed in silent.values():
+        if is_meant(*names.names_of_director(missed.name, missed.address)):
+            since = Sentence("{state} for {time}.", state="SILENT", time=span(now - missed.since_at))
+            yield f"director {missed.name or missed.address}", [since]
+    for director in snapshot.balancer.directors:
+        if director.address not in silent and is_meant(*names.names_of_director(director.name, director.address)):
+            state: Reason | str = director.level or "-"
+            if director.worst:
+                state = Reason(Why.OF, (director.level, director.why or director.worst))
+            sentence = Sentence("It said {time} ago how it is: {state}.", time=span(now - director.heard_at), state=state)
+            yield f"director {director.name}", [sentence]
