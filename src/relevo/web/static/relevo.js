@@ -9,7 +9,7 @@ const page = document.body.dataset;
 // -- ages -------------------------------------------------------------------------------------------------------------------
 
 const units = [["d", 86400], ["h", 3600], ["min", 60], ["s", 1]];
-const span = (seconds) => { // as explain.py says it
+const span = (seconds) => { // as observe.explain says it
   const at = units.findIndex(([, size]) => seconds >= size);
   if (at < 0) return "0 s";
   const [name, size] = units[at], next = units[at + 1];
