@@ -13,3 +13,8 @@ def internet_checksum(data: bytes) -> int:
     while total > 0xFFFF:  # the carries may be added at the end (RFC 1071 §2)
         total = (total & 0xFFFF) + (total >> 16)
     return ~total & 0xFFFF
+
+
+def with_checksum(data: bytes, offset: int) -> bytes:
+    """Return ``data`` with its checksum in the field at ``offset``, which must be zero."""
+    return data[:offset] + internet_checksum(data).to_bytes(2, "big") + data[offset + 2 :]

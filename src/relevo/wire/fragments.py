@@ -1,62 +1,93 @@
-"""Puts an IP packet that the kernel has received back into the shape that it had on the wire."""
+"""Restores the form that an IP packet had on the wire, before the eBPF plane sends it on.
+
+The kernel hands a packet over with its fragments reassembled, which ``cut`` undoes. A packet from this machine may also have an
+unfinished TCP or UDP checksum, which ``with_whole_checksum`` completes. Extension headers of IPv6 are not interpreted.
+"""
 
 from __future__ import annotations
 
 import struct
 from typing import Final
 
-from relevo.wire.checksum import internet_checksum
+from relevo.wire.checksum import internet_checksum, with_checksum
+from relevo.wire.ip import IPV4_CHECKSUM_AT, IPV6_HEADER
 
-_IPV6_HEADER, _FRAGMENT_HEADER = 40, 8
+_IPV4_TOTAL_LENGTH: Final = slice(2, 4)
+_IPV4_FRAGMENT: Final = slice(6, 8)
+_IPV4_PROTOCOL: Final = 9
+_IPV4_CHECKSUM: Final = slice(10, 12)
+_IPV4_ADDRESSES: Final = slice(12, 20)
+_IPV4_MORE_FRAGMENTS: Final = 0x2000
+
+_IPV6_PAYLOAD_LENGTH: Final = slice(4, 6)
+_IPV6_NEXT_HEADER: Final = 6
+_IPV6_ADDRESSES: Final = slice(8, 40)
+_IPV6_FRAGMENT_HEADER: Final = struct.Struct("!BxHI")  # next header, offset with the "more" bit, identification
 _IPPROTO_FRAGMENT: Final = 44
-_MORE_FRAGMENTS: Final = 0x2000
-_CHECKSUM_AT: Final = {6: 16, 17: 6}
-"""The offset of the checksum in the headers of TCP and UDP."""
+
+_OFFSET_UNIT: Final = 8
+_TRANSPORT_CHECKSUM_AT: Final = {6: 16, 17: 6}  # in the headers of TCP (protocol 6) and UDP (17)
 
 
 def with_whole_checksum(packet: bytes) -> bytes:
-    """Return a packet with its transport checksum completed, if a sender on this machine has left that to a device.
+    """Complete a checksum that the sender has left to its network device; return any other packet unchanged.
 
-    The field then has the sum of the pseudo-header. If that happens to be the right checksum, it comes out the same.
+    An unfinished checksum is the sum of the pseudo-header. If a finished one happens to equal that sum, it comes out the same.
     """
-    if packet[0] >> 4 == 4:
-        begin, protocol, addresses = (packet[0] & 0xF) * 4, packet[9], packet[12:20]
+    header, segment = _split(packet)
+    if _is_ipv4(header):
+        protocol, addresses = header[_IPV4_PROTOCOL], header[_IPV4_ADDRESSES]
     else:
-        begin, protocol, addresses = _IPV6_HEADER, packet[6], packet[8:_IPV6_HEADER]
-    if protocol not in _CHECKSUM_AT:
+        protocol, addresses = header[_IPV6_NEXT_HEADER], header[_IPV6_ADDRESSES]
+    offset = _TRANSPORT_CHECKSUM_AT.get(protocol)
+    if offset is None:
         return packet
-    at = begin + _CHECKSUM_AT[protocol]
-    pseudo_header_sum = internet_checksum(addresses + struct.pack("!HH", protocol, len(packet) - begin)) ^ 0xFFFF
-    if int.from_bytes(packet[at : at + 2], "big") != pseudo_header_sum:
+    pseudo_header = addresses + protocol.to_bytes(2) + len(segment).to_bytes(2)
+    if int.from_bytes(segment[offset : offset + 2]) != internet_checksum(pseudo_header) ^ 0xFFFF:
         return packet
-    return packet[:at] + (internet_checksum(packet[begin:]) or 0xFFFF).to_bytes(2, "big") + packet[at + 2 :]
+    checksum = internet_checksum(segment) or 0xFFFF  # in UDP, 0 means "no checksum" (RFC 768)
+    return header + segment[:offset] + checksum.to_bytes(2) + segment[offset + 2 :]
 
 
 def cut(packet: bytes, size: int, identification: int) -> list[bytes]:
-    """Return a whole packet in fragments of at most ``size`` bytes. ``identification`` is for IPv6, whose header has none."""
+    """Cut a packet into fragments of at most ``size`` bytes. ``identification`` is for IPv6, whose header has none."""
     if len(packet) <= size:
         return [packet]
-    ipv4 = packet[0] >> 4 == 4
-    begin = (packet[0] & 0xF) * 4 if ipv4 else _IPV6_HEADER
-    header, payload = packet[:begin], packet[begin:]
-    step = (size - begin - (0 if ipv4 else _FRAGMENT_HEADER)) & ~7
+    header, payload = _split(packet)
+    room = size - len(header) - (0 if _is_ipv4(header) else _IPV6_FRAGMENT_HEADER.size)
+    room -= room % _OFFSET_UNIT
     fragments = []
-    for offset in range(0, len(payload), step):
-        part, more = payload[offset : offset + step], offset + step < len(payload)
-        before = _ipv4(header, offset, len(part), more) if ipv4 else _ipv6(header, offset, len(part), more, identification)
-        fragments.append(before + part)
+    for offset in range(0, len(payload), room):
+        piece = payload[offset : offset + room]
+        more = offset + room < len(payload)
+        if _is_ipv4(header):
+            fragments.append(_ipv4_fragment(header, piece, offset, more=more))
+        else:
+            fragments.append(_ipv6_fragment(header, piece, offset, identification, more=more))
     return fragments
 
 
-def _ipv4(whole: bytes, offset: int, length: int, more: bool) -> bytes:
-    header = bytearray(whole)
-    struct.pack_into("!H", header, 2, len(header) + length)
-    struct.pack_into("!H", header, 6, offset // 8 | (_MORE_FRAGMENTS if more else 0))
-    header[10:12] = bytes(2)
-    struct.pack_into("!H", header, 10, internet_checksum(bytes(header)))
-    return bytes(header)
+def _ipv4_fragment(original_header: bytes, piece: bytes, offset: int, *, more: bool) -> bytes:
+    header = bytearray(original_header)
+    header[_IPV4_TOTAL_LENGTH] = (len(header) + len(piece)).to_bytes(2)
+    header[_IPV4_FRAGMENT] = (offset // _OFFSET_UNIT | (_IPV4_MORE_FRAGMENTS if more else 0)).to_bytes(2)
+    header[_IPV4_CHECKSUM] = bytes(2)
+    return with_checksum(bytes(header), IPV4_CHECKSUM_AT) + piece
 
 
-def _ipv6(whole: bytes, offset: int, length: int, more: bool, identification: int) -> bytes:
-    header = whole[:4] + struct.pack("!HB", _FRAGMENT_HEADER + length, _IPPROTO_FRAGMENT) + whole[7:]
-    return header + struct.pack("!BxHI", whole[6], offset | more, identification)
+def _ipv6_fragment(original_header: bytes, piece: bytes, offset: int, identification: int, *, more: bool) -> bytes:
+    payload = _IPV6_FRAGMENT_HEADER.pack(original_header[_IPV6_NEXT_HEADER], offset | more, identification) + piece
+    header = bytearray(original_header)
+    header[_IPV6_PAYLOAD_LENGTH] = len(payload).to_bytes(2)
+    header[_IPV6_NEXT_HEADER] = _IPPROTO_FRAGMENT
+    return bytes(header) + payload
+
+
+def _is_ipv4(packet: bytes) -> bool:
+    return packet[0] >> 4 == 4
+
+
+def _split(packet: bytes) -> tuple[bytes, bytes]:
+    """Return the IP header and the payload."""
+    header_size = (packet[0] & 0x0F) * 4 if _is_ipv4(packet) else IPV6_HEADER.size
+    return packet[:header_size], packet[header_size:]

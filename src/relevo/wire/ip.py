@@ -1,10 +1,19 @@
-"""The IPv4 header, as a raw socket delivers it, and IPv4 addresses as text and as bytes."""
+"""The layout of IP headers, IPv4 packets as a raw socket delivers them, and IPv4 addresses as text and as bytes."""
 
 from __future__ import annotations
 
+import struct
+from typing import Final
+
 import msgspec
 
-MIN_HEADER = 20
+IPV4_HEADER: Final = struct.Struct("!BBHHHBBH4s4s")
+"""Version and header length, TOS, total length, identification, fragment, TTL, protocol, checksum, source, destination."""
+MIN_HEADER: Final = IPV4_HEADER.size
+IPV4_VERSION_AND_LENGTH: Final = 0x45  # of a header without options
+IPV4_CHECKSUM_AT: Final = 10
+IPV6_HEADER: Final = struct.Struct("!B3xHBB16s16s")
+"""Version (in the upper four bits), payload length, next header, hop limit, source, destination."""
 
 
 class Ipv4Packet(msgspec.Struct, frozen=True):

@@ -18,6 +18,7 @@ from typing import Final
 
 from relevo.wire.arp import Claim
 from relevo.wire.checksum import internet_checksum
+from relevo.wire.ip import IPV6_HEADER
 
 ETHERTYPE: Final = 0x86DD
 ICMPV6: Final = 58
@@ -31,7 +32,6 @@ _SOLICITED_NODE_PREFIX: Final = IPv6Address("ff02::1:ff00:0").packed[:13]
 _LINK_LOCAL_PREFIX: Final = IPv6Address("fe80::").packed[:8]
 
 _ETHERNET: Final = struct.Struct("!6s6sH")  # destination, source, type
-_IPV6: Final = struct.Struct("!B3xHBB16s16s")  # version, payload length, next header, hop limit, source, destination
 _PSEUDO_HEADER: Final = struct.Struct("!16s16sII")  # source, destination, length, next header (RFC 8200 §8.1)
 _MESSAGE: Final = struct.Struct("!BxHI16s2s6s")  # type, checksum, flags, target, head of the option, hardware address
 
@@ -63,18 +63,18 @@ def _frame(message: bytes, hardware_address: bytes, *, source: bytes, group: byt
     """Fill in the checksum of a message to a multicast group, and put the headers of Ethernet and IPv6 before it."""
     checksum = internet_checksum(_PSEUDO_HEADER.pack(source, group, len(message), ICMPV6) + message)
     ethernet = _ETHERNET.pack(b"\x33\x33" + group[-4:], hardware_address, ETHERTYPE)  # RFC 2464 §7
-    ip = _IPV6.pack(6 << 4, len(message), ICMPV6, _HOP_LIMIT, source, group)
+    ip = IPV6_HEADER.pack(6 << 4, len(message), ICMPV6, _HOP_LIMIT, source, group)
     return ethernet + ip + message[:2] + checksum.to_bytes(2, "big") + message[4:]
 
 
 def read_claim(packet: bytes) -> Claim | None:
     """Decode an IPv6 packet; ``None`` unless it is a neighbour advertisement from this link with a hardware address."""
-    if len(packet) < _IPV6.size + _MESSAGE.size:
+    if len(packet) < IPV6_HEADER.size + _MESSAGE.size:
         return None
-    version, _length, protocol, hop_limit, _source, _destination = _IPV6.unpack_from(packet)
+    version, _length, protocol, hop_limit, _source, _destination = IPV6_HEADER.unpack_from(packet)
     if version >> 4 != 6 or protocol != ICMPV6 or hop_limit != _HOP_LIMIT:
         return None
-    kind, _checksum, flags, target, option, hardware_address = _MESSAGE.unpack_from(packet, _IPV6.size)
+    kind, _checksum, flags, target, option, hardware_address = _MESSAGE.unpack_from(packet, IPV6_HEADER.size)
     if kind != NEIGHBOUR_ADVERTISEMENT or option != _TARGET_OPTION:
         return None
     return Claim(hardware_address, str(IPv6Address(target)), gratuitous=not flags & _SOLICITED)

@@ -1,6 +1,7 @@
-"""Entries of the kernel's table of neighbours over rtnetlink (linux/neighbour.h): who has which hardware address on a link.
+"""Encodes and decodes the rtnetlink messages for the kernel's table of neighbours, its ARP and NDP cache (linux/neighbour.h).
 
-The kernel asks a silent neighbour only after a minute. Whoever wants to know sooner sets the state of the entry to PROBE.
+An entry is identified by the index of its interface, ``link``, and an IP address. Its state tells whether the neighbour answers.
+``probe`` and ``resolve`` make the kernel check that at once; ``get_entry`` then shows the result, REACHABLE or FAILED.
 """
 
 from __future__ import annotations
@@ -10,81 +11,65 @@ from collections.abc import Iterable
 from ipaddress import ip_address
 from typing import Final
 
-from relevo.wire.netlink import ASK, CREATE, LIST, REPLACE, Message, attribute, attributes, message, read_u32, unpack
+from relevo.wire.netlink import ASK, CREATE, LIST, REPLACE, Message, attribute, attributes, message, u32, unpack
 from relevo.wire.rtnetlink import INET, INET6
 
-NEW: Final = 28
-GET: Final = 30
-_NDA_DST: Final = 1
-_NDA_IFINDEX: Final = 8
-_USE: Final = 0x01
-"""``NTF_USE``: the kernel does what it does when it has a packet for the neighbour."""
+# States of an entry (NUD_…).
+NONE: Final = 0x00
 REACHABLE: Final = 0x02
-_PROBE: Final = 0x10
+STALE: Final = 0x04
+DELAY: Final = 0x08
+PROBE: Final = 0x10
 FAILED: Final = 0x20
-LEARNT: Final = REACHABLE | 0x04 | 0x08
-"""``NUD_REACHABLE``, ``NUD_STALE``, ``NUD_DELAY``: the kernel has learnt the entry, and believes in it for now."""
+LEARNT: Final = REACHABLE | STALE | DELAY
+"""The kernel has learnt the hardware address from the neighbour, and still uses it."""
 
-_HEADER: Final = struct.Struct("=B3xiHBB")
-"""``ndmsg``: family, link, state, flags, type."""
-_GET_ROUTE: Final = 26
-_ROUTE: Final = struct.Struct("=BB10x")
-"""``rtmsg``: family, and length of the destination."""
-_RTA_DST, _RTA_OIF, _RTA_GATEWAY = 1, 4, 5
-_FAR: Final = {False: ip_address("203.0.113.255"), True: ip_address("2001:db8:ffff::1")}
-"""Addresses for documentation (RFC 5737, RFC 3849): only a default route leads there. Nothing is sent to them."""
+_RTM_NEWNEIGH, _RTM_GETNEIGH = 28, 30
+_NDA_DST, _NDA_IFINDEX = 1, 8
+_NTF_USE: Final = 0x01
+"""Makes the kernel act as if it had a packet for the neighbour."""
+_NDMSG: Final = struct.Struct("=B3xiHBx")  # family, link, state, flags
 
 
-def ask(number: int, link: int, address: str) -> bytes:
-    """Return the request for one entry (Linux 5.0)."""
-    return message(GET, ASK, number, _entry(link, address, 0))
+def get_entry(sequence: int, link: int, address: str) -> bytes:
+    """Return the request for one entry; it needs Linux 5.0."""
+    return message(_RTM_GETNEIGH, ASK, sequence, _entry(link, address))
 
 
-def probe(number: int, link: int, address: str) -> bytes:
-    """Return the request to ask the neighbour whether he is still there."""
-    return message(NEW, ASK | REPLACE, number, _entry(link, address, _PROBE))
+def probe(sequence: int, link: int, address: str) -> bytes:
+    """Return the request that makes the kernel ask a known neighbour whether it is still there."""
+    return message(_RTM_NEWNEIGH, ASK | REPLACE, sequence, _entry(link, address, state=PROBE))
 
 
-def resolve(number: int, link: int, address: str) -> bytes:
-    """Return the request to ask the link for a neighbour who is not known."""
-    return message(NEW, ASK | CREATE, number, _entry(link, address, 0, _USE))
+def resolve(sequence: int, link: int, address: str) -> bytes:
+    """Return the request that makes the kernel ask the whole link for an unknown neighbour."""
+    return message(_RTM_NEWNEIGH, ASK | CREATE, sequence, _entry(link, address, flags=_NTF_USE))
 
 
-def list_link(number: int, link: int, *, ipv6: bool) -> bytes:
-    """Return the request for the entries of a link."""
-    of_link = attribute(_NDA_IFINDEX, struct.pack("=I", link))
-    return message(GET, LIST, number, _HEADER.pack(INET6 if ipv6 else INET, 0, 0, 0, 0) + of_link)
+def list_entries(sequence: int, link: int, *, ipv6: bool) -> bytes:
+    """Return the request for all entries of one link and IP version."""
+    header = _NDMSG.pack(INET6 if ipv6 else INET, 0, NONE, 0)
+    return message(_RTM_GETNEIGH, LIST, sequence, header + u32(_NDA_IFINDEX, link))
 
 
-def learnt(answers: Iterable[Message], most: int) -> list[str]:
-    """Return the addresses of some entries that the kernel believes in, those first that have answered lately."""
-    entries = [(state, answer) for answer in answers if (state := state_of((answer,))) & LEARNT]
-    entries.sort(key=lambda entry: entry[0] != REACHABLE)
-    return [str(ip_address(bytes(attributes(answer.payload[_HEADER.size :])[_NDA_DST]))) for _, answer in entries[:most]]
-
-
-def ask_default_route(number: int, *, ipv6: bool) -> bytes:
-    """Return the request for the default route: a look-up, as a listing may have a million routes."""
-    far = _FAR[ipv6]
-    header = _ROUTE.pack(INET6 if ipv6 else INET, far.max_prefixlen)
-    return message(_GET_ROUTE, ASK, number, header + attribute(_RTA_DST, far.packed))
-
-
-def gateways(answers: Iterable[Message], link: int) -> list[str]:
-    """Return the gateways of those routes that leave by a link."""
-    routes = (attributes(answer.payload[_ROUTE.size :]) for answer in answers)
-    return [str(ip_address(bytes(r[_RTA_GATEWAY]))) for r in routes if _RTA_GATEWAY in r and read_u32(r.get(_RTA_OIF)) == link]
-
-
-def state_of(answers: Iterable[Message]) -> int:
-    """Return the state of an entry, 0 if it has none."""
-    for answer in answers:
-        _family, _link, state, _flags, _type = unpack(_HEADER, answer.payload, "neighbour")
-        if answer.type == NEW:
-            return int(state)
-    return 0
-
-
-def _entry(link: int, address: str, state: int, flags: int = 0) -> bytes:
+def _entry(link: int, address: str, *, state: int = NONE, flags: int = 0) -> bytes:
     family = INET6 if ":" in address else INET
-    return _HEADER.pack(family, link, state, flags, 0) + attribute(_NDA_DST, ip_address(address).packed)
+    return _NDMSG.pack(family, link, state, flags) + attribute(_NDA_DST, ip_address(address).packed)
+
+
+def state_of(answer: Message) -> int:
+    """Return the state of an entry; ``NONE`` if the message is no entry."""
+    _family, _link, state, _flags = unpack(_NDMSG, answer.payload, "neighbour")
+    return int(state) if answer.type == _RTM_NEWNEIGH else NONE
+
+
+def learnt_addresses(answers: Iterable[Message], limit: int) -> list[str]:
+    """Return the addresses of up to ``limit`` entries that are ``LEARNT``, the reachable neighbours first."""
+    entries = [answer for answer in answers if state_of(answer) & LEARNT]
+    entries.sort(key=lambda entry: state_of(entry) != REACHABLE)
+    return [_address_of(entry) for entry in entries[:limit]]
+
+
+def _address_of(entry: Message) -> str:
+    packed = attributes(entry.payload[_NDMSG.size :])[_NDA_DST]
+    return str(ip_address(bytes(packed)))

@@ -1,102 +1,154 @@
-"""Chains of nftables (linux/netfilter/nf_tables.h): which hooks have rules, and whose packets a rule is for."""
+"""Netlink requests that list the chains and rules of nftables, and decoders of the answers (linux/netfilter/nf_tables.h).
+
+``hooks_in_use`` tells from the chains where packets meet a firewall. ``source_of`` tells which senders a rule applies to.
+A message is a ``struct nfgenmsg`` followed by attributes, whose numbers are in network order.
+"""
 
 from __future__ import annotations
 
+import struct
 import sys
 from collections.abc import Iterable, Iterator
-from typing import Final
+from typing import Final, NamedTuple
 
-from relevo.wire.netlink import LIST, Message, attribute, attributes, message
+from relevo.wire.netlink import LIST, Message, attribute, attributes, message, read_text
 
-_SUBSYSTEM: Final = 10 << 8
-"""All of netfilter shares one netlink protocol: the upper byte of a type says which part is meant."""
-_NEW_CHAIN, _GET_CHAIN, _GET_RULE = _SUBSYSTEM | 3, _SUBSYSTEM | 4, _SUBSYSTEM | 7
-_HEADER: Final = 4
-"""Bytes of ``struct nfgenmsg``; zeros ask for every family."""
-_NFTA_CHAIN_HOOK, _NFTA_CHAIN_POLICY, _NFTA_CHAIN_USE, _NFTA_CHAIN_TYPE = 4, 5, 6, 7
-_NFTA_CHAIN_TABLE, _NFTA_CHAIN_NAME = 1, 3
-_NFTA_HOOK_HOOKNUM: Final = 1
-_NFTA_RULE_TABLE, _NFTA_RULE_CHAIN, _NFTA_RULE_EXPRESSIONS = 1, 2, 4
-_NFTA_EXPR_NAME, _NFTA_EXPR_DATA, _NFTA_DATA_VALUE = 1, 2, 1
-_NFTA_PAYLOAD_BASE, _NFTA_PAYLOAD_OFFSET, _NFTA_BITWISE_MASK, _NFTA_CMP_OP, _NFTA_CMP_DATA = 2, 3, 4, 2, 3
-_NETWORK_HEADER, _EQUAL = 1, 0
-_SOURCES: Final = {12: 4, 8: 16}
-"""Where the headers of IPv4 and IPv6 have their source, and its bytes."""
-_DROP: Final = 0
-_NOTHING: Final = memoryview(b"")
-PREROUTING, INPUT, FORWARD, POSTROUTING = 0, 1, 2, 4
-"""The hooks for packets that come in, that are for this node, that it forwards, and that leave."""
-_INET, _IPV4, _NETDEV, _IPV6 = 1, 2, 5, 10
-_INGRESS: Final = {(_INET, 5), (_NETDEV, 0)}
-"""Family and number of the hooks that come between TC and ``PREROUTING``. Each family numbers its hooks itself."""
 CHANGES: Final = 1 << 6
 """The multicast group that tells of changes (NFNLGRP_NFTABLES), as a bit of a socket's address."""
+
+_NFNL_SUBSYS_NFTABLES: Final = 10 << 8  # the upper byte of a message type selects the part of netfilter
+_NFT_MSG_NEWCHAIN: Final = _NFNL_SUBSYS_NFTABLES | 3
+_NFT_MSG_GETCHAIN: Final = _NFNL_SUBSYS_NFTABLES | 4
+_NFT_MSG_GETRULE: Final = _NFNL_SUBSYS_NFTABLES | 7
+_NFGENMSG: Final = struct.Struct("B3x")  # the family; version and resource id are 0
+_NFPROTO_UNSPEC, _NFPROTO_INET, _NFPROTO_IPV4, _NFPROTO_NETDEV, _NFPROTO_IPV6 = 0, 1, 2, 5, 10
+_EMPTY: Final = memoryview(b"")
+
+# -- chains -----------------------------------------------------------------------------------------------------------
+
+PREROUTING, INPUT, FORWARD, POSTROUTING = 0, 1, 2, 4
+"""The hooks of IP packets (NF_INET_…)."""
+_NF_INET_INGRESS, _NF_NETDEV_INGRESS = 5, 0  # each family numbers its hooks itself
+_NF_DROP: Final = 0
+_NFTA_CHAIN_TABLE, _NFTA_CHAIN_NAME, _NFTA_CHAIN_HOOK = 1, 3, 4
+_NFTA_CHAIN_POLICY, _NFTA_CHAIN_USE, _NFTA_CHAIN_TYPE = 5, 6, 7
+_NFTA_HOOK_HOOKNUM: Final = 1
 
 
 def list_chains(sequence: int) -> bytes:
     """Return the request for the chains of all tables."""
-    return message(_GET_CHAIN, LIST, sequence, bytes(_HEADER))
+    return message(_NFT_MSG_GETCHAIN, LIST, sequence, _NFGENMSG.pack(_NFPROTO_UNSPEC))
 
 
 def hooks_in_use(answers: Iterable[Message]) -> Iterator[int]:
-    """Return the hooks at which IP packets meet rules, from the answers to ``list_chains``.
+    """Yield the hooks at which IP packets meet rules, from the answers to ``list_chains``.
 
-    Ingress counts as ``PREROUTING``. At ``POSTROUTING`` only source NAT counts. Chains of bridges and of ARP do not.
+    Ingress counts as ``PREROUTING``. At ``POSTROUTING`` only source NAT counts. Chains of bridges and of ARP are ignored.
     """
     for answer in answers:
-        chain = attributes(answer.payload[_HEADER:]) if answer.type == _NEW_CHAIN else {}
-        hook = attributes(chain.get(_NFTA_CHAIN_HOOK, _NOTHING)).get(_NFTA_HOOK_HOOKNUM)
-        if hook is None:  # only other chains jump to it
+        if answer.type != _NFT_MSG_NEWCHAIN:
             continue
-        policy = chain.get(_NFTA_CHAIN_POLICY)
-        # The use of a chain with a hook counts its rules. One without rules drops everything if that is its policy.
-        if not _number(chain.get(_NFTA_CHAIN_USE)) and (policy is None or _number(policy) != _DROP):
+        chain = _attributes_of(answer)
+        hook_number = attributes(chain.get(_NFTA_CHAIN_HOOK, _EMPTY)).get(_NFTA_HOOK_HOOKNUM)
+        if hook_number is None or not _has_effect(chain):  # a chain without a hook is only the target of jumps
             continue
-        family, number = answer.payload[0], _number(hook)
-        if (family, number) in _INGRESS:
+        family, hook = _family_of(answer), _number(hook_number)
+        is_nat = read_text(chain.get(_NFTA_CHAIN_TYPE)) == "nat"
+        if (family, hook) in ((_NFPROTO_INET, _NF_INET_INGRESS), (_NFPROTO_NETDEV, _NF_NETDEV_INGRESS)):
             yield PREROUTING
-        elif family in (_INET, _IPV4, _IPV6) and (number != POSTROUTING or bytes(chain.get(_NFTA_CHAIN_TYPE, b"")) == b"nat\0"):
-            yield number
+        elif family in (_NFPROTO_INET, _NFPROTO_IPV4, _NFPROTO_IPV6) and (hook != POSTROUTING or is_nat):
+            yield hook
+
+
+def _has_effect(chain: dict[int, memoryview]) -> bool:
+    """Whether a chain with a hook has rules, which its use count tells, or drops packets by its policy."""
+    drops = _NFTA_CHAIN_POLICY in chain and _number(chain[_NFTA_CHAIN_POLICY]) == _NF_DROP
+    return drops or _number(chain.get(_NFTA_CHAIN_USE)) > 0
+
+
+# -- rules ------------------------------------------------------------------------------------------------------------
+
+_NFTA_RULE_TABLE, _NFTA_RULE_CHAIN, _NFTA_RULE_EXPRESSIONS = 1, 2, 4
+_NFTA_EXPR_NAME, _NFTA_EXPR_DATA = 1, 2
+_NFTA_PAYLOAD_BASE, _NFTA_PAYLOAD_OFFSET = 2, 3
+_NFTA_BITWISE_MASK: Final = 4
+_NFTA_CMP_OP, _NFTA_CMP_DATA = 2, 3
+_NFTA_DATA_VALUE: Final = 1
+_NFT_PAYLOAD_NETWORK_HEADER: Final = 1
+_NFT_CMP_EQ: Final = 0
+_NLA_HDRLEN: Final = 4
+_SOURCE_SIZE_AT_OFFSET: Final = {12: 4, 8: 16}  # in the headers of IPv4 and of IPv6
+
+
+class Source(NamedTuple):
+    """The senders that a firewall rule applies to. Both fields have 4 bytes, or both have 16."""
+
+    address: bytes
+    mask: bytes
 
 
 def list_rules(chain: Message, sequence: int) -> bytes:
     """Return the request for the rules of a chain, which is an answer to ``list_chains``."""
-    names = attributes(chain.payload[_HEADER:])
-    table, name = attribute(_NFTA_RULE_TABLE, bytes(names[_NFTA_CHAIN_TABLE])), bytes(names[_NFTA_CHAIN_NAME])
-    return message(_GET_RULE, LIST, sequence, bytes((chain.payload[0], 0, 0, 0)) + table + attribute(_NFTA_RULE_CHAIN, name))
+    names = _attributes_of(chain)
+    body = _NFGENMSG.pack(_family_of(chain))
+    body += attribute(_NFTA_RULE_TABLE, bytes(names[_NFTA_CHAIN_TABLE]))
+    body += attribute(_NFTA_RULE_CHAIN, bytes(names[_NFTA_CHAIN_NAME]))
+    return message(_NFT_MSG_GETRULE, LIST, sequence, body)
 
 
-def source_of(rule: Message) -> tuple[bytes, bytes] | None:
-    """Return address and mask of the sources that a rule is limited to; ``None`` if it is not, or in another way.
+def source_of(rule: Message) -> Source | None:
+    """Return the senders that a rule is limited to; ``None`` unless it has these expressions, as nft and iptables write them:
 
-    ``nft`` and ``iptables`` write it alike: load the address, or as many bytes as the prefix has; mask it if need be; compare.
+    * ``payload`` loads the source address, or only as many bytes as the prefix has;
+    * ``bitwise`` masks it, if necessary;
+    * ``cmp`` tests it for equality.
     """
-    size, mask = 0, b""
+    address_size = 0  # stays 0 unless the source address is loaded
+    mask = b""
     for name, fields in _expressions(rule):
-        if name == b"payload\0" and _number(fields.get(_NFTA_PAYLOAD_BASE)) == _NETWORK_HEADER:
-            size, mask = _SOURCES.get(_number(fields.get(_NFTA_PAYLOAD_OFFSET)), 0), b""
-        elif name == b"bitwise\0":
-            mask = _value(fields.get(_NFTA_BITWISE_MASK))
-        elif name == b"cmp\0" and size and _number(fields.get(_NFTA_CMP_OP)) == _EQUAL:
-            address = _value(fields.get(_NFTA_CMP_DATA))
-            return address.ljust(size, b"\0")[:size], (mask or b"\xff" * len(address)).ljust(size, b"\0")[:size]
+        if name == "payload" and _number(fields.get(_NFTA_PAYLOAD_BASE)) == _NFT_PAYLOAD_NETWORK_HEADER:
+            address_size = _SOURCE_SIZE_AT_OFFSET.get(_number(fields.get(_NFTA_PAYLOAD_OFFSET)), 0)
+            mask = b""
+        elif name == "bitwise":
+            mask = _constant(fields.get(_NFTA_BITWISE_MASK))
+        elif name == "cmp" and address_size and _number(fields.get(_NFTA_CMP_OP)) == _NFT_CMP_EQ:
+            address = _constant(fields.get(_NFTA_CMP_DATA))
+            mask = mask or b"\xff" * len(address)
+            return Source(_fitted(address, address_size), _fitted(mask, address_size))
         else:
-            size = 0
+            address_size = 0
     return None
 
 
-def _expressions(rule: Message) -> Iterator[tuple[bytes, dict[int, memoryview]]]:
-    rest = attributes(rule.payload[_HEADER:]).get(_NFTA_RULE_EXPRESSIONS, _NOTHING)
-    while rest:  # not by ``attributes``, which keeps only the last of a type: all items of a list have the same
-        length = max(4, int.from_bytes(rest[:2], sys.byteorder))
-        expression, rest = attributes(rest[4:length]), rest[length:]
-        yield bytes(expression.get(_NFTA_EXPR_NAME, b"")), attributes(expression.get(_NFTA_EXPR_DATA, _NOTHING))
+def _expressions(rule: Message) -> Iterator[tuple[str, dict[int, memoryview]]]:
+    """Yield the name and the attributes of each expression of a rule."""
+    # The items of the list all have one type, and ``attributes`` would keep only the last of them.
+    items = _attributes_of(rule).get(_NFTA_RULE_EXPRESSIONS, _EMPTY)
+    while items:
+        length = max(_NLA_HDRLEN, int.from_bytes(items[:2], sys.byteorder))
+        expression = attributes(items[_NLA_HDRLEN:length])
+        yield read_text(expression.get(_NFTA_EXPR_NAME)), attributes(expression.get(_NFTA_EXPR_DATA, _EMPTY))
+        items = items[length:]
 
 
-def _value(data: memoryview | None) -> bytes:
-    return bytes(attributes(data or _NOTHING).get(_NFTA_DATA_VALUE, b""))
+# -- values -----------------------------------------------------------------------------------------------------------
+
+
+def _family_of(answer: Message) -> int:
+    return answer.payload[0]
+
+
+def _attributes_of(answer: Message) -> dict[int, memoryview]:
+    return attributes(answer.payload[_NFGENMSG.size :])
+
+
+def _constant(operand: memoryview | None) -> bytes:
+    return bytes(attributes(operand or _EMPTY).get(_NFTA_DATA_VALUE, b""))
 
 
 def _number(value: memoryview | None) -> int:
-    """Return a number, which nftables sends in network order."""
     return int.from_bytes(value or b"", "big")
+
+
+def _fitted(value: bytes, size: int) -> bytes:
+    return value.ljust(size, b"\0")[:size]

@@ -18,7 +18,8 @@ from relevo.config.language.registry import Block
 from relevo.config.root import ROOT
 from relevo.config.routes import route_lines, rule_lines, words
 from relevo.model import Configuration
-from relevo.wire.routes import add_route, add_rule
+from relevo.wire.policy_rules import add_rule
+from relevo.wire.routes import add_route
 from tests.size import sized
 
 COUNT = int(os.environ.get("RELEVO_FUZZ", sized(4000, 100_000)))

@@ -16,7 +16,6 @@ from collections import Counter
 
 import msgspec
 import pytest
-from msgspec.structs import replace
 
 from relevo.api import schema
 from relevo.daemon.channel import Unpacker, pack
@@ -32,6 +31,7 @@ from relevo.wire import (
     ipvs_sync,
     netlink,
     nftables,
+    policy_rules,
     proc_connector,
     routes,
     rtnetlink,
@@ -217,9 +217,7 @@ def read_authenticated(data):
             continue
         advert, envelope = found
         if resigned:
-            head = envelope.headers[:-12]
-            unicast = not vrrp.is_multicast(envelope.destination)
-            envelope = replace(envelope, headers=head + ah._digest(head, advert, KEY, unicast=unicast))
+            envelope = ah.signed_again(envelope, advert, KEY)
         number = ah.verify(advert, envelope, KEY)
         outcome += ["accepted"] if isinstance(number, int) else [number]
         outcome += read_advert(advert)
@@ -272,7 +270,7 @@ def route_seeds():
     found = [
         routes.add_route(1, Route(destination="10.1.0.0/16", next_hops=hops[:1], metrics=(("mtu", 1400),)), {}),
         routes.add_route(2, Route(destination="fd00::/8", next_hops=hops, source="fd00::1"), {"eth0": 2}),
-        routes.add_rule(3, Rule(priority=9, source="10.0.0.0/8", incoming="eth0", mark=7, source_ports=(1, 9))),
+        policy_rules.add_rule(3, Rule(priority=9, source="10.0.0.0/8", incoming="eth0", mark=7, source_ports=(1, 9))),
     ]
     return [*found, found[0] + found[2]]
 
@@ -283,7 +281,7 @@ def read_routes(data):
         answers = list(netlink.messages(data))
     except Malformed as refused:
         return [refused.fault]
-    for read in (lambda each: routes.decode_routes(each, {2: "eth0"}), routes.decode_rules):
+    for read in (lambda each: routes.decode_routes(each, {2: "eth0"}), policy_rules.decode_rules):
         try:
             outcome += ["accepted" for _ in read(answers)]
         except Malformed as refused:

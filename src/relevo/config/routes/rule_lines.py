@@ -8,7 +8,7 @@
         ipproto tcp dport 8000-8099 uidrange 1000-1999 lookup 8 priority 102
     }
 
-Who adds a word adds it to ``_OPTIONS`` or to ``_FLAGS``, and to ``wire/routes.py``.
+Who adds a word adds it to ``_OPTIONS`` or to ``_FLAGS``, and to ``wire/policy_rules.py``.
 """
 
 from __future__ import annotations

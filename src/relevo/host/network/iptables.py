@@ -16,6 +16,8 @@ from ctypes import CDLL, Structure, byref, c_char, c_uint8, c_uint16, c_uint32, 
 from pathlib import Path
 from typing import Final
 
+from relevo.wire.nftables import Source
+
 _FAMILIES: Final = {"ip": (socket.AF_INET, socket.IPPROTO_IP), "ip6": (socket.AF_INET6, socket.IPPROTO_IPV6)}
 _TABLES: Final = ("filter", "mangle", "nat", "raw")
 _GET_INFO, _GET_ENTRIES = 64, 65
@@ -92,8 +94,8 @@ class Tables:
         infos = [_info(family, table) for family in self._families_with(table)]
         return {hook for info in infos for hook in range(_HOOKS) if info.rules_at(hook)}
 
-    def sources(self, table: str, hook: int) -> list[tuple[bytes, bytes] | None]:
-        """Return the source address and mask that each rule at a hook is limited to; ``None`` for one that is not."""
+    def sources(self, table: str, hook: int) -> list[Source | None]:
+        """Return the senders that each rule at a hook is limited to; ``None`` where they cannot be told."""
         return [source for family in self._families_with(table) for source in _sources(family, table, hook)]
 
     def _families_with(self, table: str) -> list[str]:
@@ -123,7 +125,7 @@ def _info(family: str, table: str) -> _Info:
     return _Info.from_buffer_copy(answer) if answer else _Info()
 
 
-def _sources(family: str, table: str, hook: int) -> Iterator[tuple[bytes, bytes] | None]:
+def _sources(family: str, table: str, hook: int) -> Iterator[Source | None]:
     info = _info(family, table)
     offsets = info.rules_at(hook)
     if not offsets:
@@ -135,5 +137,5 @@ def _sources(family: str, table: str, hook: int) -> Iterator[tuple[bytes, bytes]
     offset = offsets.start
     while offset in offsets:
         rule = _RULES[family].from_buffer_copy(answer, sizeof(_GetEntries) + offset)
-        yield None if rule.invflags & _INVERTED_SOURCE else (bytes(rule.src), bytes(rule.smsk))
+        yield None if rule.invflags & _INVERTED_SOURCE else Source(bytes(rule.src), bytes(rule.smsk))
         offset += rule.next_offset

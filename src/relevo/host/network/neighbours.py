@@ -1,4 +1,8 @@
-"""Has the kernel ask neighbours whether they are still there, which it does by itself only every minute."""
+"""Finds out through the kernel's table of neighbours whether hosts on a link still answer.
+
+Left alone, the kernel asks a silent neighbour only after a minute. ``probe`` makes it ask at once, and ``has_answered`` reads
+the result later. ``listed`` names hosts that can be asked. No method raises: without an answer, a result is "not known".
+"""
 
 from __future__ import annotations
 
@@ -7,11 +11,11 @@ import errno
 from typing import Final
 
 from relevo.host.network.netlink import ROUTE, NetlinkSocket
-from relevo.wire import neighbours
+from relevo.wire import neighbours, routes
 from relevo.wire.netlink import Malformed
 
 MAX_LISTED: Final = 16
-"""A few are asked, and some of those that are listed may be directors."""
+"""Neighbours that ``listed`` returns. Only a few are probed, but some of the listed ones may be directors."""
 
 
 class Neighbours:
@@ -21,15 +25,12 @@ class Neighbours:
         self._socket: NetlinkSocket | None = None
 
     def probe(self, link: int, address: str, *, on_link: bool = False) -> None:
-        """Probe an address that the kernel has learnt, or that is ``on_link``. An entry of the administrator's stays as it is.
-
-        Errors are ignored: without a probe, the kernel only takes longer to notice that the neighbour has gone.
-        """
+        """Probe an address that the kernel has learnt, or that is ``on_link``. A static entry is left alone."""
         with contextlib.suppress(OSError, Malformed):
             state = self._state(link, address)
             if state & neighbours.LEARNT:
                 self._netlink().ask(neighbours.probe, link, address)
-            elif on_link and state in (0, neighbours.FAILED):
+            elif on_link and state in (neighbours.NONE, neighbours.FAILED):
                 self._netlink().ask(neighbours.resolve, link, address)
 
     def has_answered(self, link: int, address: str) -> bool | None:
@@ -42,18 +43,19 @@ class Neighbours:
         """Return the default gateway if it is on a link, and some neighbours that the kernel knows there."""
         gateways, hosts = [], []
         with contextlib.suppress(OSError, Malformed):  # there may be no default route
-            gateways = neighbours.gateways(self._netlink().ask(neighbours.ask_default_route, ipv6=ipv6), link)
+            gateways = routes.gateways(self._netlink().ask(routes.get_default_route, ipv6=ipv6), link)
         with contextlib.suppress(OSError, Malformed):
-            hosts = neighbours.learnt(self._netlink().ask(neighbours.list_link, link, ipv6=ipv6), MAX_LISTED)
+            hosts = neighbours.learnt_addresses(self._netlink().ask(neighbours.list_entries, link, ipv6=ipv6), MAX_LISTED)
         return tuple(gateways), tuple(hosts)
 
     def _state(self, link: int, address: str) -> int:
         try:
-            return neighbours.state_of(self._netlink().ask(neighbours.ask, link, address))
+            answers = self._netlink().ask(neighbours.get_entry, link, address)
         except OSError as error:
             if error.errno != errno.ENOENT:
                 raise
-            return 0
+            return neighbours.NONE
+        return neighbours.state_of(answers[0]) if answers else neighbours.NONE
 
     def _netlink(self) -> NetlinkSocket:
         if self._socket is None:

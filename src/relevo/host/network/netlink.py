@@ -35,7 +35,7 @@ TIMEOUT_S: Final = 10.0
 _RECEIVE: Final = 1 << 18
 """Bytes of one receive. The kernel fills datagrams with as many messages as fit, and what this has no room for is lost."""
 _LISTINGS: Final = 10
-"""How often a listing is tried that changes meanwhile. Each takes milliseconds, and who lists has more to do."""
+"""Attempts at a listing that changes while it is read. Each blocks the caller for milliseconds."""
 
 P = ParamSpec("P")
 
@@ -45,6 +45,13 @@ class NetlinkError(OSError):
 
     def __init__(self, number: int) -> None:
         super().__init__(number, os.strerror(number))
+
+
+def describe(error: Exception) -> str:
+    """Return the reason for a failed request, for a message to the operator."""
+    if not isinstance(error, NetlinkError):
+        return str(error)
+    return f"{error.strerror}{' (this needs CAP_NET_ADMIN)' if error.errno == errno.EPERM else ''}"
 
 
 class NetlinkSocket:
@@ -123,6 +130,14 @@ def ask_once(protocol: int, encode: Callable[Concatenate[int, P], bytes], /, *ar
     """``NetlinkSocket.ask`` on a socket of its own."""
     with contextlib.closing(NetlinkSocket(protocol)) as sock:
         return sock.ask(encode, *args, **kwargs)
+
+
+def list_or_nothing(protocol: int, encode: Callable[[int], bytes]) -> list[Message]:
+    """Return a listing; it is empty if the kernel lacks the subsystem, or this process may not ask."""
+    try:
+        return ask_once(protocol, encode)
+    except OSError:
+        return []
 
 
 def route_socket() -> NetlinkSocket:

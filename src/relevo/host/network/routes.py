@@ -1,18 +1,17 @@
-"""Routes and policy rules in the kernel: list those of this program, add and remove one."""
+"""Lists, adds and removes Relevo's own routes and policy rules over rtnetlink, as ``ip route`` and ``ip rule`` do."""
 
 from __future__ import annotations
 
 import errno
-import os
 import socket
 from collections.abc import Callable
 
 from relevo.errors import HostError
-from relevo.host.network.netlink import NetlinkError, route_socket
+from relevo.host.network.netlink import NetlinkError, describe, route_socket
 from relevo.model.routes import Route, Rule
 from relevo.node.director.effects import AddRoute, RemoveRoute
 from relevo.node.director.routes import is_same
-from relevo.wire import routes as wire
+from relevo.wire import policy_rules, routes
 from relevo.wire.netlink import Malformed, Message
 
 _GONE = (errno.ESRCH, errno.ENOENT, errno.ENODEV, errno.EAFNOSUPPORT)
@@ -29,15 +28,16 @@ class RouteTable:
     def listed(self) -> tuple[tuple[Route, ...], tuple[Rule, ...]]:
         """Return the routes and rules that this program has set."""
         names = dict(socket.if_nameindex())
-        routes: dict[Route, None] = {}  # without IPv6 in the kernel, the answer for IPv6 may have those of IPv4
-        rules: dict[Rule, None] = {}
+        own_routes: list[Route] = []
+        own_rules: list[Rule] = []
         try:
             for ipv6 in (False, True):
-                routes |= dict.fromkeys(wire.decode_routes(self._list(wire.list_routes, ipv6=ipv6), names))
-                rules |= dict.fromkeys(wire.decode_rules(self._list(wire.list_rules, ipv6=ipv6)))
+                own_routes += routes.decode_routes(self._list(routes.list_routes, ipv6=ipv6), names)
+                own_rules += policy_rules.decode_rules(self._list(policy_rules.list_rules, ipv6=ipv6))
         except (OSError, Malformed) as error:
             raise HostError(f"cannot list routes: {error}") from error
-        return tuple(routes), tuple(rules)
+        # Drop duplicates: a kernel without IPv6 may answer the request for IPv6 with the entries of IPv4.
+        return tuple(dict.fromkeys(own_routes)), tuple(dict.fromkeys(own_rules))
 
     def _list(self, encode: Callable[..., bytes], *, ipv6: bool) -> list[Message]:
         try:
@@ -48,30 +48,52 @@ class RouteTable:
             raise
 
     def execute(self, operation: AddRoute | RemoveRoute) -> None:
-        """Add or remove a route or rule. One that is there already, or gone already, is no error; another one in its place is."""
-        adding, entry = isinstance(operation, AddRoute), operation.entry
-        what = f"{'add' if adding else 'remove'} the {'rule' if isinstance(entry, Rule) else 'route'} {entry}"
+        """Add or remove a route or rule. Adding one that exists, or removing one that does not, is no error."""
+        if isinstance(operation, AddRoute):
+            self._add(operation.entry)
+        else:
+            self._remove(operation.entry)
+
+    def _add(self, entry: Route | Rule) -> None:
         try:
             if isinstance(entry, Rule):
-                self._socket.ask(wire.add_rule if adding else wire.delete_rule, entry)
+                self._socket.ask(policy_rules.add_rule, entry)
             else:
-                indices = {name: index for index, name in socket.if_nameindex()}
-                self._socket.ask(wire.add_route if adding else wire.delete_route, entry, indices)
-        except wire.UnknownInterface as error:
-            if adding:  # with an interface the kernel removes its routes
-                raise HostError(f"cannot {what}: there is no interface {error}") from error
-        except NetlinkError as error:
-            if adding and error.errno == errno.EEXIST:
-                # Of IPv6 routes to one destination, the metric alone tells apart: what exists may have another gateway.
-                if isinstance(entry, Route) and entry.is_ipv6 and not any(is_same(entry, route) for route in self.listed()[0]):
-                    text = "another one to this destination has the same metric: write another metric"
-                    raise HostError(f"cannot {what}: {text}") from error
-            elif adding or error.errno not in _GONE:
-                hint = " (this needs CAP_NET_ADMIN)" if error.errno == errno.EPERM else ""
-                raise HostError(f"cannot {what}: {os.strerror(error.errno or 0)}{hint}") from error
+                self._socket.ask(routes.add_route, entry, _interface_indices())
+        except routes.UnknownInterface as error:
+            raise _failure("add", entry, f"there is no interface {error}") from error
         except OSError as error:
-            raise HostError(f"cannot {what}: {error}") from error
+            if error.errno != errno.EEXIST:
+                raise _failure("add", entry, describe(error)) from error
+            # IPv6 also answers EEXIST for a route with the same destination and metric, but another gateway.
+            if isinstance(entry, Route) and entry.is_ipv6 and not self._has(entry):
+                reason = "another one to this destination has the same metric: write another metric"
+                raise _failure("add", entry, reason) from error
+
+    def _remove(self, entry: Route | Rule) -> None:
+        try:
+            if isinstance(entry, Rule):
+                self._socket.ask(policy_rules.delete_rule, entry)
+            else:
+                self._socket.ask(routes.delete_route, entry, _interface_indices())
+        except routes.UnknownInterface:
+            pass  # the kernel has removed the route together with its interface
+        except OSError as error:
+            if error.errno not in _GONE:
+                raise _failure("remove", entry, describe(error)) from error
+
+    def _has(self, route: Route) -> bool:
+        own_routes, _ = self.listed()
+        return any(is_same(route, own) for own in own_routes)
 
     def close(self) -> None:
         """Close the netlink socket."""
         self._socket.close()
+
+
+def _interface_indices() -> dict[str, int]:
+    return {name: index for index, name in socket.if_nameindex()}
+
+
+def _failure(verb: str, entry: Route | Rule, reason: str) -> HostError:
+    return HostError(f"cannot {verb} the {'rule' if isinstance(entry, Rule) else 'route'} {entry}: {reason}")

@@ -1,46 +1,49 @@
-"""Macvlans and ipvlans: make, set up and down, remove; and the ARP settings of the interfaces that they are on."""
+"""Creates, raises, lowers and removes the macvlans and ipvlans of virtual routers (``use_vmac``, ``use_ipvlan``).
+
+Such a link sits on a *base* interface. A macvlan has a hardware address of its own, so its base must stop answering ARP for it:
+the ARP settings of a base are changed with its first macvlan, and restored with its last.
+"""
 
 from __future__ import annotations
 
 import errno
-import os
 import socket
 from collections.abc import Callable
-from typing import Final
+from functools import partial
+from typing import Final, TypeVarTuple
 
 from relevo.errors import HostError
-from relevo.host.network.netlink import NetlinkError, route_socket
+from relevo.host.network.netlink import NetlinkError, describe, route_socket
 from relevo.model import LinkKind, VirtualLink
 from relevo.node.director.effects import AddLink, LowerLink, RaiseLink, RemoveLink
 from relevo.wire import rtnetlink
 from relevo.wire.netlink import Malformed, Message
 from relevo.wire.rtnetlink import Ipv4Setting
 
-OF_BASE: Final = {Ipv4Setting.ARP_IGNORE: 1, Ipv4Setting.ARP_FILTER: 1, Ipv4Setting.ARP_ANNOUNCE: 2}
+_BASE_SETTINGS: Final = {Ipv4Setting.ARP_IGNORE: 1, Ipv4Setting.ARP_FILTER: 1, Ipv4Setting.ARP_ANNOUNCE: 2}
 """An interface neither answers nor asks by ARP in the name of addresses that are on its macvlans: neighbours would learn its
 hardware address for them (RFC 9568 §8.1.2)."""
-OF_MACVLAN: Final = {
+_MACVLAN_SETTINGS: Final = {
     Ipv4Setting.ARP_IGNORE: 1,
     Ipv4Setting.ACCEPT_LOCAL: 1,
     Ipv4Setting.RP_FILTER: 0,
     Ipv4Setting.PROMOTE_SECONDARIES: 1,
 }
-"""As keepalived's: packets come in by the macvlan, and the route back may be by the interface itself."""
+"""The same as keepalived's. Packets come in by the macvlan, while the route back may lead by its base."""
 STRICT, LOOSE = 1, 2
-"""Of net.ipv4.conf.*.rp_filter; the larger one of ``all`` and of the interface counts."""
+"""Values of ``rp_filter``. The kernel uses the larger of an interface's own value and that of ``all``."""
 _GONE: Final = (errno.ENODEV, errno.ENOENT)
+
+Args = TypeVarTuple("Args")
 
 
 class VirtualLinks:
-    """Carries out the operations on links, and puts the settings of their interfaces back with the last link.
-
-    The settings of an interface on which a predecessor that was killed has made links stay as they are.
-    """
+    """Carries out the operations on links. Settings that a killed daemon has left on a base are not restored."""
 
     def __init__(self) -> None:
         self._socket = route_socket()
-        self._former: dict[int, dict[Ipv4Setting, int]] = {}  # by interface: what its settings were
-        self._on: dict[str, int] = {}  # the interface of each link
+        self._original_settings: dict[int, dict[Ipv4Setting, int]] = {}  # by index, for each base that was changed
+        self._base_of: dict[str, int] = {}  # the index of the base, by the name of a macvlan
 
     def execute(self, operation: AddLink | RaiseLink | LowerLink | RemoveLink) -> None:
         """Carry an operation out; ``HostError`` if the kernel refuses."""
@@ -48,85 +51,77 @@ class VirtualLinks:
             case AddLink(link=link, base=base):
                 self._add(link, base)
             case RaiseLink(name=name, index=index):
-                self._ask(f"set {name} up", lambda number: rtnetlink.raise_link(number, index, up=True))
+                self._ask(f"set {name} up", partial(rtnetlink.raise_link, up=True), index)
             case LowerLink(name=name, index=index):
-                self._ask(f"set {name} down", lambda number: rtnetlink.raise_link(number, index, up=False))
+                self._ask(f"set {name} down", partial(rtnetlink.raise_link, up=False), index)
             case RemoveLink(name=name, index=index):
                 self._remove(name, index)
 
     def _add(self, link: VirtualLink, base: int) -> None:
-        """Make a link. One that cannot be set up as it must be is removed again."""
-        base_link = self._look(link.base, base)
-        group = next(rtnetlink.decode_links([base_link])).group if link.group is None else link.group
-
-        def encode(number: int) -> bytes:
-            if link.kind is LinkKind.IPVLAN:
-                return rtnetlink.add_ipvlan(number, link.name, base, link.mode, group)
-            address = bytes.fromhex(link.hardware_address.replace(":", ""))
-            return rtnetlink.add_macvlan(number, link.name, base, address, group)
-
-        self._ask(f"make the {link.kind} {link.name} on {link.base}", encode)
+        """Create and configure a link. If it cannot be configured, it is removed again."""
+        base_state = self._ask(f"look at {link.base}", rtnetlink.get_link, base)[-1]
+        group = next(rtnetlink.decode_links([base_state])).group if link.group is None else link.group
+        index = self._create(link, base, group)
         try:
-            index = socket.if_nametoindex(link.name)
-        except OSError as error:
-            raise HostError(f"{link.name} was removed as soon as it was made") from error
-        try:
-            # While it is still down: as soon as it is up, the kernel would make a link-local address from the virtual hardware
-            # address, the same one on every node.
-            without_ipv6 = (errno.EAFNOSUPPORT,)  # a kernel that has none makes no addresses by itself
-            self._ask(f"set {link.name} up", lambda number: rtnetlink.make_no_addresses(number, index), harmless=without_ipv6)
-            if link.kind is LinkKind.IPVLAN:
-                return
-            settings = OF_MACVLAN | ({Ipv4Setting.RP_FILTER: LOOSE} if self._filters_strictly() else {})
-            self._ask(f"set {link.name} up", lambda number: rtnetlink.set_ipv4(number, index, settings))
-            self._on[link.name] = base
-            self._change_base(link.base, base, base_link)
+            # As soon as the link is up, the kernel would derive a link-local address from the virtual hardware address, the
+            # same on every node. A kernel without IPv6 answers EAFNOSUPPORT.
+            self._ask(f"set {link.name} up", rtnetlink.make_no_addresses, index, harmless=(errno.EAFNOSUPPORT,))
+            if link.kind is not LinkKind.IPVLAN:
+                self._ask(f"set {link.name} up", rtnetlink.set_ipv4, index, self._macvlan_settings())
+                self._base_of[link.name] = base
+                self._change_base(link.base, base, base_state)
         except HostError:
             self._remove(link.name, index)
             raise
 
-    def _change_base(self, name: str, base: int, base_link: Message) -> None:
-        if base in self._former:  # an earlier link has changed them: what is there now is not what to put back
-            return
-        former = {setting: rtnetlink.ipv4_setting(base_link, setting) for setting in OF_BASE}
-        if former != OF_BASE:
-            self._ask(f"change ARP on {name}", lambda number: rtnetlink.set_ipv4(number, base, OF_BASE))
-            self._former[base] = former
+    def _create(self, link: VirtualLink, base: int, group: int) -> int:
+        """Create a link, which is down at first, and return its index."""
+        action = f"make the {link.kind} {link.name} on {link.base}"
+        if link.kind is LinkKind.IPVLAN:
+            self._ask(action, rtnetlink.add_ipvlan, link.name, base, link.mode, group)
+        else:
+            hardware_address = bytes.fromhex(link.hardware_address.replace(":", ""))
+            self._ask(action, rtnetlink.add_macvlan, link.name, base, hardware_address, group)
+        try:
+            return socket.if_nametoindex(link.name)
+        except OSError as error:
+            raise HostError(f"{link.name} was removed as soon as it was made") from error
 
-    def _filters_strictly(self) -> bool:
-        """Whether packets must come in by the interface that leads back, which is not the macvlan."""
-        (*_, answer) = self._ask("read the general settings", rtnetlink.get_general_ipv4)
-        return rtnetlink.general_rp_filter(answer) == STRICT
+    def _macvlan_settings(self) -> dict[Ipv4Setting, int]:
+        """Return the settings of a new macvlan. A strict ``rp_filter`` for all interfaces is overridden by a loose one."""
+        general = self._ask("read the general settings", rtnetlink.get_general_ipv4)[-1]
+        if rtnetlink.general_rp_filter(general) == STRICT:
+            return _MACVLAN_SETTINGS | {Ipv4Setting.RP_FILTER: LOOSE}
+        return _MACVLAN_SETTINGS
+
+    def _change_base(self, name: str, base: int, base_state: Message) -> None:
+        if base in self._original_settings:  # already changed for an earlier macvlan
+            return
+        original = {setting: rtnetlink.ipv4_setting(base_state, setting) for setting in _BASE_SETTINGS}
+        if original != _BASE_SETTINGS:
+            self._ask(f"change ARP on {name}", rtnetlink.set_ipv4, base, _BASE_SETTINGS)
+            self._original_settings[base] = original
 
     def _remove(self, name: str, index: int) -> None:
-        self._ask(f"remove {name}", lambda number: rtnetlink.delete_link(number, index), harmless=_GONE)
-        base = self._on.pop(name, 0)  # no interface has the index 0
-        if base in self._former and base not in self._on.values():
-            former = self._former.pop(base)
-            self._ask("put ARP back as it was", lambda number: rtnetlink.set_ipv4(number, base, former), harmless=_GONE)
+        self._ask(f"remove {name}", rtnetlink.delete_link, index, harmless=_GONE)
+        base = self._base_of.pop(name, None)
+        if base in self._original_settings and base not in self._base_of.values():
+            self._ask("put ARP back as it was", rtnetlink.set_ipv4, base, self._original_settings.pop(base), harmless=_GONE)
 
-    def _look(self, name: str, index: int) -> Message:
-        (*_, answer) = self._ask(f"look at {name}", lambda number: rtnetlink.get_link(number, index))
-        return answer
-
-    def _ask(self, action: str, encode: Callable[[int], bytes], harmless: tuple[int, ...] = ()) -> list[Message]:
+    def _ask(
+        self, action: str, encode: Callable[[int, *Args], bytes], *args: *Args, harmless: tuple[int, ...] = ()
+    ) -> list[Message]:
+        """Send a request and return its answers; ``HostError`` for any error whose number is not ``harmless``."""
         try:
-            return self._socket.ask(encode)
+            return self._socket.ask(lambda sequence: encode(sequence, *args))
         except NetlinkError as error:
             if error.errno in harmless:
                 return []
-            raise HostError(f"cannot {action}: {os.strerror(error.errno or 0)}{_hint(error.errno)}") from error
+            hint = " (the kernel has no such links: is its module there?)" if error.errno == errno.EOPNOTSUPP else ""
+            raise HostError(f"cannot {action}: {describe(error)}{hint}") from error
         except (OSError, Malformed) as error:
             raise HostError(f"cannot {action}: {error}") from error
 
     def close(self) -> None:
         """Close the netlink socket."""
         self._socket.close()
-
-
-def _hint(number: int | None) -> str:
-    if number == errno.EPERM:
-        return " (this needs CAP_NET_ADMIN)"
-    if number == errno.EOPNOTSUPP:
-        return " (the kernel has no such links: is its module there?)"
-    return ""

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Final
 
 from relevo.host.network.changes import Changes
+from relevo.host.network.inbound_filters import Filters as HostFilters
 from relevo.host.network.netlink import NETFILTER, ROUTE
-from relevo.host.network.packet_rules import Filters as HostFilters
 from relevo.planes.ebpf import syscall
 from relevo.planes.ebpf.instance import LINKS, Instance
 from relevo.planes.ebpf.late import LatePackets

@@ -13,8 +13,8 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
+from relevo.host.network.inbound_filters import LOOSE, STRICT
 from relevo.host.network.kernel_setting import KernelSetting
-from relevo.host.network.packet_rules import LOOSE, STRICT
 from relevo.planes.port import PlaneEvent
 
 _SWITCHES: Final = Path("/proc/sys/net")

@@ -10,7 +10,8 @@ import pytest
 from msgspec.structs import replace
 
 from relevo.host.network import packet_rules as module
-from relevo.host.network.packet_rules import Filters, PacketRules, packet_rules
+from relevo.host.network.inbound_filters import Filters
+from relevo.host.network.packet_rules import PacketRules, packet_rules
 from tests.conftest import shell
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("lone_host")]

@@ -1,0 +1,79 @@
+"""Tells whether this host may drop incoming packets, so that the eBPF plane must not bypass the kernel's filters.
+
+Three things can drop them: a chain of nftables, a table of legacy iptables, and the reverse path filter. It is enough to know
+that one of them exists: no rule is evaluated.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from relevo.host.network.iptables import Tables
+from relevo.host.network.netlink import NETFILTER, ROUTE, list_or_nothing
+from relevo.wire import nftables, policy_rules, routes
+
+STRICT, LOOSE = "1", "2"
+"""Values of ``rp_filter`` (RFC 3704). Strict needs a route back by the interface of arrival; loose needs any route back."""
+_IPV4_SETTINGS: Final = Path("/proc/sys/net/ipv4/conf")
+
+
+class Filters:
+    """Answers ``present`` repeatedly, and caches what it has found among chains and routes, which may be thousands.
+
+    The owner must set ``chains_changed``, or call ``forget_routes``, when the kernel tells of a change.
+    """
+
+    def __init__(self) -> None:
+        self.chains_changed = True
+        self._has_chains = False  # valid unless ``chains_changed``
+        self._routes_changed = True
+        self._has_refusing_routes = False  # valid unless ``_routes_changed``
+        self._iptables = Tables()
+
+    def forget_routes(self) -> None:
+        """Note that routes or policy rules have changed."""
+        self._routes_changed = True
+
+    def present(self) -> bool:
+        """Return whether anything may drop incoming packets now."""
+        return self._nftables_may_drop() or self._iptables.present() or self._rp_filter_may_drop()
+
+    def _nftables_may_drop(self) -> bool:
+        if self.chains_changed:
+            self.chains_changed = False  # before the listing, so that a change during it is not lost
+            hooks = set(nftables.hooks_in_use(list_or_nothing(NETFILTER, nftables.list_chains)))
+            self._has_chains = bool(hooks & {nftables.PREROUTING, nftables.INPUT})
+        return self._has_chains
+
+    def _rp_filter_may_drop(self) -> bool:
+        """A loose filter, which is systemd's default, counts only if the way back to some sender is refused."""
+        modes = _rp_filter_modes()
+        if LOOSE in modes and self._routes_changed:
+            self._routes_changed = False
+            self._has_refusing_routes = _any_route_refuses()
+        return STRICT in modes or (LOOSE in modes and self._has_refusing_routes)
+
+    def close(self) -> None:
+        """Close the lists of iptables."""
+        self._iptables.close()
+
+
+def _rp_filter_modes() -> set[str]:
+    """Return the modes in force: at each interface, the larger of its own value and that of ``all`` (ip-sysctl.rst)."""
+    values = {}
+    for file in _IPV4_SETTINGS.glob("*/rp_filter"):
+        with contextlib.suppress(OSError):  # the interface has just gone
+            values[file.parent.name] = file.read_text(encoding="ascii").strip()
+    general = values.get("all", "0")
+    return {max(value, general) for name, value in values.items() if name not in ("all", "default", "lo")}
+
+
+def _any_route_refuses() -> bool:
+    """Whether any IPv4 route or policy rule is ``blackhole``, ``unreachable`` or ``prohibit``."""
+    requests: list[Callable[[int], bytes]] = [partial(policy_rules.list_rules, ipv6=False)]
+    requests += [partial(routes.list_refusing_routes, kind=kind) for kind in routes.REFUSING]
+    return any(routes.refuses(answer) for request in requests for answer in list_or_nothing(ROUTE, request))
