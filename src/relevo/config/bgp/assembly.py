@@ -71,11 +71,21 @@ def _announcements(fields: Fields, services: Sequence[VirtualServer], plane: str
         if not_hashed and not synced and plane != "proxy":
             message = f"connections to {not_hashed[0]} break when routers move them to another director"
             fields.findings.add(Severity.NOTE, at, message, "write lb_algo mh, or lvs_sync_daemon", ANNOUNCE.key)
+        if plane != "proxy" and not line.value.symmetric:
+            # No refusal: it would take the route from the real servers too, which work.
+            for service in filter(_has_sorry_server_behind_nat, served):
+                message = f"the sorry server of {service.name} uses NAT, whose answers may return by another director"
+                hint = "write sorry_server_lvs_method DR, TUN or FULLNAT, or 'symmetric' behind the prefix if they never do"
+                fields.findings.add(Severity.WARNING, at, message, hint, ANNOUNCE.key)
     return tuple(announcements.values())
 
 
 def _uses_nat(service: VirtualServer) -> bool:
     return any(server.forwarding is Forwarding.NAT for server in service.possible_servers)
+
+
+def _has_sorry_server_behind_nat(service: VirtualServer) -> bool:
+    return service.sorry_server is not None and (service.sorry_forwarding or service.forwarding) is Forwarding.NAT
 
 
 def _refusal(line: Line, served: Sequence[VirtualServer], plane: str, with_nat: Collection[str]) -> tuple[str, str] | None:
