@@ -20,6 +20,7 @@ import msgspec
 
 from relevo.config.language.cursor import Cursor, is_decimal
 from relevo.config.routes.words import NO_EFFECT, Options, device, number, refuse, skip, table, up_to
+from relevo.config.text.diagnostics import Severity
 from relevo.config.vrrp.addresses import SCOPES
 from relevo.model.routes import MAIN_TABLE, NextHop, Route
 
@@ -82,8 +83,10 @@ def _preference(cursor: Cursor, option: str) -> str:
 
 
 def _congestion_control(cursor: Cursor, option: str) -> str:
-    name = cursor.value_of(option, "a name")
-    return cursor.value_of(option, "a name") if name == "lock" else name
+    if cursor.peek() == "lock":
+        cursor.word()
+        cursor.report(Severity.NOTE, "'lock' has no effect here: unlike in keepalived, a program may choose another congctl")
+    return cursor.value_of(option, "a name")
 
 
 def _gateway(cursor: Cursor, option: str) -> str:

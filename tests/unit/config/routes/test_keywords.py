@@ -166,3 +166,10 @@ def test_static_addresses_are_on_the_default_interface_or_their_own():
 def test_a_route_that_keepalived_does_not_watch_is_noted(line, said):
     found = messages(with_instance(f"virtual_routes {{\n{line}\n}}"))
     assert any("keepalived does not watch the route to 10.1.0.0/16" in message for message in found) is said
+
+
+@pytest.mark.parametrize(("lock", "said"), [("lock", True), ("", False)])
+def test_a_congestion_control_is_set_and_its_lock_is_said_to_have_no_effect(lock, said):
+    result = with_instance(f"virtual_routes {{\n10.1.0.0/16 dev eth1 congctl {lock} reno\n}}")
+    assert result.configuration.vrrp_instances[0].routes == (to("10.1.0.0/16", device="eth1", congestion_control="reno"),)
+    assert any(message.startswith("note: 'lock' has no effect") for message in messages(result)) is said
