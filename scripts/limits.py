@@ -5,6 +5,7 @@ from typing import Final
 from relevo.alerts import notify
 from relevo.config.services import groups
 from relevo.config.text import diagnostics, macros, preprocess, source, tree
+from relevo.config.text.includes import MAX_INCLUDE_DEPTH, MAX_INCLUDED
 from relevo.daemon.control import event_files
 from relevo.daemon.files import reading
 from relevo.discovery import file as files
@@ -37,8 +38,8 @@ SECTIONS: Final[dict[str, tuple[Row, ...]]] = {
         ("time of a reading", reading.READ_S, "s", "the same"),
     ),
     "Includes": (
-        ("included files", preprocess.MAX_INCLUDED, "", "further includes are left out, with a finding"),
-        ("files within one another", preprocess.MAX_INCLUDE_DEPTH, "", LEFT_OUT),
+        ("included files", MAX_INCLUDED, "", "further includes are left out, with a finding"),
+        ("files within one another", MAX_INCLUDE_DEPTH, "", LEFT_OUT),
         ("files that one include names", includes.MAX_ALTERNATIVES, "", LEFT_OUT),
         ("names in the folders that its pattern leads to", includes.MAX_LOOKED_AT, "", LEFT_OUT),
         ("characters in its files", configuration_file.MAX_CONFIGURATION, "", LEFT_OUT),

@@ -11,8 +11,9 @@ from relevo.cli.files import compiled_or_exit, exit_unreadable
 from relevo.cli.options import PATH, config_id_option
 from relevo.cli.output import echo, json_of
 from relevo.config import Places, exit_status, render
-from relevo.config.files.agreement import Node, look_at_pair
+from relevo.config.files.agreement import look_at_pair
 from relevo.config.files.export import plain_finding
+from relevo.config.files.node import Node
 from relevo.config.files.pair import peer_of
 from relevo.errors import ConfigurationError
 from relevo.host.files.configuration_file import read_written_configuration

@@ -11,7 +11,7 @@ from relevo.config.bgp.keywords import BGP
 from relevo.config.global_defs.assembly import global_defs, look_at_scripts
 from relevo.config.global_defs.data_plane import SYNC_DAEMON
 from relevo.config.global_defs.keywords import GLOBAL_DEFS, GLOBALS
-from relevo.config.language.inheritance import Fields
+from relevo.config.language.fields import Fields
 from relevo.config.language.reading import name_of
 from relevo.config.routes.assembly import RouteNames, static_network
 from relevo.config.services.assembly import is_empty, services

@@ -12,7 +12,7 @@ import pytest
 import relevo.config
 from relevo.config import Findings, Severity
 from relevo.config.language.cursor import Cursor
-from relevo.config.language.inheritance import Fields
+from relevo.config.language.fields import Fields
 from relevo.config.language.reading import evaluate
 from relevo.config.language.registry import Block
 from relevo.config.root import ROOT

@@ -5,7 +5,8 @@ from functools import partial
 import pytest
 
 from relevo.config import Included, Places, compile_text
-from relevo.config.files.agreement import Node, look_at_pair
+from relevo.config.files.agreement import look_at_pair
+from relevo.config.files.node import Node
 from tests.unit.config.compiling import SECURED
 from tests.unit.growth import grows_evenly
 

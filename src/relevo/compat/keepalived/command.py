@@ -131,7 +131,7 @@ def _test(file: str, config_id: str | None, out: TextIO) -> int:
     """Check a file as ``keepalived -t`` does: write the findings to ``out``, and return the status of the gravest."""
     # Imported here because the daemon has this module in memory, and never the compiler: `read_apart` runs that elsewhere.
     from relevo.config import STATUS_UNREADABLE, Places, Severity, exit_status, render
-    from relevo.config.text.preprocess import INCLUDES
+    from relevo.config.text.includes import INCLUDES
     from relevo.daemon.files.configuration import compile_file
     from relevo.daemon.files.preflight import Preflight
 

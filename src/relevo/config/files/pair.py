@@ -11,7 +11,7 @@
     }                                 }
 
 If the file has the addresses of both nodes, as here, they are swapped in every line that is specific to a node: ``listen``,
-``bindto`` and the others of ``OWN``. Otherwise such a line gets a warning. The rest of the text is left as it is written.
+``bindto``, static addresses and so on. Otherwise such a line gets a warning. The rest of the text is left as it is written.
 """
 
 from __future__ import annotations
@@ -25,54 +25,53 @@ from relevo.config.compile import compile_text
 from relevo.config.files.edits import Edits
 from relevo.config.files.own_addresses import is_of_one_node, virtual_addresses
 from relevo.config.files.remark import Remark
-from relevo.config.files.weights import that_move_nothing
+from relevo.config.files.weights import ineffective_weights
 from relevo.config.language.cursor import canonical_address, is_decimal
-from relevo.config.language.inheritance import defaults_of
+from relevo.config.language.defaults import defaults_of
 from relevo.config.text.definitions import NOWHERE, Surroundings
 from relevo.config.text.diagnostics import Findings, Severity
-from relevo.config.text.macros import ExpandedLine
+from relevo.config.text.expanded import ExpandedLine
+from relevo.config.text.includes import Reader
 from relevo.config.text.place import Places
-from relevo.config.text.preprocess import Reader
 from relevo.config.text.source import words as split_words
 from relevo.config.text.tree import Statement, parse
 from relevo.model import Configuration, VrrpInstance
 from relevo.model.vrrp import PRIORITY_OWNER
 
-STEP: Final = 50
+PRIORITY_GAP: Final = 50
 """Between the priorities of the two nodes, as in keepalived's examples (150 and 100)."""
 DEFAULT_PRIORITY: Final[int] = defaults_of(VrrpInstance)["priority"]
-LOWEST, HIGHEST = 1, 254
+
+# Where a file has something that differs from node to node.
+_OWN_ADDRESS_KEYWORDS: Final = ("listen", "bindto", "source_ip", "mcast_src_ip")
+_OWN_ADDRESS_LISTS: Final = ("static_ipaddress", "local_address_group")
+_ROUTE_LISTS: Final = ("static_routes", "virtual_routes")
+_NEIGHBOUR_KEYWORDS: Final = ("neighbor_ip", "neighbour_ip")
+_NODE_NAME_KEYWORDS: Final = ("router_id", "lvs_id", "smtp_helo_name")
+_MAY_CONTAIN_NODE_NAME: Final = ("notification_email_from", "helo_name", "host_name")
+
 _NUMBER_AT_END = re.compile(r"\d+\Z")
 _LETTER_AT_END = re.compile(r"(?<=[^A-Za-z])[A-Za-z]\Z")
 _AFTER_ADDRESS = re.compile(r"[-/%].*")
-"""The end of a range, a length, or a zone."""
+"""The end of a range, a prefix length, or a zone."""
 _ROLES = {"MASTER": "BACKUP", "BACKUP": "MASTER", "PRIMARY": "SECONDARY", "SECONDARY": "PRIMARY"}
 
 
-OWN: Final = frozenset(("listen", "bindto", "source_ip", "mcast_src_ip"))
-"""Keywords whose address is one of this node."""
-OWN_LISTS: Final = frozenset(("static_ipaddress", "local_address_group"))
-"""Blocks whose lines begin with one."""
-ROUTES: Final = frozenset(("static_routes", "virtual_routes"))
-"""Blocks whose lines have one behind ``src``."""
-NEIGHBOURS: Final = frozenset(("neighbor_ip", "neighbour_ip"))
-"""Keywords whose address may be the peer's, or a router's."""
-NAMES: Final = frozenset(("notification_email_from", "helo_name", "host_name"))
-"""Keywords that may have the node's name in them."""
-
-
 class Pair(msgspec.Struct):
-    """``text`` is the peer's file; ``findings`` name what only the administrator knows; ``lacking`` is a line for both files."""
+    """The result of ``peer_of``."""
 
     text: str
+    """The peer's file."""
     findings: Findings
+    """What the administrator has to edit or check by hand."""
     lacking: str = ""
+    """A ``directors`` line that both files should get, if they have none."""
 
 
 def peer_of(text: str, file: str, reader: Reader = lambda pattern, including: [], surroundings: Surroundings = NOWHERE) -> Pair:
     """Return the file of the other node. Included files are read but not changed: they hold what both nodes share.
 
-    With several unicast peers it is that of the first one.
+    With several unicast peers, the other node is the first of them.
     """
     findings = Findings()
     tree = parse(text, file, reader, Findings(), surroundings)
@@ -81,21 +80,25 @@ def peer_of(text: str, file: str, reader: Reader = lambda pattern, including: []
     maker = _PeerMaker(file, Edits(tree.sources[file]), findings, own)
     for statement in tree.statements:
         if statement.keyword == "global_defs":
-            maker.globals(statement)
+            maker.rename_node(statement)
         elif statement.keyword == "vrrp_instance":
-            maker.instance(statement)
-        maker.own_lines(statement)
-    peer = Pair(maker.edits.apply(), findings, _lacking_directors(own))
-    # Only now are both priorities known, and so whether the weight of a tracker can ever move an address.
-    compiled = compile_text(peer.text, file, reader, surroundings=surroundings).configuration
-    at_peer = {instance.name: instance for instance in compiled.vrrp_instances}
+            maker.exchange_instance(statement)
+        maker.exchange_own_lines(statement)
+    peer_text = maker.edits.apply()
+    peer = compile_text(peer_text, file, reader, surroundings=surroundings).configuration
+    for remark in _weight_remarks(own, peer):
+        remark.add_to(findings, places, file)
+    return Pair(peer_text, findings, _lacking_directors(own))
+
+
+def _weight_remarks(own: Configuration, peer: Configuration) -> list[Remark]:
+    """Return the weights that cause no failover between the two nodes. Both files have the same lines: each is named once."""
+    at_peer = {instance.name: instance for instance in peer.vrrp_instances}
     remarks: list[Remark] = []
     for instance in own.vrrp_instances:
         if twin := at_peer.get(instance.name):
-            remarks += (*that_move_nothing(instance, twin), *that_move_nothing(twin, instance))
-    for remark in dict.fromkeys(remarks):  # both files have the same lines: each is named once, in this one
-        remark.add_to(findings, places, file)
-    return peer
+            remarks += (*ineffective_weights(instance, twin), *ineffective_weights(twin, instance))
+    return list(dict.fromkeys(remarks))
 
 
 class _PeerMaker:
@@ -110,37 +113,37 @@ class _PeerMaker:
         self._file = file
         self._findings = findings
 
-    def globals(self, block: Statement) -> None:
-        """Give the peer a name of its own."""
+    def rename_node(self, block: Statement) -> None:
+        """Give the peer a name of its own in ``global_defs``."""
         for statement in block.block or ():
-            if statement.keyword in ("router_id", "lvs_id", "smtp_helo_name") and statement.args:
+            if statement.keyword in _NODE_NAME_KEYWORDS and statement.args:
                 self._replace(statement, 1, other_name(statement.args[0]))
 
-    def instance(self, block: Statement) -> None:
+    def exchange_instance(self, block: Statement) -> None:
         """Exchange the roles of a virtual router, and its addresses."""
         lines = {statement.keyword: statement for statement in block.block or ()}
         self._exchange_roles(block, lines)
         self._exchange_addresses(lines)
 
-    def own_lines(self, statement: Statement, within: str = "") -> None:
-        """Exchange or name what belongs to one node, in a statement and below it."""
+    def exchange_own_lines(self, statement: Statement, within: str = "") -> None:
+        """Exchange the addresses and names of this node in a statement and its block. ``within`` is the enclosing keyword."""
         keyword, words = statement.keyword, [statement.keyword, *statement.args]
-        if within in OWN_LISTS and "lo" not in words:  # an address on the loopback is one that all nodes serve
+        if within in _OWN_ADDRESS_LISTS and "lo" not in words:  # an address on the loopback is one that all nodes serve
             self._exchange(statement, 0, within, "an address of this node")
-        elif within in ROUTES and "src" in words[:-1]:
+        elif within in _ROUTE_LISTS and "src" in words[:-1]:
             self._exchange(statement, words.index("src") + 1, "src", "an address of this node")
-        elif keyword in OWN and statement.args:
+        elif keyword in _OWN_ADDRESS_KEYWORDS and statement.args:
             self._exchange(statement, 1, keyword, "an address of this node")
-        elif keyword in NEIGHBOURS and statement.args:
+        elif keyword in _NEIGHBOUR_KEYWORDS and statement.args:
             self._exchange(statement, 1, keyword, "the peer, unless it is a router")
         elif keyword == "lvs_sync_daemon":
             for number in range(2, len(words)):
                 if words[number - 1] == "peer":
                     self._exchange(statement, number, "peer", "another node")
-        elif keyword in NAMES or (within == "web" and keyword in ("certificate", "key")):
+        elif keyword in _MAY_CONTAIN_NODE_NAME or (within == "web" and keyword in ("certificate", "key")):
             self._rename(statement)
         for inner in statement.block or ():
-            self.own_lines(inner, keyword)
+            self.exchange_own_lines(inner, keyword)
 
     def _exchange_roles(self, block: Statement, lines: dict[str, Statement]) -> None:
         """Make the peer the backup if this node is the preferred one, and else the master."""
@@ -151,7 +154,10 @@ class _PeerMaker:
             own_priority = int(priority.args[0])
         # With nopreempt both nodes say BACKUP, so that the state does not tell which one this is.
         is_preferred = says_master or "nopreempt" in lines or own_priority > DEFAULT_PRIORITY
-        peer_priority = max(LOWEST, own_priority - STEP) if is_preferred else min(HIGHEST, own_priority + STEP)
+        if is_preferred:
+            peer_priority = max(1, own_priority - PRIORITY_GAP)
+        else:
+            peer_priority = min(PRIORITY_OWNER - 1, own_priority + PRIORITY_GAP)
         if priority is not None:
             self._replace(priority, 1, str(peer_priority))
         elif block.block is not None and self._may_edit(block, f"priority {peer_priority}"):
@@ -179,7 +185,7 @@ class _PeerMaker:
         self._replace(first, 0, source.args[0])
 
     def _exchange(self, statement: Statement, number: int, keyword: str, meaning: str) -> None:
-        """Put the other node's address in place of a word that has one of a node; name the line if that is not known."""
+        """Replace the address in word ``number`` by its counterpart. If none is known, warn that the word is ``meaning``."""
         word = (statement.keyword, *statement.args)[number]
         written = _AFTER_ADDRESS.sub("", word)
         rest = word.removeprefix(written)
@@ -191,11 +197,11 @@ class _PeerMaker:
             self._warn_once(statement, f"{keyword} {word} is {meaning}: the peer's file needs another one", "write it there")
 
     def _rename(self, statement: Statement) -> None:
-        """Put the peer's name where a word has that of this node. A file of that name, or a name in DNS, may not exist."""
+        """Replace this node's name inside the arguments. A path only gets a warning, as the renamed file may not exist."""
         host = self._name.partition(".")[0]
         for number, word in enumerate(statement.args, 1):
             named = re.search(rf"(?<![\w-]){re.escape(host)}(?![\w-])", word, re.IGNORECASE) if host else None
-            if named and statement.keyword in NAMES:
+            if named and statement.keyword in _MAY_CONTAIN_NODE_NAME:
                 self._replace(statement, number, word[: named.start()] + other_name(named.group()) + word[named.end() :])
             elif named or (statement.keyword == "host_name" and word != "localhost"):
                 message = f"{statement.keyword} {word} may be of this node alone"
@@ -208,7 +214,7 @@ class _PeerMaker:
             self.edits.word(statement, number, text if is_one_word else f'"{text}"')
 
     def _may_edit(self, statement: Statement, text: str) -> bool:
-        """Whether a statement is written in the file itself. For one of an included file or a macro, ask for ``text``."""
+        """Whether a statement is written in the file itself. If an include or a macro has it, warn that it needs ``text``."""
         line = statement.source
         if line.chain or line.file != self._file or isinstance(line, ExpandedLine):
             self._warn(statement, f"the peer needs '{text}' here, but the line is included or defined elsewhere", "edit it there")
@@ -225,11 +231,14 @@ class _PeerMaker:
 
 
 def _lacking_directors(configuration: Configuration) -> str:
-    """Return ``directors`` for a file without. In the peer's file alone, the line would have that node miss this one for ever."""
+    """Suggest a ``directors`` line. It is not put into the peer's file: a node that has it alone misses the other for ever."""
     if configuration.directors.addresses or not configuration.vrrp_instances:
         return ""
-    known = ((i.source_address, *i.unicast_peers) for i in configuration.vrrp_instances if i.source_address and i.unicast_peers)
-    return f"directors {' '.join(dict.fromkeys(next(known, ('THIS-NODE', 'OTHER-NODE'))))}"
+    for instance in configuration.vrrp_instances:
+        if instance.source_address and instance.unicast_peers:
+            addresses = dict.fromkeys((instance.source_address, *instance.unicast_peers))
+            return f"directors {' '.join(addresses)}"
+    return "directors THIS-NODE OTHER-NODE"
 
 
 def other_name(name: str) -> str:

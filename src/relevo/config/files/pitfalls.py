@@ -4,6 +4,7 @@
 file, and so must ours, and a daemon with ``--strict`` that has run with it starts again.
 
 Each rule looks at the model, and yields a ``Remark`` with the path of the line to point at. A rule that cannot be sure is silent.
+``pitfalls`` has the likely mistakes. The other public functions yield only notes, on settings that may well be intended.
 """
 
 from __future__ import annotations
@@ -12,33 +13,32 @@ from collections.abc import Iterator
 from typing import Final
 
 from relevo.config.files.remark import Remark
-from relevo.config.files.weights import beside_nopreempt
+from relevo.config.files.weights import weights_beside_nopreempt
 from relevo.config.services.servers import KEEPS_PORT
 from relevo.config.text.diagnostics import Severity
 from relevo.config.text.place import Places
 from relevo.model import Configuration, Forwarding, VirtualServer, VrrpInstance
 from relevo.model.checks import BANNING
 
-BY_ADDRESS: Final = {
+HARM_OF_ONE_ADDRESS: Final = {
     25: "a mail server that trusts its own network relays for everybody",
     **{port: f"after too many connections without a login, {setting} shuts everybody out" for port, setting in BANNING.items()},
 }
-"""What comes of it when a server that judges clients by their addresses sees only one, by its port."""
-NAMED: Final = 3
-"""Addresses in a message."""
+"""By port: what goes wrong if all clients of a server seem to have the same address."""
+MAX_ADDRESSES_SHOWN: Final = 3
 
 
 def pitfalls(configuration: Configuration, places: Places, plane: str) -> Iterator[Remark]:
     """Yield the pitfalls of a configuration; ``plane`` is the data plane, as far as it is known."""
     for instance in configuration.vrrp_instances:
-        yield from beside_nopreempt(instance)
+        yield from weights_beside_nopreempt(instance)
         if not instance.accept:
-            yield from _unanswered(instance, configuration, places, plane)
+            yield from _dropped_by_strict_mode(instance, configuration, places, plane)
     yield from _hidden_clients(configuration, plane)
 
 
 def unsynchronised(configuration: Configuration, plane: str) -> Iterator[Remark]:
-    """Yield one note for a pair whose connections end with their master. That may be meant, so it fails no check."""
+    """Yield a note if a failover breaks all connections, because there is no ``lvs_sync_daemon``."""
     instances, services = configuration.vrrp_instances, configuration.virtual_servers
     if not instances or not services or configuration.global_defs.lvs_sync_daemon is not None:
         return
@@ -55,7 +55,7 @@ def unsynchronised(configuration: Configuration, plane: str) -> Iterator[Remark]
 
 
 def plain_sorry_servers(configuration: Configuration) -> Iterator[Remark]:
-    """Yield a note for each sorry server that stands in for servers with a PROXY header. It may well expect none."""
+    """Yield a note for each sorry server of a service with ``proxy_protocol``: only the real servers get the header."""
     for service in configuration.virtual_servers:
         if service.sorry_server is not None and any(server.proxy_protocol for server in service.possible_servers):
             message = f"{service.name}: the sorry server gets no PROXY header, unlike the real servers"
@@ -64,7 +64,7 @@ def plain_sorry_servers(configuration: Configuration) -> Iterator[Remark]:
 
 
 def unlike_keepalived(configuration: Configuration) -> Iterator[Remark]:
-    """Yield a note for each kind of line that is right as it is, and does more than in keepalived. They fail no check either."""
+    """Yield a note for each valid setting that has another effect in keepalived."""
     host = configuration.global_defs.mail.server
     if host is not None and ":" not in host.address and not host.address[-1].isdecimal():  # a name, and no address
         message = f"{host.address} is looked up for each mail; keepalived does it once, and sends none if that fails"
@@ -93,7 +93,7 @@ def _methods(service: VirtualServer) -> set[Forwarding]:
     return methods if service.sorry_server is None else methods | {service.sorry_forwarding or service.forwarding}
 
 
-def _unanswered(instance: VrrpInstance, configuration: Configuration, places: Places, plane: str) -> Iterator[Remark]:
+def _dropped_by_strict_mode(instance: VrrpInstance, configuration: Configuration, places: Places, plane: str) -> Iterator[Remark]:
     """Warn of virtual addresses for which strict mode drops every packet."""
     block = ("vrrp_instance", instance.name)
     if places.has(*block, "accept"):  # no_accept was written on purpose; the compiler reports an accept without effect
@@ -103,23 +103,25 @@ def _unanswered(instance: VrrpInstance, configuration: Configuration, places: Pl
     if any(key.mark for key in keys):  # only the firewall knows their addresses
         return
     served = {key.endpoint.address for key in keys}
-    deaf = [virtual.address for virtual in (*instance.addresses, *instance.excluded_addresses) if virtual.address not in served]
-    if not deaf:
+    dropped = [
+        virtual.address for virtual in (*instance.addresses, *instance.excluded_addresses) if virtual.address not in served
+    ]
+    if not dropped:
         return
     path = (*block, "strict_mode") if places.has(*block, "strict_mode") else ("global_defs", "vrrp_strict")
     keyword = path[-1]
-    addresses = " ".join(deaf[:NAMED]) + (" …" if len(deaf) > NAMED else "")
+    addresses = " ".join(dropped[:MAX_ADDRESSES_SHOWN]) + (" …" if len(dropped) > MAX_ADDRESSES_SHOWN else "")
     message = f"{keyword} drops every packet for {addresses} of '{instance.name}': nobody reaches a service of the master there"
     hint = f"remove {keyword}; for an address that is only a gateway, write no_accept into the instance"
     yield Remark(Severity.WARNING, message, hint, path)
 
 
 def _hidden_clients(configuration: Configuration, plane: str) -> Iterator[Remark]:
-    """Yield the servers that judge clients by their addresses, and to which every client is the director."""
+    """Yield a note for each service whose servers trust or ban by address, but see only the address of the director."""
     for service in configuration.virtual_servers:
         # Either port may give the protocol away: 2222 in front of 22, or 25 in front of 10025.
         ports = [key.endpoint.port for key in service.keys] + [server.endpoint.port for server in service.possible_servers]
-        harm = next((BY_ADDRESS[port] for port in ports if port in BY_ADDRESS), None)
+        harm = next((HARM_OF_ONE_ADDRESS[port] for port in ports if port in HARM_OF_ONE_ADDRESS), None)
         if harm is None:
             continue
         if plane == "proxy":

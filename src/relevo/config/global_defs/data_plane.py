@@ -104,8 +104,7 @@ _TIMEOUTS: Final = {"tcp": "tcp_s", "tcpfin": "tcp_fin_s", "udp": "udp_s"}
 def _timeouts(cursor: Cursor) -> PlaneTimeouts:
     """Read pairs of a word and a time-out. One that cannot be used is left out; 0 leaves a time-out as it is."""
     timeouts = {}
-    if not cursor.more():
-        cursor.word("tcp, tcpfin or udp and a time-out")  # which refuses the line, and says what is missing
+    cursor.expect_more("tcp, tcpfin or udp and a time-out")
     while cursor.more():
         try:
             field = _TIMEOUTS[cursor.choice(_TIMEOUTS, "a time-out")]

@@ -24,7 +24,7 @@ import msgspec
 
 from relevo.config.language.arguments import MAX_UINT, Argument, boolean, flag, integer, script, seconds, text, whole_seconds
 from relevo.config.language.cursor import Cursor
-from relevo.config.language.inheritance import Fields
+from relevo.config.language.fields import Fields
 from relevo.config.language.registry import Keyword
 from relevo.config.language.standing import unneeded
 from relevo.config.text.diagnostics import Severity
@@ -57,8 +57,7 @@ def _cpus(cursor: Cursor) -> tuple[int, ...]:
 
 def _umask(cursor: Cursor) -> int:
     """Read a number as in C, where a leading 0 means octal, or names such as ``IRGRP | IWOTH``."""
-    if not cursor.more():
-        cursor.word("a mask")  # raises, with the usual message
+    cursor.expect_more("a mask")
     words = [word for word in re.split(r"[|\s]+", " ".join(map(str, cursor.rest()))) if word]
     mask = 0
     for word in words:

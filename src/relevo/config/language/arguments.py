@@ -10,11 +10,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
 from typing import Any, Final, Generic, TypeVar
 
 import msgspec
 
-from relevo.config.language.cursor import FALSE, TRUE, Cursor, is_multicast
+from relevo.config.language.cursor import FALSE, TRUE, Cursor, Rejected, is_multicast
 from relevo.config.text.diagnostics import Severity
 from relevo.config.text.place import Place
 from relevo.config.text.source import Brace
@@ -283,6 +284,15 @@ def entries(cursor: Cursor) -> Iterator[Cursor]:
         if type(line.keyword) is Brace or not line.keyword:
             continue
         yield Cursor(Entry(cursor.statement.keyword, [line.keyword, *line.args], line.source, line.first - 1), cursor.findings)
+
+
+def usable_entries(cursor: Cursor, read: Callable[[Cursor], T]) -> tuple[Located[T], ...]:
+    """Return what ``read`` makes of each line of the block. A line that it rejects is left out, as in keepalived."""
+    usable = []
+    for line in entries(cursor):
+        with suppress(Rejected):
+            usable.append(Located(read(line), line.statement))
+    return tuple(usable)
 
 
 class Located(msgspec.Struct, Generic[T], frozen=True):

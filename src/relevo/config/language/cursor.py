@@ -96,6 +96,18 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
             return word.partition('"')[0]
         return str(word)
 
+    def takes(self, word: str) -> bool:
+        """Consume the next argument if it is ``word``; return whether it was."""
+        if self.peek() != word:
+            return False
+        self.position += 1
+        return True
+
+    def expect_more(self, expected: str) -> None:
+        """Reject the statement, as ``word`` does, unless an argument is left."""
+        if not self.more():
+            raise self._lack(expected)
+
     def _lack(self, expected: str) -> Rejected:
         from relevo.config.language.keepalived_keywords import FORGIVEN  # imported late: most files lack nothing
 
@@ -266,15 +278,13 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
 
     def command(self) -> tuple[str, ...]:
         """Return the program and its arguments, which the next argument has."""
-        if not self.more():
-            self.word("a command")  # raises, with the usual message
+        self.expect_more("a command")
         self.position += 1
         return command_words(self.statement.args[self.position - 1])
 
     def script(self, *, identity: bool = True) -> Script:
         """Return a command with its arguments, and ``user [group]`` after it unless ``identity`` is false."""
-        if not self.more():
-            self.word("a command")  # raises, with the usual message
+        self.expect_more("a command")
         raw = self.rest()
         if raw[0].startswith("'") and not isinstance(raw[0], Quoted):
             # Single quotes group words only in scripts. The line was split without regard to them: join it, and split it again.

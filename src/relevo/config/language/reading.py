@@ -16,7 +16,8 @@ from typing import Any, Final
 
 from relevo.config.language.arguments import Argument
 from relevo.config.language.cursor import Cursor, Rejected
-from relevo.config.language.inheritance import Fields, default_of
+from relevo.config.language.defaults import default_of
+from relevo.config.language.fields import Fields
 from relevo.config.language.registry import Again, Block, Keyword, Standing
 from relevo.config.text.braces import Grammar
 from relevo.config.text.diagnostics import Severity

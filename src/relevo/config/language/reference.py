@@ -20,7 +20,7 @@ from typing import Any, Final
 
 import msgspec
 
-from relevo.config.language.inheritance import default_of, heirs
+from relevo.config.language.defaults import default_of, heirs
 from relevo.config.language.keepalived_keywords import known
 from relevo.config.language.registry import BLOCKS, OURS, Again, Block, Keyword, Standing
 from relevo.config.root import ROOT

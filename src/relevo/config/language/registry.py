@@ -31,7 +31,8 @@ from relevo.config.language.cursor import Cursor
 from relevo.config.text.secrets import is_secret
 
 if TYPE_CHECKING:
-    from relevo.config.language.inheritance import Fields, Plan
+    from relevo.config.language.fields import Fields
+    from relevo.config.language.inheritance import Plan
 
 T = TypeVar("T")
 
@@ -78,7 +79,7 @@ class Keyword(msgspec.Struct, Generic[T], frozen=True):
     """The field of the model that receives the value; by default the field with the keyword's name. If the model has no such
     field, the assembly reads the value."""
     default: T | None = None
-    """The value when the keyword is absent, if neither the model nor an inherited keyword has a default: see ``inheritance``."""
+    """The value when the keyword is absent, if neither the model nor an inherited keyword has a default: see ``defaults``."""
     default_text: str = ""
     """The default in words, such as "that of the interface". Write no number here: ``{}`` is replaced by the default, and
     ``{real_server.weight}`` by the default of another keyword."""
@@ -157,7 +158,7 @@ class Block(msgspec.Struct, frozen=True, eq=False):
     """``keywords`` by name."""
     defaults: dict[str, Any] = {}
     plans: dict[type[msgspec.Struct], Plan] = {}
-    """Like ``defaults``, a cache that ``inheritance`` fills."""
+    """Two caches: of ``default_of``, and of ``plan_of``."""
 
     def __post_init__(self) -> None:
         BLOCKS.setdefault(self.name, self)

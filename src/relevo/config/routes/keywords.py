@@ -24,40 +24,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from contextlib import suppress
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
-from relevo.config.language.arguments import Argument, Located, entries, listing
-from relevo.config.language.cursor import Cursor, Rejected
+from relevo.config.language.arguments import Argument, Located, listing, usable_entries
+from relevo.config.language.cursor import Cursor
 from relevo.config.language.registry import Again, Keyword
 
 if TYPE_CHECKING:
     from relevo.config.routes.route_lines import RouteLine
     from relevo.config.routes.rule_lines import RuleLine
 
-Line = TypeVar("Line")
-
-
-def _usable(cursor: Cursor, read: Callable[[Cursor], Line]) -> tuple[Located[Line], ...]:
-    """Return the lines of a block. One with a fault is left out, as in keepalived: half a route sends packets elsewhere."""
-    lines = []
-    for entry in entries(cursor):
-        with suppress(Rejected):
-            lines.append(Located(read(entry), entry.statement))
-    return tuple(lines)
-
 
 def _routes(cursor: Cursor) -> tuple[Located[RouteLine], ...]:
     from relevo.config.routes.route_lines import read_route
 
-    return _usable(cursor, read_route)
+    return usable_entries(cursor, read_route)
 
 
 def _rules(cursor: Cursor) -> tuple[Located[RuleLine], ...]:
     from relevo.config.routes.rule_lines import read_rule
 
-    return _usable(cursor, read_rule)
+    return usable_entries(cursor, read_rule)
 
 
 _ROUTES: Final[Argument[tuple[Located[RouteLine], ...]]] = listing(

@@ -1,4 +1,4 @@
-"""A line of routes (ip-route(8)): its words may come in any order, so that ``src`` may stand before the destination.
+"""Parses a line of ``static_routes`` or ``virtual_routes``, which has the words of ip-route(8).
 
 ::
 
@@ -7,6 +7,9 @@
         src 192.0.2.1 to 10.9.0.0/16 dev eth0 scope link
         10.10.0.0/16 nexthop via 192.0.2.8 weight 3 nexthop dev eth1 onlink
     }
+
+The words may come in any order, even before the destination. So ``_Draft`` first collects them, and then checks the route as a
+whole. A mistake rejects the line: half a route would send packets elsewhere.
 
 A new word is added to ``_OPTIONS``, or to ``_HOP_OPTIONS`` if each next hop has its own, and to ``wire/routes.py``.
 """
@@ -33,7 +36,7 @@ _METRICS: Final = (
     "features", "fastopen_no_cookie",
 )  # fmt: skip
 _MAX_MILLISECONDS: Final = (2**32 - 1) // 8
-"""The kernel counts eighths of them."""
+"""The longest time: the kernel keeps ``rtt`` in 32 bits, in eighths of a millisecond."""
 _ECN: Final = 1
 """``RTAX_FEATURE_ECN``, the only bit of ``features`` that has a word."""
 
@@ -46,23 +49,110 @@ class RouteLine(msgspec.Struct, frozen=True):
 
 
 def read_route(cursor: Cursor) -> RouteLine:
-    line = _Route()
+    draft = _Draft()
     while cursor.more():
-        line.take(cursor, cursor.word())
-    if not line.destination:
-        raise cursor.reject("the route has no destination: it is left out", "write a network such as 10.0.0.0/8, or default")
-    hops = line.next_hops()
-    for address in (*(hop.gateway for hop in hops), line.values.get("source", "")):
-        if address and (":" in address) is not (":" in line.destination):
-            message = f"{address} is of another IP version than {line.destination}: the route is left out"
-            raise cursor.reject(message, "write addresses of one version")
-    if hops and line.kind not in _FORWARDING:
-        raise cursor.reject(f"a {line.kind} route goes nowhere: the route is left out", f"remove via and dev, or {line.kind}")
-    metrics = tuple(line.metrics.items())
-    route = Route(
-        destination=line.destination, kind=line.kind, next_hops=hops, metrics=metrics, locked=tuple(line.locked), **line.values
-    )
-    return RouteLine(route, line.table or MAIN_TABLE)  # to the kernel, table 0 is the main one too
+        draft.take(cursor, cursor.word())
+    return RouteLine(draft.route(cursor), draft.table or MAIN_TABLE)  # to the kernel, table 0 is the main one too
+
+
+class _Draft(msgspec.Struct):
+    """A route, as far as its line has been read."""
+
+    destination: str = ""
+    kind: str = "unicast"
+    table: int | str = MAIN_TABLE
+    options: dict[str, Any] = {}
+    """The values of ``_OPTIONS``, by field of ``Route``."""
+    metrics: dict[str, int] = {}
+    locked_metrics: list[str] = []
+    leading_hop: dict[str, Any] = {}
+    """The values of ``_HOP_OPTIONS`` before the first ``nexthop``, by field of ``NextHop``."""
+    hops: list[dict[str, Any]] = []
+    """The same for each ``nexthop``."""
+    further_gateways: list[str] = []
+    """Of ``gw A or B``, the spelling of two next hops in old releases of keepalived."""
+
+    def take(self, cursor: Cursor, word: str) -> None:
+        """Take a word, and read its value if it has one."""
+        if word in _OPTIONS:
+            field, read = _OPTIONS[word]
+            self.options[field] = read(cursor, word)
+        elif word in _HOP_OPTIONS:
+            field, read = _HOP_OPTIONS[word]
+            hop = self.hops[-1] if self.hops else self.leading_hop
+            hop[field] = read(cursor, word)
+        elif word == "nexthop":
+            self.hops.append({})
+        elif word == "or":
+            self.further_gateways.append(cursor.address("a gateway"))
+        elif word in _METRICS:
+            self._take_metric(cursor, word)
+        elif word == "table":
+            self.table = table(cursor, word)
+        elif word in _KINDS:
+            self.kind = word
+        elif word in NO_EFFECT:
+            skip(cursor, word)
+        elif word not in ("inet", "inet6"):  # these only give "default" its IP version: see ``_destination``
+            self.destination = _destination(cursor, word)
+
+    def _take_metric(self, cursor: Cursor, name: str) -> None:
+        if name == "features":
+            cursor.choice(("ecn",), "a feature")
+            self.metrics[name] = _ECN
+        elif name == "fastopen_no_cookie" and cursor.peek() not in ("0", "1"):
+            self.metrics[name] = 1
+        else:
+            if cursor.takes("lock"):
+                self.locked_metrics.append(name)
+            self.metrics[name] = _milliseconds(cursor, name) if name in _TIMES else number(cursor, name)
+
+    def route(self, cursor: Cursor) -> Route:
+        """Return the finished route, or reject it if its parts do not fit together."""
+        if not self.destination:
+            raise cursor.reject("the route has no destination: it is left out", "write a network such as 10.0.0.0/8, or default")
+        hops = self._next_hops()
+        for address in (*(hop.gateway for hop in hops), self.options.get("source", "")):
+            if address and (":" in address) != (":" in self.destination):
+                message = f"{address} is of another IP version than {self.destination}: the route is left out"
+                raise cursor.reject(message, "write addresses of one version")
+        if hops and self.kind not in _FORWARDING:
+            raise cursor.reject(f"a {self.kind} route goes nowhere: the route is left out", f"remove via and dev, or {self.kind}")
+        metrics, locked = tuple(self.metrics.items()), tuple(self.locked_metrics)
+        return Route(destination=self.destination, kind=self.kind, next_hops=hops, metrics=metrics, locked=locked, **self.options)
+
+    def _next_hops(self) -> tuple[NextHop, ...]:
+        """Words before the first ``nexthop`` are a hop of their own if they name a gateway; else they apply to all hops."""
+        hops = [hop for hop in self.hops if hop]
+        if hops and "gateway" not in self.leading_hop:
+            return tuple(NextHop(**(self.leading_hop | hop)) for hop in hops)
+        alternatives = [self.leading_hop | {"gateway": gateway} for gateway in self.further_gateways]
+        return tuple(NextHop(**hop) for hop in (self.leading_hop, *alternatives, *hops) if hop)
+
+
+# -- values: each reader gets the cursor, and the word that it has just passed -------------------------------------------
+
+
+def _destination(cursor: Cursor, word: str) -> str:
+    looks_like_network = word in ("default", "default6", "any", "all") or any(character in word for character in "./:")
+    if word == "to":
+        word = cursor.value_of(word, "a network")
+    elif not looks_like_network:
+        raise refuse(cursor, word, "route")
+    if word == "default6":  # deprecated in keepalived
+        return "::/0"
+    # "default" has the IP version of the other words of the line, which may follow it.
+    ipv6 = any(other == "inet6" or ":" in other for other in cursor.statement.args)
+    return cursor.as_network(word, "a destination", ipv6=ipv6)
+
+
+def _milliseconds(cursor: Cursor, option: str) -> int:
+    text = cursor.value_of(option, "a time")
+    unit = next((unit for unit in ("ms", "s") if text.endswith(unit)), "")
+    digits, scale = text.removesuffix(unit), 1000 if unit == "s" else 1
+    if not is_decimal(digits, _MAX_MILLISECONDS // scale):
+        raise cursor.reject(f"'{text}' is not a time for {option}: the line is left out", "write 200ms or 1s")
+    return int(digits) * scale if unit else math.ceil(int(digits) / _TIMES[option])
 
 
 def _source(cursor: Cursor, option: str) -> str:
@@ -83,8 +173,7 @@ def _preference(cursor: Cursor, option: str) -> str:
 
 
 def _congestion_control(cursor: Cursor, option: str) -> str:
-    if cursor.peek() == "lock":
-        cursor.word()
+    if cursor.takes("lock"):
         cursor.report(Severity.NOTE, "'lock' has no effect here: unlike in keepalived, a program may choose another congctl")
     return cursor.value_of(option, "a name")
 
@@ -119,82 +208,3 @@ _HOP_OPTIONS: Final[Options] = {
     "onlink": ("onlink", _onlink),
 }
 """Words of a next hop, each with its field of ``NextHop``. They may stand before any ``nexthop`` too."""
-
-
-class _Route:
-    """The route of a line, as far as it has been read."""
-
-    def __init__(self) -> None:
-        self.destination, self.kind = "", "unicast"
-        self.table: int | str = MAIN_TABLE
-        self.way: dict[str, Any] = {}  # the words of a next hop that stand before any "nexthop"
-        self.hops: list[dict[str, Any]] = []
-        self.further_gateways: list[str] = []
-        self.values: dict[str, Any] = {}
-        self.metrics: dict[str, int] = {}
-        self.locked: list[str] = []
-
-    def take(self, cursor: Cursor, word: str) -> None:
-        """Take a word, with what belongs to it."""
-        if word in _OPTIONS:
-            field, read = _OPTIONS[word]
-            self.values[field] = read(cursor, word)
-        elif word in _HOP_OPTIONS:
-            field, read = _HOP_OPTIONS[word]
-            hop = self.hops[-1] if self.hops else self.way
-            hop[field] = read(cursor, word)
-        elif word == "nexthop":
-            self.hops.append({})
-        elif word == "or":  # the second gateway in files for old releases of keepalived
-            self.further_gateways.append(cursor.address("a gateway"))
-        elif word in _METRICS:
-            self._take_metric(cursor, word)
-        elif word == "table":
-            self.table = table(cursor, word)
-        elif word in _KINDS:
-            self.kind = word
-        elif word in NO_EFFECT:
-            skip(cursor, word)
-        elif word not in ("inet", "inet6"):  # which _destination looks for
-            self.destination = _destination(cursor, word)
-
-    def next_hops(self) -> tuple[NextHop, ...]:
-        """Return the next hops. Words before the first ``nexthop`` are a hop if they name a gateway, else they hold for all."""
-        hops = [hop for hop in self.hops if hop]
-        if hops and "gateway" not in self.way:
-            return tuple(NextHop(**self.way | hop) for hop in hops)
-        alternatives = [self.way | {"gateway": gateway} for gateway in self.further_gateways]
-        return tuple(NextHop(**hop) for hop in (self.way, *alternatives, *hops) if hop)
-
-    def _take_metric(self, cursor: Cursor, name: str) -> None:
-        if name == "features":
-            cursor.choice(("ecn",), "a feature")
-            self.metrics[name] = _ECN
-        elif name == "fastopen_no_cookie" and cursor.peek() not in ("0", "1"):
-            self.metrics[name] = 1
-        else:
-            if cursor.peek() == "lock":
-                cursor.word()
-                self.locked.append(name)
-            self.metrics[name] = _milliseconds(cursor, name) if name in _TIMES else number(cursor, name)
-
-
-def _milliseconds(cursor: Cursor, option: str) -> int:
-    text = cursor.value_of(option, "a time")
-    in_seconds = text.endswith("s") and not text.endswith("ms")
-    digits, scale = (text.removesuffix("s"), 1000) if in_seconds else (text.removesuffix("ms"), 1)
-    if not is_decimal(digits, _MAX_MILLISECONDS // scale):
-        raise cursor.reject(f"'{text}' is not a time for {option}: the line is left out", "write 200ms or 1s")
-    return math.ceil(int(digits) / _TIMES[option]) if digits == text else int(digits) * scale
-
-
-def _destination(cursor: Cursor, word: str) -> str:
-    if word == "to":
-        word = cursor.value_of(word, "a network")
-    elif word not in ("default", "default6", "any", "all") and not set("./:") & set(word):
-        raise refuse(cursor, word, "route")
-    if word == "default6":  # deprecated in keepalived
-        return "::/0"
-    # Another word of the line says of which IP version "default" is, and may follow it.
-    ipv6 = any(other == "inet6" or ":" in other for other in cursor.statement.args)
-    return cursor.as_network(word, "a destination", ipv6=ipv6)

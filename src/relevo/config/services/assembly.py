@@ -1,11 +1,8 @@
-"""Builds the virtual servers of the model from their blocks, which have one of three heads:
+"""Builds the virtual servers of the model from their ``virtual_server`` blocks.
 
-    virtual_server 192.0.2.80 80 { … }     one address and port
-    virtual_server fwmark 7 { … }          one firewall mark
-    virtual_server group web { … }         all addresses and marks of a ``virtual_server_group``
-
-Each address or mark is a key by which the data plane finds the service of a packet, so two services cannot share one. Blocks with
-the same keys are one service. An invalid service is left out with a finding, and the others are still used.
+``_service`` builds one service: ``members`` finds its addresses and marks, ``servers`` its real servers, and this module the
+settings that depend on several lines. ``_ServiceTable`` then settles conflicts between services. An invalid service is left out
+with a finding, and the others are still used.
 """
 
 from __future__ import annotations
@@ -15,71 +12,84 @@ from collections.abc import Iterator, Mapping, Sequence
 
 import msgspec
 
-from relevo.config.language.inheritance import NO_BLOCKS, Fields, Outer
+from relevo.config.language.fields import Fields
+from relevo.config.language.inheritance import NO_BLOCKS, Outer
 from relevo.config.services.discovery import DISCOVER
 from relevo.config.services.groups import Group, Member
 from relevo.config.services.keywords import (
     HA_SUSPEND,
     HYSTERESIS,
-    IP_FAMILY,
     KIND,
     LOCAL_GROUP,
     MAX_LEAVING,
-    METHOD,
     ONE_PACKET,
     PROTOCOL,
     QUORUM,
     REAL_SERVERS,
-    SCHEDULER_FLAGS,
     SORRY_METHOD,
     SORRY_SERVER,
     endpoint_of,
 )
+from relevo.config.services.members import keys_of, members_of
 from relevo.config.services.order import follow_the_order
 from relevo.config.services.persistence import persistence
 from relevo.config.services.servers import KEEPS_PORT, MIXING, discovered, inherited_port, may_mix, real_servers
 from relevo.config.services.shield import shield
 from relevo.config.text.diagnostics import Severity
 from relevo.config.text.place import Places, Position
-from relevo.model import Endpoint, Forwarding, Protocol, RealServer, ServiceKey, Tunnel, VirtualServer
-from relevo.model.discovery import ANY, Discovery, Source, SourceKind
+from relevo.model import Endpoint, Protocol, RealServer, ServiceKey, Tunnel, VirtualServer
+from relevo.model.discovery import Discovery, Source, SourceKind
 
 
 def services(
-    blocks: Sequence[Fields], defaults: Fields, groups: Mapping[str, Group], pools: Mapping[str, Group], places: Places
+    blocks: Sequence[Fields], defaults: Fields, groups: Mapping[str, Group], local_groups: Mapping[str, Group], places: Places
 ) -> tuple[VirtualServer, ...]:
-    """Return the services that can be used. ``groups`` are address groups by name, ``pools`` the source addresses of FULLNAT."""
-    usable: dict[frozenset[ServiceKey], VirtualServer] = {}  # by the keys that their blocks declare
-    taken: dict[ServiceKey, str] = {}  # the name of the service that has each key
-    heads: Counter[tuple[str, int]] = Counter()  # how many services have each group or mark: their names must differ
-    above = heritage = NO_BLOCKS.with_block(defaults)
+    """Return the usable services. ``groups`` are the ``virtual_server_group``s by name, ``local_groups`` those for FULLNAT."""
+    table = _ServiceTable()
+    above_services = above_servers = NO_BLOCKS.with_block(defaults)
     for fields in blocks:
-        fields.above = above
-        if not heritage.serves(fields):  # a thousand services may differ in nothing that their servers inherit
-            heritage = above.with_block(fields)
-        service = _service(fields, heritage, groups, pools)
-        if service is None:
-            continue
+        fields.above = above_services
+        if not above_servers.serves(fields):  # a thousand services may differ in nothing that their servers inherit
+            above_servers = above_services.with_block(fields)
+        declared = _service(fields, above_servers, groups, local_groups)
+        service = None if declared is None else table.add(declared, fields)
+        if service is not None:
+            places.record(_positions(fields, service))
+    return tuple(table.by_declared_keys.values())
+
+
+# -- conflicts between services ------------------------------------------------------------------------------------------
+
+
+class _ServiceTable:
+    """The services so far. The data plane finds the service of a packet by a key, an address or a mark: no two may share one."""
+
+    def __init__(self) -> None:
+        self.by_declared_keys: dict[frozenset[ServiceKey], VirtualServer] = {}
+        self._owners: dict[ServiceKey, str] = {}  # the name of the service that has each key
+        self._namesakes: Counter[tuple[str, int]] = Counter()  # services by group and mark: their names must differ
+
+    def add(self, service: VirtualServer, fields: Fields) -> VirtualServer | None:
+        """Add a service, and return what it has become; ``None`` if earlier services have all its keys."""
         keys, head = frozenset(service.keys), (service.group, service.mark)
-        if keys in usable:
-            service = _joined(usable[keys], service, fields)
-        else:
-            if heads[head] and (service.group or service.mark):
-                service = msgspec.structs.replace(service, namesakes=heads[head])
-            service = _without_taken(service, taken, fields)
-            if service is None:
-                continue
-            heads[head] += 1
-            taken.update(dict.fromkeys(service.keys, service.name))
-        usable[keys] = service
-        places.record(_positions(fields, service))
-    return tuple(usable.values())
+        if keys in self.by_declared_keys:
+            joined = self.by_declared_keys[keys] = _joined(self.by_declared_keys[keys], service, fields)
+            return joined
+        if (service.group or service.mark) and self._namesakes[head]:
+            service = msgspec.structs.replace(service, namesakes=self._namesakes[head])
+        remaining = _without_taken(service, self._owners, fields)
+        if remaining is not None:
+            self.by_declared_keys[keys] = remaining
+            self._owners.update(dict.fromkeys(remaining.keys, remaining.name))
+            self._namesakes[head] += 1
+        return remaining
 
 
 def _joined(first: VirtualServer, second: VirtualServer, fields: Fields) -> VirtualServer:
-    """Return one service with the servers of two blocks. keepalived takes IPVS's "exists" for success, and so gets the same."""
+    """Join two blocks with the same keys. keepalived adds the service twice, ignores IPVS's "exists", and gets the same."""
     message = f"virtual server {first.name} is declared above too: it gets the real servers of both blocks"
-    if msgspec.structs.replace(second, real_servers=first.real_servers, namesakes=first.namesakes) == first:  # nothing is lost
+    same_settings = msgspec.structs.replace(second, real_servers=first.real_servers, namesakes=first.namesakes) == first
+    if same_settings:
         fields.report(Severity.NOTE, "", message)
     else:
         message += ", and scheduler, persistence, quorum, sorry server and sources of the first alone"
@@ -111,10 +121,15 @@ def _positions(fields: Fields, service: VirtualServer) -> Iterator[Position]:
         yield (*block, "real_server", endpoint_of(server).address), server.cursor.statement, 1
 
 
-def _service(fields: Fields, heritage: Outer, groups: Mapping[str, Group], pools: Mapping[str, Group]) -> VirtualServer | None:
+# -- one service ---------------------------------------------------------------------------------------------------------
+
+
+def _service(
+    fields: Fields, above_servers: Outer, groups: Mapping[str, Group], local_groups: Mapping[str, Group]
+) -> VirtualServer | None:
     """Make a virtual server of its block; ``None`` (with a finding) when it cannot be used."""
     follow_the_order(fields)
-    members = _members(fields, groups)
+    members = members_of(fields, groups)
     protocol = _protocol(fields)
     if not members:
         return None
@@ -122,13 +137,13 @@ def _service(fields: Fields, heritage: Outer, groups: Mapping[str, Group], pools
     client_ports = {member.endpoint.port for member in members if not member.mark}
     sources, sorry = fields.given(DISCOVER, ()), fields.given(SORRY_SERVER)
     if not fields.given(REAL_SERVERS) and sorry is None and not sources:
-        message = f"virtual server {_named(fields, endpoint)} has no real server: left out, as in keepalived"
+        message = f"virtual server {_head_as_written(fields, endpoint)} has no real server: left out, as in keepalived"
         fields.report(Severity.WARNING if is_empty(fields) else Severity.ERROR, "", message, "add a real_server block")
         return None
     method = fields.effective(KIND)
     sorry_method = fields.given(SORRY_METHOD)
-    servers = real_servers(fields, heritage, endpoint, client_ports)
-    template = discovered(fields, endpoint, client_ports) if sources else None  # what each server that is found will be like
+    servers = real_servers(fields, above_servers, endpoint, client_ports)
+    template = discovered(fields, endpoint, client_ports) if sources else None
     persistence_timeout_s, granularity = persistence(fields, members)
     sources = _with_ports(sources, None if "mark" in fields else protocol, template)
     quorum, hysteresis = _quorum(fields, () if sources else servers)
@@ -139,12 +154,12 @@ def _service(fields: Fields, heritage: Outer, groups: Mapping[str, Group], pools
         protocol=protocol,
         mark=fields.get("mark", 0),
         group=fields.get("group", ""),
-        members=_keys(members, protocol) if "group" in fields else (),
-        scheduler_flags=tuple(dict.fromkeys(fields.given(SCHEDULER_FLAGS[0], ()))),
+        members=keys_of(members, protocol) if "group" in fields else (),
+        scheduler_flags=tuple(dict.fromkeys(fields.get("scheduler_flags", ()))),
         shield=shield(fields, protocol),
         forwarding=method.forwarding,
         tunnel=method.tunnel,
-        local_addresses=_local_addresses(fields, pools),
+        local_addresses=_local_addresses(fields, local_groups),
         persistence_timeout_s=persistence_timeout_s,
         persistence_granularity=granularity,
         quorum=quorum,
@@ -214,85 +229,21 @@ def _without_effect(fields: Fields, protocol: Protocol, members: Sequence[Member
     return off
 
 
-def _named(fields: Fields, endpoint: Endpoint) -> str:
+def _head_as_written(fields: Fields, endpoint: Endpoint) -> str:
     if "group" in fields:
         return f"group {fields['group']}"
     return f"fwmark {fields['mark']}" if "mark" in fields else str(endpoint)
 
 
-def _keys(members: Sequence[Member], protocol: Protocol) -> tuple[ServiceKey, ...]:
-    # A mark has no protocol. Its key always says TCP, so that the keys of equal marks compare equal.
-    return tuple(ServiceKey(Protocol.TCP if member.mark else protocol, member.endpoint, member.mark) for member in members)
-
-
-def _members(fields: Fields, groups: Mapping[str, Group]) -> tuple[Member, ...]:
-    """Return the keys of the service: one address or mark, or those of its group.
-
-    All are of one IP version, unless every server can be reached from both.
-    """
-    if "endpoint" in fields:
-        return (Member(endpoint_of(fields)),)
-    if "mark" in fields:
-        return (_mark(int(fields["mark"]), ipv6=_marks_are_ipv6(fields)),)
-    group = groups.get(fields["group"])
-    if group is None or not group.members:
-        message = f"virtual_server_group '{fields['group']}' does not exist or lists nothing: the virtual server is left out"
-        fields.report(Severity.ERROR, "", message, "declare it in a block of its own")
-        return ()
-    # A mark without an IP version gets that of the first member that has one.
-    first = next((member for member in group.members if not member.any_version), None)
-    ipv6 = ":" in first.endpoint.address if first else _marks_are_ipv6(fields)
-    members = tuple(dict.fromkeys(_mark(member.mark, ipv6=ipv6) if member.any_version else member for member in group.members))
-    fitting = tuple(member for member in members if (":" in member.endpoint.address) == ipv6)
-    if len(fitting) == len(members) or _all_may_mix(fields):
-        return members
-    message = f"group '{group.name}' mixes IP versions: only IPv{6 if ipv6 else 4} is used, as of its first member"
-    fields.report(Severity.ERROR, "", message, f"make a group for each; {MIXING}")
-    return fitting
-
-
-def _mark(number: int, *, ipv6: bool) -> Member:
-    return Member(ServiceKey.of_mark(number, ipv6=ipv6).endpoint, number)
-
-
-def _marks_are_ipv6(fields: Fields) -> bool:
-    """Return the IP version of a mark, for which IPVS has a service each: that of ``ip_family``, else that of the servers.
-
-    As in keepalived, the first server without a tunnel decides. If all have one, the mark is IPv6 only if all of them are.
-    """
-    if family := fields.given(IP_FAMILY):
-        return bool(family == "inet6")
-    servers = [(address, forwarding) for address, forwarding in _destinations(fields) if address != ANY.address]
-    for address, forwarding in servers:
-        if forwarding is not Forwarding.TUN:
-            return ":" in address
-    return bool(servers) and all(":" in address for address, _ in servers)
-
-
-def _all_may_mix(fields: Fields) -> bool:
-    """Whether every server of a service, and its sorry server, may have another IP version than its clients."""
-    methods = {forwarding for _, forwarding in _destinations(fields)} or {fields.effective(KIND).forwarding}
-    return all(may_mix(fields, method) for method in methods)
-
-
-def _destinations(fields: Fields) -> Iterator[tuple[str, Forwarding]]:
-    """Yield the address and the forwarding method of each real server, and then of the sorry server."""
-    default = fields.effective(KIND)
-    for server in fields.given(REAL_SERVERS, []):
-        yield endpoint_of(server).address, server.given(METHOD, default).forwarding
-    if sorry := fields.given(SORRY_SERVER):
-        yield sorry.address, fields.given(SORRY_METHOD, default).forwarding
-
-
-def _local_addresses(fields: Fields, pools: Mapping[str, Group]) -> tuple[str, ...]:
+def _local_addresses(fields: Fields, local_groups: Mapping[str, Group]) -> tuple[str, ...]:
     name = fields.given(LOCAL_GROUP)
     if name is None:
         return ()
-    if name not in pools:
+    if name not in local_groups:
         message = f"local_address_group '{name}' does not exist: the node's own address is used"
         fields.report(Severity.ERROR, LOCAL_GROUP.key, message, "declare it in a block of its own")
         return ()
-    return tuple(member.endpoint.address for member in pools[name].members)
+    return tuple(member.endpoint.address for member in local_groups[name].members)
 
 
 def _protocol(fields: Fields) -> Protocol:

@@ -21,7 +21,8 @@ import msgspec
 from msgspec.structs import replace
 
 from relevo.config.language.arguments import FOREVER_S, MAX_UINT, address_with_zone, boolean, integer, interface, seconds
-from relevo.config.language.inheritance import NO_BLOCKS, Fields
+from relevo.config.language.fields import Fields
+from relevo.config.language.inheritance import NO_BLOCKS
 from relevo.config.language.registry import Block, Keyword
 from relevo.config.text.diagnostics import Severity
 from relevo.model import Check, Endpoint

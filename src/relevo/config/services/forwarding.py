@@ -29,8 +29,7 @@ class Method(msgspec.Struct, frozen=True):
 
 
 def _method(cursor: Cursor) -> Method:
-    if cursor.peek() == "FNAT":
-        cursor.word()
+    if cursor.takes("FNAT"):
         cursor.report(Severity.NOTE, "'FNAT', the word of DPVS, is FULLNAT here; keepalived ignores the line", "write FULLNAT")
         return Method(Forwarding.FULLNAT)
     forwarding = Forwarding(cursor.choice(tuple(Forwarding), "a forwarding method"))

@@ -28,7 +28,7 @@ import msgspec
 
 from relevo.config.language.arguments import Located, entries, listing
 from relevo.config.language.cursor import Cursor, Rejected
-from relevo.config.language.inheritance import Fields
+from relevo.config.language.fields import Fields
 from relevo.config.language.registry import OURS, Again, Keyword
 from relevo.config.text.diagnostics import Severity
 from relevo.model import Endpoint, ServiceKey
@@ -117,8 +117,7 @@ def mark(cursor: Cursor) -> int:
 
 
 def _service_members(line: Cursor) -> Iterator[Member]:
-    if line.peek() == "fwmark":
-        line.word()
+    if line.takes("fwmark"):
         number = mark(line)
         family = line.choice(("inet", "inet6"), "an IP version") if line.more() else ""
         yield Member(ServiceKey.of_mark(number, ipv6=family == "inet6").endpoint, number, any_version=not family)

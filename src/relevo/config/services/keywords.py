@@ -23,7 +23,7 @@ from relevo.config.language.arguments import (
     words_for,
 )
 from relevo.config.language.cursor import Cursor, Rejected, is_decimal
-from relevo.config.language.inheritance import Fields
+from relevo.config.language.fields import Fields
 from relevo.config.language.reading import in_braces
 from relevo.config.language.registry import OURS, Again, Block, Keyword
 from relevo.config.language.standing import SERVICE_ROWS, unneeded

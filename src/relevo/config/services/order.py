@@ -1,4 +1,7 @@
-"""Where the order of a service's lines matters: keepalived gives a server the ``lb_kind`` that it has read so far.
+"""The two places where the order of the lines in a ``virtual_server`` block matters.
+
+Elsewhere a server inherits a setting wherever it stands in the service. But keepalived gives a server the ``lb_kind`` that it has
+read so far, and so does Relevo:
 
 ::
 
@@ -9,6 +12,8 @@
         lb_kind DR
         real_server 10.0.0.2 80 { }      # DR
     }
+
+keepalived's ``SMTP_CHECK`` also misses a ``connect_timeout`` that is written below it. Relevo's inherits it, and a note says so.
 """
 
 from __future__ import annotations
@@ -17,7 +22,7 @@ import contextlib
 from typing import Final
 
 from relevo.config.language.cursor import Cursor, Rejected
-from relevo.config.language.inheritance import Fields
+from relevo.config.language.fields import Fields
 from relevo.config.services.checkers.smtp import SMTP_CHECK
 from relevo.config.services.checks import CHECKS
 from relevo.config.services.forwarding import Method
@@ -29,18 +34,19 @@ _TIMEOUT: Final = "connect_timeout"
 
 
 def follow_the_order(service: Fields) -> None:
-    """Give servers the ``lb_kind`` above them if another follows, and note the time limits that keepalived does not hand down."""
+    """Set the method of the servers that stand between two ``lb_kind`` lines, and note late time limits of ``SMTP_CHECK``."""
     servers: list[Fields] = service.given(REAL_SERVERS, [])
     if KIND.key in service:
         _hand_down_methods(service, servers)
     for server in servers:
         if _TIMEOUT in server or _TIMEOUT in service:
-            _look_at_time_limits(service, server)
+            _note_late_timeouts(service, server)
 
 
 def _hand_down_methods(service: Fields, servers: list[Fields]) -> None:
+    """Handle the servers above the last ``lb_kind``. Those below it, or above the first, simply inherit the last."""
     method = None
-    methods: dict[Statement, Method] = {}
+    methods: dict[Statement, Method] = {}  # the method that is in force at each line
     for line in _lines_above(service, KIND.key):
         if line.keyword in (KIND.name, METHOD.name):
             with contextlib.suppress(Rejected):
@@ -56,7 +62,7 @@ def _hand_down_methods(service: Fields, servers: list[Fields]) -> None:
             server.setdefault(METHOD.key, methods[server.cursor.statement])
 
 
-def _look_at_time_limits(service: Fields, server: Fields) -> None:
+def _note_late_timeouts(service: Fields, server: Fields) -> None:
     for check in server.get(CHECKS, ()):
         if check.block.name != SMTP_CHECK.name or _TIMEOUT in check:
             continue

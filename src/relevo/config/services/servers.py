@@ -17,7 +17,9 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from relevo.config.language.inheritance import NO_BLOCKS, Fields, Outer, default_of
+from relevo.config.language.defaults import default_of
+from relevo.config.language.fields import Fields
+from relevo.config.language.inheritance import NO_BLOCKS, Outer
 from relevo.config.services.checks import CHECKS, checks
 from relevo.config.services.discovery import DISCOVER
 from relevo.config.services.forwarding import Method

@@ -18,7 +18,8 @@ import msgspec
 
 from relevo.config.language.arguments import MAX_UINT, Argument
 from relevo.config.language.cursor import Cursor
-from relevo.config.language.inheritance import Fields, default_of
+from relevo.config.language.defaults import default_of
+from relevo.config.language.fields import Fields
 from relevo.config.language.registry import OURS, Keyword
 from relevo.config.text.diagnostics import Severity
 from relevo.model import Protocol, Shield

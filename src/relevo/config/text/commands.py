@@ -2,8 +2,8 @@ r"""Splits the command of a script into the program and its arguments, by keepal
 
     command_words(r"/bin/check 'a b' c\td")  →  ("/bin/check", "a b", "c<tab>d")
 
-The command is one word of its line (``source``), and is split again by other rules: single quotes group words too, and the
-escapes of C work everywhere.
+The parser has read the whole command as one word of its line. This module splits that word again, by other rules: single quotes
+group words too, and the escapes of C work inside and outside of quotes. A quote that is never closed ends with the command.
 """
 
 from __future__ import annotations
@@ -13,20 +13,23 @@ from typing import Final
 
 from relevo.octets import text_of
 
-_SCRIPT_WORD: Final = r"""(?s)\s*((?:"(?:\\.|[^"\\])*"?|'(?:\\.|[^'\\])*'?|\\.|[^\s"'\\])+)"""
-_SCRIPT_PART: Final = r"""(?s)"((?:\\.|[^"\\])*)"?|'((?:\\.|[^'\\])*)'?|((?:\\c.|\\.|[^"'\\])+)"""
-_INNER_QUOTES: Final = r"""(?s)'(?:\\.|[^'\\])*'|\\"((?:\\\\\\"|\\[^"]|[^\\])*)\\"|\\."""
-"""Group 1 is what stands between two escaped quotes. The alternatives skip single quotes and other escapes."""
-_ESCAPES = {"a": "\a", "b": "\b", "E": "\x1b", "f": "\f", "n": "\n", "r": "\r", "t": "\t", "v": "\v"}
-_ESCAPE: Final = r"(?s)\\([0-7]{1,3}|x[0-9A-Fa-f]{1,2}|c.|.)"
+# The patterns are compiled on first use: most files have no script.
+_IN_DOUBLE: Final = r'(?:\\.|[^"\\])*'
+_IN_SINGLE: Final = r"(?:\\.|[^'\\])*"
+_WORD: Final = rf"""(?sx) (?: "{_IN_DOUBLE}"? | '{_IN_SINGLE}'? | \\. | [^\s"'\\] )+"""
+_PART_OF_WORD: Final = rf"""(?sx) "(?P<double>{_IN_DOUBLE})"? | '(?P<single>{_IN_SINGLE})'? | (?P<bare>(?:\\c.|\\.|[^"'\\])+)"""
+_ESCAPED_QUOTES: Final = rf"""(?sx)
+      '{_IN_SINGLE}'                                  # skipped: an escaped quote in single quotes is a character
+    | \\" (?P<inner>(?:\\\\\\"|\\[^"]|[^\\])*) \\"    # a pair of escaped quotes, and the text between them
+    | \\.                                             # skipped: any other escape
+    """
+_ESCAPE: Final = r"(?sx) \\ (?: (?P<octal>[0-7]{1,3}) | x(?P<hex>[0-9A-Fa-f]{1,2}) | c(?P<control>.) | (?P<other>.) )"
+_LETTER_ESCAPES: Final = {"a": "\a", "b": "\b", "E": "\x1b", "f": "\f", "n": "\n", "r": "\r", "t": "\t", "v": "\v"}
 
 
 def script_words(text: str, *, escapes: bool = True) -> tuple[str, ...]:
-    """Split a command as keepalived does for scripts: both kinds of quotes group words, and C escapes work in both.
-
-    Without ``escapes`` they stay as they are written, for a word that is split again.
-    """
-    return tuple(_unquote(match.group(1), escapes) for match in re.finditer(_SCRIPT_WORD, text))
+    """Split a text into words, and remove their quotes. ``escapes=False`` leaves escapes as they are, for a second splitting."""
+    return tuple(_unquoted(word, escapes=escapes) for word in re.findall(_WORD, text))
 
 
 def command_words(command: str) -> tuple[str, ...]:
@@ -34,33 +37,39 @@ def command_words(command: str) -> tuple[str, ...]:
 
     keepalived 2.2.7 takes a pair of them for quotes. In single quotes, and alone, ``\"`` is a character, as its manual says.
     """
-    argv = script_words(re.sub(_INNER_QUOTES, _inner_quotes, command) if '\\"' in command else command)
-    return tuple(word.partition("\0")[0] for word in argv)  # a NUL, written as \0, ends an argument of execve(2)
+    if '\\"' in command:
+        command = re.sub(_ESCAPED_QUOTES, _as_plain_quotes, command)
+    return tuple(word.partition("\0")[0] for word in script_words(command))  # a NUL, written as \0, ends an argument of execve(2)
 
 
 def unlike_keepalived(command: str) -> str:
-    """Return what keepalived makes of a command that it splits otherwise; nothing for all others."""
-    if "'" in command and "'" in re.sub(_INNER_QUOTES, "", command):
+    """Return a message if keepalived splits the command differently; else an empty string."""
+    if "'" in command and "'" in re.sub(_ESCAPED_QUOTES, "", command):
         return "a single quote is never closed: the argument ends with the command; keepalived drops the script"
-    return "'\\ ' is a blank in the argument; keepalived 2.2.7 ends the argument there" if "\\ " in command else ""
+    if "\\ " in command:
+        return "'\\ ' is a blank in the argument; keepalived 2.2.7 ends the argument there"
+    return ""
 
 
-def _inner_quotes(match: re.Match[str]) -> str:
-    return match[0] if match[1] is None else '"' + match[1].replace(r"\\\"", r"\"") + '"'
+def _as_plain_quotes(match: re.Match[str]) -> str:
+    """Remove one level of escaping from a pair of escaped quotes, and from the quotes between them."""
+    if match["inner"] is None:
+        return match[0]
+    inner = match["inner"].replace(r"\\\"", r"\"")
+    return f'"{inner}"'
 
 
-def _unquote(word: str, escapes: bool) -> str:
-    parts = map("".join, re.findall(_SCRIPT_PART, word))  # at most one of the three groups is not empty
-    return "".join(re.sub(_ESCAPE, _escape, part) if escapes else part for part in parts)
+def _unquoted(word: str, *, escapes: bool) -> str:
+    parts = (part["double"] or part["single"] or part["bare"] or "" for part in re.finditer(_PART_OF_WORD, word))
+    return "".join(re.sub(_ESCAPE, _unescaped, part) if escapes else part for part in parts)
 
 
-def _escape(match: re.Match[str]) -> str:
+def _unescaped(escape: re.Match[str]) -> str:
     # As in C, a numeric escape is a byte: two of them may form one UTF-8 character.
-    body = match.group(1)
-    if body[0] in "01234567":
-        return text_of(bytes((int(body, 8) & 0xFF,)))
-    if body[0] == "x" and len(body) > 1:
-        return text_of(bytes((int(body[1:], 16),)))
-    if body[0] == "c" and len(body) > 1:
-        return chr(ord(body[1]) & 0x1F)
-    return _ESCAPES.get(body, body)
+    if escape["octal"]:
+        return text_of(bytes((int(escape["octal"], 8) & 0xFF,)))
+    if escape["hex"]:
+        return text_of(bytes((int(escape["hex"], 16),)))
+    if escape["control"]:  # \cA is Ctrl-A
+        return chr(ord(escape["control"]) & 0x1F)
+    return _LETTER_ESCAPES.get(escape["other"], escape["other"])

@@ -30,7 +30,7 @@ RANDOM_RANGE: Final = (0, 32_767)
 """The bounds of ``${_RANDOM}`` that are not written, as in keepalived."""
 
 # These are compiled on first use: most files need none of them, and compiling takes longer than reading such a file.
-DEFINITION: Final = r"(?a)\$([A-Za-z_]\w*)=[ \t]*"
+DEFINITION: Final = r"(?a)\$(?P<name>[A-Za-z_]\w*)=[ \t]*"
 _USE: Final = r"(?a)\$(?:\{(?P<in_braces>[A-Za-z_]\w*)(?P<arguments>(?: +\w+)*) *\}|(?P<bare>[A-Za-z_]\w*)(?=[ \t,)]|\Z))"
 _SEED: Final = r"(?m)^[ \t]*random_seed[ \t]+([0-9]{1,10})"
 

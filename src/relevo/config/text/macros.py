@@ -9,19 +9,19 @@
     @lb1 priority 150                  only on the node lb1
     ~SEQ(N, 1, 9) $SERVER              nine servers, of four lines each
 
-Substitution is repeated until no defined name is left; an undefined name stays as it is. Of a definition of several lines the
-first is substituted, and the others follow. A definition may refer to itself, so every loop here has a limit. ``definitions``
-stores the names, and ``repetitions`` parses the heads of loops.
+Substitution is repeated until no defined name is left; an undefined name stays as it is. The first line of a definition replaces
+the name, and its further lines follow. A definition may refer to itself, so ``_Budget`` limits the work. ``definitions`` stores
+the names, and ``repetitions`` parses the heads of loops.
 
-Large files consist of loops, whose rounds mostly differ in nothing but the number. So a round is tried once with a mark in place
-of the number. If it yields plain lines and changes nothing, it is the ``Template`` of the other rounds, which then cost no more
-than written lines. A line that stands in the file again and again is copied likewise, until a definition changes.
+Large files expand the same text thousands of times: the body of a loop, or a line that is written again and again. Such a text is
+expanded once in a *trial*, by a scratch expander. If the trial yields only plain lines and has no side effect, its result is a
+``_Template``, which is copied from then on. In the template of a loop, a placeholder stands for the number of the round.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from functools import lru_cache
 from itertools import groupby
 from typing import Final
@@ -30,9 +30,10 @@ import msgspec
 
 from relevo.config.text.definitions import DEFINITION, Definition, Definitions, name_in, uses
 from relevo.config.text.diagnostics import Findings, Severity
-from relevo.config.text.place import How, Place, Step
-from relevo.config.text.secrets import masked_line, secret_start
-from relevo.config.text.source import MAX_LINE_LENGTH, Line, located_words, without_comment, words
+from relevo.config.text.expanded import Copied, ExpandedLine, Origin
+from relevo.config.text.place import Place, Step
+from relevo.config.text.secrets import secret_start
+from relevo.config.text.source import MAX_LINE_LENGTH, Line, without_comment, words
 
 MAX_REPLACED: Final = 1000
 """Substitutions in one line. More mean that a definition refers to itself."""
@@ -42,16 +43,14 @@ MAX_DEPTH: Final = 64
 """How deeply loops and multi-line definitions may nest."""
 MAX_LINES: Final = 1_000_000
 """Lines that all macros of a configuration may generate, and rounds of all its loops."""
-MAX_STEPS: Final = 8
-"""Definitions that a finding lists as the origin of a line."""
 
 SPECIAL: Final = re.compile(r"[$@~]")
 """A line without these characters needs no expansion."""
-_CONDITION: Final = r"(?s)@(\^?)([^ \t]*)[ \t]+(.*)"
+_CONDITION: Final = r"(?s)@(?P<negated>\^?)(?P<node>[^ \t]*)[ \t]+(?P<rest>.*)"
 _NAME_IN_HEAD: Final = r"(?a)@[^ \t]*\$|\$\w+="
-"""A condition whose id has a name in it, or a definition. One that a substitution has made gets its names substituted first."""
+"""The start of a condition with a name in its id, ``@$NODE …``, or of a definition, ``$NAME=…``."""
 _MARK: Final = "\0"
-"""Stands for the number of a loop in a trial. No text has it: a line with a NUL is refused before it comes here."""
+"""Encloses the placeholder in the template of a loop. No file has it: the preprocessor refuses a line with a NUL."""
 _LOOPS: Final = ("~SEQ", "~LST")
 _LOOP_HINTS: Final = {
     "~SEQ": "write ~SEQ(NAME, FIRST, STEP, LAST) …",
@@ -59,60 +58,42 @@ _LOOP_HINTS: Final = {
 }
 
 
-class ExpandedLine(Line):
-    """A line after expansion. ``written`` is the line in the file, to which findings point."""
+class _Substitution(msgspec.Struct, frozen=True, gc=False):
+    """A definition that was substituted in a text, and the origin of the text after that."""
 
-    written: str = ""
-
-    def place(self, word: int | None = None) -> Place:
-        """Return the place of a word in the written line; of the whole line if the words cannot be matched up."""
-        chain = self.chain
-        if not self.written.rstrip().endswith(self.text):
-            chain = (Step(How.BECOMES, self.file, self.number, masked_line(self.text)), *chain)
-        written, expanded = located_words(self.written), located_words(self.text)
-        skipped = len(written) - len(expanded)  # the words of an @id prefix
-        words_match = skipped == 0 or (skipped > 0 and words(self.written)[skipped:] == words(self.text))
-        if word is not None and written and words_match:
-            _, column, length = written[min(word + skipped, len(written) - 1)]
-            return Place(self.file, self.number, column, length, chain)
-        bare = self.written.strip()
-        return Place(self.file, self.number, self.written.find(bare) + 1, max(1, len(bare)), chain)
+    definition: Definition
+    origin: Origin
 
 
-class Copied(msgspec.Struct, frozen=True, gc=False):
-    """Consecutive plain lines that a ``written`` line has produced, and for each the definitions through which it came."""
-
-    written: Line
-    texts: Sequence[str]
-    chains: list[tuple[Step, ...]]
-
-
-class Template(msgspec.Struct, frozen=True):
-    """The plain lines to which a text expands every time. ``rounds`` counts those of the loops in it."""
+class _Template(msgspec.Struct, frozen=True):
+    """The plain lines to which a text expands every time, each with its chain. ``rounds`` counts the rounds of loops in it."""
 
     texts: list[str]
     chains: list[tuple[Step, ...]]
     rounds: int
 
 
-class Origin(msgspec.Struct, frozen=True, gc=False):
-    """Where a text stems from: the written ``line`` of a file in ``folder``, through the includes and definitions in ``chain``."""
+class _Budget:
+    """Counts the work of all macros. The first limit that is exceeded gets a fatal finding, and ends all expansion."""
 
-    line: Line
-    folder: str
-    chain: tuple[Step, ...]
-    depth: int = 0
-    """The loops and multi-line definitions around the text."""
+    def __init__(self, findings: Findings) -> None:
+        self._findings = findings
+        self.lines = 0
+        self.rounds = 0  # counted apart, as a round need not generate a line
+        self.exceeded = False
 
-    def through(self, definition: Definition) -> Origin:
-        """Return the origin of the text after ``definition`` is substituted in it."""
-        if not definition.file:
-            return self
-        return Origin(self.line, self.folder, _with_step(self.chain, definition.file, definition.number), self.depth)
+    def spend(self, at: Line, *, lines: int = 0, rounds: int = 0) -> bool:
+        """Count work that the line ``at`` causes; return whether it may be done."""
+        self.lines += lines
+        self.rounds += rounds
+        if self.lines > MAX_LINES or self.rounds > MAX_LINES:
+            self.abort(at, f"definitions and repetitions make more than {MAX_LINES} lines")
+        return not self.exceeded
 
-    def deeper(self) -> Origin:
-        """Return the origin of the body of a loop, or of the further lines of a definition."""
-        return Origin(self.line, self.folder, self.chain, self.depth + 1)
+    def abort(self, at: Line, why: str) -> None:
+        if not self.exceeded:
+            self.exceeded = True
+            self._findings.add(Severity.FATAL, at.place(), f"{why}: the rest is left out", "look at the definitions that it uses")
 
 
 class Expander:
@@ -122,13 +103,12 @@ class Expander:
         self._node = node
         self._definitions = definitions
         self._findings = findings
-        self._generated = 0  # lines, for ``MAX_LINES``
-        self._rounds = 0  # likewise: a round need not generate a line
-        self._stopped = False  # a limit was exceeded: all further lines are dropped
-        self._reported: set[str] = set()  # undefined names that already have a finding
-        self._uncopyable: set[str] = set()  # bodies of loops that have no template: an outer loop asks again and again
-        self._seen: set[tuple[str, str]] = set()  # files and texts of written lines, since a definition has changed
-        self._templates: dict[tuple[str, str], Template | None] = {}  # of those that came again
+        self._budget = _Budget(findings)
+        self._undefined_names: set[str] = set()  # each gets one finding
+        self._bodies_without_template: set[str] = set()  # else each round of an outer loop would try them again
+        # Written lines by file and text, until ``forget_lines``. A line gets its trial when it is seen for the second time.
+        self._seen: set[tuple[str, str]] = set()
+        self._templates: dict[tuple[str, str], _Template | None] = {}
 
     def expand(self, line: Line, folder: str) -> Iterator[Line | Copied]:
         """Yield the lines to which ``line`` expands. ``folder`` is that of its file."""
@@ -136,15 +116,15 @@ class Expander:
         if self._definitions.collecting:
             if text or not line.text.strip():  # an empty line ends the definition; a line with only a comment does not
                 self._definitions.collect(text)
-        elif text and not self._stopped:
+        elif text and not self._budget.exceeded:
             key, origin = (line.file, text), Origin(line, folder, line.chain)
             if key in self._seen and key not in self._templates:
-                self._templates[key] = self._template(text, origin, self._definitions)
+                self._templates[key] = self._trial(text, origin, self._definitions)
             self._seen.add(key)
             template = self._templates.get(key)
             if template is None:
                 yield from self._expand(text, origin)
-            elif template.texts and self._may_generate(len(template.texts), line):
+            elif template.texts and self._budget.spend(line, lines=len(template.texts)):
                 yield Copied(line, template.texts, template.chains)
 
     def forget_lines(self) -> None:
@@ -156,61 +136,65 @@ class Expander:
 
     def _expand(self, text: str, origin: Origin) -> Iterator[Line | Copied]:
         if origin.depth > MAX_DEPTH:
-            self._abort(origin.line, f"definitions and repetitions stand more than {MAX_DEPTH} deep in one another")
-        if self._stopped:
+            self._budget.abort(origin.line, f"definitions and repetitions stand more than {MAX_DEPTH} deep in one another")
+        if self._budget.exceeded:
             return
         result, substitutions = self._substitute(text, origin)
         if substitutions:
-            _, origin = substitutions[-1]
+            origin = substitutions[-1].origin
+        written = origin.line
         if result.startswith(_LOOPS):
             yield from self._repeat(result, origin)
-        elif result == text and origin.depth == 0:  # it is as it was written
-            self._note_undefined(origin.line)
-            yield origin.line
-        elif result and self._is_within_limits(result, origin.line):
-            self._register_secrets(result, [definition for definition, _ in substitutions])
-            written = origin.line
+        elif result == text and origin.depth == 0:
+            self._note_undefined(written)
+            yield written
+        elif len(result) > MAX_LINE_LENGTH:
+            self._budget.abort(written, f"the line has {len(result)} characters after its definitions are replaced")
+        elif result and self._budget.spend(written, lines=1):
+            self._register_secrets(result, substitutions)
             expanded = ExpandedLine(written.file, written.number, result, origin.chain, written.text)
             self._note_undefined(expanded)
             yield expanded
-        for definition, its_origin in reversed(substitutions):  # a later one stands in the first line of an earlier one
-            if len(definition.lines) > 1:
-                yield from self._follow(definition.lines[1:], its_origin.deeper())
+        # A later name stood in the first line of an earlier definition, so the further lines of the later one come first.
+        for substitution in reversed(substitutions):
+            if further_lines := substitution.definition.lines[1:]:
+                yield from self._expand_lines(further_lines, substitution.origin.deeper())
 
-    def _substitute(self, text: str, origin: Origin) -> tuple[str, list[tuple[Definition, Origin]]]:
-        """Substitute names until the text is a loop or has none left; it is empty if nothing of it is for the parser.
+    def _substitute(self, text: str, origin: Origin) -> tuple[str, list[_Substitution]]:
+        """Substitute one name after the other, until the text has none left or is a loop.
 
-        Return it with the definitions that were used, each with the origin that it led to.
+        The text that is returned is empty if it was a definition, which is then stored, or if it is for another node.
         """
-        substitutions: list[tuple[Definition, Origin]] = []
+        substitutions: list[_Substitution] = []
         scanned = 0
-        # Each round substitutes one name. The result may be a condition, a definition or a loop, so it is examined again.
         while True:
             scanned += len(text)
+            # A condition or definition that a substitution has produced counts only after its own names are substituted.
             names_first = substitutions and text.startswith(("@", "$")) and re.match(_NAME_IN_HEAD, text)
             use = self._definitions.first_use(text, origin.folder) if names_first else None
             if use is None:
                 text = self._apply_conditions(text)
-                if text.startswith("$") and (defined := re.match(DEFINITION, text)):
+                if text.startswith("$") and (head := re.match(DEFINITION, text)):
                     self.forget_lines()
-                    self._definitions.define(defined[1], text[defined.end() :], origin.line)
+                    self._definitions.define(head["name"], text[head.end() :], origin.line)
                     return "", substitutions
                 use = None if text.startswith(_LOOPS) else self._definitions.first_use(text, origin.folder)
             if use is None:
                 return text, substitutions
             if len(substitutions) >= MAX_REPLACED or len(text) > MAX_LINE_LENGTH or scanned > MAX_SCANNED:
-                self._abort(origin.line, f"the line does not come to an end: ${name_in(use.match)} probably contains itself")
+                why = f"the line does not come to an end: ${name_in(use.match)} probably contains itself"
+                self._budget.abort(origin.line, why)
                 return "", []
             text, origin = without_comment(use.substituted()), origin.through(use.definition)
-            substitutions.append((use.definition, origin))
+            substitutions.append(_Substitution(use.definition, origin))
 
     def _apply_conditions(self, text: str) -> str:
         """Strip the leading ``@id`` and ``@^id`` conditions; return an empty string if one excludes this node."""
         while text.startswith("@"):
-            match = re.match(_CONDITION, text)
-            if match is None:
+            condition = re.match(_CONDITION, text)
+            if condition is None:
                 return ""
-            negated, node, rest = match.groups()
+            negated, node, rest = condition.groups()
             if _MARK in node:  # the id depends on the round: the ``@`` stays, so that the trial fails
                 break
             is_this_node = bool(node) and node == self._node
@@ -219,20 +203,21 @@ class Expander:
             text = rest
         return text
 
-    def _follow(self, lines: tuple[str, ...], origin: Origin) -> Iterator[Line | Copied]:
-        """Yield the expansion of the further ``lines`` of a definition. Most need none, and are passed on together."""
+    def _expand_lines(self, lines: tuple[str, ...], origin: Origin) -> Iterator[Line | Copied]:
+        """Expand the further ``lines`` of a definition. Most are plain, and are passed on together."""
         for are_plain, texts in _stretches(lines):
             if not are_plain:
                 for text in texts:
                     yield from self._expand(text, origin)
-            elif self._may_generate(len(texts), origin.line):
+            elif self._budget.spend(origin.line, lines=len(texts)):
                 yield Copied(origin.line, texts, [origin.chain] * len(texts))
 
-    def _register_secrets(self, text: str, used: list[Definition]) -> None:
+    def _register_secrets(self, text: str, substitutions: list[_Substitution]) -> None:
         """Have the secret of an expanded line masked, also in the definitions that it came from."""
         if secret := text[secret_start(text) :]:
             self._findings.secrets.update(map(str, words(secret)[:1] or [secret]))
-            self._findings.secrets.update(part for definition in used for part in definition.lines if part and part in secret)
+            for substitution in substitutions:
+                self._findings.secrets.update(part for part in substitution.definition.lines if part and part in secret)
 
     def _note_undefined(self, line: Line) -> None:
         """Report each undefined name once. A line with a secret is skipped, because the name may be part of the secret."""
@@ -240,64 +225,76 @@ class Expander:
             return
         for match in uses().finditer(line.text.rstrip()):
             name = name_in(match)
-            if name not in self._reported:
-                self._reported.add(name)
+            if name in self._undefined_names:
+                continue
+            self._undefined_names.add(name)
+            if isinstance(line, ExpandedLine):  # its columns are not those of the file
+                place = line.place()
+            else:
                 place = Place(line.file, line.number, match.start() + 1, len(match[0]), line.chain)
-                message = f"${name} is not defined: it is taken as it is written, as in keepalived"
-                hint = f"define it above: ${name}=…"
-                self._findings.add(Severity.NOTE, line.place() if isinstance(line, ExpandedLine) else place, message, hint)
+            message = f"${name} is not defined: it is taken as it is written, as in keepalived"
+            self._findings.add(Severity.NOTE, place, message, f"define it above: ${name}=…")
 
     # -- loops -------------------------------------------------------------------------------------------------
 
     def _repeat(self, text: str, origin: Origin) -> Iterator[Line | Copied]:
         from relevo.config.text.repetitions import listed, sequence  # imported late: few files have loops
 
-        keyword = text[:4]
-        loop = sequence(text, lambda limits: self._limits(limits, origin.folder)) if keyword == "~SEQ" else listed(text)
+        keyword = "~SEQ" if text.startswith("~SEQ") else "~LST"
+        loop = sequence(text, lambda limits: self._resolve_limits(limits, origin.folder)) if keyword == "~SEQ" else listed(text)
         if loop is None:
             message = f"invalid {keyword}: the line is ignored"
             self._findings.add(Severity.ERROR, origin.line.place(), message, _LOOP_HINTS[keyword], keyword)
             return
         self.forget_lines()
-        self._count_rounds(loop.rounds, origin.line)  # beforehand: a refusal need not take the time of a million lines
-        # A number cannot turn a line into something else, as a value of ``~LST`` can. Finding the template costs one round.
+        self._budget.spend(origin.line, rounds=loop.rounds)  # beforehand: a refusal need not take the time of a million lines
+        # A value of ``~LST`` can turn a line into something else, and a number cannot. A trial costs as much as a round.
         may_copy = keyword == "~SEQ" and loop.rounds > 2
-        inside, mark = origin.deeper(), f"{_MARK}{origin.depth}{_MARK}"
+        inside = origin.deeper()
         for values in loop.values:
-            if self._stopped:
+            if self._budget.exceeded:
                 return
             for name, value in zip(loop.names, values, strict=True):
                 self._definitions.assign(name, value)
             yield from self._expand(loop.body, inside)
-            if may_copy and loop.body not in self._uncopyable and not self._stopped:
-                # Where the number would be part of a name or the limit of a loop, its mark leaves a ``$`` or a finding.
-                marked = self._definitions.for_trial()
-                marked.assign(loop.names[0], mark)
-                if template := self._template(loop.body, inside, marked):
-                    numbers = [number for (number,) in loop.values]  # those of the remaining rounds
-                    self._definitions.assign(loop.names[0], numbers[-1])
-                    yield from self._copies(template, mark, numbers, origin.line)
-                    return
-                self._uncopyable.add(loop.body)
+            if may_copy and loop.body not in self._bodies_without_template and not self._budget.exceeded:
+                yield from self._copy_rounds(loop.names[0], loop.values, loop.body, inside)
 
-    def _limits(self, text: str, folder: str) -> str:
+    def _resolve_limits(self, limits: str, folder: str) -> str:
         """Substitute the names in the numbers of a ``~SEQ``, such as the variable of an outer loop."""
         for _ in range(MAX_DEPTH):
-            use = self._definitions.first_use(text, folder)
+            use = self._definitions.first_use(limits, folder)
             if use is None or len(use.definition.lines) > 1:
                 break
-            text = use.substituted()
-        return text
+            limits = use.substituted()
+        return limits
 
-    # -- copies ------------------------------------------------------------------------------------------------
+    # -- templates ---------------------------------------------------------------------------------------------
 
-    def _template(self, text: str, origin: Origin, definitions: Definitions) -> Template | None:
-        """Have another expander try ``text``; return ``None`` unless it yields plain lines, and does nothing else."""
-        trial = Expander(self._node, definitions.for_trial(), Findings())
-        trial._uncopyable = self._uncopyable
+    def _copy_rounds(self, variable: str, remaining: Iterator[list[str]], body: str, origin: Origin) -> Iterator[Copied]:
+        """Use up the ``remaining`` rounds of a ``~SEQ`` if its body has a template; otherwise leave them to the caller."""
+        placeholder = f"{_MARK}{origin.depth}{_MARK}"
+        definitions = self._definitions.for_trial()
+        definitions.assign(variable, placeholder)
+        # As a part of a name, or as the limit of an inner loop, the placeholder leaves a ``$`` or a finding: the trial fails.
+        template = self._trial(body, origin, definitions)
+        if template is None:
+            self._bodies_without_template.add(body)
+            return
+        numbers = [number for (number,) in remaining]
+        self._definitions.assign(variable, numbers[-1])
+        lines, rounds = len(template.texts) * len(numbers), template.rounds * len(numbers)
+        if self._budget.spend(origin.line, lines=lines, rounds=rounds) and lines:
+            texts = [text.replace(placeholder, number) for number in numbers for text in template.texts]
+            yield Copied(origin.line, texts, template.chains * len(numbers))
+
+    def _trial(self, text: str, origin: Origin, definitions: Definitions) -> _Template | None:
+        """Return the template of ``text``; ``None`` unless it yields plain lines, and does nothing else."""
+        scratch = Expander(self._node, definitions.for_trial(), Findings())
+        scratch._bodies_without_template = self._bodies_without_template
         texts: list[str] = []
         chains: list[tuple[Step, ...]] = []
-        for part in trial._expand(text, origin):
+        for part in scratch._expand(text, origin):
             if isinstance(part, Copied):
                 texts += part.texts
                 chains += part.chains
@@ -306,37 +303,9 @@ class Expander:
                 chains.append(part.chain)
             else:
                 return None
-        return Template(texts, chains, trial._rounds) if trial._definitions.is_untouched() and not trial._findings.added else None
-
-    def _copies(self, template: Template, mark: str, numbers: list[str], line: Line) -> Iterator[Copied]:
-        self._count_rounds(template.rounds * len(numbers), line)
-        if template.texts and self._may_generate(len(template.texts) * len(numbers), line):
-            texts = [text.replace(mark, number) for number in numbers for text in template.texts]
-            yield Copied(line, texts, template.chains * len(numbers))
-
-    # -- limits ------------------------------------------------------------------------------------------------
-
-    def _is_within_limits(self, text: str, line: Line) -> bool:
-        if len(text) > MAX_LINE_LENGTH:
-            self._abort(line, f"the line has {len(text)} characters after its definitions are replaced")
-        return self._may_generate(1, line)
-
-    def _may_generate(self, count: int, line: Line) -> bool:
-        self._generated += count
-        if self._generated > MAX_LINES:
-            self._abort(line, f"definitions and repetitions make more than {MAX_LINES} lines")
-        return not self._stopped
-
-    def _count_rounds(self, rounds: int, line: Line) -> None:
-        self._rounds += rounds
-        if self._rounds > MAX_LINES:
-            self._abort(line, f"definitions and repetitions make more than {MAX_LINES} lines")
-
-    def _abort(self, line: Line, why: str) -> None:
-        if not self._stopped:
-            self._stopped = True
-            hint = "look at the definitions that it uses"
-            self._findings.add(Severity.FATAL, line.place(), f"{why}: the rest is left out", hint)
+        if scratch._findings.added or not scratch._definitions.is_untouched():
+            return None
+        return _Template(texts, chains, scratch._budget.rounds)
 
 
 def _is_plain(text: str) -> bool:
@@ -348,11 +317,3 @@ def _is_plain(text: str) -> bool:
 def _stretches(lines: tuple[str, ...]) -> list[tuple[bool, tuple[str, ...]]]:
     """Group consecutive lines by whether they are plain."""
     return [(are_plain, tuple(texts)) for are_plain, texts in groupby(lines, _is_plain)]
-
-
-@lru_cache(maxsize=64)  # likewise
-def _with_step(chain: tuple[Step, ...], file: str, number: int) -> tuple[Step, ...]:
-    step = Step(How.EXPANDED, file, number)
-    if step in chain or sum(earlier.how is How.EXPANDED for earlier in chain) >= MAX_STEPS:
-        return chain
-    return (step, *chain)

@@ -1,7 +1,12 @@
-"""Detects secrets in a line, so that findings and excerpts do not print them.
+"""Detects secrets in the lines of a configuration, so that findings and excerpts do not print them.
 
-The words of the line decide, not the keyword table: a misspelt ``auth_pas`` and a definition ``$AUTH_PASS=…`` have secrets too.
-Hiding a harmless word is better than showing a secret.
+    masked_line("auth_pass s3cret")  →  "auth_pass ******"
+
+A secret begins behind a name that suggests one, or where a key or a URL begins, and runs to the end of its line. The words of the
+line decide, not the keyword table: a misspelt ``auth_pas`` and a definition ``$AUTH_PASS=…`` have secrets too. Hiding a harmless
+word is better than showing a secret.
+
+A macro can carry a secret into a line that does not look secret. Such values are collected, and ``KnownSecrets`` masks them.
 """
 
 from __future__ import annotations
@@ -13,16 +18,19 @@ from typing import Final
 
 from relevo.config.text.source import words
 
-_CANDIDATE: Final = r'(?<![^\s{"])(\$?[A-Za-z_][\w-]*)(=|[\s"]+)(?=[^\s{}])'
-_KEY: Final = r"hex:(?=[0-9A-Fa-f]{16})|https?://"
-"""A key says what it is, wherever it stands; and the URLs of a configuration are those of webhooks, which are secrets."""
-_ACCOUNT: Final = r"https?://(?=[^/\s]*@)"
-"""Of a source of real servers, a URL is a secret only if it has an account."""
-_LETTERS = re.compile(r"[^a-z]")
-_TELLING: Final = ("pas", "psw", "pwd", "secret", "token", "webhook")
-"""Parts of names whose value is a secret, also where they are misspelt."""
-_HARMLESS: Final = ("passive", "authtype", "authentication", "authhmac", "activekey", "bypass")
-"""Parts of names that look so, and have none."""
+_NAME_BEFORE_VALUE: Final = r"""(?x)
+    (?<![^\s{"])                      # at the start of a word
+    (?P<name>\$?[A-Za-z_][\w-]*)      # a keyword, or the name of a definition
+    (?:=|[\s"]+) (?=[^\s{}])          # and a value, which is no brace
+    """
+_KEY_OR_URL: Final = r"hex:(?=[0-9A-Fa-f]{16})|https?://"
+"""Secrets that are known by their form. The URL of a webhook is one: whoever has it can post."""
+_URL_WITH_ACCOUNT: Final = r"https?://(?=[^/\s]*@)"
+"""The only URLs that are secrets in a ``discover`` line."""
+_NOT_A_LETTER = re.compile(r"[^a-z]")
+_SECRET_PARTS: Final = ("pas", "psw", "pwd", "secret", "token", "webhook")
+"""A name that contains one of these has a secret as its value. They are short, so that they match misspelt names too."""
+_HARMLESS_PARTS: Final = ("passive", "authtype", "authentication", "authhmac", "activekey", "bypass")
 MASK: Final = "***"
 SHORTEST: Final = 3
 """Shortest secret that is replaced anywhere in a message; a shorter one is replaced only where it is quoted alone."""
@@ -31,19 +39,19 @@ SHORTEST: Final = 3
 @lru_cache(maxsize=1024)
 def is_secret(word: str) -> bool:
     """Whether the keyword or definition ``word`` has a secret as its value, judged by its name alone."""
-    name = _LETTERS.sub("", word.lower())
-    if any(harmless in name for harmless in _HARMLESS):
+    name = _NOT_A_LETTER.sub("", word.lower())
+    if any(part in name for part in _HARMLESS_PARTS):
         return False
-    return any(part in name for part in _TELLING) or name.endswith("key") or name.startswith(("auth", "lvssynck"))
+    return any(part in name for part in _SECRET_PARTS) or name.endswith("key") or name.startswith(("auth", "lvssynck"))
 
 
 @lru_cache(maxsize=256)  # a definition has the same lines each time that it is used
 def secret_start(text: str) -> int:
     """Return the index in ``text`` at which the secret begins; its length if there is none."""
-    named = next((match.end() for match in re.finditer(_CANDIDATE, text) if is_secret(match[1])), len(text))
-    first = text.lstrip(' \t{"').split(maxsplit=1)[:1]
-    key = re.search(_ACCOUNT if first == ["discover"] else _KEY, text)
-    return named if key is None else min(named, key.start())
+    by_name = next((match.end() for match in re.finditer(_NAME_BEFORE_VALUE, text) if is_secret(match["name"])), len(text))
+    is_discover = text.lstrip(' \t{"').split(maxsplit=1)[:1] == ["discover"]
+    by_form = re.search(_URL_WITH_ACCOUNT if is_discover else _KEY_OR_URL, text)
+    return by_name if by_form is None else min(by_name, by_form.start())
 
 
 def masked_line(text: str) -> str:
@@ -57,25 +65,24 @@ def masked_message(message: str, line: str) -> str:
     start = secret_start(line)
     if start == len(line):
         return message
-    rest = line[start:]
-    # The longest first: a part of a secret that is another word must not leave the rest of it.
-    for word in sorted({*rest.split(), *map(str, words(rest))} - {"{", "}", ""}, key=len, reverse=True):
-        shown = word if len(word) >= SHORTEST else f"'{word}'"
-        message = message.replace(shown, MASK if shown == word else f"'{MASK}'")
+    secret = line[start:]
+    parts = {*secret.split(), *map(str, words(secret))} - {"{", "}", ""}  # as written, and as parsed
+    for part in sorted(parts, key=len, reverse=True):  # the longest first, since one part may contain another
+        message = message.replace(part, MASK) if len(part) >= SHORTEST else message.replace(f"'{part}'", f"'{MASK}'")
     return message
 
 
 class KnownSecrets:
     """Masks values that are known to be secrets, wherever they stand.
 
-    A file may have a secret on every line, so a text is not searched for each: what stands at a place is looked up.
+    A file may have a secret on every line, so searching each line for each secret would take quadratic time. Instead one pattern
+    finds the places where a secret could start, and the text at such a place is looked up in a set.
     """
 
     def __init__(self, secrets: Iterable[str]) -> None:
         self._secrets = {secret for secret in secrets if len(secret) >= SHORTEST}
         self._lengths = sorted({len(secret) for secret in self._secrets}, reverse=True)
-        classes = (re.escape("".join({secret[index] for secret in self._secrets})) for index in range(SHORTEST))
-        self._beginning = re.compile("(?=" + "".join(f"[{letters}]" for letters in classes) + ")") if self._secrets else None
+        self._possible_start = _start_pattern(self._secrets) if self._secrets else None
 
     def masked(self, text: str, mask: str = "") -> str:
         """Return ``text`` with ``mask`` in place of each secret; without one, with an asterisk for each character."""
@@ -89,9 +96,18 @@ class KnownSecrets:
         return "".join((*parts, text[shown_from:])) if parts else text
 
     def _spans(self, text: str) -> Iterator[tuple[int, int]]:
-        """Yield start and end of the longest secret at each place: one may be a part of another, whose rest would stay."""
-        for start in map(re.Match.start, self._beginning.finditer(text)) if self._beginning else ():
+        """Yield the start and end of the longest secret at each place where one starts."""
+        if self._possible_start is None:
+            return
+        for match in self._possible_start.finditer(text):
+            start = match.start()
             for length in self._lengths:
                 if start + length <= len(text) and text[start : start + length] in self._secrets:
                     yield start, start + length
                     break
+
+
+def _start_pattern(secrets: set[str]) -> re.Pattern[str]:
+    """Return a lookahead for the first characters of all secrets: ``(?=[ax][by][cz])`` for ``abcd`` and ``xyz``."""
+    classes = ("".join({secret[index] for secret in secrets}) for index in range(SHORTEST))
+    return re.compile("(?=" + "".join(f"[{re.escape(characters)}]" for characters in classes) + ")")

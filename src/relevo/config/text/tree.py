@@ -1,11 +1,10 @@
-"""Statements and blocks, before keywords are interpreted.
+"""Parses lines of words into a tree of statements and blocks. What the keywords mean is decided later.
 
 A statement is a keyword with the other words of its line, and the block that follows, if any. The brace may close the
 line or open the next one; ``{ a b }`` on one line is a block of one statement; several closing braces may share a line.
 
-A line takes one of three ways, which must give the same statements: ``_run`` is the quick one for plain lines in a row, ``_line``
-is for those that the preprocessor has made, and ``_take`` goes brace by brace. A file whose braces do not match is read a second
-time, all of it the third way, with the repairs that ``braces`` finds.
+``_Parser`` reads a file once, and is written for speed. If the braces do not match, its result is discarded, and
+``_RepairingParser`` reads the same lines again: it applies the repairs of ``braces``, and names the block that lacks its end.
 """
 
 from __future__ import annotations
@@ -19,8 +18,9 @@ import msgspec
 from relevo.config.text.braces import MAX_BLOCK_DEPTH, Grammar, Repair, repairs
 from relevo.config.text.definitions import NOWHERE, Surroundings
 from relevo.config.text.diagnostics import Findings, Severity
+from relevo.config.text.includes import Reader
 from relevo.config.text.place import Place
-from relevo.config.text.preprocess import Preprocessor, Read, Reader, Run, lines_of
+from relevo.config.text.preprocess import Preprocessor, Run, SplitLine, lines_of
 from relevo.config.text.source import CLOSE, OPEN, Brace, Line, Words
 
 MAX_STATEMENTS: Final = 4_000_000
@@ -28,15 +28,14 @@ MAX_STATEMENTS: Final = 4_000_000
 
 
 class Statement(msgspec.Struct, eq=False, gc=False):
-    """A keyword, its arguments, and its block (``None`` without one).
-
-    ``first`` is the number of the keyword among the words of its line: ``written``, or ``number`` of a run of lines.
-    """
+    """A keyword, its arguments, and its block (``None`` without one)."""
 
     keyword: str
     args: list[str]
     written: Line | Run
+    """Its line, or the run of lines in which it has the line ``number``: few statements ever need a ``Line`` of their own."""
     first: int
+    """The index of the keyword among the words of its line."""
     block: list[Statement] | None = None
     number: int = 0
 
@@ -72,94 +71,90 @@ def parse(
 ) -> Tree:
     """Parse ``text`` and its includes; malformed parts are reported and left out. With a ``grammar``, braces are repaired."""
     parser = _Parser(findings)
-    parser.read(Preprocessor(reader, findings, surroundings).parts(text, file))
-    if (parser.faults or parser.open) and parser.count <= MAX_STATEMENTS:  # one that was cut off there has open blocks anyway
-        pieces = [piece for line, words in lines_of(parser.parts) for piece in _pieces(line, words.all)]
-        repaired = {} if grammar is None else repairs([words[start] for _, words, start, _ in pieces], grammar())
-        parser = _Parser(findings)
-        for number, piece in enumerate(pieces):
-            parser.take_repaired(piece, repaired.get(number, []))
+    parts = parser.read(Preprocessor(reader, findings, surroundings).parts(text, file))
+    was_cut_off = parser.count > MAX_STATEMENTS  # it then has open blocks, whatever its braces are
+    if (parser.faults or parser.open_blocks) and not was_cut_off:
+        parser = _RepairingParser(findings)
+        parser.reread(parts, None if grammar is None else grammar())
     parser.finish()
     return Tree(parser.top, findings.sources)
 
 
-Piece = tuple[Line, list[str], int, int]
-"""A statement or a brace: its line, the words of that line, and where among them it begins and ends."""
+class _Fault(msgspec.Struct, frozen=True):
+    """A misplaced brace: word number ``index`` of a line, or the whole line."""
 
-
-def _pieces(line: Line, words: list[str]) -> Iterator[Piece]:
-    start = 0
-    for index, word in enumerate(words):
-        if type(word) is Brace:
-            if start < index:
-                yield line, words, start, index
-            yield line, words, index, index + 1
-            start = index + 1
-    if start < len(words):
-        yield line, words, start, len(words)
-
-
-_is_single: Final = attrgetter("single")
+    line: Line
+    index: int | None
+    message: str
+    hint: str
 
 
 class _Parser:
+    """Builds the tree. ``_take`` is the general way; ``_take_run`` and ``_take_line`` are short cuts with the same result."""
+
     def __init__(self, findings: Findings) -> None:
         self.findings = findings
         self.top: list[Statement] = []
-        self.open: list[tuple[list[Statement], Statement]] = []  # (enclosing list, statement whose block is open)
         self.current = self.top  # the list that the next statement joins
+        self.open_blocks: list[tuple[list[Statement], Statement]] = []  # the enclosing list and the opener; the innermost last
         self.count = 0  # of statements
-        self.closed: list[tuple[Statement, str]] = []  # of a second reading: blocks and their last lines, if both begin a line
-        self.unclosed: list[Statement] = []  # blocks that a repair has closed
-        self.parts: list[Run | Read] = []  # for a second reading
-        self.faults: list[tuple[Line, int | None, str, str]] = []  # reported at the end, as a second reading has others
+        self.faults: list[_Fault] = []  # no findings before ``finish``: a second reading may repair them
 
-    def read(self, parts: Iterable[Run | Read]) -> None:
-        """Read lines until the end, or until there are too many statements: some lines have several."""
+    def read(self, parts: Iterable[Run | SplitLine]) -> list[Run | SplitLine]:
+        """Parse until the end, or until there are too many statements. Return what was read, for a second reading."""
+        parsed = []
         for part in parts:
-            self.parts.append(part)
+            parsed.append(part)
             if isinstance(part, Run):
-                number = self._run(part)
+                number = self._take_run(part)
             else:
-                self._line(*part)
+                self._take_line(*part)
             if self.count > MAX_STATEMENTS:
                 last = part.line(number) if isinstance(part, Run) else part[0]
                 self.findings.add(Severity.FATAL, last.place(), f"more than {MAX_STATEMENTS} statements")
                 break
+        return parsed
 
-    def _run(self, run: Run) -> int:
-        """Take plain lines; return the number of the last one that was taken.
+    def finish(self) -> None:
+        """Report the faults. A file that is empty or ends in a block is ``torn``: a reload refuses it, as half written."""
+        for fault in self.faults:
+            self.findings.add(Severity.ERROR, fault.line.place(fault.index), fault.message, fault.hint)
+        for opener in self._never_closed():
+            message = f"block '{opener.keyword}' is never closed"
+            self.findings.add(Severity.ERROR, opener.place(), message, "add a '}' after its last line", opener.keyword)
+            self.findings.torn = self.findings.torn or f"{opener.place()}: {message}"
+        if not self.count and not self.findings.too_large:
+            self.findings.torn = "the file is empty"
 
-        A large file is read here: what is usual is done in place, and other methods do the rest.
-        """
-        current, blocks = self.current, self.open  # names of a function are looked up faster than attributes
+    def _never_closed(self) -> list[Statement]:
+        return [opener for _, opener in self.open_blocks]
+
+    def _take_run(self, run: Run) -> int:
+        """Take plain lines; return the number of the last one taken. The usual lines cost no call: large files are read here."""
+        current, open_blocks = self.current, self.open_blocks  # local names are faster; other methods need ``self.current``
         number = run.first
         for number, words in enumerate(run.words, run.first):
             if words.single:
                 statement = Statement(words.keyword, words.args, run, 0, None, number)
                 current.append(statement)
                 if words.opens:
-                    if len(blocks) >= MAX_BLOCK_DEPTH:
-                        self.current = current
-                        self._open_block(statement.source, len(words.args) + 1)
-                        current = self.current
-                    else:
-                        blocks.append((current, statement))
-                        statement.block = current = []
-            elif words.closes and blocks:
-                current, _ = blocks.pop()
+                    if len(open_blocks) >= MAX_BLOCK_DEPTH:
+                        self._too_deep(statement.source)
+                    open_blocks.append((current, statement))
+                    statement.block = current = []
+            elif words.closes and open_blocks:
+                current, _ = open_blocks.pop()
             elif words.others:
                 self.current = current
-                self._braces(run.line(number), words.others)
+                self._take_line(run.line(number), words)
                 current = self.current
                 if self.count > MAX_STATEMENTS:
                     break
         self.current = current
-        self.count += sum(map(_is_single, run.words))  # in one go: the loop above runs for every line of a large file
+        self.count += sum(map(_is_single, run.words))  # faster than counting in the loop
         return number
 
-    def _line(self, line: Line, words: Words) -> None:
-        """Take a line that is in no run. Definitions make most of these, and most are as usual as those of a run."""
+    def _take_line(self, line: Line, words: Words) -> None:
         if words.single:
             self.count += 1
             self.current.append(Statement(words.keyword, words.args, line, 0))
@@ -168,90 +163,102 @@ class _Parser:
         elif words.closes:
             self._close_block(line, 0)
         else:
-            self._braces(line, words.others)
+            for piece in _pieces(line, words.others):
+                self._take(line, piece)
 
-    def _braces(self, line: Line, words: list[str]) -> None:
-        """Take a line whose braces stand elsewhere than usual."""
-        for piece in _pieces(line, words):
-            self._take(*piece)
-
-    def _take(self, line: Line, words: list[str], start: int, end: int) -> None:
-        if words[start] is OPEN:
-            self._open_block(line, start)
-        elif words[start] is CLOSE:
-            self._close_block(line, start)
+    def _take(self, line: Line, piece: Statement) -> None:
+        if piece.keyword is OPEN:
+            self._open_block(line, piece.first)
+        elif piece.keyword is CLOSE:
+            self._close_block(line, piece.first)
         else:
             self.count += 1
-            self.current.append(Statement(words[start], words[start + 1 : end], line, start))
-
-    def take_repaired(self, piece: Piece, repairs: list[Repair]) -> None:
-        """Take a statement or a brace with its repairs, and report them."""
-        line, words, start, end = piece
-        if Repair.IGNORE in repairs:
-            message = "'{' opens no block: ignored, as in keepalived"
-            self.findings.add(Severity.WARNING, line.place(start), message, "remove the brace")
-            return
-        for _ in range(repairs.count(Repair.CLOSE_BEFORE)):
-            self.current, opener = self.open.pop()
-            self.unclosed.append(opener)
-        self._take(*piece)
-        if Repair.OPEN_BEHIND in repairs:
-            message = f"'{words[start]}' lacks its '{{': the block begins all the same, as in keepalived"
-            self.findings.add(Severity.WARNING, line.place(end), message, "add the brace", words[start])
-            self._open_block(line, end)
+            self.current.append(piece)
 
     def _open_block(self, line: Line, index: int) -> None:
-        if not self.current or self.current[-1].block is not None:  # the brace may open the line after its keyword
-            self._report(line, index, "'{' without a keyword before it", "remove the brace")
+        """Open the block of the last statement, which may stand on an earlier line than the brace."""
+        if not self.current or self.current[-1].block is not None:
+            self.faults.append(_Fault(line, index, "'{' without a keyword before it", "remove the brace"))
             self.current.append(Statement("", [], line, index))
-        if len(self.open) >= MAX_BLOCK_DEPTH:
-            self._report(line, None, f"blocks nested deeper than {MAX_BLOCK_DEPTH}", "a '}' is probably missing above")
+        if len(self.open_blocks) >= MAX_BLOCK_DEPTH:
+            self._too_deep(line)
         opener = self.current[-1]
-        opener.block = []
-        self.open.append((self.current, opener))
-        self.current = opener.block
+        self.open_blocks.append((self.current, opener))
+        opener.block = self.current = []
 
     def _close_block(self, line: Line, index: int) -> None:
-        if not self.open:
-            self._report(line, index, "'}' closes nothing", "remove it, or look above for a block closed too early")
+        if self.open_blocks:
+            self.current, _ = self.open_blocks.pop()
+        else:
+            self.faults.append(_Fault(line, index, "'}' closes nothing", "remove it, or look above for a block closed too early"))
+
+    def _too_deep(self, line: Line) -> None:
+        self.faults.append(_Fault(line, None, f"blocks nested deeper than {MAX_BLOCK_DEPTH}", "a '}' is probably missing above"))
+
+
+class _RepairingParser(_Parser):
+    """The second reading of a file whose braces do not match."""
+
+    def __init__(self, findings: Findings) -> None:
+        super().__init__(findings)
+        self._closed_by_repair: list[Statement] = []
+        self._suspect: Statement | None = None  # the first block whose "}" is indented less than its keyword
+
+    def reread(self, parts: list[Run | SplitLine], grammar: Grammar | None) -> None:
+        """Parse piece by piece. Without a ``grammar`` nothing is repaired, and the faults are only reported."""
+        pieces = [piece for line, words in lines_of(parts) for piece in _pieces(line, words.all)]
+        planned = {} if grammar is None else repairs([piece.keyword for piece in pieces], grammar)
+        for index, piece in enumerate(pieces):
+            self._take_repaired(piece, planned.get(index, []))
+
+    def _take_repaired(self, piece: Statement, planned: list[Repair]) -> None:
+        if Repair.IGNORE in planned:
+            self.findings.add(
+                Severity.WARNING, piece.place(), "'{' opens no block: ignored, as in keepalived", "remove the brace"
+            )
             return
-        self.current, opener = self.open.pop()
-        if index == 0 and opener.first == 0:  # only then does their indentation say anything (``finish``)
-            self.closed.append((opener, line.text))
+        for _ in range(planned.count(Repair.CLOSE_BEFORE)):
+            self.current, opener = self.open_blocks.pop()
+            self._closed_by_repair.append(opener)
+        self._take(piece.source, piece)
+        if Repair.OPEN_BEHIND in planned:
+            end = len(piece.args) + 1
+            message = f"'{piece.keyword}' lacks its '{{': the block begins all the same, as in keepalived"
+            self.findings.add(Severity.WARNING, piece.place(end), message, "add the brace", piece.keyword)
+            self._open_block(piece.source, piece.first + end)
 
-    def finish(self) -> None:
-        """Report the blocks that are open at the end, first the one that lacks its brace according to the indentation.
+    def _close_block(self, line: Line, index: int) -> None:
+        if self.open_blocks and self._suspect is None:
+            _, opener = self.open_blocks[-1]
+            both_begin_a_line = index == 0 and opener.first == 0
+            if both_begin_a_line and _indent(line) < _indent(opener.source):
+                self._suspect = opener
+        super()._close_block(line, index)
 
-        That is the first block that a brace further left than its own keyword closes: the brace was meant for an outer one. The
-        last open block is where the file ends, which helps nobody.
-        """
-        for line, word, message, hint in self.faults:
-            self.findings.add(Severity.ERROR, line.place(word), message, hint)
-        unclosed = [*self.unclosed, *(opener for _, opener in self.open)]
-        suspects = (opener for opener, line in self.closed if _stands_left(line, opener.source.text))
-        suspect = next(suspects, None) if unclosed else None
-        if suspect is not None and suspect not in unclosed:
-            unclosed[-1] = suspect
-        for opener in unclosed:
-            message = f"block '{opener.keyword}' is never closed"
-            self.findings.add(Severity.ERROR, opener.place(), message, "add a '}' after its last line", opener.keyword)
-            self.findings.torn = self.findings.torn or f"{opener.place()}: {message}"
-        # A reload refuses a file that is ``torn``: somebody may be writing it.
-        if not self.count and not self.findings.too_large:
-            self.findings.torn = "the file is empty"
-
-    def _report(self, line: Line, word: int | None, message: str, hint: str) -> None:
-        self.faults.append((line, word, message, hint))
+    def _never_closed(self) -> list[Statement]:
+        """Name the suspect in place of the last open block: its brace was meant for an outer block, so it lacks its own."""
+        openers = [*self._closed_by_repair, *super()._never_closed()]
+        if openers and self._suspect is not None:
+            openers[-1] = self._suspect
+        return openers
 
 
-def _stands_left(closing: str, opening: str) -> bool:
-    """Whether the brace that begins the line ``closing`` stands further left than the first word of ``opening``."""
-    margin = closing[: closing.find("}")]
-    if opening.startswith(margin) and not opening[len(margin)].isspace():
-        return False  # the common case
-    return _indent(closing) < _indent(opening)
+_is_single: Final = attrgetter("single")
 
 
-def _indent(line: str) -> int:
-    text = line.expandtabs()
+def _pieces(line: Line, words: list[str]) -> Iterator[Statement]:
+    """Cut a line at its braces. Yield its statements, and between them each brace as a statement without arguments."""
+    start = 0
+    for index, word in enumerate(words):
+        if type(word) is Brace:
+            if start < index:
+                yield Statement(words[start], words[start + 1 : index], line, start)
+            yield Statement(word, [], line, index)
+            start = index + 1
+    if start < len(words):
+        yield Statement(words[start], words[start + 1 :], line, start)
+
+
+def _indent(line: Line) -> int:
+    text = line.text.expandtabs()
     return len(text) - len(text.lstrip())

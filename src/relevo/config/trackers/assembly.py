@@ -12,7 +12,8 @@ from typing import Any
 
 import msgspec
 
-from relevo.config.language.inheritance import Fields, default_of
+from relevo.config.language.defaults import default_of
+from relevo.config.language.fields import Fields
 from relevo.config.language.reading import name_of
 from relevo.config.language.registry import Keyword
 from relevo.config.text.diagnostics import Severity

@@ -22,7 +22,7 @@ import msgspec
 
 from relevo.config.language.arguments import Argument, address, as_written, boolean, flag, integer
 from relevo.config.language.cursor import Cursor
-from relevo.config.language.inheritance import Fields
+from relevo.config.language.fields import Fields
 from relevo.config.language.reading import in_braces, read_name
 from relevo.config.language.registry import Again, Block, Keyword
 from relevo.config.language.standing import unneeded

@@ -127,8 +127,7 @@ class InitFile(msgspec.Struct, frozen=True):
 def _init_file(cursor: Cursor) -> InitFile:
     value, overwrite = 0, False
     while cursor.more():
-        if cursor.peek() == "overwrite":
-            cursor.word()
+        if cursor.takes("overwrite"):
             overwrite = True
             continue
         value = cursor.integer(-(2**31), 2**31 - 1, "a number or 'overwrite'", lenient=False)

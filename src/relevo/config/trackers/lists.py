@@ -24,7 +24,7 @@ from typing import Any, Final
 
 import msgspec
 
-from relevo.config.language.arguments import Argument, Located, entries, listing
+from relevo.config.language.arguments import Argument, Located, listing, usable_entries
 from relevo.config.language.cursor import Cursor, Rejected, canonical_address
 from relevo.config.language.registry import OURS, Again, Keyword
 from relevo.config.trackers.keywords import MAX_NUMBER_WEIGHT, MAX_WEIGHT
@@ -84,11 +84,7 @@ def _references(
     expected: str, largest: int = MAX_WEIGHT, syntax: str = "", read_name: Callable[[Cursor, str], str] = Cursor.word
 ) -> Argument[tuple[Located[Reference], ...]]:
     def read(cursor: Cursor) -> tuple[Located[Reference], ...]:
-        references = []
-        for line in entries(cursor):
-            with suppress(Rejected):
-                references.append(Located(_reference(line, expected, largest, read_name), line.statement))
-        return tuple(references)
+        return usable_entries(cursor, lambda line: _reference(line, expected, largest, read_name))
 
     name = syntax or expected.removeprefix("an ").removeprefix("a ").upper()
     return listing(read, f"{{ {name} [weight N [reverse]] … }}")

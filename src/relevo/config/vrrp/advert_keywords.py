@@ -23,7 +23,7 @@ from typing import Any, Final
 
 from relevo.config.language.arguments import Argument, boolean, flag, integer, multicast
 from relevo.config.language.cursor import FALSE, TRUE, Cursor
-from relevo.config.language.inheritance import defaults_of
+from relevo.config.language.defaults import defaults_of
 from relevo.config.language.registry import OURS, Again, Keyword
 from relevo.model import VrrpInstance, VrrpTransport
 

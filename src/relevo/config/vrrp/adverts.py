@@ -26,7 +26,7 @@ import math
 from typing import Final
 
 from relevo.config.language.arguments import Located
-from relevo.config.language.inheritance import Fields
+from relevo.config.language.fields import Fields
 from relevo.config.language.registry import Keyword
 from relevo.config.text.diagnostics import Severity
 from relevo.config.vrrp.advert_keywords import GROUP4, GROUP6, TRANSPORT, VERSION
@@ -93,7 +93,9 @@ def _without_duplicates(
     return tuple(unique)
 
 
-def that_fit(fields: Fields, advertised: Addresses, excluded: Addresses, *, unicast: bool) -> tuple[Addresses, Addresses]:
+def limited_to_one_advert(
+    fields: Fields, advertised: Addresses, excluded: Addresses, *, unicast: bool
+) -> tuple[Addresses, Addresses]:
     """Return the advertised and the excluded addresses, after moving those that do not fit into an advert to the excluded."""
     if not advertised and not excluded and not fields.effective(NO_ADDRESSES):
         message = "no virtual_ipaddress: the instance has no addresses"
@@ -109,7 +111,7 @@ def that_fit(fields: Fields, advertised: Addresses, excluded: Addresses, *, unic
     return advertised[:limit], (*advertised[limit:], *excluded)
 
 
-def family(fields: Fields, advertised: Addresses) -> bool:
+def are_ipv6(fields: Fields, advertised: Addresses) -> bool:
     """Return whether the adverts are IPv6. The first address decides; without one, ``native_ipv6``, the source, a peer or the group."""
     if advertised:
         ipv6 = is_ipv6(advertised[0].address)

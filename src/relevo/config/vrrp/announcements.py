@@ -31,7 +31,7 @@ import msgspec
 
 from relevo.config.language.arguments import FOREVER_S, MAX_UINT, Argument, Located, boolean, entries, integer, whole_seconds
 from relevo.config.language.cursor import Cursor
-from relevo.config.language.inheritance import Fields
+from relevo.config.language.fields import Fields
 from relevo.config.language.reading import in_braces
 from relevo.config.language.registry import Again, Block, Keyword
 from relevo.config.text.diagnostics import Severity

@@ -20,7 +20,8 @@ from typing import Final
 
 from relevo.config.language.arguments import Argument, Located, choice, integer
 from relevo.config.language.cursor import Cursor
-from relevo.config.language.inheritance import Fields, defaults_of
+from relevo.config.language.defaults import defaults_of
+from relevo.config.language.fields import Fields
 from relevo.config.language.reading import in_braces
 from relevo.config.language.registry import Again, Block, Keyword
 from relevo.config.text.diagnostics import Severity

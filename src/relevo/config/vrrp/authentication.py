@@ -16,7 +16,7 @@ from __future__ import annotations
 from typing import Final
 
 from relevo.config.language.arguments import choice, text
-from relevo.config.language.inheritance import Fields
+from relevo.config.language.fields import Fields
 from relevo.config.language.reading import in_braces
 from relevo.config.language.registry import Again, Block, Keyword
 from relevo.config.text.diagnostics import Severity

@@ -10,7 +10,9 @@ from collections.abc import Iterator, Sequence
 
 from relevo.config.global_defs.data_plane import SYNC_DAEMON
 from relevo.config.language.cursor import Rejected
-from relevo.config.language.inheritance import NO_BLOCKS, Fields, default_of
+from relevo.config.language.defaults import default_of
+from relevo.config.language.fields import Fields
+from relevo.config.language.inheritance import NO_BLOCKS
 from relevo.config.language.reading import name_of
 from relevo.config.routes.assembly import RouteNames
 from relevo.config.routes.keywords import VIRTUAL_ROUTES, VIRTUAL_RULES
@@ -54,11 +56,11 @@ class Instances:
         self._pauses = pauses_by_interface(garp_groups)
         self._places = places
         self._tables = tables
+        self._senders: dict[tuple[str, int, str], str] = {}  # the name of the instance for each of ``adverts.destinations``
 
     def build(self, blocks: Sequence[Fields]) -> tuple[VrrpInstance, ...]:
         """Return the usable instances. Of two with the same name, or the same number on an interface, the first is used."""
         instances: dict[str, VrrpInstance] = {}
-        senders: dict[tuple[str, int, str], str] = {}  # the name of the instance that sends to each destination
         link_names = LinkNames.of(self._defaults, blocks)
         for fields in blocks:
             fields.above = NO_BLOCKS.with_block(self._defaults)
@@ -71,16 +73,11 @@ class Instances:
                 instance = self._instance(fields)
             except Rejected:  # it has its finding; the other instances still run
                 continue
-            destinations = adverts.destinations(instance)
-            rival = next((senders[destination] for destination in destinations if destination in senders), None)
-            if rival is not None:
-                message = f"virtual_router_id {instance.virtual_router_id} is used by '{rival}' on the same interface: left out"
-                fields.report(Severity.ERROR, ROUTER_ID.key, message, "give each virtual router its own number")
+            if not self._claim_destinations(instance, fields):
                 continue
-            senders.update(dict.fromkeys(destinations, name))
             instances[name] = with_links(instance, fields, link_names)
             self.blocks[name] = fields
-            self._places.record(self._positions(fields, name))
+            self._places.record(_positions(fields, name))
             self._take_sync_daemon(fields)
         daemon = self._defaults.given(SYNC_DAEMON)
         if blocks and daemon is not None and daemon.instance and daemon.instance not in instances:
@@ -88,19 +85,22 @@ class Instances:
             self._defaults.report(Severity.ERROR, SYNC_DAEMON.key, message, "name an instance of this file, or none")
         return tuple(instances.values())
 
-    @staticmethod
-    def _positions(fields: Fields, name: str) -> Iterator[Position]:
-        for keyword in (*fields.origin, ""):
-            yield ("vrrp_instance", name, keyword), *fields.located(keyword)
-        for address in (*fields.given(ADDRESSES, ()), *fields.given(EXCLUDED, ())):
-            # The word behind `dev` if there is one, as findings about an address's line are about its interface.
-            word = address.at.args.index("dev") + 2 if "dev" in address.at.args[:-1] else 1
-            for row in (ADDRESSES, EXCLUDED):  # the model excludes what an advert cannot hold, wherever it is written
-                yield ("vrrp_instance", name, row.key, str(address.value), address.value.device), address.at, word
+    def _claim_destinations(self, instance: VrrpInstance, fields: Fields) -> bool:
+        """Reserve the destinations of the instance's adverts; return false if an earlier instance has one of them."""
+        destinations = adverts.destinations(instance)
+        for destination in destinations:
+            if destination in self._senders:
+                rival = self._senders[destination]
+                message = f"virtual_router_id {instance.virtual_router_id} is used by '{rival}' on the same interface: left out"
+                fields.report(Severity.ERROR, ROUTER_ID.key, message, "give each virtual router its own number")
+                return False
+        self._senders.update(dict.fromkeys(destinations, instance.name))
+        return True
 
     def _instance(self, fields: Fields) -> VrrpInstance:
+        """Build one instance; raise ``Rejected`` if it lacks something that it cannot run without."""
         advertised, excluded = adverts.addresses(fields)  # first, as they decide the IP version of all the rest
-        ipv6 = adverts.family(fields, advertised)
+        ipv6 = adverts.are_ipv6(fields, advertised)
         version = adverts.version(fields, ipv6=ipv6)
         transport = fields.effective(TRANSPORT)
         password = authentication(fields, version, in_udp=bool(transport.udp_port))
@@ -109,7 +109,7 @@ class Instances:
         interface, router_id = _interface_and_id(fields, advertised if peers else ())
         if transport.udp_port and not (peers and source):
             raise _refused(fields, "uses UDP without unicast_src_ip and unicast_peer: left out", "name both ends")
-        advertised, excluded = adverts.that_fit(fields, advertised, excluded, unicast=bool(peers))
+        advertised, excluded = adverts.limited_to_one_advert(fields, advertised, excluded, unicast=bool(peers))
         # `state MASTER` without a priority means the owner.
         priority = fields.given(PRIORITY, PRIORITY_OWNER if fields.effective(STATE) else default_of(fields.block, PRIORITY))
         starts_as_master = _starts_as_master(fields, password, priority)
@@ -168,6 +168,17 @@ class Instances:
         self.sync_daemon = SyncDaemon(interface=interface, instance=name)
 
 
+def _positions(fields: Fields, name: str) -> Iterator[Position]:
+    """Yield where the instance's settings are written, for findings that later checks make."""
+    for keyword in (*fields.origin, ""):
+        yield ("vrrp_instance", name, keyword), *fields.located(keyword)
+    for address in (*fields.given(ADDRESSES, ()), *fields.given(EXCLUDED, ())):
+        # Findings about an address are about its interface, so they point at the word behind `dev`, if there is one.
+        word = address.at.args.index("dev") + 2 if "dev" in address.at.args[:-1] else 1
+        for row in (ADDRESSES, EXCLUDED):  # the model excludes what an advert cannot hold, wherever it is written
+            yield ("vrrp_instance", name, row.key, str(address.value), address.value.device), address.at, word
+
+
 def _refused(fields: Fields, message: str, hint: str) -> Rejected:
     fields.report(Severity.ERROR, "name", f"vrrp_instance '{name_of(fields)}' {message}", hint)
     return Rejected()
@@ -186,7 +197,7 @@ def _interface_and_id(fields: Fields, unicast_addresses: adverts.Addresses) -> t
 
 
 def _starts_as_master(fields: Fields, password: Authentication | None, priority: int) -> bool:
-    """Return whether the instance begins as master. With AH it must first hear the number that its peer has reached."""
+    """Whether the instance begins as master. With AH it must first hear the sequence number that its peer has reached."""
     if priority == PRIORITY_OWNER and (STATE.key not in fields or fields.effective(STRICT)):
         return True
     declared = fields.effective(STATE)

@@ -15,7 +15,6 @@ from relevo.config.language.arguments import (
     Located,
     address,
     boolean,
-    entries,
     flag,
     integer,
     interface,
@@ -24,9 +23,10 @@ from relevo.config.language.arguments import (
     script,
     seconds,
     seconds_or,
+    usable_entries,
 )
 from relevo.config.language.cursor import Cursor, Rejected
-from relevo.config.language.inheritance import defaults_of
+from relevo.config.language.defaults import defaults_of
 from relevo.config.language.reading import in_braces, read_lone_name
 from relevo.config.language.registry import OURS, Again, Block, Keyword
 from relevo.config.language.standing import INSTANCE_ROWS
@@ -48,13 +48,10 @@ def _peers(cursor: Cursor) -> tuple[Located[PeerLimits], ...]:
     if cursor.statement.block is None:
         hint = "list the peers in a block: unicast_peer { ADDRESS … }"
         raise cursor.reject("'unicast_peer' needs a block: without peers adverts go to the multicast group", hint, word=0)
-    peers: list[Located[PeerLimits]] = []
-    for line in entries(cursor):
-        with contextlib.suppress(Rejected):
-            peers.append(Located(PeerLimits(line.address("a peer's address"), *_ttl_limits(line)), line.statement))
+    peers = usable_entries(cursor, lambda line: PeerLimits(line.address("a peer's address"), *_ttl_limits(line)))
     if not peers:
         cursor.warn("no peer is listed: adverts go to the multicast group", "list the peers' addresses", word=0)
-    return tuple(peers)
+    return peers
 
 
 def _ttl_limits(line: Cursor) -> tuple[int, int]:

@@ -13,14 +13,13 @@ FAULT: two nodes would have the addresses.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import Final
 
 import msgspec
 
-from relevo.config.language.arguments import Argument, Located, entries, interface
-from relevo.config.language.cursor import Cursor, Rejected
-from relevo.config.language.inheritance import Fields
+from relevo.config.language.arguments import Argument, Located, interface, usable_entries
+from relevo.config.language.cursor import Cursor
+from relevo.config.language.fields import Fields
 from relevo.config.language.registry import Again, Keyword
 from relevo.config.text.diagnostics import Severity
 from relevo.model import LinkDelay, VrrpInstance
@@ -28,16 +27,16 @@ from relevo.model import LinkDelay, VrrpInstance
 MAX_LINK_DELAY_S: Final = 255.0
 
 
+def _delay(line: Cursor) -> LinkDelay:
+    name = interface().read(line)
+    down_s = line.seconds(0, MAX_LINK_DELAY_S, "a delay")
+    # Without a second number keepalived's manual takes the first again, and its program 0. The manual counts here.
+    up_s = line.seconds(0, MAX_LINK_DELAY_S, "a delay") if line.more() else down_s
+    return LinkDelay(name, down_s, up_s)
+
+
 def _delays(cursor: Cursor) -> tuple[Located[LinkDelay], ...]:
-    delays = []
-    for line in entries(cursor):
-        with suppress(Rejected):
-            name = interface().read(line)
-            down_s = line.seconds(0, MAX_LINK_DELAY_S, "a delay")
-            # As keepalived's manual has it; its program takes 0.
-            up_s = line.seconds(0, MAX_LINK_DELAY_S, "a delay") if line.more() else down_s
-            delays.append(Located(LinkDelay(name, down_s, up_s), line.statement))
-    return tuple(delays)
+    return usable_entries(cursor, _delay)
 
 
 LINK_DELAYS: Final = Keyword(

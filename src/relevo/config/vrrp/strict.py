@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from relevo.config.language.arguments import boolean, flag
 from relevo.config.language.cursor import Rejected
-from relevo.config.language.inheritance import Fields
+from relevo.config.language.fields import Fields
 from relevo.config.language.registry import Keyword
 from relevo.config.text.diagnostics import Severity
 from relevo.model import VrrpInstance

@@ -21,7 +21,8 @@ from typing import Any, Final
 import msgspec
 
 from relevo.config.language.arguments import flag, word_list
-from relevo.config.language.inheritance import NO_BLOCKS, Fields
+from relevo.config.language.fields import Fields
+from relevo.config.language.inheritance import NO_BLOCKS
 from relevo.config.language.reading import in_braces, name_of, read_lone_name
 from relevo.config.language.registry import Again, Block, Keyword
 from relevo.config.text.diagnostics import Severity

@@ -28,7 +28,7 @@ import msgspec
 from msgspec.structs import replace
 
 from relevo.config.language.arguments import MAX_INTERFACE_NAME
-from relevo.config.language.inheritance import Fields
+from relevo.config.language.fields import Fields
 from relevo.config.language.registry import Keyword
 from relevo.config.text.diagnostics import Severity
 from relevo.config.vrrp.addresses import OWN_LINK, placed

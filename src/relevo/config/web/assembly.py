@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ipaddress import ip_address
 
-from relevo.config.language.inheritance import Fields
+from relevo.config.language.fields import Fields
 from relevo.config.text.diagnostics import Severity
 from relevo.config.web.keywords import CERTIFICATE, KEY, LISTEN, LOCAL, READ_TOKEN, SOCKET, WEB
 from relevo.model import Endpoint

@@ -7,7 +7,8 @@ from pathlib import Path
 import pytest
 
 from relevo.config import Places, compile_text, render
-from relevo.config.files.agreement import Node, look_at_pair
+from relevo.config.files.agreement import look_at_pair
+from relevo.config.files.node import Node
 from relevo.machines.tracker import evaluate
 
 EXAMPLES = Path(__file__).parents[4] / "examples"

@@ -16,7 +16,7 @@ import pytest
 
 from relevo.config import Findings, compile_text
 from relevo.config.language.cursor import Cursor, Rejected
-from relevo.config.language.inheritance import default_of, defaults_of, ends
+from relevo.config.language.defaults import default_of, default_owners, defaults_of
 from relevo.config.language.reference import HOLE, entry, explain
 from relevo.config.language.registry import Block, Keyword, Standing
 from relevo.config.root import ROOT
@@ -166,7 +166,7 @@ SSL {
 def places(block: Block, row: Keyword[Any]) -> list[Row]:
     """Where the default of a keyword stands. That of a switch may stand nowhere, and is then written where its value ends."""
     end = row.sources[-1] if row.sources else (block.name, row.name)
-    return ends(block, row) or [(ALL[end[0]], ALL[end[0]].table[end[1]])]
+    return default_owners(block, row) or [(ALL[end[0]], ALL[end[0]].table[end[1]])]
 
 
 def other(block: Block, row: Keyword[Any]) -> Any:

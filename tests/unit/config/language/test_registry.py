@@ -7,7 +7,8 @@ import pytest
 from relevo.config import Findings, Severity
 from relevo.config.language.arguments import Argument, entries, integer, text, word_list
 from relevo.config.language.cursor import Cursor
-from relevo.config.language.inheritance import NO_BLOCKS, Fields, Outer
+from relevo.config.language.fields import Fields
+from relevo.config.language.inheritance import NO_BLOCKS, Outer
 from relevo.config.language.keepalived_keywords import KEEPALIVED_KEYWORDS, REMOVED, known
 from relevo.config.language.reading import evaluate, in_braces, read
 from relevo.config.language.registry import OURS, Again, Block, Keyword

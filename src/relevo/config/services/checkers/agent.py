@@ -15,7 +15,7 @@ from __future__ import annotations
 from typing import Final
 
 from relevo.config.language.arguments import text
-from relevo.config.language.inheritance import Fields
+from relevo.config.language.fields import Fields
 from relevo.config.language.registry import OURS, Block, Keyword
 from relevo.config.services.checks import CONNECT_PORT, CONNECTION, Common, Kind, register, timing
 from relevo.config.text.diagnostics import Severity

@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import Final
 
 from relevo.config.language.arguments import boolean, text
-from relevo.config.language.inheritance import Fields
+from relevo.config.language.fields import Fields
 from relevo.config.language.registry import Block, Keyword
 from relevo.config.services.checks import Common, Kind, from_server, register
 from relevo.config.text.diagnostics import Severity

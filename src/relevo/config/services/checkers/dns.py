@@ -14,7 +14,7 @@ from typing import Final
 
 from relevo.config.language.arguments import Argument, words_for
 from relevo.config.language.cursor import Cursor
-from relevo.config.language.inheritance import Fields
+from relevo.config.language.fields import Fields
 from relevo.config.language.registry import Again, Block, Keyword
 from relevo.config.services.checks import CONNECTION, Common, Kind, register, timing
 from relevo.model.checks import RECORD_TYPES, CheckTiming, DnsCheck

@@ -14,7 +14,7 @@ from typing import Final
 
 from relevo.config.language.arguments import Argument, text
 from relevo.config.language.cursor import Cursor
-from relevo.config.language.inheritance import Fields
+from relevo.config.language.fields import Fields
 from relevo.config.language.registry import ASSEMBLED, Block, Keyword
 from relevo.config.services.checks import Common, Kind, register
 from relevo.config.text.diagnostics import Severity

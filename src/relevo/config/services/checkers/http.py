@@ -28,7 +28,8 @@ from typing import Any, Final
 
 from relevo.config.language.arguments import MAX_UINT, Argument, boolean, flag, host_name, integer
 from relevo.config.language.cursor import Cursor, is_decimal
-from relevo.config.language.inheritance import Fields, default_of
+from relevo.config.language.defaults import default_of
+from relevo.config.language.fields import Fields
 from relevo.config.language.reading import in_braces
 from relevo.config.language.registry import OURS, Again, Block, Keyword
 from relevo.config.language.standing import SOME, unneeded
@@ -52,8 +53,7 @@ def _digest(cursor: Cursor) -> str:
 def _status_codes(cursor: Cursor) -> tuple[Range, ...]:
     """Read codes and ranges; one that is neither is left out and the others stay, as in keepalived."""
     ranges: list[Range] = []
-    if not cursor.more():
-        cursor.word("a status code")  # which refuses the line, and says what is missing
+    cursor.expect_more("a status code")
     while cursor.more():
         word = cursor.word()
         low, dash, high = word.partition("-")
@@ -110,8 +110,7 @@ def _regex(cursor: Cursor) -> str:
 
 def _regex_options(cursor: Cursor) -> tuple[str, ...]:
     options = []
-    if not cursor.more():
-        cursor.word("an option")
+    cursor.expect_more("an option")
     while cursor.more():
         word = cursor.word()
         if word in REGEX_OPTIONS:

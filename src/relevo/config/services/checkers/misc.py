@@ -16,7 +16,7 @@ from typing import Final
 import msgspec
 
 from relevo.config.language.arguments import flag, script, user, whole_seconds
-from relevo.config.language.inheritance import Fields
+from relevo.config.language.fields import Fields
 from relevo.config.language.registry import Block, Keyword
 from relevo.config.services.checks import Common, Kind, register, timing
 from relevo.config.text.diagnostics import Severity

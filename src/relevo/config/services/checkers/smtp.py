@@ -25,7 +25,8 @@ from typing import Any, Final
 import msgspec
 
 from relevo.config.language.arguments import text
-from relevo.config.language.inheritance import NO_BLOCKS, Fields, plan_of
+from relevo.config.language.fields import Fields
+from relevo.config.language.inheritance import NO_BLOCKS, plan_of
 from relevo.config.language.reading import in_braces
 from relevo.config.language.registry import Again, Block, Keyword
 from relevo.config.services.checks import CONNECTION, Common, Kind, bind_to, connect_to, register, timing
@@ -56,7 +57,7 @@ def _build(fields: Fields, common: Common) -> list[Check]:
     for host in hosts:
         host.above = fields.above
         connect = connect_to(host, "SMTP_CHECK", common.declared, common.without_port)
-        times = {field: host[key] for key, field in plan_of(host.block, CheckTiming).fields.items() if key in host}
+        times = {field: host[key] for key, field in plan_of(host.block, CheckTiming).targets.items() if key in host}
         timing = msgspec.structs.replace(common.timing, **times)
         settings = Common(timing, connect, bind_to(host, connect), common.declared, common.without_port)
         checks.append(_check(host, settings, fields))

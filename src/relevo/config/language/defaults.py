@@ -1,0 +1,86 @@
+"""Finds the default of a keyword: its value if a file writes it nowhere.
+
+Keywords that inherit from each other have one default, and it is declared once. For example, ``weight`` of ``real_server``
+inherits from ``weight`` of ``virtual_server``, and both have the default of the field ``RealServer.weight``. A keyword that
+fills no field of a model declares ``Keyword.default`` instead.
+
+A *row* is the declaration of a keyword in a block. Its *sources* are the rows that it inherits from, and its *heirs* are the rows
+that inherit from it.
+"""
+
+from __future__ import annotations
+
+from functools import cache
+from typing import Any, TypeVar
+
+import msgspec
+
+from relevo.config.language.registry import BLOCKS, Block, Keyword
+
+T = TypeVar("T")
+
+RowInBlock = tuple[Block, Keyword[Any]]
+
+
+def default_of(block: Block, row: Keyword[T]) -> T:
+    """Return the default of a keyword; ``None`` if it has none. A switch is off unless a default is declared."""
+    if row.key not in block.defaults:
+        candidates = {_declared_default(*owner) for owner in default_owners(block, row)}
+        if not candidates:
+            block.defaults[row.key] = row.argument.absent
+        elif len(candidates) == 1:
+            block.defaults[row.key] = candidates.pop()
+        else:  # each kind of checker has its own default for retry, so retry of a real server has none
+            block.defaults[row.key] = None
+    default: T = block.defaults[row.key]
+    return default
+
+
+def default_owners(block: Block, row: Keyword[Any]) -> list[RowInBlock]:
+    """Return the nearest rows that declare a default for ``row``: itself, its sources, its heirs, or the heirs of its sources."""
+    if _declared_default(block, row) is not None:
+        return [(block, row)]
+    sources = [(BLOCKS[name], BLOCKS[name].table[keyword]) for name, keyword in row.sources]
+    siblings = [heir for source in sources for heir in heirs(*source)]
+    for relatives in (sources, heirs(block, row), siblings):
+        owners = [relative for relative in relatives if _declared_default(*relative) is not None]
+        if owners:
+            return owners
+    return []
+
+
+def _declared_default(block: Block, row: Keyword[Any]) -> Any:
+    """Return the default in the row itself or in its model's field; ``None`` if neither has one."""
+    if row.default is not None:
+        return row.default
+    model = block.model_of(row)
+    return None if model is None else defaults_of(model).get(row.target or row.name)
+
+
+@cache
+def defaults_of(model: type[msgspec.Struct]) -> dict[str, Any]:
+    """Return the default of each field of a model that has one."""
+    names, values = model.__struct_fields__, model.__struct_defaults__  # the values are those of the last fields
+    pairs = zip(names[len(names) - len(values) :], values, strict=True)
+    return {name: value for name, value in pairs if value is not msgspec.NODEFAULT}
+
+
+def heirs(block: Block, row: Keyword[Any]) -> list[RowInBlock]:
+    """Return the rows that inherit the value of ``row``."""
+    return _heirs_by_source().get((block.name, row.name), [])
+
+
+@cache
+def inheritable(block_name: str) -> frozenset[str]:
+    """Return the keywords of a block that have heirs."""
+    return frozenset(keyword for name, keyword in _heirs_by_source() if name == block_name)
+
+
+@cache
+def _heirs_by_source() -> dict[tuple[str, str], list[RowInBlock]]:
+    by_source: dict[tuple[str, str], list[RowInBlock]] = {}
+    for block in BLOCKS.values():
+        for row in block.keywords:
+            for source in row.sources:
+                by_source.setdefault(source, []).append((block, row))
+    return by_source

@@ -1,0 +1,116 @@
+"""``Fields``: the values that one block of a file has set, and the statements that have set them.
+
+``reading`` fills a ``Fields`` for each block. The assembly then tells it which blocks stand around it, and reads values or whole
+models from it::
+
+    check.above = server.above.with_heritage(server)
+    check.given(RETRY)        # what is written in this block, else None
+    check.effective(RETRY)    # the same, else the inherited value, else the default
+    check.into(TcpCheck)      # a model with the effective value of each keyword
+
+What the assembly finds wrong with a value it passes to ``report``, which points at the line that has set the value.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, TypeVar, overload
+
+import msgspec
+
+from relevo.config.language.cursor import Cursor
+from relevo.config.language.defaults import default_of
+from relevo.config.language.inheritance import NO_BLOCKS, plan_of
+from relevo.config.language.registry import Block, Keyword
+from relevo.config.text.diagnostics import Findings, Severity
+from relevo.config.text.tree import Statement
+
+T = TypeVar("T")
+D = TypeVar("D")
+S = TypeVar("S", bound=msgspec.Struct)
+
+
+class Fields(dict[str, Any]):
+    """The values written in one block, by ``Keyword.key``. ``block`` declares its keywords; ``cursor`` stands on its head."""
+
+    __slots__ = ("above", "block", "cursor", "origin")
+
+    def __init__(self, cursor: Cursor, block: Block) -> None:
+        self.cursor = cursor
+        self.block = block
+        self.origin: dict[str, Statement] = {}  # the statement that has set each value
+        self.above = NO_BLOCKS  # the blocks to inherit from
+
+    def __repr__(self) -> str:
+        """Show only the kind of block: the values may be secrets, and tracebacks may be logged."""
+        return f"<{self.block.name}>"
+
+    # -- findings ----------------------------------------------------------------------------------------------
+
+    @property
+    def findings(self) -> Findings:
+        """The findings of the whole compilation."""
+        return self.cursor.findings
+
+    def report(self, severity: Severity, keyword: str, message: str, hint: str = "") -> None:
+        """Record a finding at the statement that has set ``keyword``, or else at the head of the block."""
+        statement, word = self.located(keyword)
+        self.findings.add(severity, statement.place(word), message, hint, statement.keyword)
+
+    def located(self, keyword: str) -> tuple[Statement, int]:
+        """Return the statement that has set ``keyword`` and the index of its value; the head of the block if none has."""
+        statement = self.origin.get(keyword)
+        if statement is None:
+            return self.cursor.statement, 0
+        return statement, 1 if statement.args else 0
+
+    # -- one value ---------------------------------------------------------------------------------------------
+
+    @overload
+    def given(self, row: Keyword[T]) -> T | None: ...
+
+    @overload
+    def given(self, row: Keyword[T], otherwise: D) -> T | D: ...
+
+    def given(self, row: Keyword[T], otherwise: Any = None) -> Any:
+        """Return the value written in this block, else ``otherwise``. Unlike ``effective``, it inherits nothing."""
+        return self.get(row.key, otherwise)
+
+    def effective(self, row: Keyword[T]) -> T:
+        """Return the value that applies: the one written in this block, else the nearest inherited one, else the default."""
+        key, cached_defaults = row.key, self.block.defaults
+        value: T
+        if key in self:
+            value = self[key]
+            return value
+        value = cached_defaults[key] if key in cached_defaults else default_of(self.block, row)
+        return self.above.value(row.sources, value) if row.sources else value
+
+    # -- a whole model -----------------------------------------------------------------------------------------
+
+    def into(self, model: type[S], **computed: Any) -> S:
+        """Build a ``model`` from the written, inherited and default values. ``computed`` fields override them."""
+        values = self.values_for(model)
+        values.update(computed)
+        return model(**values)
+
+    def values_for(self, model: type[msgspec.Struct]) -> dict[str, Any]:
+        """Return the written and inherited values by field of ``model``. A field with its own default may be missing."""
+        plan = plan_of(self.block, model)
+        values = self.above.inherited(plan).values.copy()
+        targets = plan.targets
+        for key, value in self.items():
+            if key in targets:
+                values[targets[key]] = value
+        return values
+
+    def shared(self, model: type[msgspec.Struct], make: Callable[[dict[str, Any]], T]) -> T:
+        """Return ``make(self.values_for(model))``, cached for blocks that inherit the same values and write none themselves."""
+        plan = plan_of(self.block, model)
+        if not plan.targets.keys().isdisjoint(self):
+            return make(self.values_for(model))
+        inherited = self.above.inherited(plan)
+        if inherited.shared is None:
+            inherited.shared = make(inherited.values.copy())
+        shared: T = inherited.shared
+        return shared
