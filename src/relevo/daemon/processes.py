@@ -132,6 +132,11 @@ class WorkerPart(Part, Generic[To]):
         assert self.entry.needed is not None
         return self.entry.needed(self.daemon.configuration, self.daemon.plane.name)
 
+    @property
+    def has_ended(self) -> bool:
+        """Whether there was a worker, and no successor has taken its place."""
+        return self.process is not None and self.process.channel.closed
+
     def send(self, message: To) -> None:
         """Send a message to the worker, if there is one."""
         if self.process is not None:
@@ -139,7 +144,7 @@ class WorkerPart(Part, Generic[To]):
 
     def ask(self, question: Callable[[int], To | TakeSnapshot]) -> asyncio.Future[Any] | None:
         """Send a question, which gets its number; return the answer to come, ``None`` if there is nobody to give it."""
-        if self.process is None or self.process.channel.closed:
+        if self.process is None or self.has_ended:
             return None
         number, answer = self.process.questions.ask()
         self.process.channel.send(question(number))

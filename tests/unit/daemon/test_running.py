@@ -260,3 +260,19 @@ def test_servers_of_a_file_are_discovered_and_what_was_decided_is_replayed(tmp_p
     replayed = relevo("replay", "-j", tmp_path / "recording")
     events = {(event["state"], event.get("server", "")) for event in json.loads(replayed.out)["events"]}
     assert (replayed.status, events >= {("MASTER", ""), ("add server", f"{SECOND}:{port}")}) == (0, True), replayed
+
+
+def test_status_says_that_the_daemon_is_stopping_while_its_shutdown_script_runs(tmp_path: Path, port: int) -> None:
+    script, begun, go = tmp_path / "shutdown", tmp_path / "begun", tmp_path / "go"
+    script.write_text(f"#!/bin/sh\ntouch {begun}\nwhile ! test -e {go}; do sleep 0.01; done\n")
+    script.chmod(0o755)
+    user = pwd.getpwuid(os.geteuid()).pw_name
+    with Running(tmp_path, f"global_defs {{\n shutdown_script {script} {user}\n}}\n{instance(port)}") as daemon:
+        daemon.becomes("MASTER")
+        daemon.ask(schema.Stop())
+        until(begun.exists, "the script")
+        ran = daemon.relevo("status")
+        go.touch()
+        daemon.ended()
+    assert "does not answer" not in ran.out + ran.err
+    assert (ran.status, "the daemon is stopping" in ran.err) == (1, True)

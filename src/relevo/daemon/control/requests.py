@@ -89,7 +89,11 @@ def _stop_for(daemon: Daemon, who: Reason | str, at_stop: PlaneAtStop | None = N
 
 @answer.register
 async def _status(request: schema.Status, daemon: Daemon) -> Snapshot:
-    return await daemon.snapshot(request.age_s)
+    snapshot = await daemon.snapshot(request.age_s)
+    # A snapshot has no way to say that a worker has ended as it was told: it would show a fault.
+    if daemon.stopping and (daemon.find(DirectorPart).has_ended or daemon.find(BalancerPart).has_ended):
+        raise NoAnswer("the daemon is stopping", hint="it may still send alerts, and run its shutdown_script")
+    return snapshot
 
 
 @answer.register
