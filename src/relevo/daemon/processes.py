@@ -1,11 +1,13 @@
-"""Parts with a worker: a process that is forked, watched, started again after a crash, and ended.
+"""``WorkerPart``: the base class of the parts that keep a worker process running while the configuration needs it.
 
-    needed ─▶ forked ─▶ Ready ─▶ works ─▶ Stop, as nobody needs it any more
-                ▲                  │
-                ├──────────────────┴─ dies: the next one begins with what the part knows (``body``)
-                └─ after 5 s, or with a reload ◀─ given up: three in a row died at their start
+    the worker                               its part
+    dies                                     forks a successor at once, which gets the part's state by ``body``
+    fails to start three times in a row      gives up until the next reload, or for ``SLOW_RESTART_S``
+    has other ``depends_on`` after a reload  renews it: sends ``Stop``, and forks a successor when it has ended
+    is no longer needed                      sends ``Stop``, and releases its conditions when it has ended
 
-Workers are forked without exec: they share the imported modules, and are ready within milliseconds.
+Every end of a worker arrives in ``_await_end``, which chooses among these. A subclass sets the class attributes and overrides
+``body``; the other hooks are optional.
 """
 
 from __future__ import annotations
@@ -21,6 +23,7 @@ from typing import Any, ClassVar, Final, Generic, TypeVar, get_args
 import msgspec
 
 from relevo.daemon.channel import AsyncChannel, Questions
+from relevo.daemon.child import Process, end_of
 from relevo.daemon.clock import is_set_within
 from relevo.daemon.messages import Answer, Ready, Stop, TakeSnapshot
 from relevo.daemon.part import Daemon, Entry, Part
@@ -38,18 +41,18 @@ from relevo.wire.framing import Unreadable, decoder
 
 QUICK_DEATH_S: Final = 0.2
 """A worker that ends sooner than this, in seconds, or before it is ready, has failed to start."""
-MAX_QUICK_DEATHS: Final = 3
+MAX_DEATHS: Final = 3
+"""So many failed starts in a row give a worker up. So many deaths within ``FLAPPING_S`` seconds are reported as flapping."""
+FLAPPING_S: Final = 20.0
 SLOW_RESTART_S: Final = 5.0
-"""After so many failed starts in a row, the next one waits for so many seconds."""
-OFTEN_S: Final = 20.0
-"""``MAX_QUICK_DEATHS`` deaths within so many seconds are reported as flapping, though each successor has started."""
+"""Seconds until a worker that was given up is started again."""
 SNAPSHOT_S: Final = 4.0
 """Seconds that a snapshot of a worker may take: one for 10 000 servers on a busy machine. Less than a client's time limit."""
 LAST_MESSAGES_S: Final = 1.0
-"""Seconds for what a worker that has ended wrote before."""
+"""Seconds to wait for the messages that an ended worker has left in its channel."""
 
 To = TypeVar("To")
-"""What a worker understands."""
+"""The messages that a worker receives."""
 
 
 class Started(msgspec.Struct, frozen=True):
@@ -66,7 +69,7 @@ class GivenUp(msgspec.Struct, frozen=True):
 
 
 class WorkerPart(Part, Generic[To]):
-    """A part with a worker. ``process`` is the present one, or the last one that ended, if there is to be another."""
+    """A part with a worker. ``process`` is the running worker, or the dead one while its successor is awaited."""
 
     entry: ClassVar[Entry]
     says: ClassVar[Any] = None
@@ -82,21 +85,27 @@ class WorkerPart(Part, Generic[To]):
         super().__init__(daemon)
         self.name = self.entry.name
         for kind in (self.says, self.hears):
-            decoder(kind)  # before the fork: it is in memory once
+            decoder(kind)  # cached before the fork, so that all processes share its memory
         self.process: Process | None = None
+
+        # Of the present worker; ``_spawn`` sets them anew.
         self._listening: asyncio.Task[None] | None = None
-        self._report: asyncio.Future[Any] | None = None
         self._depends_on: object = None
-        self._restarts = self._quick_deaths = 0
-        self._deaths: deque[float] = deque(maxlen=MAX_QUICK_DEATHS)
         self._ready = False
-        self._renewed = False  # whether it was told to end so that one with the present configuration takes its place
-        self._given_up = False  # whether the next one starts later
+        self._renewing = False  # it was told to end, to make room for a successor with other settings
+        self._given_up = False  # it is dead, and ``_try_again`` is scheduled
+
+        # Of its predecessors.
+        self._restarts = 0
+        self._failed_starts = 0  # in a row
+        self._deaths: deque[float] = deque(maxlen=MAX_DEATHS)  # the times of the latest
+
+        self._report: asyncio.Future[Any] | None = None  # the answer to the last ``TakeSnapshot``
 
     # -- hooks that subclasses override ------------------------------------------------------------------------
 
     def body(self) -> Callable[[socket.socket], None]:
-        """Return the function that the worker runs with its end of the channel. It has the present state."""
+        """Return the function that a new worker runs with its end of the channel, bound to the state that it starts from."""
         raise NotImplementedError
 
     def title(self) -> str:
@@ -143,7 +152,7 @@ class WorkerPart(Part, Generic[To]):
             self.process.channel.send(message)
 
     def ask(self, question: Callable[[int], To | TakeSnapshot]) -> asyncio.Future[Any] | None:
-        """Send a question, which gets its number; return the answer to come, ``None`` if there is nobody to give it."""
+        """Send the message that ``question`` makes of a new number; return the answer to come, ``None`` without a worker."""
         if self.process is None or self.has_ended:
             return None
         number, answer = self.process.questions.ask()
@@ -161,7 +170,7 @@ class WorkerPart(Part, Generic[To]):
     def reloaded(self) -> None:
         """Replace a worker that cannot be told what has changed."""
         if self.process is not None and self.needed and self._depends_on != self.depends_on():
-            self._renewed = True
+            self._renewing = True
             self.daemon.begin(self.stop(Stop()), f"renew {self.name}")
 
     def hurry(self) -> None:
@@ -183,7 +192,7 @@ class WorkerPart(Part, Generic[To]):
             self.say(Incident(f"{self.name} worker does not end: killed", kind=Mishap.GONE_ON))
             process.kill()
             self.given_up()
-        if listening is not None:  # what it says at its end may be for a part that ends after this one
+        if listening is not None:  # its last messages may be for a part that ends after this one
             await asyncio.wait({listening}, timeout=LAST_MESSAGES_S)
 
     # -- start and death ---------------------------------------------------------------------------------------
@@ -197,15 +206,15 @@ class WorkerPart(Part, Generic[To]):
             self._give_up(f"{self.name} worker cannot be started: {error.strerror}")
             return
         if self.process is None:
-            self._restarts = self._quick_deaths = 0
+            self._restarts = self._failed_starts = 0
         else:
             self._restarts += 1
         self.process = process
         self._depends_on = self.depends_on()
-        self._ready = Ready not in get_args(self.says)  # one that cannot say it counts as ready
+        self._ready = Ready not in get_args(self.says)  # a worker without that message is ready at once
         if self._ready:
-            self._succeeded()
-        self._renewed = self._given_up = False
+            self._note_ready()
+        self._renewing = self._given_up = False
         self.daemon.tell(Started(self.name, process.pid))
         self._listening = self.daemon.begin(process.listen(self._handle, self._complain), f"{self.name} messages")
         self.daemon.begin(self._await_end(process, self._listening), f"{self.name} process")
@@ -214,10 +223,10 @@ class WorkerPart(Part, Generic[To]):
         """Wait for the end of a worker, process its last messages, then its end."""
         status = await end_of(process.pid)
         process.ended.set()
-        await asyncio.wait({listening}, timeout=LAST_MESSAGES_S)  # the next one begins with what this one has said
+        await asyncio.wait({listening}, timeout=LAST_MESSAGES_S)  # they update the state that the successor starts from
         if self.daemon.stopping:
             return
-        if self._renewed and self.needed:
+        if self._renewing and self.needed:
             self.process = None
             self._spawn()
             return
@@ -243,19 +252,23 @@ class WorkerPart(Part, Generic[To]):
             self.process = None
             self.daemon.stop()
             return
-        quick = time.monotonic() - process.started < QUICK_DEATH_S or not self._ready
-        self._quick_deaths = self._quick_deaths + 1 if quick else 0
-        if self._quick_deaths >= MAX_QUICK_DEATHS:
-            self._give_up(f"{self.name} worker {how}, {self._quick_deaths} times in a row")
+        failed_to_start = not self._ready or time.monotonic() - process.started < QUICK_DEATH_S
+        self._failed_starts = self._failed_starts + 1 if failed_to_start else 0
+        if self._failed_starts >= MAX_DEATHS:
+            self._give_up(f"{self.name} worker {how}, {self._failed_starts} times in a row")
             return
         self.say(Incident(f"{self.name} worker {how}: restarting it", severity=Severity.ERROR, kind=Mishap.WORKER_DIED))
-        self._deaths.append(time.monotonic())
-        if len(self._deaths) == MAX_QUICK_DEATHS and self._deaths[-1] - self._deaths[0] < OFTEN_S:
-            why = Reason(Why.DIES_OFTEN, (str(MAX_QUICK_DEATHS), f"{OFTEN_S:g} s"))
-            self.say(Hold(Kind.FLAPPING, f"process {self.name}", why, ask="relevo events --kind problem", lasts_s=OFTEN_S))
+        self._note_death()
         self._spawn()
-        if not self._given_up:  # there may be no process for it
+        if not self._given_up:  # else the fork has failed
             self.daemon.record.add(EventKind.WORKER, self.name, "restarted")
+
+    def _note_death(self) -> None:
+        """Report a worker that dies again and again, though each successor starts."""
+        self._deaths.append(time.monotonic())
+        if len(self._deaths) == MAX_DEATHS and self._deaths[-1] - self._deaths[0] < FLAPPING_S:
+            why = Reason(Why.DIES_OFTEN, (str(MAX_DEATHS), f"{FLAPPING_S:g} s"))
+            self.say(Hold(Kind.FLAPPING, f"process {self.name}", why, ask="relevo events --kind problem", lasts_s=FLAPPING_S))
 
     def _give_up(self, why: str) -> None:
         """Do without a worker for ``SLOW_RESTART_S``, or until a reload."""
@@ -277,20 +290,20 @@ class WorkerPart(Part, Generic[To]):
     def _complain(self, text: str) -> None:
         self.say(own_fault(f"{self.name} worker", text))
 
-    def _succeeded(self) -> None:
-        """The worker is running. The conditions of its predecessor end soon, unless it holds them too."""
+    def _note_ready(self) -> None:
+        """Let the conditions of the predecessor expire, unless the new worker holds them too."""
         self.daemon.ledger.orphan(self.name, self.process.started if self.process else 0.0, time.monotonic())
         self.say(Release(Kind.PROCESS_SILENT))
 
     def _handle(self, message: Any) -> None:
-        """Process a message; a fault in that must not make the daemon deaf to the next ones."""
+        """Process a message; an exception is reported, so that the next messages are still heard."""
         try:
             match message:
                 case Log() | Hold() | Release():
                     self.daemon.say(message, self.name, process=self.name)
                 case Ready():
                     self._ready = True
-                    self._succeeded()
+                    self._note_ready()
                     systemd.notify("READY=1")
                 case _:
                     self.take(message)
@@ -300,7 +313,7 @@ class WorkerPart(Part, Generic[To]):
     # -- status ------------------------------------------------------------------------------------------------
 
     async def snapshot(self) -> Mapping[str, Any]:
-        """Return the state of the process, and what the worker says of itself if it has a part of the snapshot."""
+        """Return the state of the process, and the worker's own ``section`` of the snapshot if it has one."""
         process = self.process
         if process is None:
             return {}
@@ -315,61 +328,15 @@ class WorkerPart(Part, Generic[To]):
         return {"workers": (worker,)} if report is None else {"workers": (worker,), self.section: report.snapshot}
 
     async def _ask_for_report(self) -> Any:
-        """Return the ``Report`` of the worker. One that is slow is not asked again before it has answered."""
+        """Return the worker's ``Report``, ``None`` if it is dead or late. A late worker is not asked again until it answers."""
         if self._report is None or self._report.done():
             self._report = self.ask(TakeSnapshot)
         if self._report is None:
             return None
         try:
             async with asyncio.timeout(SNAPSHOT_S):
-                return await asyncio.shield(self._report)  # the question is the worker's still: no time limit ends it
+                return await asyncio.shield(self._report)  # the time limit must not cancel the open question
         except TimeoutError:
             return None
 
 
-class Process:
-    """A child that runs ``body`` with its end of a channel, and ``says`` messages of a type; ``OSError`` if there can be none."""
-
-    def __init__(self, body: Callable[[socket.socket], None], title: str, says: Any, inherits: Iterable[int] = ()) -> None:
-        self.pid, ours = fork_connected(body, title, inherits)
-        self.channel: AsyncChannel[Any] = AsyncChannel(ours, says)
-        self.questions: Questions[Any] = Questions()
-        self.started = time.monotonic()
-        self.ended = asyncio.Event()
-
-    async def listen(self, take: Callable[[Any], None], complain: Callable[[str], None]) -> None:
-        """Pass on the messages of the process until it ends. It is killed if it sends one that cannot be decoded."""
-        await self.channel.open()
-        try:
-            async for message in self.channel.messages():
-                if isinstance(message, Answer):
-                    self.questions.answer(message.number, message)
-                else:
-                    take(message)
-        except Unreadable as error:
-            complain(f"a message that is none ({error}): killed")
-            self.kill()
-        self.channel.close()
-        self.questions.answer_all(None)
-
-    def kill(self) -> None:
-        kill(self.pid)
-
-
-async def end_of(pid: int) -> int:
-    """Wait for the end of a child; return its exit status, negative for a signal.
-
-    A process can be long dead to those who talk to it while a thread of it still waits for a name server or a disk. SIGCHLD would
-    come for every script too: Python passes signals through a socket, which a burst fills, so that SIGTERM is lost.
-    """
-    descriptor = os.pidfd_open(pid)
-    loop = asyncio.get_running_loop()
-    ended = asyncio.Event()
-    loop.add_reader(descriptor, ended.set)
-    try:
-        await ended.wait()
-    finally:
-        loop.remove_reader(descriptor)
-        os.close(descriptor)
-    _, status = os.waitpid(pid, 0)
-    return os.waitstatus_to_exitcode(status)

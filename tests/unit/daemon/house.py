@@ -10,7 +10,7 @@ from typing import Any, cast
 from relevo.daemon.channel import Questions
 from relevo.daemon.options import Options
 from relevo.daemon.part import Daemon
-from relevo.daemon.processes import Process
+from relevo.daemon.child import Process
 from relevo.machines.said import Said
 from relevo.model import Configuration
 from relevo.planes.catalogue import Choice

@@ -12,11 +12,12 @@ from typing import Any
 
 import pytest
 
-from relevo.daemon import processes
+from relevo.daemon import child, processes
 from relevo.daemon.channel import pack
 from relevo.daemon.director.messages import FromWorker
 from relevo.daemon.director.part import DirectorPart
-from relevo.daemon.processes import GivenUp, Process, end_of
+from relevo.daemon.processes import GivenUp
+from relevo.daemon.child import Process, end_of
 from relevo.host.processes import fork as forks
 from relevo.host.processes.fork import fork
 from relevo.host.processes.run_command import Outcome, run_command, wait_by_descriptors
@@ -121,7 +122,7 @@ def test_a_worker_for_which_there_is_no_process_is_given_up_and_started_later(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its addresses are not left without adverts, and the daemon does not forget it."""
-    real, refused = processes.fork_connected, []
+    real, refused = child.fork_connected, []
 
     def refuse_once(*how: Any) -> Any:
         if not refused:
@@ -133,7 +134,7 @@ def test_a_worker_for_which_there_is_no_process_is_given_up_and_started_later(
         house = House(tmp_path)
         house.configuration = ONE_INSTANCE
         part = DirectorPart(house)
-        monkeypatch.setattr(processes, "fork_connected", refuse_once)
+        monkeypatch.setattr(child, "fork_connected", refuse_once)
         monkeypatch.setattr(processes, "SLOW_RESTART_S", 0.01)
         monkeypatch.setattr(part, "body", lambda: lambda sock: signal.pause())
         part.start()
@@ -161,7 +162,7 @@ def test_a_dead_worker_for_which_there_is_no_process_is_not_said_to_be_restarted
         part.process = Told().as_process()
         part._ready = True
         monkeypatch.setattr(part, "body", lambda: lambda sock: None)
-        monkeypatch.setattr(processes, "fork_connected", refuse)
+        monkeypatch.setattr(child, "fork_connected", refuse)
         part._replace(part.process, "was ended by signal 9")
         assert house.lines[-1].endswith("worker cannot be started: Resource temporarily unavailable: next try in 5 s")
         return [event.state for event in house.record.history.latest(10)]

@@ -21,7 +21,8 @@ from relevo.daemon.files.reading import Reading
 from relevo.daemon.messages import Reload, StepsTaken
 from relevo.daemon.options import EXIT_FAILED, Options
 from relevo.daemon.part import Part
-from relevo.daemon.processes import Process, Started
+from relevo.daemon.processes import Started
+from relevo.daemon.child import Process
 from relevo.daemon.supervisor import Supervisor
 from relevo.daemon.trackers.part import TrackersPart
 from relevo.model import Configuration, Endpoint, Protocol, RealServer, ServerMode, ServerOrder, VirtualServer

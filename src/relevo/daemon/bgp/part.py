@@ -43,7 +43,9 @@ class _Verdict(NamedTuple):
 class BgpPart(WorkerPart[ToWorker]):
     """Holds the last word of the balancer about each route, and the interface that they lead through (``Lifeline``)."""
 
-    entry, says, hears = ENTRY, FromWorker, ToWorker
+    entry = ENTRY
+    says = FromWorker
+    hears = ToWorker
 
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)

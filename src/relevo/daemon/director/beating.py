@@ -1,8 +1,10 @@
-"""The second way of the director's process: a ``Heartbeat`` with its sockets.
+"""Connects a ``Heartbeat`` to its socket. Beats are UDP datagrams between directors: a second way beside VRRP's adverts.
+
+``Beating`` is in one of three states:
 
     off       no ``directors``, no instances, or a key that cannot be read
-    waiting   this machine has none of their addresses yet, or the port is taken: it is tried every second
-    running
+    waiting   this machine has none of the directors' addresses yet, or the port is taken: it is tried every second
+    running   beats are sent and received
 
 The worker's loop calls ``read`` when ``descriptor`` is readable, and ``expire`` at the ``deadline``. In the first two states
 nothing is heard, and the node is left with VRRP alone.
@@ -29,6 +31,11 @@ RETRY_S: Final = 1.0
 """The address of this director may come after the daemon has started."""
 
 
+class _Settings(NamedTuple):
+    addresses: tuple[str, ...]  # of all directors, this one included
+    key: bytes
+
+
 class _Running(NamedTuple):
     heartbeat: Heartbeat
     port: BeatPort
@@ -42,17 +49,17 @@ class Beating:
         self._epoll = epoll
         self._give = give
         self._say = say
-        self._settings: tuple[tuple[str, ...], bytes] | None = None  # the directors and their key; ``None`` while it is off
+        self._settings: _Settings | None = None  # ``None`` while off
         self._running: _Running | None = None
         self._said = SayStances(())  # kept for the next heartbeat: the node says it only when it changes
-        self._retry_at: float | None = None
-        self._listen_at: float | None = None  # while the socket rests
+        self._retry_at: float | None = None  # set while waiting
+        self._listen_at: float | None = None  # set while the socket rests after a flood
 
     def configure(self, configuration: Configuration, keys: Mapping[str, Key], now: float) -> None:
-        """Begin anew if the directors or their key are others. The balancer names a key that cannot be read."""
+        """Start over if the directors or their key have changed. An unreadable key is left to the balancer to report."""
         addresses, file = configuration.directors.addresses, configuration.directors.key_file
         key = keys[file] if file else Key()
-        settings = (addresses, key.key) if addresses and configuration.vrrp_instances and not key.error else None
+        settings = _Settings(addresses, key.key) if addresses and configuration.vrrp_instances and not key.error else None
         if settings == self._settings:
             return
         former, self._running, self._settings = self._running, None, settings
@@ -68,7 +75,7 @@ class Beating:
         self._retry_at = now + RETRY_S
         try:
             own, others = own_and_others(addresses)
-        except HostError:  # the balancer says so
+        except HostError:  # the balancer reports that
             return
         try:
             port = BeatPort(own, others)
@@ -81,7 +88,7 @@ class Beating:
         self.tell(self._said, now)
 
     def tell(self, said: SayStances, now: float) -> None:
-        """Tell the others of these virtual routers from now on."""
+        """Put the states of these virtual routers into all further beats."""
         self._said = said
         if self._running is not None:
             self._running.heartbeat.say(said.stances, now)

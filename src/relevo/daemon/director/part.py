@@ -1,4 +1,8 @@
-"""The supervisor's side of the director: who is master, and which addresses are here, over the deaths of the workers."""
+"""The supervisor's side of the director: it remembers who is master and which addresses are here, for the next worker.
+
+It also does what the confined worker may not: it reads keys, runs ``fence_script``, writes to /proc/sys, and removes the
+addresses of a worker that stays dead.
+"""
 
 from __future__ import annotations
 
@@ -15,6 +19,7 @@ from relevo.daemon.control.kept_events import Recovered
 from relevo.daemon.director import ENTRY, worker
 from relevo.daemon.director.causes import Causes
 from relevo.daemon.director.fencing import fence
+from relevo.daemon.director.keys import key_files
 from relevo.daemon.director.messages import FromWorker, HelloHeard, LinkMade, Start, ToWorker
 from relevo.daemon.messages import Rehearse, Reload
 from relevo.daemon.part import Daemon, Steps
@@ -45,7 +50,10 @@ class DirectorPart(WorkerPart[ToWorker]):
     ``handed_over`` are instances that do not take over again before they are told to.
     """
 
-    entry, says, hears, section = ENTRY, FromWorker, ToWorker, "director"
+    entry = ENTRY
+    says = FromWorker
+    hears = ToWorker
+    section = "director"
 
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)
@@ -78,7 +86,7 @@ class DirectorPart(WorkerPart[ToWorker]):
         """Pass a configuration on, with the keys that it names."""
         self._tell_systemd()
         self.causes.configure(configuration)
-        keys = keys_in(worker.key_files(configuration))
+        keys = keys_in(key_files(configuration))
         return self.ask(lambda number: Reload(number, configuration, keys))
 
     def rehearse(self, configuration: Configuration) -> Steps:
@@ -178,7 +186,7 @@ class DirectorPart(WorkerPart[ToWorker]):
         """Have another node take an instance over, because ``who`` asks for it; ``ControlError`` if none does."""
         self.causes.hand_over(instance, who)
         self.send(HandOverRequested(instance))
-        intervals = (i.advert_interval_s for i in self.daemon.configuration.vrrp_instances if i.name == instance)
+        intervals = (router.advert_interval_s for router in self.daemon.configuration.vrrp_instances if router.name == instance)
         limit_s = max(HAND_OVER_S, 2 * max(intervals, default=0.0))
         try:
             async with asyncio.timeout(limit_s):

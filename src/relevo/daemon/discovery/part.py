@@ -59,7 +59,9 @@ class DiscoveryPart(WorkerPart[ToWorker]):
     """Passes the sources' answers to ``Discovered``, and its servers to the other parts, at most once in ``PAUSE_S``."""
 
     missed = Level.WARNING
-    entry, says, hears = ENTRY, FromWorker, ToWorker
+    entry = ENTRY
+    says = FromWorker
+    hears = ToWorker
 
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)

@@ -34,7 +34,8 @@ PORT_REUSE: Final = Path("/proc/sys/net/ipv4/tcp_tw_reuse")
 class ProxyPart(WorkerPart[object]):
     """Listens for the balancer. The process hears nothing by its channel, and ends when the supervisor does."""
 
-    entry, says = ENTRY, Said | Unserved
+    entry = ENTRY
+    says = Said | Unserved
 
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)

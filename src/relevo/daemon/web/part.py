@@ -60,7 +60,9 @@ class WebPart(WorkerPart[ToWorker]):
     """Opens what the worker serves, answers it, and counts for its charts."""
 
     missed = Level.WARNING
-    entry, says, hears = ENTRY, FromWorker, ToWorker
+    entry = ENTRY
+    says = FromWorker
+    hears = ToWorker
 
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)

@@ -12,6 +12,7 @@ import pytest
 from relevo.daemon.channel import DirectorChannel
 from relevo.daemon.director import worker as module
 from relevo.daemon.director.messages import Start, ToWorker
+from relevo.daemon.director.network import Network
 from relevo.daemon.director.worker import DirectorWorker
 from relevo.daemon.messages import Rehearse, Reload
 from relevo.errors import HostError
@@ -105,6 +106,6 @@ def test_a_link_that_cannot_be_set_up_is_told_as_such(operation: type[RaiseLink 
     def refuse(_: object) -> str:
         raise HostError("in use")
 
-    worker = cast(Any, SimpleNamespace(_links=SimpleNamespace(execute=refuse)))
-    found = DirectorWorker._change_link(worker, operation("vrrp.51", 7))
+    network = cast(Any, SimpleNamespace(_links=SimpleNamespace(execute=refuse)))
+    found = Network.change_link(network, operation("vrrp.51", 7))
     assert found == LinkFailed("vrrp.51", "in use", raising=operation is RaiseLink)

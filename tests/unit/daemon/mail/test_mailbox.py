@@ -17,7 +17,7 @@ import pytest
 
 from relevo.alerts.message import Alert
 from relevo.alerts.spool import Spool
-from relevo.daemon import confinement, processes
+from relevo.daemon import child, confinement
 from relevo.daemon.mail import ROLE
 from relevo.daemon.mail import mailbox as mailboxes
 from relevo.daemon.mail import worker as mailer
@@ -88,7 +88,7 @@ async def arrives_and_logs(folder: Path, line: str) -> None:
 
 
 def test_a_system_without_room_for_a_process_delays_an_alert(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    fork, refused = processes.fork_connected, []
+    fork, refused = child.fork_connected, []
 
     def refuse_once(*how: Any) -> Any:
         if not refused:
@@ -96,7 +96,7 @@ def test_a_system_without_room_for_a_process_delays_an_alert(tmp_path: Path, mon
             raise BlockingIOError(11, "Resource temporarily unavailable")
         return fork(*how)
 
-    monkeypatch.setattr(processes, "fork_connected", refuse_once)
+    monkeypatch.setattr(child, "fork_connected", refuse_once)
 
     run(
         lambda: arrives_and_logs(tmp_path, "mail process cannot be started: Resource temporarily unavailable: next try in 0.05 s")

@@ -1,0 +1,88 @@
+"""Executes a ``PlaneCall`` in the balancer's process, which alone has the data plane.
+
+The calls come from clients of the control socket (``relevo connections``, ``access``, ``trace``, ``sync``, ``ipvsadm``), and from
+the supervisor itself. To add one, put its type into ``PlaneRequest``, its result into ``PlaneAnswer``, and a case below.
+"""
+
+from __future__ import annotations
+
+from relevo.api.schema import Access, ConnectionList, Connections, Sync, Table, TableAnswer, TableView, Trace, TraceReport
+from relevo.daemon.balancer.messages import CompleteSync, PlaneAnswer, PlaneCall, ReadAccess
+from relevo.errors import PlaneError
+from relevo.machines.events import Log
+from relevo.machines.said import Say
+from relevo.model import PlaneTimeouts
+from relevo.model.access import AccessChange
+from relevo.model.table import Flow, Operation
+from MANUAL_MODULE import MANUAL
+from relevo.planes.port import Plane
+from relevo.planes.shortcomings import refusal
+from REFUSAL_MODULE import REFUSAL
+
+
+async def answer(call: PlaneCall, plane: Plane, manual: MANUAL, say: Say) -> PlaneAnswer:
+    """Execute a call; a failure is the ``error`` of the answer. ``manual`` keeps what administrators change in the table."""
+    number, request = call.number, call.request
+    try:
+        match request:
+            case Connections():
+                return PlaneAnswer(number, connections=await _connections(request, plane))
+            case Access(deny=deny, allow=allow, forget=forget, limit=limit):
+                change = AccessChange(deny=tuple(deny), allow=tuple(allow), forget=tuple(forget))
+                return PlaneAnswer(number, access=await plane.change_access(change, limit))
+            case ReadAccess(part=part):
+                read = await plane.read_access(part)
+                if read.summary:
+                    say(Log(read.summary))
+                return PlaneAnswer(number, mistakes=read.mistakes)
+            case Trace(flow=flow):
+                return PlaneAnswer(number, trace=await _trace(flow, plane))
+            case Table():
+                return PlaneAnswer(number, table=await change_table(request, plane, manual))
+            case Sync():
+                return PlaneAnswer(number, sync=await plane.sync_state(counted=True))
+            case CompleteSync():
+                return PlaneAnswer(number, total=await plane.complete_sync())
+    except (PlaneError, ValueError, OSError) as error:
+        return PlaneAnswer(number, error=str(error))
+
+
+async def _connections(request: Connections, plane: Plane) -> ConnectionList:
+    if request.drop:
+        return ConnectionList(await plane.drop(request.filter))
+    matches = request.filter.test()
+    matching = [connection for connection in await plane.connections() if matches(connection)]
+    return ConnectionList(len(matching), matching[: request.limit or None])
+
+
+async def _trace(flow: Flow, plane: Plane) -> TraceReport:
+    trace = await plane.trace(flow)
+    table = await plane.observe()
+    return TraceReport(trace, next((state for state in table if state.service.key == trace.service), None))
+
+
+async def change_table(request: Table, plane: Plane, manual: MANUAL) -> TableAnswer:
+    """Do what ``relevo ipvsadm`` asks: apply operations, set timeouts, zero counters, and show the table."""
+    refusals = await _apply(request.operations, plane)
+    reasons = [str(refused or "") for refused in refusals]
+    for operation, reason in zip(request.operations, reasons, strict=True):
+        manual.note(operation, reason)
+    timeouts_problem = await plane.set_timeouts(request.timeouts) if request.timeouts != PlaneTimeouts() else ""
+    zeroes = request.zero is not None or request.zero_all
+    view = None
+    if request.show or zeroes:
+        observed = await plane.observe()
+        if zeroes:
+            manual.zero(observed, request.zero)
+        view = TableView(manual.since_zero(observed), await plane.settings())
+    return TableAnswer(reasons, timeouts_problem, view, [refused.kind if refused else "" for refused in refusals])
+
+
+async def _apply(operations: list[Operation], plane: Plane) -> list[REFUSAL | None]:
+    """Apply the operations that the plane is capable of; return for each operation why it is refused, or ``None``."""
+    capabilities = plane.capabilities()
+    # By identity: of two equal operations the plane may refuse the second alone, as with a line twice in a saved table.
+    refused = {id(operation): reason for operation in operations if (reason := refusal(operation, capabilities))}
+    possible = [operation for operation in operations if id(operation) not in refused]
+    refused |= {id(failure.operation): failure.reason for failure in await plane.apply(possible)}
+    return [refused.get(id(operation)) for operation in operations]
