@@ -7,7 +7,7 @@ from relevo.config.services import groups
 from relevo.config.text import diagnostics, macros, preprocess, source, tree
 from relevo.config.text.includes import MAX_INCLUDE_DEPTH, MAX_INCLUDED
 from relevo.daemon.control import event_files
-from relevo.daemon.files import reading
+from relevo.daemon.files import compiler, reading
 from relevo.discovery import file as files
 from relevo.discovery import streams
 from relevo.host.files import configuration_file, includes, prefix_lists
@@ -34,7 +34,7 @@ SECTIONS: Final[dict[str, tuple[Row, ...]]] = {
         ("blocks in one another", tree.MAX_BLOCK_DEPTH, "", "an error"),
         ("members of a `virtual_server_group` or `local_address_group`", groups.MAX_MEMBERS, "", "the group is left out, with a finding"),
         ("findings of one severity that are listed", diagnostics.MAX_FINDINGS, "", "the others are counted"),
-        ("memory of the process that reads them", reading.MAX_MEMORY, "bytes", "a daemon goes on with what it has"),
+        ("memory of the process that reads them", compiler.MAX_MEMORY, "bytes", "a daemon goes on with what it has"),
         ("time of a reading", reading.READ_S, "s", "the same"),
     ),
     "Includes": (

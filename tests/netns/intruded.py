@@ -14,7 +14,7 @@ from relevo import config
 from relevo.cli.main import main
 from relevo.daemon import balancer, director, launch, mail, proxy
 from relevo.daemon.confinement import Role
-from relevo.daemon.files.reading import COMPILER
+from relevo.daemon.files.compiler import COMPILER
 from tests.intruder import attempts
 
 FOLDER = Path(os.environ["INTRUDER_FOLDER"])

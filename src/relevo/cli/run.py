@@ -13,7 +13,7 @@ import click
 
 from relevo.cli.options import PATH, config_id_option, run_dir_option
 from relevo.cli.output import echo
-from relevo.daemon.files.reading import read_apart
+from relevo.daemon.files.reader import read_apart
 from relevo.daemon.launch import Start, hand_over
 from relevo.daemon.options import Options
 from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION

@@ -21,7 +21,8 @@ from typing import Any, NoReturn
 
 import msgspec
 
-from relevo.daemon.files.reading import Texts, to_end
+from relevo.daemon.files.reader import to_end
+from relevo.daemon.files.reading import Texts
 from relevo.daemon.options import EXIT_FAILED, Options, with_own_folders
 from relevo.errors import RelevoError
 from relevo.host.processes import process_one

@@ -37,7 +37,7 @@ from relevo.daemon.confinement import Role, kept_by_supervisor
 from relevo.daemon.control.dumps import Dumps
 from relevo.daemon.control.kept_events import KeptEvents
 from relevo.daemon.control.part import ControlPart
-from relevo.daemon.files.reading import COMPILER
+from relevo.daemon.files.compiler import COMPILER
 from relevo.daemon.files.scheduled_reload import ScheduledReload
 from relevo.daemon.mail.part import AlertsPart
 from relevo.daemon.part import Entry

@@ -13,22 +13,20 @@ Every end of a worker arrives in ``_await_end``, which chooses among these. A su
 from __future__ import annotations
 
 import asyncio
-import os
 import socket
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, ClassVar, Final, Generic, TypeVar, get_args
 
 import msgspec
 
-from relevo.daemon.channel import AsyncChannel, Questions
 from relevo.daemon.child import Process, end_of
 from relevo.daemon.clock import is_set_within
-from relevo.daemon.messages import Answer, Ready, Stop, TakeSnapshot
+from relevo.daemon.messages import Ready, Stop, TakeSnapshot
 from relevo.daemon.part import Daemon, Entry, Part
 from relevo.host.processes import systemd
-from relevo.host.processes.fork import fork_connected, how_it_ended, kill
+from relevo.host.processes.fork import how_it_ended
 from relevo.machines.events import Log
 from relevo.machines.said import Hold, Incident, Release, own_fault
 from relevo.model.problems import Kind, Level, Mishap
@@ -37,7 +35,7 @@ from relevo.model.reason import Reason, Why
 from relevo.observe.history import EventKind
 from relevo.observe.snapshot import WorkerSnapshot
 from relevo.severity import Severity
-from relevo.wire.framing import Unreadable, decoder
+from relevo.wire.framing import decoder
 
 QUICK_DEATH_S: Final = 0.2
 """A worker that ends sooner than this, in seconds, or before it is ready, has failed to start."""
@@ -338,5 +336,3 @@ class WorkerPart(Part, Generic[To]):
                 return await asyncio.shield(self._report)  # the time limit must not cancel the open question
         except TimeoutError:
             return None
-
-

@@ -17,7 +17,7 @@ from relevo.cli.fmt import fmt
 from relevo.cli.pair import pair
 from relevo.config import Severity
 from relevo.daemon.files.configuration import compile_file
-from relevo.daemon.files.reading import read_apart
+from relevo.daemon.files.reader import read_apart
 from relevo.octets import bytes_of, text_of
 from relevo.wire.vrrp import secret_of
 from tests.unit.config.compiling import compiled, messages, rendered

@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import Any, cast
 
 from relevo.daemon.channel import Questions
+from relevo.daemon.child import Process
 from relevo.daemon.options import Options
 from relevo.daemon.part import Daemon
-from relevo.daemon.child import Process
 from relevo.machines.said import Said
 from relevo.model import Configuration
 from relevo.planes.catalogue import Choice

@@ -19,7 +19,7 @@ import pytest
 from relevo import config, model
 from relevo.daemon import confinement, mail
 from relevo.daemon.confinement import Role, confine, identity
-from relevo.daemon.files.reading import COMPILER
+from relevo.daemon.files.compiler import COMPILER
 from relevo.daemon.parts import ROLES, SUPERVISOR
 from relevo.host import libc
 from relevo.host.processes import landlock, privileges, seccomp
@@ -172,7 +172,7 @@ def test_every_codec_that_the_program_names_is_there_before_files_are_out_of_rea
     named = {each for path in sources for each in re.findall(r'(?:encoding=|coding\(|code\()"([a-z0-9_-]+)"', path.read_text())}
     assert {"ascii", "utf-8"} <= named
     script = (
-        "import codecs, sys\nfrom relevo.daemon.files.reading import COMPILER, confinement\nconfinement.confine(COMPILER)\n"
+        "import codecs, sys\nfrom relevo.daemon.files.compiler import COMPILER, confinement\nconfinement.confine(COMPILER)\n"
         "sys.path_importer_cache.clear()\n[codecs.lookup(name) for name in sys.argv[1:]]\n"
     )
     done = subprocess.run([sys.executable, "-c", script, *sorted(named)], capture_output=True, text=True, check=False)

@@ -14,10 +14,10 @@ import pytest
 
 from relevo.daemon import child, processes
 from relevo.daemon.channel import pack
+from relevo.daemon.child import Process, end_of
 from relevo.daemon.director.messages import FromWorker
 from relevo.daemon.director.part import DirectorPart
 from relevo.daemon.processes import GivenUp
-from relevo.daemon.child import Process, end_of
 from relevo.host.processes import fork as forks
 from relevo.host.processes.fork import fork
 from relevo.host.processes.run_command import Outcome, run_command, wait_by_descriptors

@@ -16,13 +16,13 @@ from relevo.daemon import supervisor as supervisors
 from relevo.daemon.around import PidFiles
 from relevo.daemon.balancer.messages import Orders
 from relevo.daemon.balancer.part import BalancerPart
+from relevo.daemon.child import Process
 from relevo.daemon.director.part import DirectorPart
 from relevo.daemon.files.reading import Reading
 from relevo.daemon.messages import Reload, StepsTaken
 from relevo.daemon.options import EXIT_FAILED, Options
 from relevo.daemon.part import Part
 from relevo.daemon.processes import Started
-from relevo.daemon.child import Process
 from relevo.daemon.supervisor import Supervisor
 from relevo.daemon.trackers.part import TrackersPart
 from relevo.model import Configuration, Endpoint, Protocol, RealServer, ServerMode, ServerOrder, VirtualServer

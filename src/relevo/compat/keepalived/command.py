@@ -20,7 +20,8 @@ import msgspec
 from relevo import __version__
 from relevo.alerts.journal import FACILITIES
 from relevo.compat.keepalived.options import OPTIONS, SIGNALS, Arguments, BadOption, read
-from relevo.daemon.files.reading import Reading, read_apart
+from relevo.daemon.files.reader import read_apart
+from relevo.daemon.files.reading import Reading
 from relevo.daemon.launch import Start, hand_over, split
 from relevo.daemon.options import Options, Scope
 from relevo.errors import ConfigurationError, RelevoError

@@ -14,13 +14,13 @@ from relevo.machines.said import Say
 from relevo.model import PlaneTimeouts
 from relevo.model.access import AccessChange
 from relevo.model.table import Flow, Operation
-from MANUAL_MODULE import MANUAL
+from relevo.node.balancer.manual import ManualChanges
 from relevo.planes.port import Plane
+from relevo.planes.refusals import Refusal
 from relevo.planes.shortcomings import refusal
-from REFUSAL_MODULE import REFUSAL
 
 
-async def answer(call: PlaneCall, plane: Plane, manual: MANUAL, say: Say) -> PlaneAnswer:
+async def answer(call: PlaneCall, plane: Plane, manual: ManualChanges, say: Say) -> PlaneAnswer:
     """Execute a call; a failure is the ``error`` of the answer. ``manual`` keeps what administrators change in the table."""
     number, request = call.number, call.request
     try:
@@ -61,7 +61,7 @@ async def _trace(flow: Flow, plane: Plane) -> TraceReport:
     return TraceReport(trace, next((state for state in table if state.service.key == trace.service), None))
 
 
-async def change_table(request: Table, plane: Plane, manual: MANUAL) -> TableAnswer:
+async def change_table(request: Table, plane: Plane, manual: ManualChanges) -> TableAnswer:
     """Do what ``relevo ipvsadm`` asks: apply operations, set timeouts, zero counters, and show the table."""
     refusals = await _apply(request.operations, plane)
     reasons = [str(refused or "") for refused in refusals]
@@ -78,7 +78,7 @@ async def change_table(request: Table, plane: Plane, manual: MANUAL) -> TableAns
     return TableAnswer(reasons, timeouts_problem, view, [refused.kind if refused else "" for refused in refusals])
 
 
-async def _apply(operations: list[Operation], plane: Plane) -> list[REFUSAL | None]:
+async def _apply(operations: list[Operation], plane: Plane) -> list[Refusal | None]:
     """Apply the operations that the plane is capable of; return for each operation why it is refused, or ``None``."""
     capabilities = plane.capabilities()
     # By identity: of two equal operations the plane may refuse the second alone, as with a line twice in a saved table.

@@ -19,8 +19,6 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-import msgspec
-
 from relevo.daemon import confinement
 from relevo.daemon.channel import DirectorChannel
 from relevo.daemon.clock import Clock
@@ -29,35 +27,26 @@ from relevo.daemon.director.beating import Beating
 from relevo.daemon.director.keys import advert_keys, key_files
 from relevo.daemon.director.leasing import Leasing
 from relevo.daemon.director.listeners import Listeners
+from relevo.daemon.director.messages import HelloHeard, Report, Start, ToWorker
 from relevo.daemon.director.network import Network
 from relevo.daemon.director.ports import Ports
-from relevo.daemon.director.messages import HelloHeard, LinkMade, Report, Start, ToWorker
 from relevo.daemon.messages import Ready, Rehearse, Reload, StepsTaken, Stop, TakeSnapshot
 from relevo.errors import HostError
 from relevo.host import libc
 from relevo.host.files.keys import Key, keys_in
-from relevo.host.network.addresses import AddressTable
-from relevo.host.network.interfaces import Interfaces, change_monitor, drain, watch_routes
+from relevo.host.network.interfaces import drain
 from relevo.host.network.neighbours import Neighbours
-from relevo.host.network.routes import RouteTable
-from relevo.host.network.virtual_links import VirtualLinks
 from relevo.host.processes import privileges
 from relevo.host.sockets.bfd_port import BfdPort
-from relevo.host.sockets.claims import PAUSE_S, ClaimListener, OwnerListener
-from relevo.host.sockets.undelivered import UndeliveredListener
-from relevo.host.sockets.vrrp_port import Arrived, NeighbourSender, RawPort, UdpPort, open_port
+from relevo.host.sockets.vrrp_port import Arrived, NeighbourSender
 from relevo.machines.machine import earliest
-from relevo.machines.said import Hold, Incident, Release, Symptom, hold_if, hold_these, limited
+from relevo.machines.said import limited
 from relevo.model import Configuration
-from relevo.model.auth_hmac import MAX_KEY, MIN_KEY, hmac_secret
-from relevo.model.problems import Kind, Mishap
 from relevo.model.process import DEFAULT_REALTIME_PRIORITY
 from relevo.node.director import effects as do
 from relevo.node.director import observation
 from relevo.node.director.director import startup_hold_s
-from relevo.node.director.links import links_to_observe
 from relevo.node.director.observation import World
-from relevo.node.director.routes import has_routes
 from relevo.node.plan.director import DirectorBefore, director_steps, rehearse_director
 from relevo.node.recorder.director import DirectorRecorder, DirectorStart
 from relevo.node.recorder.tape import Memory
@@ -330,4 +319,3 @@ class DirectorWorker:
         except HostError as error:
             return observation.BfdFailed(str(error))
         return None
-

@@ -12,7 +12,8 @@ from contextlib import contextmanager, suppress
 
 import msgspec
 
-from relevo.daemon.files.reading import READ_S, TOO_SLOW, Reading, Texts, begin, not_begun, result_of
+from relevo.daemon.files.reader import TOO_SLOW, begin, not_begun, result_of
+from relevo.daemon.files.reading import CHUNK, READ_S, Job, Reading, Texts
 from relevo.daemon.options import Options, part_of
 from relevo.errors import PlaneError
 from relevo.host.processes.fork import end
@@ -58,7 +59,7 @@ def _fixed_setting(former: Configuration, new: Configuration) -> str:
 async def read_while_serving(file: str | Texts, options: Options) -> Reading:
     """Have ``file`` read and compiled, and this machine inspected for it, while the event loop goes on."""
     try:
-        pid, sock = begin(file, options.config_id, strict=options.strict, inspected=True)
+        pid, sock = begin(Job(file, options.config_id, options.strict, inspected=True))
     except OSError as error:
         return not_begun(error)
     sock.setblocking(False)
@@ -66,7 +67,7 @@ async def read_while_serving(file: str | Texts, options: Options) -> Reading:
     data = bytearray()
     try:
         async with asyncio.timeout(READ_S):
-            while len(data) <= MAX_BODY and (chunk := await loop.sock_recv(sock, 1 << 20)):
+            while len(data) <= MAX_BODY and (chunk := await loop.sock_recv(sock, CHUNK)):
                 data += chunk
         return result_of(data)
     except TimeoutError:

@@ -20,8 +20,9 @@ from relevo.config import Compiled, Places, Severity
 from relevo.config.files.pitfalls import pitfalls
 from relevo.config.files.remark import Remark
 from relevo.daemon.files.named import Path, sync_path
+from relevo.daemon.files.reading import next_frame
 from relevo.model import Configuration
-from relevo.wire.framing import decoder
+from relevo.wire.framing import Deframer, decoder
 
 NOT_KNOWN: Final = Remark(
     Severity.WARNING,
@@ -59,11 +60,11 @@ def add_findings(compiled: Compiled, places: Places, file: str, ask: Callable[[b
     compiled.findings.hide_secrets()
 
 
-def serve(reader: socket.socket, receive: Callable[[socket.socket], bytes]) -> None:
-    """Answer the question that ``receive`` returns, if one comes."""
+def serve(reader: socket.socket) -> None:
+    """Answer the reader's question, if one comes."""
     from relevo.daemon.files.preflight import Inspection  # the compiler does without it
 
-    if body := receive(reader):
+    if body := next_frame(reader, Deframer()):
         question: Question = decoder(Question)(body)
         inspection = Inspection(question.model, question.sync_path)
         inspection.look_for_daemon()

@@ -23,9 +23,9 @@ from typing import Final
 import msgspec
 
 from relevo.alerts.message import Alert
+from relevo.daemon.child import Process, end_of
 from relevo.daemon.mail import worker
 from relevo.daemon.mail.messages import Count, Finish, FromWorker, Post, Secret, Secrets, Settings, Stored, ToWorker, WantSecret
-from relevo.daemon.child import Process, end_of
 from relevo.errors import HostError
 from relevo.host.files.secret_files import read_password
 from relevo.host.processes.fork import how_it_ended

@@ -14,6 +14,7 @@ import pytest
 from relevo.api.schema import Table, TableAnswer
 from relevo.daemon.balancer import ROLES
 from relevo.daemon.balancer.messages import Start
+from relevo.daemon.balancer.plane_calls import change_table
 from relevo.daemon.balancer.worker import BalancerWorker, PendingReload, serve
 from relevo.daemon.bgp.messages import SpeakerReport
 from relevo.daemon.messages import Reload, StepsTaken, Stop
@@ -244,7 +245,7 @@ def test_a_scheduler_that_the_plane_lacks_changes_nothing() -> None:
         first, other = (ServiceEntry(key=key, scheduler="rr") for key in keys)
         wrong = msgspec.structs.replace(first, scheduler="nonsense")
         operations: list[Operation] = [AddService(first), EditService(wrong), AddService(other)]
-        answer = await worker._change_table(Table(operations=operations))
+        answer = await change_table(Table(operations=operations), worker.plane, worker.balancer.table.manual)
         assert answer.table is not None
         assert [state.service for state in answer.table.services] == [first, other]
         return answer
@@ -258,7 +259,7 @@ def test_of_two_equal_operations_the_second_alone_is_refused() -> None:
         worker = BalancerWorker(Start(Configuration()), cast(Any, Channel()), MemoryPlane(), bytearray(SIZE))
         key = ServiceKey(Protocol.TCP, Endpoint("192.0.2.1", 80))
         twice = [AddService(ServiceEntry(key=key, scheduler="rr")) for _ in range(2)]
-        return await worker._change_table(Table(operations=[*twice]))
+        return await change_table(Table(operations=[*twice]), worker.plane, worker.balancer.table.manual)
 
     assert asyncio.run(work()).kinds == ["", Kind.SERVICE_EXISTS]
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from relevo.daemon.files import reading
+from relevo.daemon.files import reader, reading
 from relevo.daemon.files.candidate import read_while_serving
 from relevo.daemon.files.preflight import Inspection
 from relevo.daemon.options import Options
@@ -54,7 +54,7 @@ def test_pitfalls_and_what_the_machine_lacks_have_their_places_and_pass_strict(t
     assert ("file:2:" in deaf, "vrrp_strict drops every packet" in deaf) == (True, True)
     assert ("file:5:" in missing, "nonesuch0" in missing) == (True, True)
     assert (read.error, read.blocking, read.status, read.left_out) == ("", "", 0, "")
-    assert reading.read_apart(str(tmp_path / "file"), None, strict=True).findings == ()
+    assert reader.read_apart(str(tmp_path / "file"), None, strict=True).findings == ()
 
 
 @pytest.mark.parametrize("fault", [lambda _: time.sleep(3600), lambda _: os._exit(1)], ids=["hangs", "dies"])
@@ -62,7 +62,7 @@ def test_an_inspector_that_fails_costs_its_findings_alone(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: Callable[[Inspection], None]
 ) -> None:
     monkeypatch.setattr(Inspection, "look_for_daemon", fault)
-    monkeypatch.setattr(reading, "INSPECT_S", 0.1)
+    monkeypatch.setattr(reader, "INSPECT_S", 0.1)
     read = read_strictly(tmp_path)
     assert (read.error, read.blocking, len(read.configuration.vrrp_instances)) == ("", "", 1)
     assert ["is not known" in finding for finding in read.findings] == [True, False]

@@ -10,7 +10,8 @@ import pytest
 
 from relevo.daemon.files.candidate import read_while_serving
 from relevo.daemon.files.kept import KeptConfigurations
-from relevo.daemon.files.reading import Reading, Texts, read_apart
+from relevo.daemon.files.reader import read_apart
+from relevo.daemon.files.reading import Reading, Texts
 from relevo.daemon.options import Options
 from relevo.errors import ControlError
 

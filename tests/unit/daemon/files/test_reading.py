@@ -16,10 +16,10 @@ import pytest
 
 from relevo import config
 from relevo.config import Compiled
-from relevo.daemon.files import reading
+from relevo.daemon.files import compiler, reader, reading
 from relevo.daemon.files.candidate import read_while_serving
 from relevo.daemon.files.configuration import compile_file
-from relevo.daemon.files.reading import read_apart
+from relevo.daemon.files.reader import read_apart
 from relevo.daemon.options import Options
 from relevo.errors import ConfigurationError
 from tests.unit.planes.proxy.rig import wait_until
@@ -100,7 +100,7 @@ def test_the_compiler_has_loaded_what_the_language_imports_late() -> None:
         for node in (inner for function in functions for inner in ast.walk(function)):
             if isinstance(node, ast.Import | ast.ImportFrom):
                 late.add(node.module if isinstance(node, ast.ImportFrom) else node.names[0].name)
-    assert late <= {*reading.COMPILER.modules}
+    assert late <= {*compiler.COMPILER.modules}
 
 
 def test_a_compiler_that_crashes_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -109,24 +109,24 @@ def test_a_compiler_that_crashes_is_an_error(monkeypatch: pytest.MonkeyPatch) ->
 
 
 def test_a_compiler_that_takes_all_memory_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(reading, "MAX_MEMORY", resource.getpagesize() * (1 << 16))
+    monkeypatch.setattr(compiler, "MAX_MEMORY", resource.getpagesize() * (1 << 16))
     in_the_compiler(monkeypatch, lambda: len(b"x" * (1 << 40)))
     assert "ended with status 1" in read(ARTICLE).error
 
 
 def test_a_reading_without_end_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(reading, "READ_S", 0.5)
+    monkeypatch.setattr(reader, "READ_S", 0.5)
     started = []
-    begin = reading.begin
+    begin = reader.begin
 
     def note(*arguments: Any, **named: Any) -> tuple[int, socket.socket]:
         pid, sock = begin(*arguments, **named)
         started.append(pid)
         return pid, sock
 
-    monkeypatch.setattr(reading, "begin", note)
+    monkeypatch.setattr(reader, "begin", note)
     in_the_compiler(monkeypatch, lambda: time.sleep(3600))
-    assert read(ARTICLE) is reading.TOO_SLOW
+    assert read(ARTICLE) is reader.TOO_SLOW
     assert started
     wait_until(lambda: not any(Path(f"/proc/{pid}").exists() for pid in started), "the end of the reader")
 
@@ -137,12 +137,12 @@ def test_a_reading_for_which_there_is_no_process_is_an_error(monkeypatch: pytest
     def refuse(*_: object) -> tuple[int, socket.socket]:
         raise BlockingIOError(11, "Resource temporarily unavailable")
 
-    monkeypatch.setattr(reading, "fork_connected", refuse)
+    monkeypatch.setattr(reader, "fork_connected", refuse)
     options = Options(str(ARTICLE), Path(), Path())
     for found in (read(ARTICLE), asyncio.run(read_while_serving(str(ARTICLE), options))):
         assert found.error == "the process that reads the file cannot be started: Resource temporarily unavailable"
 
 
 def test_an_answer_that_is_none_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(reading, "_encode", lambda value: b"\xc1")
+    monkeypatch.setattr(compiler, "encode", lambda value: b"\xc1")
     assert "does not keep to the protocol" in read(ARTICLE).error or "sent no configuration" in read(ARTICLE).error
