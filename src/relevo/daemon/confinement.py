@@ -43,7 +43,7 @@ RUN: Final = _words("""
     time times getrusage uname sysinfo getpid getppid getpgrp getuid geteuid getgid getegid getresuid getresgid getgroups
     getrlimit ugetrlimit prlimit64
 """)
-"""Memory, time, signals to itself, and what is known of itself."""
+"""Memory, time, and a process's own signals and IDs."""
 DESCRIPTORS: Final = _words("""
     read write readv writev pread64 pwrite64 preadv pwritev close close_range lseek _llseek dup dup2 dup3 fcntl fcntl64 fstat
     fstat64 poll ppoll ppoll_time64 select _newselect pselect6 pselect6_time64 epoll_create epoll_create1 epoll_ctl epoll_wait
@@ -51,7 +51,7 @@ DESCRIPTORS: Final = _words("""
     recv recvfrom recvmsg recvmmsg recvmmsg_time64 send sendto sendmsg sendmmsg shutdown getsockname getpeername getsockopt
     setsockopt
 """)
-"""What is open: files, pipes and sockets."""
+"""Input and output on files, pipes and sockets that are open."""
 CONNECT: Final = _words("bind connect")
 SERVE: Final = _words("listen accept accept4 splice tee")
 LOOK: Final = _words("""
@@ -92,20 +92,20 @@ class Role(msgspec.Struct, frozen=True):
     capabilities: frozenset[int] = frozenset()
     calls: frozenset[str] = RUN | DESCRIPTORS
     families: tuple[socket.AddressFamily, ...] = ()
-    """Of sockets that it may open. asyncio needs AF_UNIX: signals and threads wake its loop by a socket pair."""
+    """The families of the sockets that it may open. asyncio needs AF_UNIX: signals and threads wake its loop by a socket pair."""
     files: tuple[tuple[Path, Access], ...] = ()
     threads: bool = False
     ends_with_parent: bool = False
     """For a process that does not watch its channel, and so does not notice that nobody waits for it."""
     modules: tuple[str, ...] = ()
-    """Modules that something imports only when it needs them, which may be where only root can read."""
+    """Modules that are imported lazily. ``confine`` loads them first, as a confined process may not read their files."""
 
 
 CODECS: Final = ("encodings.ascii", "encodings.latin_1")
-"""Python looks for a codec when a file is in it first, and a confined process would be told that it may not."""
+"""Python imports a codec at its first use, which a confined process could not."""
 THREADS: Final = ("concurrent.futures.thread",)
 TLS: Final = (*THREADS, "encodings.idna")
-"""Of threads, and of the names that certificates and handshakes have."""
+"""Modules that a TLS client imports lazily: for threads, and for host names."""
 INET: Final = (socket.AF_INET, socket.AF_INET6)
 
 NAMES: Final = tuple(
@@ -124,7 +124,7 @@ NAMES: Final = tuple(
         "/run/NetworkManager",
     )
 )
-"""Files by which a process finds others by name, and judges their certificates."""
+"""Files that a process needs to resolve host names and to verify certificates."""
 
 
 def names_elsewhere() -> list[tuple[Path, Access]]:
@@ -146,7 +146,7 @@ _LIMITS: Final = frozenset((privileges.CAP_SYS_NICE, privileges.CAP_SYS_RESOURCE
 def kept_by_supervisor(roles: Iterable[Role]) -> frozenset[int]:
     """Return the capabilities of the supervisor after its start.
 
-    Files of every user, its children's users and limits, and all that a child that is started again must have.
+    It opens the files of any user, sets the users and limits of its children, and must have all that a restarted child needs.
     """
     return _FILES.union(_USERS, _LIMITS, *(role.capabilities for role in roles))
 
@@ -167,7 +167,7 @@ _TO_CHANGE: Final = {
 def identity(role: Role) -> tuple[int, int]:
     """Return user and group of a role: its account's, else a number that no account has.
 
-    Without root or its right to change users, or in a user namespace that does not have it, those of this process.
+    They are those of this process if it cannot change users, or if its user namespace lacks the role's number.
     """
     if os.geteuid() != 0 or _lacking() or not _is_mapped(role):
         return os.geteuid(), os.getegid()
@@ -176,7 +176,7 @@ def identity(role: Role) -> tuple[int, int]:
 
 @cache
 def _lacking() -> tuple[str, ...]:
-    """Return the capabilities that this process lacks to give others another user, as it was at its start."""
+    """Return the capabilities of ``_TO_CHANGE`` that this process lacked at its start."""
     held = libc.effective_capabilities()
     return tuple(name for name, number in _TO_CHANGE.items() if not held >> number & 1)
 
@@ -201,9 +201,9 @@ def _is_mapped(role: Role) -> bool:
 
 
 def give(role: Role, *paths: Path) -> None:
-    """Make files and folders those of a role, where they are; never what a link refers to. Nothing without root."""
+    """Make a role the owner of these paths, if they exist and this process is root. Symbolic links are not followed."""
     owner = identity(role)
-    if os.geteuid() == 0 and "CAP_CHOWN" not in _lacking():  # also if the role stays root: a former daemon's may not have
+    if os.geteuid() == 0 and "CAP_CHOWN" not in _lacking():  # also to root: a former daemon may have given them away
         for path in paths:
             with contextlib.suppress(FileNotFoundError):
                 os.chown(path, *owner, follow_symlinks=False)
@@ -238,7 +238,7 @@ def settle(kept: frozenset[int]) -> None:
     keeps those of its service manager, and its scripts inherit them.
     """
     if os.geteuid() == 0:
-        libc.keep_capabilities(kept)  # and no more than that: without new privileges a script could not use sudo
+        libc.keep_capabilities(kept)  # no ``no_new_privileges``: a script could not use sudo
 
 
 def confine(role: Role, files: Iterable[tuple[Path, Access]] = (), *, group: int | None = None) -> list[str]:

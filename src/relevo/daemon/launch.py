@@ -3,8 +3,9 @@
     relevo run ─┬──────▶ imports the supervisor ───────┬─▶ runs the daemon, or ends with the child's status
                 └ fork ─▶ command line, file, findings ┘ Start
 
-So the daemon keeps the process id that a service manager knows, and has neither the command line's library nor the compiler in
-memory.
+``split`` forks, and returns in the child alone. The child runs the command as usual, and calls ``hand_over`` in place of starting
+a daemon. So the daemon keeps the process ID that a service manager knows, and has neither the command line's library nor the
+compiler in memory.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ from relevo.model import Configuration
 
 
 class Start(msgspec.Struct, frozen=True):
-    """What the child says in the end: what to run, and how the process has to be for it."""
+    """The child's only message: what the daemon is to run, and how its process is set up."""
 
     options: Options
     configuration: Configuration
@@ -50,6 +51,7 @@ def _decode_path(kind: type, value: Any) -> Any:
 
 
 _daemon: socket.socket | None = None
+"""In the child: the socket to its parent, from ``split`` until ``hand_over``."""
 
 
 def split(program: str) -> None:
@@ -69,9 +71,9 @@ def split(program: str) -> None:
 
 
 def hand_over(start: Start) -> NoReturn:
-    """Have the process from which ``split`` parted run the daemon."""
+    """Send the parent what it is to run, and end this child."""
     assert _daemon is not None, "split() comes first"
-    with contextlib.suppress(BrokenPipeError):  # it was ended meanwhile
+    with contextlib.suppress(BrokenPipeError):  # the parent was killed meanwhile
         _daemon.sendall(msgspec.msgpack.encode(start, enc_hook=_encode_path))
     sys.stdout.flush()
     sys.stderr.flush()
@@ -79,7 +81,7 @@ def hand_over(start: Start) -> NoReturn:
 
 
 def _become_daemon(program: str, child: int, sock: socket.socket) -> NoReturn:
-    signal.signal(signal.SIGINT, signal.SIG_DFL)  # the daemon has its own handler, once it is there
+    signal.signal(signal.SIGINT, signal.SIG_DFL)  # no traceback for Ctrl-C until the supervisor has its handler
     from relevo.daemon.supervisor import run
 
     data = to_end(sock)
@@ -92,12 +94,13 @@ def _become_daemon(program: str, child: int, sock: socket.socket) -> NoReturn:
     if start.core_dumps:
         _, hard = resource.getrlimit(resource.RLIMIT_CORE)
         resource.setrlimit(resource.RLIMIT_CORE, (hard, hard))
-    leave = _go_into_background() if start.background else _say  # it forks, and so comes before the event loop
+    report_start = _go_into_background() if start.background else _report_in_foreground  # forks: before the event loop
     try:
-        sys.exit(run(with_own_folders(start.options), start.configuration, start.texts, lambda: leave("", 0)))
+        options = with_own_folders(start.options)
+        sys.exit(run(options, start.configuration, start.texts, started=lambda: report_start("", os.EX_OK)))
     except RelevoError as error:
         hint = f"  hint: {error.hint}\n" if error.hint else ""
-        leave(f"{program}: {error}\n{hint}", EXIT_FAILED)
+        report_start(f"{program}: {error}\n{hint}", EXIT_FAILED)
         sys.exit(EXIT_FAILED)
 
 
@@ -109,36 +112,35 @@ def _end_like(status: int) -> NoReturn:
     sys.exit(status)
 
 
-def _say(text: str, _status: int) -> None:
-    """Say why a daemon in the foreground does not start, if it does not."""
+def _report_in_foreground(text: str, _status: int) -> None:
     sys.stderr.write(text)
 
 
 def _go_into_background() -> Callable[[str, int], None]:
     """Go into the background in a session of its own, as keepalived does without ``-n``.
 
-    Whoever started the daemon waits until the returned function is called, with the last words to them and an exit status.
+    The original process waits until the daemon calls the returned function, with a text for standard error and an exit status.
     """
-    ours, theirs = os.pipe()
+    read_end, write_end = os.pipe()
     if os.fork():
-        os.close(theirs)
-        status = os.read(ours, 1)
+        os.close(write_end)
+        status = os.read(read_end, 1)
         os._exit(status[0] if status else EXIT_FAILED)
-    os.close(ours)
+    os.close(read_end)
     os.setsid()
-    if os.fork():  # who leads a session gets a terminal by opening one (daemon(3), "BUGS")
+    if os.fork():  # a session leader would acquire a terminal by opening one (daemon(3), "BUGS")
         os._exit(0)
     os.chdir("/")
     stderr, nothing = os.dup(2), os.open(os.devnull, os.O_RDWR)
-    for descriptor in (0, 1, 2):  # workers inherit them: who reads the output of this command waits for its end
+    for descriptor in (0, 1, 2):  # else a pipe from this command would stay open as long as the daemon runs
         os.dup2(nothing, descriptor)
     os.close(nothing)
 
-    def leave(text: str, status: int) -> None:
+    def report_start(text: str, status: int) -> None:
         with contextlib.suppress(OSError):  # nobody reads it, or waits any more
             os.write(stderr, text.encode())
-            os.write(theirs, bytes((status,)))
+            os.write(write_end, bytes((status,)))
         os.close(stderr)
-        os.close(theirs)
+        os.close(write_end)
 
-    return leave
+    return report_start

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from relevo.host.files import state_mark
 from relevo.host.files.folders import private_directory, take
@@ -48,28 +49,31 @@ class Options(msgspec.Struct, frozen=True):
     """Which lines with ``@id`` count; ``None``: those with the name of this machine."""
     scope: Scope = Scope.ALL
     pid_files: Mapping[str, Path] = {}
-    """By process: main, director, balancer."""
+    """The PID file of each process that has one: main, director, balancer."""
     at_stop: PlaneAtStop = PlaneAtStop.KEEP_CONNECTIONS
     """What stays of the data plane after SIGTERM: a service manager sends it for a restart too."""
     respawn: bool = True
     """Whether a worker that died is started again. Else its death is a stop."""
     net_namespace: str = ""
-    """Comes before that of the file."""
+    """Overrides the setting of the file."""
     umask: int | None = None
-    """Comes before that of the file."""
+    """Overrides the setting of the file."""
     facility: str = ""
-    """Of syslog; empty for daemon."""
+    """The facility of syslog; empty for ``daemon``."""
     log_file: str = ""
-    """Gets the log besides."""
+    """A file that gets a copy of the log."""
     apart: str = ""
-    """A name for folders of its own, which the daemon takes where another one has ``runtime`` or ``state``."""
+    """If another daemon has locked ``runtime`` or ``state``, this one uses folders with this name added."""
     in_place_of_keepalived: bool = False
     notes: tuple[str, ...] = ()
-    """Why nothing outlives this daemon in the state folder that it was given."""
+    """Why the daemon cannot keep its state in the folder that it was given."""
 
 
 def with_own_folders(options: Options) -> Options:
-    """Return the options with folders that no other daemon has, where it may have others, and a state that it can read."""
+    """Lock the folders, and return the options with those that the daemon will use.
+
+    A locked folder is replaced if ``apart`` allows it. A state folder that a later release has written is replaced too.
+    """
     runtime, state = options.runtime, options.state
     if not take(runtime) and options.apart:
         runtime = private_directory(runtime.with_name(f"{runtime.name}-{options.apart}"))
@@ -85,7 +89,7 @@ def with_own_folders(options: Options) -> Options:
     else:
         with contextlib.suppress(OSError):  # every snapshot says so, as long as the folder takes nothing
             state_mark.mark(state, options.apart)
-    return msgspec.structs.replace(options, runtime=runtime, state=state, notes=notes)
+    return replace(options, runtime=runtime, state=state, notes=notes)
 
 
 def part_of(configuration: Configuration, options: Options) -> Configuration:
@@ -94,15 +98,13 @@ def part_of(configuration: Configuration, options: Options) -> Configuration:
         processes = configuration.global_defs.processes
         umask = processes.umask if options.umask is None else options.umask
         namespace = options.net_namespace or processes.net_namespace
-        processes = msgspec.structs.replace(processes, net_namespace=namespace, umask=umask)
-        global_defs = msgspec.structs.replace(configuration.global_defs, processes=processes)
-        configuration = msgspec.structs.replace(configuration, global_defs=global_defs)
+        processes = replace(processes, net_namespace=namespace, umask=umask)
+        global_defs = replace(configuration.global_defs, processes=processes)
+        configuration = replace(configuration, global_defs=global_defs)
     match options.scope:
         case Scope.VRRP:
-            return msgspec.structs.replace(configuration, virtual_servers=())
+            return replace(configuration, virtual_servers=())
         case Scope.SERVICES:
-            return msgspec.structs.replace(
-                configuration, vrrp_instances=(), sync_groups=(), trackers=Trackers(), static=StaticNetwork()
-            )
+            return replace(configuration, vrrp_instances=(), sync_groups=(), trackers=Trackers(), static=StaticNetwork())
         case Scope.ALL:
             return configuration

@@ -1,4 +1,4 @@
-"""System calls that Python 3.11 does not wrap."""
+"""Calls of the C library that Python 3.11 does not wrap, by ctypes. A failed call raises ``OSError``."""
 
 from __future__ import annotations
 
@@ -15,6 +15,10 @@ from typing import Final
 CLONE_NEWNS: Final = 0x00020000
 CLONE_NEWUSER: Final = 0x10000000
 CLONE_NEWNET: Final = 0x40000000
+_MS_REC: Final = 0x4000
+_MS_PRIVATE: Final = 1 << 18
+_MCL_CURRENT: Final = 1
+_MCL_FUTURE: Final = 2
 _PR_SET_PDEATHSIG: Final = 1
 _PR_SET_NO_NEW_PRIVS: Final = 38
 _PR_SET_KEEPCAPS: Final = 8
@@ -39,6 +43,9 @@ def _check(result: int, call: str) -> int:
     return result
 
 
+# -- namespaces and mounts ---------------------------------------------------------------------------------------------
+
+
 def unshare(flags: int) -> None:
     """Move this process into new namespaces (unshare(2))."""
     _check(_libc.unshare(flags), "unshare")
@@ -47,6 +54,39 @@ def unshare(flags: int) -> None:
 def setns(descriptor: int, kind: int) -> None:
     """Enter the namespace that ``descriptor`` refers to."""
     _check(_libc.setns(descriptor, kind), "setns")
+
+
+def make_mounts_private() -> None:
+    """Make later mounts visible in this mount namespace only."""
+    _check(_libc.mount(b"none", b"/", None, _MS_REC | _MS_PRIVATE, None), "mount --make-rprivate /")
+
+
+def mount(source: str, target: str, kind: str) -> None:
+    """Mount a file system without options (mount(2))."""
+    _check(_libc.mount(source.encode(), os.fsencode(target), kind.encode(), 0, None), f"mount {target}")
+
+
+# -- files -------------------------------------------------------------------------------------------------------------
+
+
+def file_system_type(path: str) -> int:
+    """Return the magic number of the file system that ``path`` is on (statfs(2))."""
+    buffer = ctypes.create_string_buffer(256)  # ``struct statfs`` is shorter, and begins with the number
+    _check(_libc.statfs(os.fsencode(path), buffer), "statfs")
+    return int.from_bytes(buffer.raw[:4], "little")
+
+
+def open_inotify() -> int:
+    """Open an inotify descriptor that does not block (inotify(7))."""
+    return _check(_libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC), "inotify_init1")
+
+
+def add_inotify_watch(descriptor: int, path: str, mask: int) -> int:
+    """Watch a directory or file; return the number of the watch (inotify_add_watch(2))."""
+    return _check(_libc.inotify_add_watch(descriptor, os.fsencode(path), ctypes.c_uint32(mask)), "inotify_add_watch")
+
+
+# -- this process ------------------------------------------------------------------------------------------------------
 
 
 def die_with_parent(number: int = signal.SIGKILL) -> None:
@@ -75,9 +115,72 @@ def set_first_argument(name: str) -> None:
         ctypes.memmove(start, changed.ljust(len(present), b"\0"), len(present))
 
 
+# -- privileges --------------------------------------------------------------------------------------------------------
+
+
+class _CapHeader(ctypes.Structure):
+    _fields_ = [("version", ctypes.c_uint32), ("pid", ctypes.c_int)]
+
+
+class _CapData(ctypes.Structure):
+    _fields_ = [("effective", ctypes.c_uint32), ("permitted", ctypes.c_uint32), ("inheritable", ctypes.c_uint32)]
+
+
+def _capabilities() -> tuple[_CapHeader, ctypes.Array[_CapData]]:
+    """Return this process's capabilities: numbers 0 to 31, and 32 to 63 (capget(2))."""
+    header, data = _CapHeader(_CAPABILITY_VERSION_3, 0), (_CapData * 2)()
+    _check(_libc.capget(ctypes.byref(header), ctypes.byref(data)), "capget")
+    return header, data
+
+
+def effective_capabilities() -> int:
+    """Return this process's capabilities as a mask, bit n for number n of capabilities(7)."""
+    _, data = _capabilities()
+    return int(data[0].effective) | int(data[1].effective) << 32
+
+
+def keep_capabilities(kept: frozenset[int]) -> None:
+    """Drop every capability but ``kept`` (numbers of capabilities(7)); none are gained."""
+    header, data = _capabilities()
+    for word in range(2):
+        mask = sum(1 << (number - 32 * word) for number in kept if number // 32 == word)
+        data[word].permitted &= mask
+        data[word].effective = data[word].permitted  # a change of the user cleared it
+        data[word].inheritable = 0
+    _check(_libc.capset(ctypes.byref(header), ctypes.byref(data)), "capset")
+
+
+def limit_capabilities(kept: frozenset[int]) -> None:
+    """Cut the bounding set: no program that this process executes can have others (capabilities(7)). Needs CAP_SETPCAP."""
+    for number in range(MAX_CAPABILITY + 1):
+        if number not in kept and _libc.prctl(_PR_CAPBSET_READ, number, 0, 0, 0) == 1:
+            _check(_libc.prctl(_PR_CAPBSET_DROP, number, 0, 0, 0), "prctl(CAPBSET_DROP)")
+
+
+def keep_capabilities_over_setuid() -> None:
+    """Have the next change of the user leave the permitted capabilities (PR_SET_KEEPCAPS)."""
+    _check(_libc.prctl(_PR_SET_KEEPCAPS, 1, 0, 0, 0), "prctl(KEEPCAPS)")
+
+
 def no_new_privileges() -> None:
     """Forbid gaining privileges by execve(2) (PR_SET_NO_NEW_PRIVS)."""
     _check(_libc.prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0), "prctl(NO_NEW_PRIVS)")
+
+
+# -- memory ------------------------------------------------------------------------------------------------------------
+
+
+def lock_memory() -> None:
+    """Keep the memory of this process out of the swap area (mlockall(2)); future memory too, if its limit can be lifted.
+
+    The process drops CAP_IPC_LOCK later. With future memory locked, RLIMIT_MEMLOCK would then limit every allocation.
+    """
+    flags = _MCL_CURRENT | _MCL_FUTURE
+    try:
+        resource.setrlimit(resource.RLIMIT_MEMLOCK, (resource.RLIM_INFINITY, resource.RLIM_INFINITY))
+    except (OSError, ValueError):
+        flags = _MCL_CURRENT
+    _check(_libc.mlockall(flags), "mlockall")
 
 
 def settle_memory() -> None:
@@ -107,92 +210,7 @@ def fill_heap_gaps() -> None:
 def empty_method_cache() -> None:
     """Have Python forget which attributes it has looked up. For a process that is about to fork children that last.
 
-    The cache holds the names of 4096 lookups, most of them made once, by an import. Whoever displaces one counts its references
-    down, and so copies the page that it lies on.
+    The cache holds the names of 4096 lookups, most of them made once, by an import. A process that displaces a name changes
+    its reference count, and so copies the page that the name lies on.
     """
     (getattr(sys, "_clear_internal_caches", None) or sys._clear_type_cache)()  # the first is its name from Python 3.13 on
-
-
-class _CapHeader(ctypes.Structure):
-    _fields_ = [("version", ctypes.c_uint32), ("pid", ctypes.c_int)]
-
-
-class _CapData(ctypes.Structure):
-    _fields_ = [("effective", ctypes.c_uint32), ("permitted", ctypes.c_uint32), ("inheritable", ctypes.c_uint32)]
-
-
-def _capabilities() -> tuple[_CapHeader, ctypes.Array[_CapData]]:
-    """Return this process's capabilities: numbers 0 to 31, and 32 to 63 (capget(2))."""
-    header, data = _CapHeader(_CAPABILITY_VERSION_3, 0), (_CapData * 2)()
-    _check(_libc.capget(ctypes.byref(header), ctypes.byref(data)), "capget")
-    return header, data
-
-
-def keep_capabilities(kept: frozenset[int]) -> None:
-    """Drop every capability but ``kept`` (numbers of capabilities(7)); none are gained."""
-    header, data = _capabilities()
-    for word in range(2):
-        mask = sum(1 << (number - 32 * word) for number in kept if number // 32 == word)
-        data[word].permitted &= mask
-        data[word].effective = data[word].permitted  # a change of the user cleared it
-        data[word].inheritable = 0
-    _check(_libc.capset(ctypes.byref(header), ctypes.byref(data)), "capset")
-
-
-def limit_capabilities(kept: frozenset[int]) -> None:
-    """Cut the bounding set: no program that this process executes can have others (capabilities(7)). Needs CAP_SETPCAP."""
-    for number in range(MAX_CAPABILITY + 1):
-        if number not in kept and _libc.prctl(_PR_CAPBSET_READ, number, 0, 0, 0) == 1:
-            _check(_libc.prctl(_PR_CAPBSET_DROP, number, 0, 0, 0), "prctl(CAPBSET_DROP)")
-
-
-def keep_capabilities_over_setuid() -> None:
-    """Have the next change of the user leave the permitted capabilities (PR_SET_KEEPCAPS)."""
-    _check(_libc.prctl(_PR_SET_KEEPCAPS, 1, 0, 0, 0), "prctl(KEEPCAPS)")
-
-
-def effective_capabilities() -> int:
-    """Return this process's capabilities as a mask, bit n for number n of capabilities(7)."""
-    _, data = _capabilities()
-    return int(data[0].effective) | int(data[1].effective) << 32
-
-
-def file_system_type(path: str) -> int:
-    """Return the magic number of the file system that ``path`` is on (statfs(2))."""
-    buffer = ctypes.create_string_buffer(256)  # ``struct statfs`` is shorter, and begins with the number
-    _check(_libc.statfs(os.fsencode(path), buffer), "statfs")
-    return int.from_bytes(buffer.raw[:4], "little")
-
-
-def lock_memory() -> None:
-    """Keep the memory of this process out of the swap area (mlockall(2)): all, or the present one where that is limited.
-
-    The process drops CAP_IPC_LOCK later. With future memory locked too, the limit of locked memory is then one of all memory.
-    """
-    mcl_current, mcl_future = 1, 2
-    try:
-        resource.setrlimit(resource.RLIMIT_MEMLOCK, (resource.RLIM_INFINITY, resource.RLIM_INFINITY))
-    except (OSError, ValueError):
-        mcl_future = 0
-    _check(_libc.mlockall(mcl_current | mcl_future), "mlockall")
-
-
-def open_inotify() -> int:
-    """Open an inotify descriptor that does not block (inotify(7))."""
-    return _check(_libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC), "inotify_init1")
-
-
-def add_inotify_watch(descriptor: int, path: str, mask: int) -> int:
-    """Watch a directory or file; return the number of the watch (inotify_add_watch(2))."""
-    return _check(_libc.inotify_add_watch(descriptor, os.fsencode(path), ctypes.c_uint32(mask)), "inotify_add_watch")
-
-
-def make_mounts_private() -> None:
-    """Make later mounts visible in this mount namespace only."""
-    ms_rec, ms_private = 0x4000, 1 << 18
-    _check(_libc.mount(b"none", b"/", None, ms_rec | ms_private, None), "mount --make-rprivate /")
-
-
-def mount(source: str, target: str, kind: str) -> None:
-    """Mount a file system without options (mount(2))."""
-    _check(_libc.mount(source.encode(), os.fsencode(target), kind.encode(), 0, None), f"mount {target}")

@@ -14,13 +14,13 @@ from relevo.host.processes import privileges
 from relevo.host.processes.landlock import OWN, READ, WRITE, Access
 
 _ROLE: Final = Role(
-    "balancer",
-    "relevo-check",
-    64842,
-    "checks servers, from ports below 1024 too, and fills the table of the plane",
-    frozenset((privileges.CAP_NET_BIND_SERVICE,)),
-    RUN | DESCRIPTORS | CONNECT | LOOK,
-    (*INET, socket.AF_UNIX, socket.AF_NETLINK),
+    name="balancer",
+    user="relevo-check",
+    number=64842,
+    why="checks servers, from ports below 1024 too, and fills the table of the plane",
+    capabilities=frozenset((privileges.CAP_NET_BIND_SERVICE,)),
+    calls=RUN | DESCRIPTORS | CONNECT | LOOK,
+    families=(*INET, socket.AF_UNIX, socket.AF_NETLINK),
     threads=True,
     modules=TLS,
 )
@@ -57,7 +57,7 @@ ROLES: Final = {
 ENTRY: Final = Entry(
     "balancer",
     later("relevo.daemon.balancer.part:BalancerPart"),
-    lambda configuration, _: bool(configuration.virtual_servers or configuration.directors.addresses),  # it talks to those
-    tuple(dict.fromkeys(ROLES.values())),
+    needed=lambda configuration, _: bool(configuration.virtual_servers or configuration.directors.addresses),
+    roles=tuple(dict.fromkeys(ROLES.values())),
     always=True,
 )

@@ -9,15 +9,14 @@ from relevo.daemon.confinement import CHANGE, CONNECT, DESCRIPTORS, LOOK, RUN, R
 from relevo.daemon.part import Entry, later
 
 ROLE: Final = Role(
-    "bgp",
-    "relevo-bgp",
-    64847,
-    "tells BIRD, FRR or ExaBGP by their control sockets what to announce",
-    frozenset(),
-    RUN | DESCRIPTORS | CONNECT | LOOK | CHANGE | {"listen", "accept", "accept4"},
-    (socket.AF_UNIX,),
+    name="bgp",
+    user="relevo-bgp",
+    number=64847,
+    why="tells BIRD, FRR or ExaBGP by their control sockets what to announce",
+    calls=RUN | DESCRIPTORS | CONNECT | LOOK | CHANGE | {"listen", "accept", "accept4"},
+    families=(socket.AF_UNIX,),
 )
 
 ENTRY: Final = Entry(
-    "bgp", later("relevo.daemon.bgp.part:BgpPart"), lambda configuration, _: configuration.bgp is not None, (ROLE,)
+    "bgp", later("relevo.daemon.bgp.part:BgpPart"), needed=lambda configuration, _: configuration.bgp is not None, roles=(ROLE,)
 )

@@ -216,9 +216,9 @@ def _instance_named(name: str, configuration: Configuration) -> str:
     """Return the instance that a name in any spelling means: one member stands for a sync group, which goes together."""
     matching = [instance.name for instance in configuration.vrrp_instances if is_same(name, instance.name)]
     matching += [member for group in configuration.sync_groups if is_same(name, group.name) for member in group.members]
-    return (
-        name if name in matching or not matching else matching[0]
-    )  # of two that differ by their case alone, the one that is written
+    if not matching or name in matching:  # of two names that differ by their case alone, the exact one counts
+        return name
+    return matching[0]
 
 
 # -- the log line of a request ------------------------------------------------------------------------------------------

@@ -10,19 +10,19 @@ from relevo.daemon.part import Entry, later
 from relevo.host.processes import privileges
 
 ROLE: Final = Role(
-    "director",
-    "relevo-vrrp",
-    64841,
-    "sends and receives adverts and gratuitous ARP by raw sockets, and sets addresses",
-    frozenset((privileges.CAP_NET_ADMIN, privileges.CAP_NET_RAW)),
-    RUN | DESCRIPTORS | CONNECT,
-    (*INET, socket.AF_PACKET, socket.AF_NETLINK),
+    name="director",
+    user="relevo-vrrp",
+    number=64841,
+    why="sends and receives adverts and gratuitous ARP by raw sockets, and sets addresses",
+    capabilities=frozenset((privileges.CAP_NET_ADMIN, privileges.CAP_NET_RAW)),
+    calls=RUN | DESCRIPTORS | CONNECT,
+    families=(*INET, socket.AF_PACKET, socket.AF_NETLINK),
 )
 
 ENTRY: Final = Entry(
     "director",
     later("relevo.daemon.director.part:DirectorPart"),
-    lambda configuration, _: bool(configuration.vrrp_instances or configuration.static or configuration.bfd_sessions),
-    (ROLE,),
+    needed=lambda configuration, _: bool(configuration.vrrp_instances or configuration.static or configuration.bfd_sessions),
+    roles=(ROLE,),
     always=True,
 )

@@ -24,16 +24,16 @@ class Leasing:
 
     def follow(self, director: Director, now: float) -> None:
         """Renew what is due. The kernel tells of each renewal as of a change, which must not lead to the next one."""
-        wanted = director.lifetimes
-        if wanted == self._given and (self.deadline is None or now < self.deadline):
+        lifetimes = director.lifetimes
+        if lifetimes == self._given and (self.deadline is None or now < self.deadline):
             return
         # Only those that are still there: to renew a missing address is to add it.
-        lasting = (self._given.keys() - wanted.keys()) & {observed.set for observed in director.world.addresses}
-        for address in (*wanted, *lasting):
+        lasting = (self._given.keys() - lifetimes.keys()) & {observed.set for observed in director.world.addresses}
+        for address in (*lifetimes, *lasting):
             try:
-                self._table.renew(address, wanted.get(address))
+                self._table.renew(address, lifetimes.get(address))
             except HostError as error:
                 subject = f"lifetime of {address.address}"
-                self._say(Hold(Kind.KERNEL_REFUSES, subject, str(error), lasts_s=wanted.get(address) or self._given[address]))
-        self._given = wanted
-        self.deadline = now + min(wanted.values()) / 2 if wanted else None
+                self._say(Hold(Kind.KERNEL_REFUSES, subject, str(error), lasts_s=lifetimes.get(address) or self._given[address]))
+        self._given = lifetimes
+        self.deadline = now + min(lifetimes.values()) / 2 if lifetimes else None

@@ -9,14 +9,13 @@ from relevo.daemon.confinement import CONNECT, DESCRIPTORS, INET, LOOK, NAMES, R
 from relevo.daemon.part import Entry, later
 
 ROLE: Final = Role(
-    "discovery",
-    "relevo-discover",
-    64848,
-    "asks name servers, files and APIs for real servers",
-    frozenset(),
-    RUN | DESCRIPTORS | CONNECT | LOOK,
-    (*INET, socket.AF_UNIX, socket.AF_NETLINK),
-    NAMES,
+    name="discovery",
+    user="relevo-discover",
+    number=64848,
+    why="asks name servers, files and APIs for real servers",
+    calls=RUN | DESCRIPTORS | CONNECT | LOOK,
+    families=(*INET, socket.AF_UNIX, socket.AF_NETLINK),
+    files=NAMES,
     threads=True,
     modules=(
         *TLS,
@@ -30,7 +29,7 @@ ROLE: Final = Role(
 ENTRY: Final = Entry(
     "discovery",
     later("relevo.daemon.discovery.part:DiscoveryPart"),
-    lambda configuration, _: any(service.discovery is not None for service in configuration.virtual_servers),
-    (ROLE,),
+    needed=lambda configuration, _: any(service.discovery is not None for service in configuration.virtual_servers),
+    roles=(ROLE,),
     completes=True,
 )

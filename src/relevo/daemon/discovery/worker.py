@@ -1,4 +1,10 @@
-"""The discovery worker: it asks sources for real servers, and tells the supervisor what is new. It has no privileges."""
+"""The discovery worker: an unprivileged process that watches the sources of real servers, and reports their changed answers.
+
+    _listen     reads a source, resolves the host names in its answers, and keeps the latest answer
+    _report     sends that answer to the supervisor if it differs from the last one sent, at most once in ``PAUSE_S``
+
+Both run for each source. ``discover command`` runs in the supervisor, which sends an answer with host names here as ``Names``.
+"""
 
 from __future__ import annotations
 
@@ -25,13 +31,38 @@ PAUSE_S: Final = 0.2
 """Seconds between two messages about a source: one that changes a thousand times a second is heard five times."""
 
 
+def serve(start: Start, sock: socket.socket) -> None:
+    """Load the modules of the sources, confine the process to their folders, and run the worker."""
+    channel: AsyncChannel[ToWorker] = AsyncChannel(sock, ToWorker, worker=True)
+    sources = start.sources
+    watches = {source: import_module(f"relevo.discovery.{source.kind}").watch for source in sources}
+    paths = [path for source in sources for path in _files(source)]
+    files = {(folder, READ) for path in paths for folder in _folders(path)}
+    if any(source.kind is SourceKind.DNS for source in sources):
+        import_module("dns.rdata").load_all_types()  # the modules cannot be read later
+    channel.send(limited("discovery", confinement.confine(ROLE, (*files, *confinement.names_elsewhere()))))
+    asyncio.run(DiscoveryWorker(watches, start.tokens, channel).run())
+
+
+class _Latest:
+    """The latest answer of a source; ``changed`` is set until ``_report`` has looked at it."""
+
+    def __init__(self) -> None:
+        self.answer: Answer = ()
+        self.changed = asyncio.Event()
+
+    def set(self, answer: Answer) -> None:
+        self.answer = answer
+        self.changed.set()
+
+
 class DiscoveryWorker:
-    """Watches every source; the supervisor hears what a source says when that has changed."""
+    """Keeps a task for each source."""
 
     def __init__(self, watches: Mapping[Source, Watch], tokens: Mapping[str, str], channel: AsyncChannel[ToWorker]) -> None:
         self._watches = watches
         self._tokens = tokens
-        self._folders = {source: _identities(source) for source in watches}
+        self._folders = {source: _identities(source) for source in watches}  # as they were at the confinement
         self._channel = channel
         self._named: dict[Source, asyncio.Queue[Answer]] = {}  # answers with names, of sources that the supervisor asks
         self._watching: dict[Source, asyncio.Task[None]] = {}
@@ -43,23 +74,24 @@ class DiscoveryWorker:
             self._begin(source, watch)
         self._channel.send(Ready())
         async for message in self._channel.messages():
-            if isinstance(message, Tokens):
-                self._tokens = message.tokens
-            elif isinstance(message, Names):
-                self._hear(message.answer)
-            elif isinstance(message, Forget) and message.source in self._named:
-                del self._named[message.source]
-                self._watching.pop(message.source).cancel()
-            elif isinstance(message, Stop):
-                break
+            match message:
+                case Tokens(tokens=tokens):
+                    self._tokens = tokens
+                case Names(answer=answer):
+                    self._resolve(answer)
+                case Forget(source=source) if source in self._named:
+                    del self._named[source]
+                    self._watching.pop(source).cancel()
+                case Stop():
+                    break
         for watching in self._watching.values():
             watching.cancel()
 
     def _begin(self, source: Source, watch: Watch) -> None:
-        self._watching[source] = asyncio.create_task(self._watch(source, watch), name=str(source))
+        self._watching[source] = asyncio.create_task(self._report(source, watch), name=str(source))
 
-    def _hear(self, message: SourceAnswer) -> None:
-        """Hear what the supervisor has heard, as if it were a source of this process."""
+    def _resolve(self, message: SourceAnswer) -> None:
+        """Queue the answer of a command. The queue is watched like any other source, so that its names are resolved."""
         if message.source not in self._named:
             queue = self._named[message.source] = asyncio.Queue()
 
@@ -70,53 +102,38 @@ class DiscoveryWorker:
             self._begin(message.source, watch)
         self._named[message.source].put_nowait(message.answer)
 
-    async def _watch(self, source: Source, watch: Watch) -> None:
-        """Send what a source says, if it is something else. While a pause lasts, only its latest answer counts."""
-        changed, latest = asyncio.Event(), list[Answer]()
-
-        async def listen() -> None:
-            while True:
-                try:
-                    async for answer in with_addresses(watch(source, lambda: self._tokens.get(source.token_file, ""))):
-                        if isinstance(answer, str) and not _identities(source) <= self._folders.get(source, set()):
-                            self._channel.send(FolderReplaced())
-                        latest[:] = [answer]
-                        changed.set()
-                except Exception as error:  # a fault in one source must not end the others, nor itself
-                    latest[:] = [f"{type(error).__name__}: {error}"]
-                    changed.set()
-                    await asyncio.sleep(RETRY_S)
-
-        listening = asyncio.create_task(listen())
+    async def _report(self, source: Source, watch: Watch) -> None:
+        latest = _Latest()
+        listening = asyncio.create_task(self._listen(source, watch, latest))
         sent: Answer | None = None
         try:
             while True:
-                await changed.wait()
-                changed.clear()
-                if latest[0] != sent:
-                    sent = latest[0]
+                await latest.changed.wait()
+                latest.changed.clear()
+                if latest.answer != sent:
+                    sent = latest.answer
                     self._send(source, sent)
                 await asyncio.sleep(PAUSE_S)
         finally:
             listening.cancel()
+
+    async def _listen(self, source: Source, watch: Watch, latest: _Latest) -> None:
+        while True:
+            try:
+                async for answer in with_addresses(watch(source, lambda: self._tokens.get(source.token_file, ""))):
+                    has_failed = isinstance(answer, str)
+                    if has_failed and _identities(source) - self._folders.get(source, set()):
+                        self._channel.send(FolderReplaced())
+                    latest.set(answer)
+            except Exception as error:  # a bug in a source must end neither this watch nor the others
+                latest.set(f"{type(error).__name__}: {error}")
+                await asyncio.sleep(RETRY_S)
 
     def _send(self, source: Source, answer: Answer) -> None:
         try:
             self._channel.send(SourceAnswer.of(source, checked(answer)))
         except Exception as error:  # an odd answer must not end the watch: the next one may be good
             self._channel.send(SourceAnswer(source, (), f"an answer that cannot be read: {type(error).__name__}"))
-
-
-def serve(start: Start, sock: socket.socket) -> None:
-    """Run the worker."""
-    channel: AsyncChannel[ToWorker] = AsyncChannel(sock, ToWorker, worker=True)
-    sources = start.sources
-    watches = {source: import_module(f"relevo.discovery.{source.kind}").watch for source in sources}
-    files = [(folder, READ) for folder in {folder for source in sources for path in _files(source) for folder in _folders(path)}]
-    if any(source.kind is SourceKind.DNS for source in sources):
-        import_module("dns.rdata").load_all_types()  # the modules cannot be read later
-    channel.send(limited("discovery", confinement.confine(ROLE, (*files, *confinement.names_elsewhere()))))
-    asyncio.run(DiscoveryWorker(watches, start.tokens, channel).run())
 
 
 def _files(source: Source) -> list[str]:

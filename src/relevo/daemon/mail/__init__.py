@@ -8,14 +8,13 @@ from typing import Final
 from relevo.daemon.confinement import CHANGE, CONNECT, DESCRIPTORS, INET, LOOK, NAMES, RUN, TLS, Role
 
 ROLE: Final = Role(
-    "mail",
-    "relevo-mail",
-    64844,
-    "keeps the queue of mails, finds the mail server by name and sends to it, perhaps by TLS",
-    frozenset(),
-    RUN | DESCRIPTORS | CONNECT | LOOK | CHANGE,
-    (*INET, socket.AF_UNIX, socket.AF_NETLINK),
-    NAMES,
+    name="mail",
+    user="relevo-mail",
+    number=64844,
+    why="keeps the queue of mails, finds the mail server by name and sends to it, perhaps by TLS",
+    calls=RUN | DESCRIPTORS | CONNECT | LOOK | CHANGE,
+    families=(*INET, socket.AF_UNIX, socket.AF_NETLINK),
+    files=NAMES,
     threads=True,
     modules=(*TLS, "relevo.alerts.former", "relevo.alerts.mail", "relevo.alerts.webhook"),
 )

@@ -1,11 +1,11 @@
 """The supervisor's side of the mail process: alerts wait here until the process has them on disk.
 
     Mailbox ── Settings, Post(1), Post(2) ──▶ process, which is started for them
-    Mailbox ◀── Stored(2) ─────────────────── they outlive both from here on
-    Mailbox ◀── WantSecret("password") ────── a file of root's
+    Mailbox ◀── Stored(2) ─────────────────── alerts 1 and 2 are on disk
+    Mailbox ◀── WantSecret("password") ────── only the supervisor may read its file
     Mailbox ── Secret("password", "…") ─────▶
 
-The process ends when nothing has waited for a while.
+The process ends by itself when its queues have been empty for a while. A new one gets every alert that is not stored yet.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-import msgspec
+from msgspec.structs import replace
 
 from relevo.alerts.message import Alert
 from relevo.daemon.child import Process, end_of
@@ -50,16 +50,18 @@ class Mailbox:
     def __init__(self, folder: Path, say: Say) -> None:
         for kind in (FromWorker, ToWorker):
             decoder(kind)  # before the fork: it is in memory once
-        self.router_id = ""
-        self._label = ""  # as the file has it: without one, mails have the full name of the machine
         self._folder = folder
         self._say = say
-        self._mail = Mail()
-        self._number = 0
+        self._settings = Settings(Mail(), router_id="")
+        self.router_id = ""  # that of the settings, or else the host's name
+
+        self._number = 0  # of the latest ``Post``
         self._unstored: deque[Post] = deque()
-        self._lost = 0
-        self._count = Count()
-        self._former = Count()  # of processes that have ended
+        self._lost = 0  # alerts that did not fit into ``_unstored``
+        self._count = Count()  # as the present process has reported it
+        self._former = Count()  # the total of the processes that have ended
+
+        # Either a process runs, with its task, or a timer waits to start one, or there is nothing to send.
         self._process: Process | None = None
         self._running: asyncio.Task[None] | None = None
         self._restart: asyncio.TimerHandle | None = None
@@ -67,13 +69,12 @@ class Mailbox:
 
     def configure(self, mail: Mail, router_id: str) -> None:
         """Use these recipients and this server from now on."""
-        former, self._mail = self._mail, mail
-        if former != mail:  # whoever is gone from the file misses no alert
-            ways = {MAILS, *(mails_to(_bare(who)) for who in mail.recipients)} if mail.recipients and mail.server else set()
-            self._say(Release(Kind.ALERTS_LOST, but=frozenset(ways | ({WEBHOOK_ALERTS} if mail.webhook else set()))))
-        self._label, self.router_id = router_id, router_id or socket.gethostname()
+        if mail != self._settings.mail:  # a recipient that has left the file misses no alerts
+            self._say(Release(Kind.ALERTS_LOST, but=_destinations(mail)))
+        self._settings = Settings(mail, router_id)
+        self.router_id = router_id or socket.gethostname()
         if self._process is not None:
-            self._process.channel.send(Settings(self._mail, self._label))
+            self._process.channel.send(self._settings)
 
     def recover(self) -> None:
         """Send the alerts that a former run left."""
@@ -84,7 +85,9 @@ class Mailbox:
 
     def send(self, alert: Alert, *, mail: bool = True) -> None:
         """Queue an alert for the webhook, and with ``mail`` for the recipients of mails, as far as the configuration has them."""
-        if not self._mail.webhook and not (mail and self._mail.recipients and self._mail.server):
+        declared = self._settings.mail
+        is_mailed = mail and declared.recipients and declared.server
+        if not is_mailed and not declared.webhook:
             return
         if len(self._unstored) >= MAX_UNSTORED:
             if not self._lost:
@@ -102,7 +105,7 @@ class Mailbox:
 
     async def flush(self, limit_s: float) -> None:
         """Wait until all mails are sent, at most ``limit_s`` seconds; the rest stays on disk."""
-        if self._process is None and self._unstored:  # it died, and another would start later
+        if self._process is None and self._unstored:  # the process has died, and the stop cannot wait for ``_restart``
             self._start()
         self._stopping = True
         process = self._process
@@ -118,11 +121,11 @@ class Mailbox:
 
     def webhook_snapshot(self) -> MailSnapshot:
         """Return the state of the queue to the webhook."""
-        return self._with_unstored(self._former.webhook, self._count.webhook) if self._mail.webhook else MailSnapshot()
+        return self._with_unstored(self._former.webhook, self._count.webhook) if self._settings.mail.webhook else MailSnapshot()
 
     def _with_unstored(self, former: MailSnapshot, present: MailSnapshot) -> MailSnapshot:
         total = _sum(former, present)
-        return msgspec.structs.replace(total, waiting=total.waiting + len(self._unstored), dropped=total.dropped + self._lost)
+        return replace(total, waiting=total.waiting + len(self._unstored), dropped=total.dropped + self._lost)
 
     # -- the process --------------------------------------------------------------------------------------------------
 
@@ -135,25 +138,25 @@ class Mailbox:
         except OSError as error:
             self._start_later(f"cannot be started: {error.strerror}")
             return
-        process.channel.send(Settings(self._mail, self._label))
+        process.channel.send(self._settings)
         for post in self._unstored:  # also those that a former process had, and did not store
             process.channel.send(post)
         self._process = process
         self._running = asyncio.create_task(self._run(process), name="mail messages")
 
     async def _run(self, process: Process) -> None:
-        """Take what the process says until it has ended. Count what it did; start another one if something waits."""
+        """Take the messages of the process until it ends, add up its counts, and start a successor if one is needed."""
         await process.listen(partial(self._take, process), lambda text: self._say(own_fault("mail process", text)))
-        if self._stopping:  # all is said, but a thread of it may wait for a name server
+        if self._stopping:  # its channel is closed, but a thread of it may still wait for a name server
             process.kill()
         status = await end_of(process.pid)
         self._process = None
-        queues = (self._count.mail, self._count.webhook)
-        self._former = Count(_sum(self._former.mail, queues[0]), _sum(self._former.webhook, queues[1]))
-        self._count = Count(*(msgspec.structs.replace(queue, delivered=0, dropped=0) for queue in queues))
+        mail, webhook = self._count.mail, self._count.webhook
+        self._former = Count(_sum(self._former.mail, mail), _sum(self._former.webhook, webhook))
+        self._count = Count(replace(mail, delivered=0, dropped=0), replace(webhook, delivered=0, dropped=0))
         if status and not self._stopping:
             self._start_later(how_it_ended(status))
-        elif self._unstored and not self._stopping:  # nothing waited, and alerts have come since
+        elif self._unstored and not self._stopping:  # it ended for being idle, just as new alerts came
             self._start()
 
     def _take(self, process: Process, message: FromWorker) -> None:
@@ -170,7 +173,8 @@ class Mailbox:
 
     def _secret(self, what: Secrets) -> Secret:
         """Read a secret at each try: whoever mends the file need not tell the daemon."""
-        file = self._mail.password_file if what == "password" else self._mail.webhook.removeprefix("file:")
+        mail = self._settings.mail
+        file = mail.password_file if what == "password" else mail.webhook.removeprefix("file:")
         if not file:
             return Secret(what)
         try:
@@ -184,11 +188,17 @@ class Mailbox:
         return Secret(what, text)
 
     def _start_later(self, why: str) -> None:
-        # It is said again if the next one fails too.
-        self._say(
-            Hold(Kind.PROCESS_SILENT, "process mail", f"mail process {why}: next try in {RESTART_S:g} s", lasts_s=2 * RESTART_S)
-        )
+        text = f"mail process {why}: next try in {RESTART_S:g} s"
+        self._say(Hold(Kind.PROCESS_SILENT, "process mail", text, lasts_s=2 * RESTART_S))  # renewed if the next try fails
         self._restart = asyncio.get_running_loop().call_later(RESTART_S, self._start)
+
+
+def _destinations(mail: Mail) -> frozenset[str]:
+    """Return the destinations of alerts, as the subjects of their conditions."""
+    subjects = {WEBHOOK_ALERTS} if mail.webhook else set()
+    if mail.recipients and mail.server:
+        subjects |= {MAILS, *(mails_to(_bare(recipient)) for recipient in mail.recipients)}
+    return frozenset(subjects)
 
 
 def _bare(recipient: str) -> str:

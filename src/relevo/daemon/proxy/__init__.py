@@ -13,19 +13,19 @@ from relevo.host.processes.landlock import READ
 from relevo.planes import catalogue
 
 ROLE: Final = Role(
-    "proxy",
-    "relevo-proxy",
-    64843,
-    "listens at the virtual addresses, below port 1024 too, and relays",
-    frozenset((privileges.CAP_NET_BIND_SERVICE,)),
-    RUN | DESCRIPTORS | CONNECT | SERVE | LOOK,
-    (*INET, socket.AF_UNIX),
-    ((Path("/proc/sys/net/ipv4/ip_local_port_range"), READ),),
+    name="proxy",
+    user="relevo-proxy",
+    number=64843,
+    why="listens at the virtual addresses, below port 1024 too, and relays",
+    capabilities=frozenset((privileges.CAP_NET_BIND_SERVICE,)),
+    calls=RUN | DESCRIPTORS | CONNECT | SERVE | LOOK,
+    families=(*INET, socket.AF_UNIX),
+    files=((Path("/proc/sys/net/ipv4/ip_local_port_range"), READ),),
 )
 
 ENTRY: Final = Entry(
     "proxy",
     later("relevo.daemon.proxy.part:ProxyPart"),
-    lambda configuration, plane: bool(configuration.virtual_servers) and catalogue.needs_process(plane),
-    (ROLE,),
+    needed=lambda configuration, plane: bool(configuration.virtual_servers) and catalogue.needs_process(plane),
+    roles=(ROLE,),
 )

@@ -9,16 +9,15 @@ from relevo.daemon.confinement import DESCRIPTORS, RUN, SERVE, Role
 from relevo.daemon.part import Entry, later
 
 ROLE: Final = Role(
-    "web",
-    "relevo-web",
-    64846,
-    "answers browsers, clients of the API and Prometheus, on sockets that are open when it starts",
-    frozenset(),
-    RUN | DESCRIPTORS | SERVE,
-    (socket.AF_UNIX,),
+    name="web",
+    user="relevo-web",
+    number=64846,
+    why="answers browsers, clients of the API and Prometheus, on sockets that are open when it starts",
+    calls=RUN | DESCRIPTORS | SERVE,
+    families=(socket.AF_UNIX,),
     modules=("anyio._backends._asyncio",),
 )
 
 ENTRY: Final = Entry(
-    "web", later("relevo.daemon.web.part:WebPart"), lambda configuration, _: configuration.web is not None, (ROLE,)
+    "web", later("relevo.daemon.web.part:WebPart"), needed=lambda configuration, _: configuration.web is not None, roles=(ROLE,)
 )

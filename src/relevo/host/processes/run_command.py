@@ -1,7 +1,11 @@
 """Runs one command: as a given user, in a session of its own, within a time limit. No shell parses its words.
 
-``scripts`` finds the program and the user. The callers decide which commands run, in which order, how many at once, and what a
-failure means to them.
+    run_command          returns how the command ended
+    failure_of           returns why it failed, with the last line of its standard error
+    output_of            returns its standard output
+    start, end_session   are the two halves, for a caller that keeps a command running
+
+``scripts`` finds the program and the user. The callers decide which commands run, how many at once, and what a failure means.
 """
 
 from __future__ import annotations
@@ -30,7 +34,7 @@ from relevo.octets import bytes_of
 KILL_AFTER_S: Final = 2.0
 """Seconds between TERM and KILL, as keepalived gives its scripts."""
 NOTICED_S: Final = 0.05
-"""Seconds in which the event loop notices an end that was there before."""
+"""Seconds in which the event loop notices a command that has already ended."""
 MAX_OUTPUT: Final = 4 << 20
 """Bytes that are read of a command's output."""
 SHELL: Final = "/bin/sh"
@@ -46,9 +50,9 @@ class Outcome(enum.StrEnum):
 
 
 class CommandResult(msgspec.Struct, frozen=True):
-    """``number`` is the exit status of EXITED, the signal of SIGNALLED, the errno of NOT_STARTED if it has one, else 0.
+    """The end of a command. ``reason`` says it in words, and is empty after status 0.
 
-    ``reason`` is empty after status 0.
+    ``number`` is the exit status of EXITED, the signal of SIGNALLED, the errno of NOT_STARTED if it has one, else 0.
     """
 
     outcome: Outcome
@@ -75,7 +79,8 @@ async def run_command(
     KILL. Processes that the command leaves behind when it ends in time go on. ``starting`` limits how many start at once.
     """
     if target := re.fullmatch(TO_CONNECT, argv[0]):
-        return await _connect_once(target[1], target[2], target[3], limit_s)
+        protocol, host, port = target.groups()
+        return await _connect_once(protocol, host, port, limit_s)
     if argv[0].startswith(TO_OPEN):
         return _open_once(argv[0].removeprefix(TO_OPEN).strip())
     try:
@@ -124,6 +129,22 @@ async def output_of(command: Command, limit_s: float) -> bytes:
     return output
 
 
+def not_started(reason: str, number: int = 0) -> CommandResult:
+    """Return the result of a command that was not run."""
+    return CommandResult(Outcome.NOT_STARTED, number, f"not run: {reason}")
+
+
+def wait_by_descriptors() -> None:
+    """Have the running loop wait for commands by pidfds, not by a thread for each (Python 3.12 does so by itself)."""
+    if sys.version_info < (3, 12):
+        watcher = asyncio.PidfdChildWatcher()
+        watcher.attach_loop(asyncio.get_running_loop())
+        asyncio.set_child_watcher(watcher)
+
+
+# -- starting and ending -----------------------------------------------------------------------------------------------
+
+
 async def start(
     argv: Sequence[str],
     identity: Identity | None,
@@ -150,6 +171,65 @@ async def start(
             reason = f"the daemon lacks CAP_SETGID and CAP_SETUID, so it cannot become user {identity.uid}"
             raise HostError(reason) from error
         raise HostError(getattr(error, "strerror", None) or str(error)) from error
+
+
+def credentials(identity: Identity | None) -> dict[str, Any]:
+    """Return the arguments with which asyncio starts a process as ``identity``.
+
+    A container may have no right to change users; it needs none for scripts of its own. ``extra_groups`` would ask for it even
+    where nothing changes (setgroups(2)).
+    """
+    if identity is None or (identity.uid == os.geteuid() and identity.gid == os.getegid() and not _may_change_groups()):
+        return {}
+    return {"user": identity.uid, "group": identity.gid, "extra_groups": list(identity.groups)}
+
+
+def _may_change_groups() -> bool:
+    return bool(libc.effective_capabilities() >> privileges.CAP_SETGID & 1)
+
+
+async def _wait(process: asyncio.subprocess.Process, limit_s: float) -> CommandResult:
+    try:
+        status = await _status(process, limit_s)
+    except asyncio.CancelledError:
+        await asyncio.shield(end_session(process))  # a second cancellation must not leave the command running
+        raise
+    if status is None:
+        fate = "killed" if await end_session(process) else "not killed, as the daemon lacks CAP_KILL"
+        return CommandResult(Outcome.TIMED_OUT, reason=f"{fate}: it ran longer than {limit_s:g} s")
+    if status < 0:
+        return CommandResult(Outcome.SIGNALLED, -status, f"ended by signal {-status}")
+    return CommandResult(Outcome.EXITED, status, f"exited with status {status}" if status else "")
+
+
+async def _status(process: asyncio.subprocess.Process, limit_s: float) -> int | None:
+    """Return how a command ended, ``None`` if it still runs after its time."""
+    # Twice: if this process was kept waiting meanwhile, the time is over before the loop reads that the command has ended.
+    for patience_s in (limit_s, NOTICED_S):
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(patience_s):
+                return await process.wait()
+    return None
+
+
+async def end_session(process: asyncio.subprocess.Process) -> bool:
+    """Send TERM, then KILL, to the process group of a command, which may outlive it; return ``False`` if that is forbidden."""
+    for number in (signal.SIGTERM, signal.SIGKILL):
+        try:
+            os.killpg(process.pid, number)  # no other process gets this number while there is somebody in the group
+        except ProcessLookupError:
+            break
+        except PermissionError:  # they are another user's
+            return False
+        try:
+            async with asyncio.timeout(KILL_AFTER_S):
+                await process.wait()
+        except TimeoutError:
+            continue
+    return True
+
+
+# -- scripts that name no program: <FILE and </dev/tcp/HOST/PORT -------------------------------------------------------
 
 
 def _open_once(path: str) -> CommandResult:
@@ -186,72 +266,3 @@ async def _addresses(host: str, port: str, kind: int) -> Sequence[tuple[Any, ...
         return socket.getaddrinfo(bytes_of(host), port, type=kind, flags=socket.AI_NUMERICHOST)
     except socket.gaierror:
         return await asyncio.get_running_loop().getaddrinfo(bytes_of(host), port, type=kind)
-
-
-def wait_by_descriptors() -> None:
-    """Have the running loop wait for commands by pidfds, not by a thread for each (Python 3.12 does so by itself)."""
-    if sys.version_info < (3, 12):
-        watcher = asyncio.PidfdChildWatcher()
-        watcher.attach_loop(asyncio.get_running_loop())
-        asyncio.set_child_watcher(watcher)
-
-
-def credentials(identity: Identity | None) -> dict[str, Any]:
-    """Return the arguments with which asyncio starts a process as ``identity``.
-
-    A container may have no right to change users; it needs none for scripts of its own. ``extra_groups`` would ask for it even
-    where nothing changes (setgroups(2)).
-    """
-    if identity is None or (identity.uid == os.geteuid() and identity.gid == os.getegid() and not _may_change_groups()):
-        return {}
-    return {"user": identity.uid, "group": identity.gid, "extra_groups": list(identity.groups)}
-
-
-def _may_change_groups() -> bool:
-    return bool(libc.effective_capabilities() >> privileges.CAP_SETGID & 1)
-
-
-def not_started(reason: str, number: int = 0) -> CommandResult:
-    """Return the result of a command that was not run."""
-    return CommandResult(Outcome.NOT_STARTED, number, f"not run: {reason}")
-
-
-async def _wait(process: asyncio.subprocess.Process, limit_s: float) -> CommandResult:
-    try:
-        status = await _status(process, limit_s)
-    except asyncio.CancelledError:
-        await asyncio.shield(end_session(process))  # a second cancellation must not leave the command running
-        raise
-    if status is None:
-        fate = "killed" if await end_session(process) else "not killed, as the daemon lacks CAP_KILL"
-        return CommandResult(Outcome.TIMED_OUT, reason=f"{fate}: it ran longer than {limit_s:g} s")
-    if status < 0:
-        return CommandResult(Outcome.SIGNALLED, -status, f"ended by signal {-status}")
-    return CommandResult(Outcome.EXITED, status, f"exited with status {status}" if status else "")
-
-
-async def _status(process: asyncio.subprocess.Process, limit_s: float) -> int | None:
-    """Return how a command ended, ``None`` if it still runs after its time."""
-    # Twice: if this process was kept waiting meanwhile, the time is over before the loop reads that the command has ended.
-    for patience_s in (limit_s, NOTICED_S):
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(patience_s):
-                return await process.wait()
-    return None
-
-
-async def end_session(process: asyncio.subprocess.Process) -> bool:
-    """Send TERM to a command and its children, then KILL, also where only the command has ended; return whether it may."""
-    for number in (signal.SIGTERM, signal.SIGKILL):
-        try:
-            os.killpg(process.pid, number)  # no other process gets this number while there is somebody in the group
-        except ProcessLookupError:
-            break
-        except PermissionError:  # they are another user's
-            return False
-        try:
-            async with asyncio.timeout(KILL_AFTER_S):
-                await process.wait()
-        except TimeoutError:
-            continue
-    return True
