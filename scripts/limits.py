@@ -13,7 +13,8 @@ from relevo.discovery import streams
 from relevo.host.files import configuration_file, includes, prefix_lists
 from relevo.host.processes import run_command
 from relevo.machines import mail_queue
-from relevo.node import discovery, ledger
+from relevo.node import ledger
+from relevo.node.discovery import found_servers
 from relevo.observe import history
 from relevo.planes import persistence
 from relevo.planes.ebpf import layout
@@ -50,7 +51,7 @@ SECTIONS: Final[dict[str, tuple[Row, ...]]] = {
         ("definitions and repetitions in one another", macros.MAX_DEPTH, "", REFUSED),
     ),
     "Services": (
-        ("servers that `discover` finds for a service", discovery.MAX_FOUND, "", "the answer of the source is not used"),
+        ("servers that `discover` finds for a service", found_servers.MAX_FOUND, "", "the answer of the source is not used"),
         ("a file of `discover`", files.MAX_SIZE, "bytes", "the same"),
         ("a line of a stream of `discover`", streams.MAX_LINE, "bytes", "the same"),
         ("servers of a service on the `ebpf` plane", layout.MAX_SERVERS, "", "the others are refused, with a line in the log"),
