@@ -1,20 +1,26 @@
-"""Switches of ``lo``, by which the programs look up routes and hand packets to the kernel's stack (``bpf/loopback.h``).
+"""Sets the sysctls of the interface ``lo`` that the eBPF programs depend on (``bpf/loopback.h``).
 
-A program's route look-up works only for an interface that forwards. IPVS looks routes up as a local sender and needs no
-forwarding for DR and TUN. The programs do the same by a look-up for ``lo``, which must forward for that. A packet that the
-kernel shall send comes in by ``lo``; its source is a virtual address of this node or a client's, which ``lo`` must accept. No
-packet from outside comes in by ``lo``, so the node routes no more than before; the switches of other interfaces are not changed.
+``forwarding``
+    A program's route look-up works only for an interface that forwards. IPVS needs no forwarding for DR and TUN, so the programs
+    look routes up for ``lo``, and only ``lo`` must forward.
+``accept_local``, ``rp_filter``
+    The programs hand packets to the kernel's stack by ``lo``. Their source is a virtual address of this node or a client's
+    address, and ``lo`` must accept both.
+
+No packet from outside comes in by ``lo``, so the node routes no more than before. Other interfaces are not changed.
 """
 
 from __future__ import annotations
 
 import contextlib
+import os
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
 from relevo.host.network.inbound_filters import LOOSE, STRICT
 from relevo.host.network.kernel_setting import KernelSetting
+from relevo.octets import text_of
 from relevo.planes.port import PlaneEvent
 
 _SWITCHES: Final = Path("/proc/sys/net")
@@ -42,14 +48,14 @@ class AnySource:
         self._rp_filter = KernelSetting(_switch(4, "lo", "rp_filter"))
 
     def accept(self) -> None:
-        """Set the switches that differ."""
+        """Turn ``accept_local`` on, and loosen a strict ``rp_filter``."""
         with contextlib.suppress(OSError):  # read-only: packets that the kernel shall send are lost, and all others are not
             self._accept_local.change("1")
             if max(_read(_switch(4, "all", "rp_filter")), self._rp_filter.read()) == STRICT:  # the kernel takes the larger one
                 self._rp_filter.change(LOOSE)
 
     def restore(self) -> None:
-        """Put them back."""
+        """Put the former values back."""
         self._accept_local.restore()
         self._rp_filter.restore()
 
@@ -81,10 +87,11 @@ def advertised_route() -> str:
     """Return an interface with a route from a router advertisement and ``accept_ra`` below 2, or an empty string. The kernel
     deletes such routes when any interface begins to forward IPv6.
     """
-    for route in _ROUTES.read_text(encoding="ascii").splitlines():
+    for route in _ROUTES.read_bytes().splitlines():  # the name of an interface may be in any encoding
         *_, flags, interface = route.split()
-        if int(flags, 16) & (RTF_DEFAULT | RTF_ADDRCONF) and _read(_switch(6, interface, "accept_ra")) != ACCEPT_ALWAYS:
-            return interface
+        is_advertised = int(flags, 16) & (RTF_DEFAULT | RTF_ADDRCONF)
+        if is_advertised and _read(_switch(6, os.fsdecode(interface), "accept_ra")) != ACCEPT_ALWAYS:
+            return text_of(interface)
     return ""
 
 

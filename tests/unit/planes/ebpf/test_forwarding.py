@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
 import pytest
@@ -31,3 +32,20 @@ def test_lo_accepts_clients_whatever_makes_the_kernel_check_sources(
     assert switch.read_text() == f"{expected}\n"
     source.restore()
     assert switch.read_text() == f"{before}\n"
+
+
+@pytest.mark.parametrize(("name", "shown"), [("señal".encode(), "señal"), (b"se\xf1al", "se\U0010fef1al")])
+def test_an_advertised_route_is_found_at_an_interface_of_any_name(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: bytes, shown: str
+) -> None:
+    monkeypatch.setattr(forwarding, "_SWITCHES", tmp_path)
+    monkeypatch.setattr(forwarding, "_ROUTES", tmp_path / "ipv6_route")
+    anywhere = b"0" * 32
+    route = b"%s 00 %s 00 %s 00000400 00000001 00000000 00450003 %8s\n" % (anywhere, anywhere, anywhere, name)
+    (tmp_path / "ipv6_route").write_bytes(route)
+    accept_ra = tmp_path / "ipv6" / "conf" / os.fsdecode(name) / "accept_ra"
+    accept_ra.parent.mkdir(parents=True)
+    accept_ra.write_text("1\n")
+    assert forwarding.advertised_route() == shown
+    accept_ra.write_text("2\n")
+    assert forwarding.advertised_route() == ""
