@@ -30,8 +30,8 @@ from relevo.lab.namespaces import index_of, netlink
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, Shield
 from relevo.model.table import AddServer, AddService, ConnectionFilter, DeleteService, EditService, ServerEntry, ServiceEntry
 from relevo.planes.ebpf.clsact import add_filter
-from relevo.planes.ebpf.instance import Sizes
 from relevo.planes.ebpf.libbpf import Object
+from relevo.planes.ebpf.sizes import Sizes
 
 HELD = 200
 ROUNDS = 4

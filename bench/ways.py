@@ -14,9 +14,9 @@ from bench.rig import VIP, Rig, program
 from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.table import AddServer, AddService, Operation, ServerEntry, ServiceEntry
 from relevo.planes.ebpf.clsact import remove_filter
-from relevo.planes.ebpf.instance import Sizes
 from relevo.planes.ebpf.pins import ROOT
 from relevo.planes.ebpf.plane import EbpfPlane
+from relevo.planes.ebpf.sizes import Sizes
 
 PIN = ROOT / "relevo" / "bench"
 CONNECTIONS = 400_000

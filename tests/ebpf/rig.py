@@ -17,9 +17,9 @@ from relevo.lab.namespaces import NetworkNamespaces, await_carrier, bring_up, in
 from relevo.model import Endpoint, Protocol, Sysctl
 from relevo.model.table import Connection, ConnectionFilter, Flow, Operation, ServiceState, Spared, Trace
 from relevo.planes.ebpf import syscall
-from relevo.planes.ebpf.instance import Sizes
 from relevo.planes.ebpf.pins import ROOT
 from relevo.planes.ebpf.plane import EbpfPlane
+from relevo.planes.ebpf.sizes import Sizes
 from relevo.planes.port import Refused
 
 VIRTUAL = "10.1.0.240"

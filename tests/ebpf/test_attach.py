@@ -88,8 +88,8 @@ def test_interfaces_that_change_too_fast_to_be_listed_lose_no_program(network: N
 def test_more_interfaces_than_a_table_has_room_for_are_served(network: Network, monkeypatch: pytest.MonkeyPatch) -> None:
     """A container host may have thousands, each of whose other end is elsewhere."""
     with running(network, "many") as plane:
-        attacher = plane.plane._attacher
-        assert attacher is not None
+        assert plane.plane._surroundings is not None
+        attacher = plane.plane._surroundings.attacher
 
         def full(*_: object) -> None:
             raise OSError(7, "Argument list too long")

@@ -21,7 +21,8 @@ from relevo.errors import PlaneError
 from relevo.lab.namespaces import unavailable_reason as namespaces_unavailable
 from relevo.planes import ebpf, ipvs
 from relevo.planes.catalogue import lacking_here
-from relevo.planes.ebpf.plane import survey, try_load
+from relevo.planes.ebpf.devices import survey
+from relevo.planes.ebpf.loading import try_load
 from relevo.planes.proxy import compiled
 from relevo.planes.proxy.engine import room
 

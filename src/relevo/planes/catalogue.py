@@ -108,7 +108,8 @@ def make(name: str, runtime: Path, configuration: Configuration) -> Plane:
 
             return IpvsPlane(settings.lvs_timeouts)
         case "ebpf":
-            from relevo.planes.ebpf.plane import EbpfPlane, sizes_for
+            from relevo.planes.ebpf.plane import EbpfPlane
+            from relevo.planes.ebpf.sizes import sizes_for
 
             return EbpfPlane(
                 pin_folder(runtime),

@@ -1,18 +1,18 @@
 """Attaches the eBPF programs to the network interfaces, keeps them attached, and reports each interface's hooks.
 
-The TC program handles everything and is attached to every Ethernet interface: as a TCX link where the kernel has it (6.6),
-else as a filter of a ``clsact`` qdisc. Other tools can delete such a filter, so an audit attaches it again. The XDP program is
-attached as well where the driver runs XDP natively and can send redirected frames. It is not attached to veth, which drops
-redirected frames unless its peer has an XDP program, and drops partial checksums always.
+    tcx   The TC program handles everything, and every interface gets it: as a TCX link where the kernel has these (6.6).
+    tc    The same program as a filter of a ``clsact`` qdisc. Other tools can delete a filter, so ``audit`` attaches it again.
+    xdp   In addition, where the driver runs XDP natively. Not on veth, which drops redirected frames unless its peer has an XDP
+          program, and drops partial checksums always.
 
-A TCX link runs before every ``tc`` filter. Where a service has a firewall mark, and no program is behind the host's own filters
-(``filters.py``), a filter is used even if the kernel has TCX: what sets the mark (``tc … action skbedit mark``, at a lower
-``pref``) must run first.
+A TCX link runs before every ``tc`` filter. But firewall marks may have to come from such a filter (``action skbedit mark``).
+``behind_filters`` says so: the program is then attached as a filter, after those with a lower ``pref``, on every kernel.
 """
 
 from __future__ import annotations
 
 import contextlib
+import enum
 import errno
 from pathlib import Path
 from typing import Final
@@ -26,17 +26,22 @@ from relevo.planes.ebpf.devices import Device, devices, is_card, no_xdp, sends_r
 from relevo.planes.ebpf.instance import LINKS, Instance
 from relevo.planes.port import PlaneEvent
 
+# From linux/bpf.h and linux/if_link.h.
 TCX_INGRESS: Final = 46
-FIRST: Final = 1 << 3
-"""BPF_F_BEFORE: ahead of all present programs, any of which could end the chain."""
 XDP: Final = 37
-XDP_FLAGS_DRV_MODE: Final = 4
-"""Native XDP only. Generic XDP runs after the kernel has allocated the packet, and so is no faster than TC."""
+BPF_F_BEFORE: Final = 1 << 3  # ahead of all present programs, any of which could end the chain
+XDP_FLAGS_DRV_MODE: Final = 4  # native only: generic XDP runs after the kernel has allocated the packet, no faster than TC
+
+# A value of the map ``devices`` (``enum device_flag``).
 DEVICE_PEER: Final = 1
-PARTIAL_CHECKSUMS: Final = 4
-"""The flag that the TC program sets for an interface whose frames XDP must leave alone (``bpf/route.h``)."""
-DEVICE_ADDRESS: Final = 8
-"""The bit position of the MAC address's last three bytes in a value of ``devices`` (``enum device_flag``)."""
+PARTIAL_CHECKSUMS: Final = 4  # set by the TC program: XDP must leave the frames of this interface alone (``bpf/route.h``)
+DEVICE_ADDRESS: Final = 8  # from this bit on: the last three bytes of the MAC address
+
+
+class Hook(enum.StrEnum):
+    TCX = "tcx"
+    TC = "tc"
+    XDP = "xdp"
 
 
 class Attachment(msgspec.Struct, frozen=True):
@@ -44,19 +49,15 @@ class Attachment(msgspec.Struct, frozen=True):
 
     interface: str
     index: int
-    hooks: tuple[str, ...]
+    hooks: tuple[Hook, ...]
     reason: str = ""
-    ahead: str = ""
-    """A warning about foreign programs that run before ours and may keep packets from it; usually empty."""
+    warning: str = ""
+    """Names foreign programs that run before ours, and may keep packets from it."""
 
     def __str__(self) -> str:
         hooks = " and ".join(self.hooks) or "nothing attached"
-        notes = "; ".join(filter(None, (self.reason, self.ahead)))
+        notes = "; ".join(filter(None, (self.reason, self.warning)))
         return f"{self.interface}: {hooks}" + (f" ({notes})" if notes else "")
-
-
-def _u32(value: int) -> bytes:
-    return value.to_bytes(4, "little")
 
 
 class Attacher:
@@ -72,8 +73,8 @@ class Attacher:
         self._exits = instance.maps["exits"]
         self._devices = instance.maps["devices"]
         self._device_flags: dict[int, int] = {}  # the values in the map ``devices``, by interface index
-        self._hooks = hooks
-        self.attachments: dict[int, Attachment] = {}
+        self._ebpf_hooks = hooks
+        self._attachments: dict[int, Attachment] = {}  # by interface index
 
     def audit(self, *, behind_filters: bool = False) -> list[PlaneEvent]:
         """Attach to new interfaces, repair lost attachments, and forget removed interfaces; return the changes."""
@@ -81,41 +82,47 @@ class Attacher:
         try:
             present = devices()
         except NetlinkError as error:
-            if error.errno == errno.EAGAIN and self.attachments:
+            if error.errno == errno.EAGAIN and self._attachments:
                 return []  # interfaces come and go too fast to be listed: the next audit sees them
             raise
         events = []
         for device in present:
-            previous = self.attachments.get(device.index)
-            if previous is not None and self._is_intact(previous, device, behind_filters):
-                attachment = previous
-            else:
-                attachment = self._attach(device, behind_filters)
-            if not behind_filters:  # with ``behind_filters``, other tools' filters must run first, to set firewall marks
-                attachment = replace(attachment, ahead=self._ahead(device, attachment))
-            if "xdp" in attachment.hooks and self._has_partial_checksums(device):
-                attachment = replace(attachment, reason="XDP leaves its frames to TC: their checksums are partial")
-            self.attachments[device.index] = attachment
-            self._update_device(device, "xdp" in attachment.hooks)
-            if attachment.ahead:
+            previous = self._attachments.get(device.index)
+            attachment = self._attachments[device.index] = self._renew(previous, device, behind_filters)
+            self._write_device(device, attachment)
+            if attachment.warning:
                 events.append(PlaneEvent(str(attachment), about=attachment.interface))
             elif previous is None or str(previous) != str(attachment):
                 events.append(PlaneEvent(f"ebpf: {attachment}"))
-        for index in self.attachments.keys() - {device.index for device in present}:
-            events.append(PlaneEvent(f"ebpf: {self.attachments[index].interface} was removed"))
+        for index in self._attachments.keys() - {device.index for device in present}:
+            events.append(PlaneEvent(f"ebpf: {self._attachments[index].interface} was removed"))
             self._forget(index)
         return events
 
+    def summary(self) -> tuple[str, ...]:
+        """Return a line for each interface, with its hooks and why there are not more."""
+        return tuple(str(attachment) for _, attachment in sorted(self._attachments.items()))
+
+    def _renew(self, attachment: Attachment | None, device: Device, behind_filters: bool) -> Attachment:
+        """Attach to an interface unless its attachment is intact; return the attachment with its present notes."""
+        if attachment is None or not self._is_intact(attachment, device, behind_filters):
+            attachment = self._attach(device, behind_filters)
+        if not behind_filters:  # with it, other filters run first on purpose
+            attachment = replace(attachment, warning=self._foreign_programs(device, attachment))
+        if Hook.XDP in attachment.hooks and self._has_partial_checksums(device):
+            attachment = replace(attachment, reason="XDP leaves its frames to TC: their checksums are partial")
+        return attachment
+
     def _is_intact(self, attachment: Attachment, device: Device, behind_filters: bool) -> bool:
         """Whether an attachment still stands: its filter may have been deleted, or its index reused by another interface."""
-        if attachment.interface != device.name or (behind_filters and "tcx" in attachment.hooks):
+        if attachment.interface != device.name or (behind_filters and Hook.TCX in attachment.hooks):
             return False
-        has = {"tcx": self._has_tcx, "xdp": self._has_xdp, "tc": _has_filter}
-        return bool(attachment.hooks) and all(has[hook](device) for hook in attachment.hooks)
+        is_attached = {Hook.TCX: self._has_tcx, Hook.XDP: self._has_xdp, Hook.TC: _has_filter}
+        return bool(attachment.hooks) and all(is_attached[hook](device) for hook in attachment.hooks)
 
     def _forget(self, index: int) -> None:
         """Clean up after a removed interface, whose index may be reused."""
-        if "tc" in self.attachments.pop(index).hooks:  # it may still be there, as a port of a bridge or bond
+        if Hook.TC in self._attachments.pop(index).hooks:  # it may still be there, as a port of a bridge or bond
             clsact.remove_filter(index)
         for file in self._links.glob(f"*-{index}"):
             file.unlink(missing_ok=True)
@@ -134,20 +141,21 @@ class Attacher:
         return device.xdp_program == self._id_of("xdp")
 
     def _has_partial_checksums(self, device: Device) -> bool:
-        return bool(int.from_bytes(self._devices.lookup(_u32(device.index)) or b"", "little") & PARTIAL_CHECKSUMS)
+        flags = self._devices.lookup(_u32(device.index)) or b""
+        return bool(int.from_bytes(flags, "little") & PARTIAL_CHECKSUMS)
 
     def _id_of(self, program: str) -> int:
         return self._program_ids[f"relevo_{program}"]
 
-    def _ahead(self, device: Device, attachment: Attachment) -> str:
+    def _foreign_programs(self, device: Device, attachment: Attachment) -> str:
         """Return a warning if a foreign program runs before ours: it can end the chain, and packets then bypass the balancer."""
         try:
-            if "tcx" in attachment.hooks:
+            if Hook.TCX in attachment.hooks:
                 first, *_ = syscall.attached_programs(device.index, TCX_INGRESS)
                 if first == self._id_of(device.program):
                     return ""
                 return f"another program, number {first} in 'bpftool prog', is before it and may keep packets from it"
-            if "tc" in attachment.hooks and any(priority < clsact.PRIORITY for priority in clsact.filters(device.index)):
+            if Hook.TC in attachment.hooks and any(priority < clsact.PRIORITY for priority in clsact.filters(device.index)):
                 return "other filters are before it and may keep packets from it: tc filter show"
         except (OSError, ValueError):  # the interface has just gone
             pass
@@ -159,12 +167,12 @@ class Attacher:
         except OSError as error:
             return Attachment(device.name, device.index, (), f"TC: {error.strerror or error}")
         why_no_xdp = self._attach_xdp(device)
-        return Attachment(device.name, device.index, (hook,) if why_no_xdp else (hook, "xdp"), why_no_xdp)
+        return Attachment(device.name, device.index, (hook,) if why_no_xdp else (hook, Hook.XDP), why_no_xdp)
 
-    def _update_device(self, device: Device, has_xdp: bool) -> None:
+    def _write_device(self, device: Device, attachment: Attachment) -> None:
         """Write an interface's flags to the map ``devices``; with XDP also its MAC address, which may change at any time."""
         value = DEVICE_PEER if device.peer else 0
-        if has_xdp:  # XDP also sees frames for other hosts, before the kernel has marked them as such
+        if Hook.XDP in attachment.hooks:  # XDP also sees frames for other hosts, before the kernel has marked them as such
             value |= int.from_bytes(device.hardware_address[3:6], "little") << DEVICE_ADDRESS
         if self._device_flags.get(device.index) == value:
             return
@@ -175,36 +183,36 @@ class Attacher:
         with contextlib.suppress(OSError):  # the map is full: this interface's frames take the slower path
             self._devices.update(_u32(device.index), _u32(value))
 
-    def _attach_tc(self, device: Device, behind_filters: bool) -> str:
+    def _attach_tc(self, device: Device, behind_filters: bool) -> Hook:
         file = self._links / f"{device.program}-{device.index}"
         program = self._programs[f"relevo_{device.program}"]
         if behind_filters:
             clsact.add_filter(device.index, program)
             file.unlink(missing_ok=True)  # only now that the filter is there, so that no packet passes without a program
-            return "tc"
+            return Hook.TC
         if self._has_tcx(device):
-            return "tcx"
+            return Hook.TCX
         try:
-            link = syscall.link_create(program, device.index, TCX_INGRESS, FIRST)
+            link = syscall.link_create(program, device.index, TCX_INGRESS, BPF_F_BEFORE)
         except OSError as error:
             if error.errno not in (errno.EINVAL, errno.EOPNOTSUPP, errno.ENOTSUP):
                 raise
             clsact.add_filter(device.index, program)  # the kernel has no TCX
-            return "tc"
+            return Hook.TC
         syscall.pin_in_place(link, str(file))
-        return "tcx"
+        return Hook.TCX
 
     def _attach_xdp(self, device: Device) -> str:
         """Attach XDP; return an empty string, or why it is not attached."""
         file = self._links / f"xdp-{device.index}"
-        if self._hooks == "tc":
-            file.unlink(missing_ok=True)  # of a former daemon: a card keeps its link over every stop
+        if self._ebpf_hooks == "tc":
+            file.unlink(missing_ok=True)  # a former daemon leaves its link at a network card: see ``_detach_xdp``
             return "XDP is disabled by ebpf_hooks"
         if self._has_xdp(device):
             self._allow_redirects(device)
             return ""
         reason = no_xdp(device)
-        is_forced = self._hooks == "xdp" and not device.xdp_program  # never over a foreign program
+        is_forced = self._ebpf_hooks == "xdp" and not device.xdp_program  # never over a foreign program
         if reason and not is_forced:
             return reason
         try:
@@ -223,14 +231,14 @@ class Attacher:
 
     def detach(self) -> None:
         """Detach the programs from every interface."""
-        for attachment in self.attachments.values():
-            if "tc" in attachment.hooks:
+        for attachment in self._attachments.values():
+            if Hook.TC in attachment.hooks:
                 clsact.remove_filter(attachment.index)
             self._detach_xdp(attachment)
         for file in self._links.glob("*"):
             if not file.name.startswith("xdp-"):
                 file.unlink(missing_ok=True)
-        self.attachments.clear()
+        self._attachments.clear()
 
     def _detach_xdp(self, attachment: Attachment) -> None:
         """Detach XDP. A network card gets a pass-through program instead: some cards reset their link when XDP is removed."""
@@ -244,15 +252,21 @@ class Attacher:
 
 def remove_filters(pins: Path) -> None:
     """Delete the filters that run programs of the instance at ``pins``: unlike links, they do not go with the pins."""
-    numbers = set()
+    program_ids = set()
     for file in pins.glob("programs-*/*"):
         with contextlib.suppress(OSError), syscall.opened(file) as program:
-            numbers.add(syscall.program_number(program))
-    for device in devices() if numbers else ():
+            program_ids.add(syscall.program_number(program))
+    if not program_ids:
+        return
+    for device in devices():
         with contextlib.suppress(OSError):  # the interface has just gone
-            if numbers & clsact.programs(device.index):
+            if program_ids & clsact.programs(device.index):
                 clsact.remove_filter(device.index)
 
 
 def _has_filter(device: Device) -> bool:
     return clsact.PRIORITY in clsact.filters(device.index)
+
+
+def _u32(value: int) -> bytes:
+    return value.to_bytes(4, "little")

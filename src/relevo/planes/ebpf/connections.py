@@ -1,4 +1,4 @@
-"""The connection table as other parts of Relevo see it. A look at a million connections takes seconds: it belongs in a thread."""
+"""Counts, lists and drops the entries of the eBPF plane's connection table. A million take seconds: call these in a thread."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from ipaddress import IPv4Address
 from typing import Final
 
 from relevo.model import Endpoint, Protocol
-from relevo.model.table import Connection
+from relevo.model.table import Connection, ConnectionFilter
 from relevo.planes.ebpf.entries import PROTOCOL_OF
 from relevo.planes.ebpf.instance import Instance
 from relevo.planes.ebpf.layout import Connection as Entry
@@ -15,7 +15,7 @@ from relevo.planes.ebpf.layout import ConnectionFlag, TcpState, address_text, po
 from relevo.planes.ebpf.table import Table
 
 STATES: Final[dict[int, str]] = {state: state.name for state in TcpState}
-"""Another director may send one that is not among them."""
+"""The names of TCP states. Another director may send a state that has none."""
 
 
 def count_connections(instance: Instance) -> tuple[int, int]:
@@ -26,7 +26,18 @@ def count_connections(instance: Instance) -> tuple[int, int]:
     return len(flags) - foreign, foreign
 
 
-def list_connections(instance: Instance, table: Table) -> Iterator[tuple[int, int, Connection]]:
+def list_connections(instance: Instance, table: Table) -> list[Connection]:
+    """Return connections and templates, except those of removed servers."""
+    return [connection for _, _, connection in _in_use(instance, table)]
+
+
+def drop_connections(instance: Instance, table: Table, selection: ConnectionFilter) -> int:
+    """Delete the connections and templates that match; return how many."""
+    matches = selection.test()
+    return sum(instance.delete(place, port) for place, port, connection in _in_use(instance, table) if matches(connection))
+
+
+def _in_use(instance: Instance, table: Table) -> Iterator[tuple[int, int, Connection]]:
     """Yield slot, client port (network order) and connection of every entry in use, except those of removed servers."""
     servers = table.server_numbers()
     now, hz = instance.jiffies(), instance.settings.hz

@@ -1,4 +1,4 @@
-"""The interfaces that may carry balanced traffic, and what each can do."""
+"""Lists the network interfaces that may carry balanced traffic, and says which of them can run XDP."""
 
 from __future__ import annotations
 
@@ -17,10 +17,14 @@ ARPHRD_ETHER: Final = 1
 ARPHRD_LOOPBACK: Final = 772
 BARE: Final = frozenset((65534, 512, 519, 768, 769, 776, 778, 823))
 """Hardware types without Ethernet header: tun and WireGuard, PPP, modems, the tunnels ipip, ip6tnl, sit, gre and ip6gre."""
-DEV_GET: Final = 1
-DEV_IFINDEX, DEV_XDP_FEATURES = 1, 3
-SENDS_REDIRECTED: Final = 1 << 2
-"""NETDEV_XDP_ACT_NDO_XMIT of linux/netdev.h."""
+
+# From linux/netdev.h.
+NETDEV_FAMILY_VERSION: Final = 1
+NETDEV_CMD_DEV_GET: Final = 1
+NETDEV_A_DEV_IFINDEX: Final = 1
+NETDEV_A_DEV_XDP_FEATURES: Final = 3
+NETDEV_XDP_ACT_NDO_XMIT: Final = 1 << 2
+
 RECEIVE_ONLY: Final = frozenset(("ixgbevf", "nfp", "nicvf"))
 """Drivers with XDP that lack ``ndo_xdp_xmit`` in Linux 6.1, before the kernel said so itself."""
 NO_XDP: Final = frozenset(
@@ -36,15 +40,16 @@ class Device(msgspec.Struct, frozen=True):
     index: int
     kind: str
     xdp_program: int
+    """The id of the attached XDP program; 0 if there is none."""
     peer: bool = False
-    """Whether it is a veth whose peer is in another namespace, without a queue that frames would jump by going there at once."""
+    """Whether frames may go straight to its peer: it is a veth to another namespace, and has no queue that they would jump."""
     bare: bool = False
     """Whether its frames have no Ethernet header."""
     hardware_address: bytes = b""
 
     @property
     def program(self) -> str:
-        """The TC program for it, after ``relevo_``."""
+        """The name of its TC program, without the prefix ``relevo_``."""
         return "bare" if self.bare else "tc"
 
 
@@ -60,7 +65,8 @@ def devices() -> list[Device]:
         peer = link.kind == "veth" and link.peer_elsewhere and link.qdisc == "noqueue"
         kind = "lo" if link.hardware_type == ARPHRD_LOOPBACK else link.kind
         carriers.append(Device(link.name, link.index, kind, link.xdp_program, peer, bare, link.hardware_address))
-    addressed = _addressed()  # clients come by them; attaching to a thousand others takes ten seconds
+    # Interfaces with an address come first: clients arrive by them, and attaching to a thousand others takes ten seconds.
+    addressed = _addressed()
     return sorted(carriers, key=lambda device: device.index not in addressed)
 
 
@@ -68,6 +74,15 @@ def _addressed() -> set[int]:
     """Return the interfaces that have an address other than the link-local one of IPv6, which every interface has."""
     addresses = rtnetlink.decode_addresses(ask_once(ROUTE, rtnetlink.list_addresses))
     return {address.index for address in addresses if not address.address.startswith("fe80:")}
+
+
+def survey() -> list[tuple[str, bool, str]]:
+    """Return name, usability and hooks of each Ethernet interface in this namespace."""
+    rows = []
+    for device in devices():
+        reason = no_xdp(device)
+        rows.append((device.name, True, f"TC; {reason}" if reason else "TC, and XDP if the driver has it"))
+    return rows
 
 
 def no_xdp(device: Device) -> str:
@@ -82,21 +97,21 @@ def no_xdp(device: Device) -> str:
 
 
 def is_card(name: str) -> bool:
-    """Whether an interface is hardware, or what a virtual machine takes for it."""
+    """Whether an interface is a network card, real or of a virtual machine."""
     return Path(f"/sys/class/net/{name}/device").exists()
 
 
 def sends_redirected(device: Device) -> bool:
     """Whether an interface sends frames that XDP redirects to it. Some drivers run XDP and drop such frames."""
     try:
-        netdev = GenericNetlink("netdev", 1)
+        netdev = GenericNetlink("netdev", NETDEV_FAMILY_VERSION)
     except HostError:  # Linux before 6.3
         driver = Path(f"/sys/class/net/{device.name}/device/driver")
         return not (driver.exists() and driver.resolve().name in RECEIVE_ONLY)
     with contextlib.closing(netdev):
         try:
-            answer = netdev.ask(DEV_GET, netlink.attribute(DEV_IFINDEX, device.index.to_bytes(4, "little")))
+            answer = netdev.ask(NETDEV_CMD_DEV_GET, netlink.attribute(NETDEV_A_DEV_IFINDEX, device.index.to_bytes(4, "little")))
         except OSError:
             return False
-    features = netlink.attributes(answer or memoryview(b"")).get(DEV_XDP_FEATURES, b"")
-    return bool(int.from_bytes(features, "little") & SENDS_REDIRECTED)
+    features = netlink.attributes(answer or memoryview(b"")).get(NETDEV_A_DEV_XDP_FEATURES, b"")
+    return bool(int.from_bytes(features, "little") & NETDEV_XDP_ACT_NDO_XMIT)

@@ -1,7 +1,10 @@
-"""Keeps the program behind the host's filters attached: nftables and iptables have their say about every new connection.
+"""Lets the host's firewall (nftables, iptables) decide on new connections to virtual servers, as it does with IPVS.
 
-It is at netfilter's hooks after every filter, where IPVS has its own. Without it the TC program serves whom the host's firewall
-bans. ``bpf/admit.h`` says how the two work together.
+The TC program sees a packet before netfilter does, and would serve clients that the firewall bans. So while the host has a
+firewall, the flag ``FILTERS`` makes it send the first packet of a connection up the kernel's stack. A second program waits at
+netfilter's hooks, behind every rule, and admits the packets that reach it. ``bpf/admit.h`` describes how the two work together.
+
+This module attaches that second program, and keeps the flag in step with the firewall.
 """
 
 from __future__ import annotations
@@ -23,10 +26,10 @@ from relevo.planes.threads import in_thread
 from relevo.wire import nftables, routes
 
 PROGRAM: Final = "relevo_filters"
-IPV4, IPV6 = 2, 10
-"""Families of netfilter (``NFPROTO_…``)."""
+NFPROTO_IPV4: Final = 2
+NFPROTO_IPV6: Final = 10
 HOOKS: Final = {"filters": nftables.INPUT, "forward": nftables.FORWARD}
-"""By the name of their pinned links, which ends with the family."""
+"""The hooks of netfilter, by the name of their pinned links. The file's name ends with the family: ``filters2``."""
 PRIORITIES: Final = range(98, 80, -1)
 """Behind every filter (0) and before source NAT (100), as IPVS (98 and 99). A program must be alone at its priority."""
 DEFRAGMENT: Final = 1
@@ -34,62 +37,67 @@ DEFRAGMENT: Final = 1
 
 
 class Filters:
-    """The attachment for one instance."""
+    """The program of one instance behind the host's firewall."""
 
     def __init__(self, instance: Instance) -> None:
         self._instance = instance
         self._links = instance.path / LINKS
         self._attached = False  # by this process
         self._defragments = False
-        self._host = HostFilters()
+        self._firewall = HostFilters()
         self._changes = (
-            Changes(NETFILTER, nftables.CHANGES, self._ask_at_once),
-            Changes(ROUTE, routes.IPV4_CHANGES, self._host.forget_routes),
+            Changes(NETFILTER, nftables.CHANGES, self._on_ruleset_change),
+            Changes(ROUTE, routes.IPV4_CHANGES, self._firewall.forget_routes),
         )
         self._late: LatePackets | None = None
         self.missing = ""
-        """Why the host's filters have no say; empty if they have it."""
+        """Why the program is not attached; empty if it is."""
 
     async def follow(self, *, marks: bool, ipv6: bool) -> list[PlaneEvent]:
-        """Ask the host's filters while it has some, and follow that while the running loop runs; return what is wrong.
+        """Attach the program, and have the firewall consulted if there is one; return the problems.
 
-        ``marks`` says whether services have firewall marks, ``ipv6`` whether they have such servers.
+        ``marks`` says whether a service has a firewall mark, ``ipv6`` whether the table has IPv6 clients or servers.
         """
         self._attach()
         if self.missing:
-            self._ask(asks=False, marks=False)
+            self._set_flags(consult=False, marks=False)
             return []
         self._late = self._late or LatePackets(self._instance)
         for changes in self._changes:
             changes.follow()
-        # Nothing tells of changes of iptables. In a thread: six thousand chains, as Kubernetes has them, take 0.2 s.
-        # ``chains_changed`` last: a change while that thread ran has had the filters asked, and this must not undo it.
-        asks = marks or await in_thread(self._host.present) or self._host.chains_changed
-        self._ask(asks=asks, marks=marks)
-        return self._defragment() if asks and ipv6 else []
+        consult = marks or await self._has_firewall()
+        self._set_flags(consult=consult, marks=marks)
+        return self._defragment() if consult and ipv6 else []
 
-    def _ask(self, *, asks: bool, marks: bool) -> None:
-        self._instance.set_flag(SettingFlag.FILTERS, on=asks)
+    async def _has_firewall(self) -> bool:
+        """Look at the rules anew, as iptables announces no changes. The six thousand chains of Kubernetes take 0.2 s."""
+        # ``chains_changed`` is read last: ``_on_ruleset_change`` may set the flag while the thread runs, and that must hold.
+        return await in_thread(self._firewall.present) or self._firewall.chains_changed
+
+    def _set_flags(self, *, consult: bool, marks: bool) -> None:
+        self._instance.set_flag(SettingFlag.FILTERS, on=consult)
         self._instance.set_flag(SettingFlag.LATE_MARKS, on=marks)
 
-    def _ask_at_once(self) -> None:
-        """Whatever has changed may be a ban. To ask for nothing until the next look costs new connections a tenth more time."""
-        self._host.chains_changed = True
+    def _on_ruleset_change(self) -> None:
+        """Consult the firewall at once: the change may be a ban. If not, new connections are a tenth slower until ``follow``."""
+        self._firewall.chains_changed = True
         self._instance.set_flag(SettingFlag.FILTERS, on=True)
 
     def _attach(self) -> None:
         program = self._instance.programs.get(PROGRAM)
         if program is None:
             self.missing = why_unfiltered() or "the kernel did not take the program (CONFIG_NETFILTER_BPF_LINK)"
-        elif not self._attached:  # a link that a former daemon has left may be of another network namespace, and nothing tells
+        elif not self._attached:  # the link of a former daemon is not trusted: it may belong to another network namespace
             self.missing = attach(self._links, program)
             self._attached = not self.missing
 
     def _defragment(self) -> list[PlaneEvent]:
-        """Have the kernel put IPv6 fragments together before the filters, as IPVS does with its first such service."""
+        """Have the kernel reassemble IPv6 fragments before the firewall, as IPVS does with its first IPv6 service."""
+        if self._defragments:
+            return []
+        program = self._instance.programs[PROGRAM]
         try:
-            if not self._defragments:
-                _link(self._links / f"filters{IPV6}", self._instance.programs[PROGRAM], IPV6, nftables.INPUT, DEFRAGMENT)
+            _link(self._links / f"filters{NFPROTO_IPV6}", program, NFPROTO_IPV6, nftables.INPUT, DEFRAGMENT)
         except OSError as error:
             text = "behind this host's firewall, a fragmented IPv6 datagram opens no connection: it needs Linux 6.6"
             return [PlaneEvent(f"{text} and nf_defrag_ipv6 ({error.strerror})", about="IPv6 fragments")]
@@ -97,29 +105,29 @@ class Filters:
         return []
 
     def close(self) -> None:
-        """Follow no changes any more."""
+        """Stop following the firewall. The program stays attached."""
         for changes in self._changes:
             changes.close()
-        self._host.close()
+        self._firewall.close()
         if self._late is not None:
             self._late.close()
             self._late = None
 
     def detach(self) -> None:
-        """Let new connections pass without a look at the filters, then detach the program.
+        """Let new connections pass without the firewall, then detach the program.
 
-        In this order: while the filters are asked, a connection opens only if that program has seen its first packet.
+        In this order: while the flag is set, a connection opens only if the program has seen its first packet.
         """
-        self._ask(asks=False, marks=False)
+        self._set_flags(consult=False, marks=False)
         self.close()
         for name in HOOKS:
-            for family in (IPV4, IPV6):
+            for family in (NFPROTO_IPV4, NFPROTO_IPV6):
                 (self._links / f"{name}{family}").unlink(missing_ok=True)
 
 
 def renew(links: Path, program: int | None) -> None:
-    """Put a newly loaded program in place of one that is attached: the former one knows nothing of the new maps."""
-    if program is not None and (links / f"filters{IPV4}").exists():
+    """Replace an attached program by a newly loaded one: the former program does not know the new maps."""
+    if program is not None and (links / f"filters{NFPROTO_IPV4}").exists():
         attach(links, program)
 
 
@@ -127,16 +135,17 @@ def attach(links: Path, program: int) -> str:
     """Attach the program in place of any former one; return why it is at no hook, or an empty string."""
     links.mkdir(exist_ok=True)
     problems = []
-    for version, family in (("IPv4", IPV4), ("IPv6", IPV6)):
+    for version, family in (("IPv4", NFPROTO_IPV4), ("IPv6", NFPROTO_IPV6)):
         try:
             for name, hook in HOOKS.items():
                 _link(links / f"{name}{family}", program, family, hook)
         except OSError as error:
             problems.append(f"{version}: {error.strerror}")
-    return "; ".join(problems) if len(problems) > 1 else ""  # the kernel may be without IPv6
+    return "; ".join(problems) if len(problems) > 1 else ""  # one failure is normal: the kernel may be without IPv6
 
 
 def _link(file: Path, program: int, family: int, hook: int, flags: int = 0) -> None:
+    """Attach the program at the first free priority of a hook, and pin the link as ``file``."""
     for priority in PRIORITIES:
         try:
             link = syscall.netfilter_link(program, family, hook, priority, flags)

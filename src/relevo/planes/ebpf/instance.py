@@ -11,13 +11,11 @@ import ctypes
 import math
 import os
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from struct import Struct
 from typing import Final
-
-import msgspec
 
 from relevo.model import PlaneTimeouts
 from relevo.planes.ebpf import syscall
@@ -46,6 +44,7 @@ from relevo.planes.ebpf.requests import (
     SyncExportRequest,
     TraceRequest,
 )
+from relevo.planes.ebpf.system import SYSCTL_FLAGS
 
 LINKS: Final = "links"
 """The folder of pinned links, in that of the instance."""
@@ -58,48 +57,10 @@ _RESULT: Final = Struct(f"<{ctypes.sizeof(InsertItem) - len(_RESULT_ROOM)}xII")
 """Slot and outcome, after each connection of an ``InsertRequest``."""
 _OUTCOMES: Final = tuple(Outcome)
 """By number: quicker than ``Outcome(number)``, for the million connections of a hand-over."""
-CONNECTIONS_OF_A_CLIENT: Final = 8
-"""For each so many connections in a full table, the shield remembers one client: whether it is known, and its limits."""
-MIN_CLIENTS: Final = 1024
-LOAD: Final = 0.5
-"""Load factor of the table when it holds the connections it was sized for. By simulation, one connection in 4 500 then finds
-both of its buckets full (one in 700 at 0.6, one in 60 at 0.8). It takes the slot of a half-open connection, or is dropped and
-counted."""
-
-
-class Sizes(msgspec.Struct, frozen=True):
-    """The capacity of an instance."""
-
-    connections: int = 524_288
-    services: int = 4096
-    servers: int = 16_384  # of all services together
-    server_lists: int = 1 << 20  # entries of all their lists and hash tables
-    snat_addresses: int = 256
-    sync_ring: int = 1 << 20
-    """Bytes of the ring, a power of two: about 22 000 IPv4 connections."""
-
-    def entries(self) -> dict[str, int]:
-        """Return the number of entries of each map that has a configured size."""
-        return {
-            "buckets": self.buckets(),
-            "service_index": self.services,
-            "services": self.services,
-            "servers": self.servers,
-            "traffic": self.servers,
-            "server_lists": self.server_lists,
-            "snat_addresses": self.snat_addresses,
-            "sync_ring": self.sync_ring,
-            "translations": self.connections,
-            "guards": self.services,
-            "limits": self.services,
-            "proofs": max(MIN_CLIENTS, self.connections // CONNECTIONS_OF_A_CLIENT),
-            "sources": max(MIN_CLIENTS, self.connections // CONNECTIONS_OF_A_CLIENT),
-        }
-
-    def buckets(self) -> int:
-        """Return the number of buckets: a power of two, by which the programs mask a hash."""
-        least = int(self.connections / BUCKET_SLOTS / LOAD)
-        return max(16, 1 << max(1, least - 1).bit_length())
+SYNC_THRESHOLD: Final = (3, 50)
+"""IPVS's default: a connection is synced at its client's third packet, then at every fiftieth."""
+INVERTED_SYSCTL: Final = "expire_nodest_conn"
+"""Its flag, ``KEEP_ORPHANS``, is set by the value 0."""
 
 
 @dataclass(slots=True)
@@ -178,6 +139,8 @@ class Instance:
         data = syscall.test_run(self.programs["relevo_clock"], bytes(ClockRequest())).data
         return int(ClockRequest.from_buffer_copy(data).jiffies) & 0xFFFFFFFF
 
+    # -- settings ----------------------------------------------------------------------------------------------
+
     def set_flag(self, flag: SettingFlag, *, on: bool) -> None:
         """Set or clear a flag, which takes effect with the next packet. Thread-safe."""
         with self._switching:  # all flags are one number: two threads at once would lose a change
@@ -189,10 +152,7 @@ class Instance:
             self.settings.timeout[state] = jiffies_of(seconds, self.settings.hz)
 
     def set_timeouts(self, timeouts: PlaneTimeouts) -> None:
-        """Set those of three time-outs that are not 0; a connection gets them at its next packet.
-
-        The second is for connections that one end has closed.
-        """
+        """Set the time-outs that are not 0; a connection gets them at its next packet."""
         by_state = {
             TcpState.ESTABLISHED: timeouts.tcp_s,
             TcpState.FIN_WAIT: timeouts.tcp_fin_s,
@@ -202,6 +162,22 @@ class Instance:
         for state, seconds in by_state.items():
             if seconds > 0:
                 self.settings.timeout[state] = jiffies_of(seconds, self.settings.hz)
+
+    def timeouts(self) -> PlaneTimeouts:
+        """Return the time-outs in force."""
+        states = (TcpState.ESTABLISHED, TcpState.FIN_WAIT, TcpState.UDP)
+        return PlaneTimeouts(*(self.settings.timeout[state] // self.settings.hz for state in states))
+
+    def set_sysctls(self, values: Mapping[str, tuple[int, ...]]) -> None:
+        """Apply the sysctls of IPVS, by name; a sysctl that is not in ``values`` gets its default."""
+        settings = self.settings
+        settings.sync_threshold, settings.sync_period = values.get("sync_threshold", SYNC_THRESHOLD)
+        (refresh_s,) = values.get("sync_refresh_period", (0,))
+        settings.sync_refresh = jiffies_of(refresh_s, settings.hz)
+        (settings.sync_retries,) = values.get("sync_retries", (0,))
+        for name, flag in SYSCTL_FLAGS.items():
+            is_inverted = name == INVERTED_SYSCTL
+            self.set_flag(SettingFlag[flag], on=name in values and bool(values[name][0]) != is_inverted)
 
     # -- connections -------------------------------------------------------------------------------------------
 

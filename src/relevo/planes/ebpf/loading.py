@@ -26,12 +26,13 @@ import msgspec
 
 from relevo.errors import PlaneError
 from relevo.planes.ebpf import filters, former, local_ports, syscall
-from relevo.planes.ebpf.instance import LINKS, Instance, Sizes
+from relevo.planes.ebpf.instance import LINKS, Instance
 from relevo.planes.ebpf.layout import LAYOUT_VERSION, Settings
 from relevo.planes.ebpf.libbpf import Object, require_programs
 from relevo.planes.ebpf.maps import Map
 from relevo.planes.ebpf.objects import NEEDED, PROGRAMS, object_file
-from relevo.planes.ebpf.pins import ensure_bpf_fs, remove_pins
+from relevo.planes.ebpf.pins import ROOT, ensure_bpf_fs, remove_pins
+from relevo.planes.ebpf.sizes import Sizes
 
 HERTZ: Final = (100, 250, 300, 1000)
 """The values of CONFIG_HZ."""
@@ -67,6 +68,17 @@ def open_instance(path: Path, sizes: Sizes) -> Instance:
         if folder.name != build:
             remove_pins(folder)
     return instance
+
+
+def try_load() -> float:
+    """Load every program without attaching it; return the seconds it took. ``PlaneError`` with the end of the verifier's log."""
+    path = ROOT / "relevo" / f"trial-{os.getpid()}"
+    begun = time.monotonic()
+    try:
+        open_instance(path, Sizes(connections=64, services=1, servers=2, server_lists=2, snat_addresses=1)).close()
+    finally:
+        remove_pins(path)
+    return time.monotonic() - begun
 
 
 def fingerprint() -> str:

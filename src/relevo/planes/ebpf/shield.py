@@ -21,13 +21,13 @@ from relevo.model.table import Offender, ShieldState
 from relevo.planes.ebpf.entries import mask_bytes
 from relevo.planes.ebpf.instance import Instance
 from relevo.planes.ebpf.layout import Guard, Limit, ServiceFlag, ShieldKeys, Source, SourceKey
-from relevo.planes.ebpf.listings import text_of_prefix
+from relevo.planes.ebpf.prefixes import IPV4_OFFSET, KEY, text_of
 from relevo.planes.ebpf.slots import Slots
 
 KEY_LIFE_S: Final = 3600.0
 """Seconds after which the key of the challenges is replaced. A client that is being challenged just then is challenged again."""
 HOLD_S: Final = 60
-"""``SHIELD_HOLD``: seconds for which a guard stays up after the last one above its rate."""
+"""``SHIELD_HOLD``: seconds for which a guard stays up after the rate of SYNs was last above its threshold."""
 LATELY_S: Final = 60.0
 """Seconds for which the status names the sources that were refused."""
 MAX_OFFENDERS: Final = 5
@@ -49,11 +49,11 @@ class Shields:
 
     # -- settings ----------------------------------------------------------------------------------------------
 
-    def describe(self, number: int, old_flags: int, shield: Shield, *, ipv6: bool) -> ServiceFlag:
+    def write(self, number: int, old_flags: int, shield: Shield, *, ipv6: bool) -> ServiceFlag:
         """Write the settings of a service's shield; return the flags that the service needs for it."""
         flags = ServiceFlag(0)
-        if shield.syn_proof is not None:  # a threshold of 0 keeps the guard up permanently
-            self._describe_guard(number, old_flags, shield.syn_proof)
+        if shield.syn_proof is not None:
+            self._write_guard(number, old_flags, shield.syn_proof)
             flags |= ServiceFlag.SYN_PROOF
         if shield.src_conn_rate or shield.src_conn_cur:
             limit = self._limits[number]
@@ -64,22 +64,23 @@ class Shields:
             flags |= ServiceFlag.LIMITED
         return flags
 
-    def _describe_guard(self, number: int, old_flags: int, above: int) -> None:
+    def _write_guard(self, number: int, old_flags: int, above: int) -> None:
         guard = self._guards[number]
         if not old_flags & ServiceFlag.SYN_PROOF or guard.above != above:  # other edits must not lower a raised guard
             ctypes.memset(ctypes.byref(guard), 0, ctypes.sizeof(guard))
             guard.since = guard.began = self._instance.jiffies()
-            guard.above, guard.up = above, not above
+            guard.above = above
+            guard.up = above == 0  # a threshold of 0 keeps the guard up permanently
         self.renew_keys()
 
-    def declared(self, number: int, flags: int, *, ipv6: bool) -> Shield:
+    def read(self, number: int, flags: int, *, ipv6: bool) -> Shield:
         """Read the settings of a service's shield back from the maps."""
         syn_proof = int(self._guards[number].above) if flags & ServiceFlag.SYN_PROOF else None
         if not flags & ServiceFlag.LIMITED:
             return Shield(syn_proof=syn_proof)
         limit = self._limits[number]
         length = _prefix_length(limit)
-        prefix = {"src_prefix_v6": length} if ipv6 else {"src_prefix_v4": length - 96}  # IPv4 is the last 32 of 128 bits
+        prefix = {"src_prefix_v6": length} if ipv6 else {"src_prefix_v4": length - IPV4_OFFSET}
         return Shield(
             syn_proof=syn_proof,
             src_conn_rate=int(limit.rate),
@@ -105,7 +106,7 @@ class Shields:
         until, now = guard.until, self._instance.jiffies()  # in this order: a flood moves ``until`` on
         guarded = bool(flags & ServiceFlag.SYN_PROOF)
         # The programs run only when a SYN arrives. Until the next one, an expired guard still has ``up``, and its rate is stale.
-        longest = HOLD_S * self._instance.settings.hz  # a time that is further ahead is an old one, which the clock has lapped
+        longest = HOLD_S * self._instance.settings.hz  # an ``until`` further ahead is in the past: jiffies wrap around
         is_held = not guard.above or (until - now) & 0xFFFFFFFF <= longest
         up = guarded and bool(guard.up) and is_held
         has_fresh_rate = guarded and self._age_s(guard.began, now) < 2
@@ -143,7 +144,7 @@ class Shields:
     def _worst(self, number: int, sources: list[tuple[int, bytes]]) -> tuple[Offender, ...]:
         length = _prefix_length(self._limits[number])
         worst = nlargest(MAX_OFFENDERS, sources)
-        return tuple(Offender(source=text_of_prefix(length, client), refused=refused) for refused, client in worst)
+        return tuple(Offender(source=text_of(KEY.pack(length, client)), refused=refused) for refused, client in worst)
 
     def _age_s(self, jiffies: int, now: int) -> float:
         return float(((now - jiffies) & 0xFFFFFFFF) / self._instance.settings.hz)

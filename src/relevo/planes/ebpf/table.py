@@ -92,10 +92,10 @@ class Table:
         self._lists = ServerLists(instance.maps["server_lists"], maglev_size)
         self._snat_addresses = SnatAddresses(instance.maps["snat_addresses"])
         self._shields = Shields(instance)
-        self._virtual = AddressFilter(instance.settings.virtual_filter)
-        self._real = AddressFilter(instance.settings.server_filter)
-        self._closed: frozenset[str] | None = None  # not known yet: services that are adopted may be closed or not
-        self._removed: deque[tuple[Service, Server]] = deque()  # removed servers that have their slots still
+        self._virtual_filter = AddressFilter(instance.settings.virtual_filter)
+        self._server_filter = AddressFilter(instance.settings.server_filter)
+        self._closed: frozenset[str] | None = None  # virtual addresses that another node has; ``None`` until that is known
+        self._removed: deque[tuple[Service, Server]] = deque()  # deleted by ``apply``, until ``_release_removed``
         self._spared: Spared = frozenset()
         self._out_of_memory: MemoryError | None = None
         self.services: dict[ServiceKey, Service] = {}
@@ -107,13 +107,13 @@ class Table:
     def apply(self, operations: Sequence[Operation], spared: Spared | None = None) -> list[Refused]:
         """Apply operations in order; return those that were refused, with reasons. A refused operation changes nothing.
 
-        ``MemoryError`` after all of them if there is no room for some list: that service has no servers until there is.
+        If a service's list of servers finds no room, that service refuses new clients, and ``MemoryError`` is raised at the end.
         """
         self._out_of_memory = None
         spared_before = self._spared
         if spared is not None:
             self._spared = spared
-        self._lists.reclaim()  # a program that has begun to read what the last call replaced has ended long ago
+        self._lists.reclaim()  # by now no program still reads a list that the previous call has replaced
         refused = []
         for operation in operations:
             if self._removed and not isinstance(operation, DeleteServer):
@@ -121,13 +121,8 @@ class Table:
             if reason := self._apply(operation):
                 refused.append(Refused(operation, reason))
         self._release_removed()
-        for key, endpoint in spared_before - self._spared:  # afterwards: one that is back has been added
-            if key in self.services and endpoint in self.services[key].spared:
-                self._free_server(self.services[key], self.services[key].spared.pop(endpoint))
-        # Services that have a list come first: its successor may be shorter, and leave room for a service that has none.
-        for service in sorted(self.services.values(), key=lambda service: not service.written):
-            if service.dirty:
-                self._publish(service)
+        self._free_spared(spared_before - self._spared)  # after the operations, which may have added such a server again
+        self._publish_changed()
         self._set_flags()
         if self._out_of_memory is not None:
             raise self._out_of_memory
@@ -156,6 +151,12 @@ class Table:
         self._instance.set_flag(SettingFlag.LIMITS, on=any(value.flags & ServiceFlag.LIMITED for value in values))
         self._instance.set_flag(SettingFlag.SERVES_ITSELF, on=any(server.value.is_local for server in self._servers()))
 
+    def _publish_changed(self) -> None:
+        # Services that have a list come first: their new list may be shorter, and leave room for a service that has none.
+        for service in sorted(self.services.values(), key=lambda service: not service.written):
+            if service.dirty:
+                self._publish(service)
+
     def _publish(self, service: Service) -> None:
         try:
             self._lists.publish(service)
@@ -181,7 +182,7 @@ class Table:
         self._write_service(service)
         self._mark_changed(service)
         self._serve_address(entry.key)
-        self._instance.maps["service_index"].update(key_bytes(entry.key), number.to_bytes(4, "little"))  # packets find it now
+        self._instance.maps["service_index"].update(key_bytes(entry.key), number.to_bytes(4, "little"))  # last: this publishes it
         return None
 
     def _edit_service(self, entry: ServiceEntry) -> Refusal | None:
@@ -195,17 +196,17 @@ class Table:
             self._mark_changed(service)
         regrouped = former.persistence_granularity != entry.persistence_granularity
         if former.persistence_timeout_s and (regrouped or not entry.persistence_timeout_s):
-            self._forget_clients(service)
+            self._delete_templates(service)
         return None
 
     def _delete_service(self, key: ServiceKey) -> Refusal | None:
         service = self.services.pop(key, None)
         if service is None:
             return Refusal(Kind.NO_SERVICE)
-        self._instance.maps["service_index"].delete(key_bytes(key))  # first: no packet finds what goes now
+        self._instance.maps["service_index"].delete(key_bytes(key))  # first, so that no packet finds the service any more
         service.value.flags = 0
         if not key.mark:
-            self._virtual.discard(key.endpoint.address)
+            self._virtual_filter.discard(key.endpoint.address)
         for server in service.with_spared():
             self._free_server(service, server)
         self._lists.drop(service)
@@ -213,9 +214,9 @@ class Table:
         return None
 
     def _serve_address(self, key: ServiceKey) -> None:
-        """Have the programs look at packets to a service's address. A firewall mark may be on any packet: ``_set_flags``."""
+        """Have the programs look at packets to a service's address. A service of a firewall mark has no address."""
         if not key.mark:
-            self._virtual.add(key.endpoint.address)
+            self._virtual_filter.add(key.endpoint.address)
 
     def _write_service(self, service: Service) -> None:
         """Write a service's value, except for what ``ServerLists`` writes."""
@@ -226,8 +227,8 @@ class Table:
             flags |= ServiceFlag.FALLBACK
         if {"sh-port", "mh-port"} & set(entry.scheduler_flags):
             flags |= ServiceFlag.HASH_PORT
-        # A persistent mark joins 80 and 443, say, and its servers name one of them for their checks. IPVS keeps the client's port
-        # there (``ip_vs_sched_persist``). A service of every port is always persistent.
+        # In a persistent service without a port, IPVS keeps the port that the client has asked for (``ip_vs_sched_persist``):
+        # a firewall mark may join 80 and 443, while its servers name only one port, for their checks.
         if entry.persistence_timeout_s and not key.endpoint.port:
             flags |= ServiceFlag.ANY_PORT
         if entry.one_packet:
@@ -236,7 +237,7 @@ class Table:
             flags |= ServiceFlag.RESET
         if key.endpoint.address in (self._closed or ()):
             flags |= ServiceFlag.CLOSED
-        flags |= self._shields.describe(service.number, value.flags, entry.shield, ipv6=key.is_ipv6)
+        flags |= self._shields.write(service.number, value.flags, entry.shield, ipv6=key.is_ipv6)
         # Templates have a firewall mark as an address, as in IPVS and its sync protocol: 0.0.0.7 for 7.
         value.address.bytes[:] = packed(str(IPv4Address(key.mark)) if key.mark else key.endpoint.address)
         value.mask.bytes[:] = mask_bytes(entry.persistence_granularity, key.is_ipv6)
@@ -246,8 +247,7 @@ class Table:
         value.persistence = jiffies_of(entry.persistence_timeout_s, self._instance.settings.hz)
         value.flags = flags
 
-    def _forget_clients(self, service: Service) -> None:
-        """Delete a service's persistence templates."""
+    def _delete_templates(self, service: Service) -> None:
         value = service.value
         virtual = (bytes(value.address.bytes), value.port, value.protocol)
         for place, entry in self._instance.entries():
@@ -261,7 +261,7 @@ class Table:
         """Note that a service's scheduler or servers have changed: their list is written once, after the last operation."""
         service.dirty = True
         if known_scheduler(service.entry.scheduler) is SchedulerNumber.WRR:
-            restart_wrr(service)  # after each operation: the steps depend on those before
+            restart_wrr(service)  # at once: the new state of wrr depends on that after the previous operation
 
     # -- servers -----------------------------------------------------------------------------------------------
 
@@ -302,7 +302,7 @@ class Table:
         number, value = self._slots.take(service.entry.key, entry)
         value.service = service.number
         self._instance.maps["traffic"].update(number.to_bytes(4, "little"), bytes(ctypes.sizeof(Counters)))
-        self._real.add(entry.endpoint.address)
+        self._server_filter.add(entry.endpoint.address)
         return Server(entry, number, value, entry.weight)
 
     def _edit_server(self, key: ServiceKey, entry: ServerEntry) -> Refusal | None:
@@ -327,7 +327,7 @@ class Table:
         return None
 
     def _release_removed(self) -> None:
-        """End or spare the connections of removed servers, once no scheduler picks these any more: a list is written once."""
+        """Publish the lists without the removed servers, so that no scheduler picks them; then spare or free these servers."""
         for service in dict.fromkeys(service for service, _ in self._removed):
             self._publish(service)
         while self._removed:
@@ -338,13 +338,19 @@ class Table:
             else:
                 self._free_server(service, server)
 
+    def _free_spared(self, servers: Spared) -> None:
+        for key, endpoint in servers:
+            service = self.services.get(key)
+            if service is not None and endpoint in service.spared:
+                self._free_server(service, service.spared.pop(endpoint))
+
     def _free_server(self, service: Service, server: Server) -> None:
         """Free a removed server's slot: its connections become orphans, its traffic is added to the service's."""
         traffic = self._traffic(server.number)
         former = service.value.former
         for name in COUNTER_NAMES:
             setattr(former, name, getattr(former, name) + getattr(traffic, name))
-        self._real.discard(server.entry.endpoint.address)
+        self._server_filter.discard(server.entry.endpoint.address)
         self._slots.give_back(service.entry.key, server)
 
     def _cannot_carry(self, key: ServiceKey, entry: ServerEntry) -> Refusal | None:
@@ -376,7 +382,7 @@ class Table:
             value.tunnel, value.tunnel_port = TUNNELS[entry.tunnel.kind], port_to(entry.tunnel.port)
         if entry.forwarding is Forwarding.FULLNAT:
             addresses = entry.local_addresses or (source,)
-            first = self._snat_addresses.place(addresses)  # none only where this node's address has changed: the rest is checked
+            first = self._snat_addresses.place(addresses)  # ``None`` only after the node's address has changed
             value.snat_first, value.snat_count = (0, 0) if first is None else (first, len(addresses))
         _update_overload(value)
 
@@ -390,7 +396,7 @@ class Table:
     # -- addresses of this node --------------------------------------------------------------------------------
 
     def follow_addresses(self) -> None:
-        """Renew what follows from this node's addresses and routes: who is a local server, and the sources that servers see."""
+        """After a change of this node's addresses or routes, renew which servers are local and which source they see."""
         addresses = {server.entry.endpoint.address for server in self._servers()}
         sources = {address: self._source_towards(address) for address in addresses}  # a system call each
         for server in self._servers():
@@ -399,7 +405,7 @@ class Table:
         self._set_flags()
 
     def _is_stale(self, server: Server, source: str) -> bool:
-        """Whether a server was written when the source of packets to it was not ``source``."""
+        """Whether a server's slot was written for another source address than ``source``."""
         entry, value = server.entry, server.value
         if bool(value.is_local) is not (source == entry.endpoint.address):
             return True
@@ -453,7 +459,7 @@ class Table:
         return [self._service_state(service) for service in self.services.values()]
 
     def without_room(self) -> list[ServiceKey]:
-        """Return the services of which the programs know no server. Each ``apply`` tries again: nothing else makes room."""
+        """Return the services whose list of servers has found no room. Each ``apply`` tries again."""
         return [key for key, service in self.services.items() if service.dirty]
 
     def _service_state(self, service: Service) -> ServiceState:
@@ -501,7 +507,7 @@ class Table:
         self._set_flags()
 
     def _adopt_service(self, number: int, value: ServiceValue) -> None:
-        shield = self._shields.declared(number, value.flags, ipv6=is_ipv6(value))
+        shield = self._shields.read(number, value.flags, ipv6=is_ipv6(value))
         service = Service(service_entry(value, self._instance.settings.hz, shield), number, value)
         self._lists.adopt(service)
         service.servers = [self._adopted_server(slot, self._slots[slot]) for slot in service.written]
@@ -510,7 +516,7 @@ class Table:
 
     def _adopted_server(self, slot: int, value: ServerValue) -> Server:
         entry = server_entry(value, self._local_addresses(value))
-        self._real.add(entry.endpoint.address)
+        self._server_filter.add(entry.endpoint.address)
         return Server(entry, slot, value, last_weight=value.weight or 1)  # a drained server's former weight is not stored
 
 

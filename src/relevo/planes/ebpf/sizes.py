@@ -1,0 +1,79 @@
+"""How many entries the maps of the eBPF plane get. A map cannot be resized, so the sizes leave room for later reloads."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from relevo.model import Configuration
+from relevo.planes.ebpf.layout import BUCKET_SLOTS
+
+DISCOVERED: Final = 256
+"""Servers for which the maps reserve room in every service with discovery."""
+CONNECTIONS_OF_A_CLIENT: Final = 8
+"""The shield remembers one client, with its proof and its limits, for this many connections of a full table."""
+MIN_CLIENTS: Final = 1024
+LOAD: Final = 0.5
+"""Load factor of the table when it holds the connections it was sized for. By simulation, one connection in 4 500 then finds
+both of its buckets full (one in 700 at 0.6, one in 60 at 0.8). It takes the slot of a half-open connection, or is dropped and
+counted."""
+
+
+class Sizes(msgspec.Struct, frozen=True):
+    """The capacity of an instance."""
+
+    connections: int = 524_288
+    services: int = 4096
+    servers: int = 16_384  # of all services together
+    server_lists: int = 1 << 20  # entries of all their lists and hash tables
+    snat_addresses: int = 256
+    sync_ring: int = 1 << 20
+    """Bytes of the ring, a power of two: about 22 000 IPv4 connections."""
+
+    def entries(self) -> dict[str, int]:
+        """Return the number of entries of each map that has a configured size."""
+        clients = max(MIN_CLIENTS, self.connections // CONNECTIONS_OF_A_CLIENT)
+        return {
+            "buckets": self.buckets(),
+            "service_index": self.services,
+            "services": self.services,
+            "servers": self.servers,
+            "traffic": self.servers,
+            "server_lists": self.server_lists,
+            "snat_addresses": self.snat_addresses,
+            "sync_ring": self.sync_ring,
+            "translations": self.connections,
+            "guards": self.services,
+            "limits": self.services,
+            "proofs": clients,
+            "sources": clients,
+        }
+
+    def buckets(self) -> int:
+        """Return the number of buckets: a power of two, by which the programs mask a hash."""
+        least = int(self.connections / BUCKET_SLOTS / LOAD)
+        return max(16, 1 << max(1, least - 1).bit_length())
+
+
+def sizes_for(configuration: Configuration) -> Sizes:
+    """Return map sizes for twice what a configuration declares, and at least the defaults of ``Sizes``."""
+    hash_slots = {"mh": configuration.global_defs.mh_table_size, "sh": 256, "dh": 256}
+    services = servers = list_entries = snat_addresses = 0
+    for service in configuration.virtual_servers:
+        keys = len(service.keys)  # each address of a group is a service of its own in the maps
+        pool = len(service.real_servers) + 1  # with the sorry server
+        if service.discovery is not None:
+            pool += DISCOVERED
+        services += keys
+        servers += keys * pool
+        list_entries += keys * (pool + hash_slots.get(service.scheduler, 0))
+        snat_addresses += len(service.local_addresses) + 1
+    least = Sizes()
+    return Sizes(
+        connections=configuration.global_defs.connection_table_size,
+        services=max(least.services, 2 * services),
+        servers=max(least.servers, 2 * servers),
+        server_lists=max(least.server_lists, 2 * list_entries),
+        snat_addresses=max(least.snat_addresses, 2 * snat_addresses),
+    )
