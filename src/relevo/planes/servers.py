@@ -33,7 +33,7 @@ class Server:
         self.weight = entry.weight  # schedulers read it for every server at every pick: one attribute less to follow
         self.active = 0
         self.inactive = 0
-        self.settled = 0  # of the inactive ones: questions that have their answers
+        self.settled = 0  # inactive UDP sessions that have been answered; thresholds do not count them
         self.templates = 0
         self.overloaded = False
         self.total = 0

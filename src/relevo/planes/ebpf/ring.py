@@ -1,13 +1,13 @@
 """A BPF ring buffer (Linux 5.8), into which the programs write: entries for the other directors, or packets to send on.
 
-Its descriptor maps as the kernel's user interface has it:
+The kernel offers it as memory:
 
-    page 0     how far this process has read             only this one is written here
-    page 1     how far the programs have written
-    page 2 …   the data, and once more the same data     so that a record across the end is in one piece
+    page 0     the consumer's position: how far this process has read; the only page that is written here
+    page 1     the producer's position: how far the programs have written
+    page 2 …   the data, mapped twice in a row, so that a record across the end is in one piece
 
-Both positions are bytes since the ring was made, and never wrap. A record is a word, with its length and a flag, four bytes that
-only the kernel uses, and its content.
+Both positions count bytes since the ring was made, and never wrap. A record has a header of eight bytes, whose first word is its
+length and the flag ``BUSY``; then its content, padded to a multiple of eight.
 """
 
 from __future__ import annotations
@@ -38,8 +38,9 @@ class Ring:
         self._producer_page = self._mapped(mmap.PAGESIZE, mmap.PAGESIZE)
         self._consumed = memoryview(self._consumer_page).cast("Q")
         self._produced = memoryview(self._producer_page).cast("Q")
-        self._window = min(WINDOW, self._size)
-        self._first, self._data = -1, self._producer_page  # no data yet
+        self._window_size = min(WINDOW, self._size)
+        self._window_start = -1  # the place in the data at which ``_data`` begins; -1 before the first read
+        self._data = self._producer_page  # a stand-in until then
 
     @property
     def room(self) -> int:
@@ -62,12 +63,12 @@ class Ring:
 
     def _data_at(self, place: int) -> tuple[mmap.mmap, int]:
         """Return memory that has the whole record at this place of the data, and where it begins there."""
-        begin = place % self._window
-        if place - begin != self._first:
-            if self._first >= 0:
+        begin = place % self._window_size
+        if place - begin != self._window_start:
+            if self._window_start >= 0:
                 self._data.close()
-            self._first = place - begin
-            self._data = self._mapped(2 * mmap.PAGESIZE + self._first, self._window + self._longest)
+            self._window_start = place - begin
+            self._data = self._mapped(2 * mmap.PAGESIZE + self._window_start, self._window_size + self._longest)
         return self._data, begin
 
     def _mapped(self, offset: int, length: int) -> mmap.mmap:

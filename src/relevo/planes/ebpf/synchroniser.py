@@ -44,7 +44,7 @@ WINDOW_MESSAGES: Final = 120
 connections. A datagram of thirty entries takes 0.3 ms."""
 
 
-def new_guard() -> FloodGuard:
+def _new_guard() -> FloodGuard:
     """Return a flood guard that limits only forged messages: a sender with the key may send at any rate."""
     return FloodGuard(sender_per_s=math.inf)
 
@@ -57,24 +57,27 @@ class Synchroniser:
 
     def __init__(self, instance: Instance, table: Table, task: SyncTask, in_sync: Callable[[bool], None]) -> None:
         self.task = task
-        self._open_problem = self._send_problem = self._sync_problem = ""
         self._in_sync = in_sync
         self._interface_index = 0
+        self._open_problem = self._send_problem = self._sync_problem = ""
+        # Sending.
         self._exporter = Exporter(instance, self._assemble, self._send)
-        self._import = SyncImport(instance, table)
         self._sender: SyncSender | None = None
+        self._sent_at: float | None = None
+        # Receiving.
+        self._import = SyncImport(instance, table)
         self._receivers: list[SyncReceiver] = []
-        self._sync_task: asyncio.Task[None] | None = None
+        self._received_at: float | None = None
+        self._entries_received = 0
+        self._window_at, self._window_messages = 0.0, 0  # the rate limit without a key
+        # Only with a key.
         self._key = b""
         self._peers: SyncPeers | None = None
-        self._guard = new_guard()
-        self._window_at, self._window_messages = 0.0, 0
-        self._timer: asyncio.TimerHandle | None = None
-        self._entries_received = 0
-        self._sent_at: float | None = None
-        self._received_at: float | None = None
+        self._guard = _new_guard()
+        self._timer: asyncio.TimerHandle | None = None  # for the next deadline of ``_peers``
+        self._sync_task: asyncio.Task[None] | None = None  # sends the whole table
 
-    # -- life --------------------------------------------------------------------------------------------------
+    # -- sockets -----------------------------------------------------------------------------------------------
 
     @property
     def problem(self) -> str:
@@ -141,7 +144,7 @@ class Synchroniser:
             receiver = self._receivers.pop()
             asyncio.get_running_loop().remove_reader(receiver.fileno())
             receiver.close()
-        self._guard = new_guard()
+        self._guard = _new_guard()
 
     def _close_sockets(self) -> None:
         self._close_sender()
@@ -258,7 +261,7 @@ class Synchroniser:
         if key == self._key and (self._peers is None or self._peers.sync_id == self.task.sync_id):
             return
         self._drop_peers()
-        self._guard = new_guard()
+        self._guard = _new_guard()
         self._limit_senders()
         self._key = key
         if key:
@@ -296,7 +299,7 @@ class Synchroniser:
                 case sync_states.Import(ipvs_message=ipvs_message):
                     messages.append(ipvs_message)
                 case sync_states.StartSync(full=full, half_open=half_open):
-                    selection = SyncExport.HALF_OPEN * half_open | SyncExport.UNSYNCED * (not full)
+                    selection = (SyncExport.HALF_OPEN if half_open else 0) | (0 if full else SyncExport.UNSYNCED)
                     self._sync_task = asyncio.create_task(self._run_sync(SyncExport(selection)), name="synchronisation: resync")
                 case sync_states.InSync(in_sync=in_sync):
                     self._in_sync(in_sync)
@@ -320,8 +323,7 @@ class Synchroniser:
 
     def state(self, local: int | None, received: int | None) -> SyncState:
         """Return the state. ``local`` and ``received`` are numbers of connections, which the caller counts in the table."""
-        task, offset = self.task, time.time() - time.monotonic()
-        peers = self._peers
+        task, peers = self.task, self._peers
         return SyncState(
             roles=tuple(role for role in SyncRole if role in task.roles),
             interface=task.interface,
@@ -338,18 +340,23 @@ class Synchroniser:
             last_received_at=self._received_at,
             refused=dict(self._import.refused),
             in_sync=None if peers is None else peers.in_sync,
-            directors=() if peers is None else tuple(
-                SyncPeer(
-                    address=peer.source,
-                    state=peer.state.value,
-                    heard_at=peer.heard_at + offset,
-                    missing_here=peer.batches.lag,
-                    missing_there=max(0, peers.sent - peer.acked),
-                )
-                for peer in peers.peers.values()
-            ),
+            directors=() if peers is None else _directors(peers),
             problem=self.problem,
-        )  # fmt: skip
+        )
+
+
+def _directors(peers: SyncPeers) -> tuple[SyncPeer, ...]:
+    to_unix_time = time.time() - time.monotonic()
+    return tuple(
+        SyncPeer(
+            address=peer.source,
+            state=peer.state.value,
+            heard_at=peer.heard_at + to_unix_time,
+            missing_here=peer.batches.lag,
+            missing_there=max(0, peers.sent - peer.acked),
+        )
+        for peer in peers.peers.values()
+    )
 
 
 def _socket_settings(task: SyncTask) -> tuple[object, ...]:

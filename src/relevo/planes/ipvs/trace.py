@@ -1,4 +1,4 @@
-"""Where IPVS would send a connection, from what the kernel shows of its table: it cannot be asked."""
+"""Predicts where IPVS would send a connection. The kernel cannot be asked, so this repeats its steps on the listed table."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from relevo.planes.table import find_connection
 from relevo.schedulers import SCHEDULERS
 from relevo.schedulers.base import eligible
 
-FORESEEN: Final = frozenset(("lc", "wlc", "sed", "nq", "fo", "ovf", "sh"))
+PREDICTABLE: Final = frozenset(("lc", "wlc", "sed", "nq", "fo", "ovf", "sh"))
 """Schedulers that pick by what the kernel shows. The others go on from the last pick, or look into a table of their own."""
-FTP: Final = 21
-"""Of a service at this port, a client's templates are for every port."""
-OVER: Final = ("TIME_WAIT", "CLOSE")
+FTP_PORT: Final = 21
+"""For a service at this port, the kernel makes templates with port 0: they hold for every port."""
+CLOSED_STATES: Final = ("TIME_WAIT", "CLOSE")
 """States in which a new connection may have the ports of the former one (conn_reuse_mode 1)."""
 
 
@@ -28,24 +28,30 @@ def trace(flow: Flow, services: Sequence[ServiceState], connections: Sequence[Co
     """
     state = _service(flow, {state.service.key: state for state in services})
     key = state.service.key if state else None
-    known = find_connection(flow, (connection for connection in connections if connection.state not in OVER))
+    known = find_connection(flow, (connection for connection in connections if connection.state not in CLOSED_STATES))
     if known is not None:
-        if state is not None and _server(state, known) is None:
+        if state is not None and _server_of(state, known) is None:
             return Trace(by=Traced.NO_SERVER, service=key)  # it was removed: packets of its connections are dropped
         return Trace(by=Traced.CONNECTION, service=key, server=known.server, expires_s=known.expires_s)
     if state is None:
         return Trace(by=Traced.NO_SERVICE)
     template = _template(flow, state, connections)
-    server = _server(state, template) if template is not None else None
+    server = _server_of(state, template) if template is not None else None
     if template is not None and server is not None and (server.weight or keeps_quiesced):
         return Trace(by=Traced.TEMPLATE, service=key, server=server.endpoint, expires_s=template.expires_s)
+    return _schedule(flow, state)
+
+
+def _schedule(flow: Flow, state: ServiceState) -> Trace:
+    """Return the server that the scheduler would pick, or all candidates if its pick cannot be predicted."""
+    key = state.service.key
     servers = _servers(state)
-    able = tuple(server.entry.endpoint for server in servers if eligible(server))
-    if not able:
+    candidates = tuple(server.entry.endpoint for server in servers if eligible(server))
+    if not candidates:
         return Trace(by=Traced.NO_SERVER, service=key)
-    if state.service.scheduler not in FORESEEN:
-        return Trace(by=Traced.SCHEDULER, service=key, candidates=able)
-    # Ours pick as the kernel's do: the conformance suite compares their sequences.
+    if state.service.scheduler not in PREDICTABLE:
+        return Trace(by=Traced.SCHEDULER, service=key, candidates=candidates)
+    # Relevo's schedulers pick as the kernel's do: the conformance suite compares their sequences.
     scheduler = SCHEDULERS[state.service.scheduler](state.service.scheduler_flags)
     scheduler.changed(servers)
     picked = scheduler.pick(servers, folded(flow.client.address), flow.client.port)
@@ -63,7 +69,7 @@ def _service(flow: Flow, services: dict[ServiceKey, ServiceState]) -> ServiceSta
     return next((services[key] for key in keys if key in services), None)
 
 
-def _server(state: ServiceState, connection: Connection) -> ServerEntry | None:
+def _server_of(state: ServiceState, connection: Connection) -> ServerEntry | None:
     """Return the server of a connection if the service still has it. A service of every port has it without a port."""
     ends = (connection.server, Endpoint(connection.server.address))
     return next((present.server for present in state.servers if present.server.endpoint in ends), None)
@@ -74,7 +80,7 @@ def _template(flow: Flow, state: ServiceState, connections: Sequence[Connection]
     if not service.persistence_timeout_s:
         return None
     client = str(ip_network(f"{flow.client.address}/{service.persistence_granularity}", strict=False).network_address)
-    virtual = Endpoint(key.endpoint.address, 0 if key.endpoint.port == FTP else key.endpoint.port)
+    virtual = Endpoint(key.endpoint.address, 0 if key.endpoint.port == FTP_PORT else key.endpoint.port)
     for template in connections:
         if not template.template or template.client.address != client or template.mark != key.mark:
             continue

@@ -1,9 +1,11 @@
-"""The memory plane: the user-space table behind the port, with connections opened by the caller::
+"""A data plane without packets, for tests: the user-space table, with connections that the caller opens.
 
-plane = MemoryPlane()
-await plane.apply([AddService(ServiceEntry(key=key)), AddServer(key, ServerEntry(endpoint=server))])
-handle, server = plane.connect(key, client)
-plane.disconnect(handle)
+Usage::
+
+    plane = MemoryPlane()
+    await plane.apply([AddService(ServiceEntry(key=key)), AddServer(key, ServerEntry(endpoint=server))])
+    handle, server = plane.connect(key, client)
+    plane.disconnect(handle)
 """
 
 from __future__ import annotations

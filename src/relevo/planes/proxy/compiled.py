@@ -1,7 +1,13 @@
-"""Relays whose bytes ``relay.c`` moves, in this process and thread. Where its object cannot be loaded, Python moves them.
+"""The Python side of ``relay.c``, which moves the bytes of the proxy's TCP connections in this process and thread.
 
-The two sides write records into shared buffers, so that one call serves many connections: ``orders`` say whom to connect,
-``_clients`` whom the library has accepted, ``_reports`` what has become of relays.
+``CompiledMover`` and ``CompiledRelay`` implement the interfaces of ``mover.py``; ``relay.py`` does the same in Python alone.
+So that one call of the library serves many connections, the two sides exchange records in three shared buffers:
+
+    clients   C ─▶ Python   the connections that ``relevo_accept`` has accepted
+    orders    Python ─▶ C   the server that ``relevo_connect`` shall connect each client to
+    reports   C ─▶ Python   what has happened to relays: connected, failed, half closed, ended, bytes moved
+
+A function of the library returns how many records it has written. Both sides name a relay by its client's descriptor.
 """
 
 from __future__ import annotations
@@ -20,16 +26,21 @@ from relevo.planes.proxy.objects import MACHINES, object_file
 from relevo.planes.servers import Server
 from relevo.planes.table import Assignment
 
-# As in relay.c: structs, and how many of each the buffers hold. Whoever changes one side must change the other.
-_REPORT: Final = struct.Struct("@iIQQd")  # the client's descriptor, what has happened, bytes up and down, when it was last used
-_REPORTS: Final = 1024
+# The records, and how many of each the buffers hold. These and the flags must agree with relay.c.
 _CLIENT: Final = struct.Struct("@iHH16s")  # descriptor, family, port, address
-_CLIENTS: Final = 64
-_ORDER: Final = struct.Struct("@iHH28s108s")  # the client's descriptor, two lengths, the server's address, the preface
-_ORDERS: Final = 512
-# Above the events of epoll_wait(2), which come in the same field.
-_OPEN, _CONNECTED, _HALF_CLOSED, _FAILED, _ENDED = (1 << bit for bit in range(16, 21))
-_ERROR_SHIFT: Final = 24  # with _FAILED, the error number is above them
+_MAX_CLIENTS: Final = 64
+_ORDER: Final = struct.Struct("@iHH28s108s")  # descriptor, length of the address and of the preface, server's address, preface
+_MAX_ORDERS: Final = 512
+_REPORT: Final = struct.Struct("@iIQQd")  # descriptor, flags, bytes up, bytes down, time of the last data
+_MAX_REPORTS: Final = 1024
+
+# The flags of a report. A value below ``_OPEN`` is an event mask of epoll, for a descriptor that Python watches.
+_OPEN: Final = 1 << 16
+_CONNECTED: Final = 1 << 17
+_HALF_CLOSED: Final = 1 << 18
+_FAILED: Final = 1 << 19
+_ENDED: Final = 1 << 20
+_ERROR_SHIFT: Final = 24  # with ``_FAILED``, the errno begins at this bit
 
 _POINTER, _INT, _DOUBLE = ctypes.c_void_p, ctypes.c_int, ctypes.c_double
 _FUNCTIONS: Final = {
@@ -43,7 +54,7 @@ _FUNCTIONS: Final = {
     "relevo_reset": (_INT, _POINTER, _INT),
     "relevo_close": (None, _POINTER),
 }
-"""What each function returns and takes."""
+"""The type of each function's result, then those of its arguments."""
 
 
 def load() -> ctypes.CDLL:
@@ -84,30 +95,30 @@ class CompiledRelay:
         """Have the next ``flush`` begin to connect to a server."""
         mover = self.mover
         mover.relays[self.client] = self
-        address = _packed(endpoint.address, endpoint.port)
+        address = _sockaddr(endpoint.address, endpoint.port)
         _ORDER.pack_into(mover.orders, mover.ordered * _ORDER.size, self.client, len(address), len(preface), address, preface)
         mover.ordered += 1
-        if mover.ordered == _ORDERS:
+        if mover.ordered == _MAX_ORDERS:
             mover.flush()
 
     def disconnect(self) -> None:
         """Give up an attempt to connect."""
-        self.mover.library.relevo_disconnect(self.mover.loop, self.client)
+        self.mover.library.relevo_disconnect(self.mover.handle, self.client)
 
     def turn_away(self) -> None:
         """Reset a client that has no server."""
         self.closed = True
         self.mover.relays.pop(self.client, None)
-        self.mover.library.relevo_reset(self.mover.loop, self.client)
+        self.mover.library.relevo_reset(self.mover.handle, self.client)
 
     def abort(self) -> None:
         """Reset both sides."""
         if not self.closed:
-            self.mover.take(self.mover.library.relevo_reset(self.mover.loop, self.client))
+            self.mover.read_reports(self.mover.library.relevo_reset(self.mover.handle, self.client))
 
     def descriptors(self) -> tuple[int, int]:
         """Return the sockets of the client and of the server."""
-        return self.client, self.mover.library.relevo_server(self.mover.loop, self.client)
+        return self.client, self.mover.library.relevo_server(self.mover.handle, self.client)
 
 
 class CompiledMover:
@@ -118,19 +129,19 @@ class CompiledMover:
         self.library = library
         self.relays: dict[int, CompiledRelay] = {}  # by the client's descriptor
         self._wait = library.relevo_wait
-        # The library keeps pointers to these three buffers, so they must live as long as ``loop``.
-        reports = ctypes.create_string_buffer(_REPORTS * _REPORT.size)
-        clients = ctypes.create_string_buffer(_CLIENTS * _CLIENT.size)
+        # The library keeps pointers to these three buffers, so they must live as long as ``handle``.
+        reports = ctypes.create_string_buffer(_MAX_REPORTS * _REPORT.size)
+        clients = ctypes.create_string_buffer(_MAX_CLIENTS * _CLIENT.size)
         self._reports, self._clients = memoryview(reports).cast("B"), memoryview(clients).cast("B")
-        self.orders = ctypes.create_string_buffer(_ORDERS * _ORDER.size)
+        self.orders = ctypes.create_string_buffer(_MAX_ORDERS * _ORDER.size)
         self.ordered = 0  # orders that wait for ``flush``
-        self.loop = library.relevo_open(epoll, reports, clients, self.orders)
-        if not self.loop:
+        self.handle = library.relevo_open(epoll, reports, clients, self.orders)
+        if not self.handle:
             raise MemoryError
 
     def accept(self, listener: socket.socket, limit: int) -> list[CompiledRelay]:
         """Accept up to ``limit`` clients."""
-        count = self.library.relevo_accept(self.loop, listener.fileno(), limit)
+        count = self.library.relevo_accept(self.handle, listener.fileno(), limit)
         if count < 0:
             raise OSError(-count, os.strerror(-count))
         return [
@@ -142,55 +153,55 @@ class CompiledMover:
         """Begin to connect the relays that asked for it."""
         if self.ordered:
             ordered, self.ordered = self.ordered, 0
-            self.take(self.library.relevo_connect(self.loop, ordered))
+            self.read_reports(self.library.relevo_connect(self.handle, ordered))
 
     def wait(self, limit_s: float) -> list[tuple[int, int]]:
-        """Move bytes until there is something to do here; return events of other descriptors."""
+        """Let the library move bytes until it has something to report; return the events of Python's descriptors."""
         owner = self.owner
-        count = self._wait(self.loop, owner.clock(), limit_s)
+        count = self._wait(self.handle, owner.clock(), limit_s)
         owner.now = owner.clock()
-        return self.take(count)
+        return self.read_reports(count)
 
-    def take(self, count: int) -> list[tuple[int, int]]:
-        """Act on the first ``count`` reports; return the events among them."""
+    def read_reports(self, count: int) -> list[tuple[int, int]]:
+        """Act on the first ``count`` reports; return the events of epoll among them, as descriptor and mask."""
         events = []
         owner, now, relays = self.owner, self.owner.now, self.relays
-        for client, what, up, down, seen in _REPORT.iter_unpack(self._reports[: count * _REPORT.size]):
-            if what < _OPEN:  # no report of a relay, but an event of a descriptor that Python watches
-                events.append((client, what))
+        for client, flags, up, down, seen in _REPORT.iter_unpack(self._reports[: count * _REPORT.size]):
+            if flags < _OPEN:
+                events.append((client, flags))
                 continue
             relay = relays[client]
             if up or down:
                 server = relay.assignment.server
                 server.bytes_in += up
                 server.bytes_out += down
-            if what & _ENDED:
+            if flags & _ENDED:
                 del relays[client]
                 relay.closed = True
                 owner.forget(relay)
-            elif what & _FAILED:
-                owner.connect_failed(relay, what >> _ERROR_SHIFT)
+            elif flags & _FAILED:
+                owner.connect_failed(relay, flags >> _ERROR_SHIFT)
             else:
                 relay.seen = seen if seen < now else now  # the library has a clock of its own; min() takes ten times as long
-                relay.connected = relay.connected or bool(what & _CONNECTED)  # a report has what is new
-                if what & _HALF_CLOSED:
+                relay.connected = relay.connected or bool(flags & _CONNECTED)  # only one report has this flag
+                if flags & _HALF_CLOSED:
                     owner.half_closed(relay)
         return events
 
     def count(self) -> None:
         """Bring ``seen`` of all relays, and the bytes that their servers have counted, up to date."""
-        following = ctypes.c_int(0)  # a buffer of reports at a time: where to go on, and -1 after the last relay
-        while following.value >= 0:
-            self.take(self.library.relevo_review(self.loop, ctypes.byref(following)))
+        cursor = ctypes.c_int(0)  # each call fills the buffer and moves this on; -1 after the last relay
+        while cursor.value >= 0:
+            self.read_reports(self.library.relevo_review(self.handle, ctypes.byref(cursor)))
 
     def close(self) -> None:
         """Free the memory of the library, whose relays have ended."""
-        self.library.relevo_close(self.loop)
+        self.library.relevo_close(self.handle)
 
 
 @lru_cache(maxsize=4096)
-def _packed(address: str, port: int) -> bytes:
-    """Return an address as the kernel takes it (ip(7), ipv6(7))."""
+def _sockaddr(address: str, port: int) -> bytes:
+    """Return a ``struct sockaddr_in`` or ``sockaddr_in6``."""
     # The family is in the host's byte order, the rest in the network's. Flow label, scope and padding are zeros.
     if ":" in address:
         return struct.pack("=H", socket.AF_INET6) + struct.pack("!H4x16s4x", port, socket.inet_pton(socket.AF_INET6, address))

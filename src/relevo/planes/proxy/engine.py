@@ -128,10 +128,10 @@ class Engine(Loop):
         """Return where a connection would go; nothing changes."""
         return self.table.trace(flow, self._open_connections(), self.clock())
 
-    def drop(self, wanted: ConnectionFilter) -> int:
+    def drop(self, selection: ConnectionFilter) -> int:
         """Reset connections, drop sessions and templates; return how many."""
         self.mover.count()
-        matches = wanted.test()
+        matches = selection.test()
         chosen = [relay for relay in self._relays if matches(self._to_connection(relay))]
         for relay in chosen:
             relay.abort()
@@ -191,12 +191,12 @@ class Engine(Loop):
         if self._next_bind is not None and self._next_bind <= self.now:
             self._match_listeners()
         if self._next_sweep <= self.now:
-            self._next_sweep = self.now + min(SWEEP_S, self.timeouts.tcp_s / 4)  # ``keepalive`` needs a look before the last one
+            self._next_sweep = self.now + min(SWEEP_S, self.timeouts.tcp_s / 4)  # ``Keepalives`` needs sweeps within a time-out
             self._sweep()
 
     def _sweep(self) -> None:
         self.mover.count()
-        self._keepalives.review(self._relays, (self.timeouts.tcp_s, self.timeouts.tcp_fin_s), self.now)
+        self._keepalives.review(self._relays, self.timeouts, self.now)
         for relay in [relay for relay in self._relays if self._ends_at(relay) <= self.now]:
             relay.abort()  # this removes it from ``_relays``, hence the copy
         self.sessions.expire(self.now)
@@ -330,7 +330,7 @@ class Engine(Loop):
 
     def _retry(self, relay: Relay, reason: PickRefusal) -> None:
         former = relay.assignment
-        # Ports are for each server, but a persistent client does not lose its own for what this node lacks.
+        # Another server may still have free ports. But a shortage on this node must not cost a persistent client its server.
         may_move = reason in (PickRefusal.CONNECT_FAILED, PickRefusal.NO_ROUTE) or (
             reason is PickRefusal.NO_PORT and former.template is None
         )
@@ -348,7 +348,7 @@ class Engine(Loop):
         return self.table.services.get(service.entry.key) is service
 
     def refuse(self, service: Service, reason: PickRefusal, at: Endpoint) -> None:
-        """Count a client that gets no server, for a reason that was met ``at`` a server or the service."""
+        """Count a client that gets no server. ``at`` is the server or service where the reason arose."""
         service.refused[reason] += 1
         self.shortages.note(reason, at, refused=True)
 

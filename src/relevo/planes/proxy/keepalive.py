@@ -1,9 +1,11 @@
-"""TCP's keepalive probes: those that the proxy sends, and whether an end of a silent connection sends any.
+"""Keeps a silent TCP connection open while its client or server sends keepalive probes, as IPVS would.
 
-The kernel answers a probe and tells no program. It only counts it among a socket's segments, and so it does with the answers to
-its own probes. A connection that has been silent for a while is therefore no longer probed from here, and its count is noted.
-If that has grown by the time-out, somebody wants the connection kept, as IPVS would keep it. The proxy then probes both ends,
-which finds a dead one, and keeps firewalls in between open.
+The kernel answers a probe without telling the proxy; it only counts it among the socket's received segments. The answers to the
+proxy's own probes are counted there too. So ``Keepalives.review`` takes a silent connection through these steps:
+
+1. After a while, the proxy's own probes are turned off, and the count of segments is noted.
+2. At the idle time-out, the segments are counted again. If there are more, the time-out begins anew.
+3. The proxy's probes are then on again: they find a dead peer, and keep firewalls on the way open.
 """
 
 from __future__ import annotations
@@ -15,19 +17,20 @@ from typing import Final
 
 import msgspec
 
+from relevo.model import PlaneTimeouts
 from relevo.planes.proxy.mover import Relay
 
 PROBING: Final = ((socket.TCP_KEEPIDLE, 60), (socket.TCP_KEEPINTVL, 10), (socket.TCP_KEEPCNT, 6))
-"""Own probes find a dead end within two minutes."""
+"""The proxy's probes find a dead peer within two minutes."""
 SILENT_S: Final = 130.0
-"""Segments are counted after so long without data: own probes have had their time by then."""
+"""Step 1 comes after this long without data: the proxy's probes have had their time by then."""
 _SEGMENTS_IN: Final = struct.Struct("=140xI")  # tcpi_segs_in of struct tcp_info
 
 
 class _Silence(msgspec.Struct):
-    since: float  # the relay's ``seen``: with new data this entry is void
-    segments: int
-    heard_at: float
+    since: float  # the relay's ``seen``; if that has changed, the silence has ended
+    segments: int  # at the last count
+    heard_at: float  # when the idle time-out last began
 
 
 class Keepalives:
@@ -41,19 +44,21 @@ class Keepalives:
         silence = self._silent.get(relay)
         return relay.seen if silence is None else max(relay.seen, silence.heard_at)
 
-    def review(self, relays: Iterable[Relay], limits_s: tuple[float, float], now: float) -> None:
-        """Look at the relays that are silent. ``limits_s`` are the time-outs of open and of half-closed ones."""
+    def review(self, relays: Iterable[Relay], timeouts: PlaneTimeouts, now: float) -> None:
+        """Take each silent relay a step further, and forget all others."""
         former, self._silent = self._silent, {}
         for relay in relays:
-            limit_s = limits_s[relay.assignment.inactive]
-            # Early enough that a probe which comes just within the time-out falls into the rest of it.
+            limit_s = timeouts.tcp_fin_s if relay.assignment.inactive else timeouts.tcp_s
+            # With a short time-out, step 1 comes after a quarter of it: probes are only noticed after that step.
             if now - relay.seen < min(SILENT_S, limit_s / 4) or not relay.connected:
                 continue
             silence = former.get(relay)
             if silence is None or silence.since != relay.seen:
-                silence = _Silence(relay.seen, _count(relay, probing=False), relay.seen)
-            elif silence.heard_at + limit_s <= now and (segments := _count(relay, probing=True)) != silence.segments:
-                silence.segments, silence.heard_at = segments, now
+                silence = _Silence(since=relay.seen, segments=_count(relay, probing=False), heard_at=relay.seen)
+            elif silence.heard_at + limit_s <= now:
+                segments = _count(relay, probing=True)
+                if segments != silence.segments:
+                    silence.segments, silence.heard_at = segments, now
             self._silent[relay] = silence
 
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 import errno
 import select
 import socket
-from typing import Final
-from typing import Protocol as Protocol_
+from typing import Final, Protocol
 
-from relevo.model import Endpoint, Protocol, ServiceKey
+from relevo.model import Endpoint, ServiceKey
+from relevo.model import Protocol as Transport
 from relevo.planes.port import PickRefusal
 from relevo.planes.proxy import keepalive
 from relevo.planes.proxy.loop import Loop
@@ -23,7 +23,7 @@ BACKLOG: Final = 4096
 ROOM_PAUSE_S: Final = 0.01
 """A full proxy leaves new connections in the accept queue and tries again after this long."""
 QUEUED_S: Final = 1.0
-"""When no connection has ended for this long, a full proxy is no burst: its new clients are refused."""
+"""Once the proxy has been full for this long, new clients are refused instead of left in the queue."""
 _IP_FREEBIND: Final = 15  # the socket module has no names for these two
 _IPV6_FREEBIND: Final = 78
 _TRANSIENT: Final = (errno.EAGAIN, errno.ECONNABORTED, errno.EPROTO, errno.EINTR)
@@ -32,7 +32,7 @@ REBIND_S: Final = 1.0
 """Interval at which a listener that could not bind tries again."""
 
 
-class Acceptor(Protocol_):
+class Acceptor(Protocol):
     """What a listener needs of the engine that made it."""
 
     mover: Mover
@@ -69,7 +69,7 @@ class TcpListener:
         """Listen; ``OSError`` when the address cannot be bound."""
         self.socket = bound_socket(self.service.entry.key)
         self.socket.listen(BACKLOG)
-        # Level-triggered, unlike relays: whoever is left in the queue is an event again.
+        # Level-triggered, unlike relays: clients that are left in the queue raise the event again.
         self.loop.watch(self.socket.fileno(), select.EPOLLIN, self.on_event)
 
     def close(self) -> None:
@@ -88,16 +88,19 @@ class TcpListener:
         if self.socket is None:
             return  # closed later in the batch than the event
         room = self.acceptor.room()
-        self._full_since = None if room > 0 else self._full_since or self.loop.now
-        if self._full_since is not None and self.loop.now - self._full_since < QUEUED_S:
-            self._lack(PickRefusal.TOO_MANY, ROOM_PAUSE_S)
-            return
+        if room > 0:
+            self._full_since = None
+        else:
+            self._full_since = self._full_since or self.loop.now
+            if self.loop.now - self._full_since < QUEUED_S:
+                self._pause(PickRefusal.TOO_MANY, ROOM_PAUSE_S)
+                return
         try:
             relays = self.acceptor.mover.accept(self.socket, room if 0 < room < ACCEPTS else ACCEPTS)
         except OSError as error:
             if error.errno not in _TRANSIENT:
                 self.service.refused[reason_of(error.errno)] += 1
-                self._lack(reason_of(error.errno), REBIND_S)
+                self._pause(reason_of(error.errno), REBIND_S)
             return
         for relay in relays:
             if room > 0:
@@ -106,8 +109,8 @@ class TcpListener:
                 self.acceptor.refuse(self.service, PickRefusal.TOO_MANY, self.service.entry.key.endpoint)
                 relay.turn_away()
 
-    def _lack(self, reason: PickRefusal, pause_s: float) -> None:
-        """Leave the clients in the accept queue for a while."""
+    def _pause(self, reason: PickRefusal, pause_s: float) -> None:
+        """Note a shortage, and leave the clients in the accept queue for a while."""
         self.acceptor.shortages.note(reason, self.service.entry.key.endpoint, refused=False)
         self.acceptor.pause(self, pause_s)
 
@@ -115,7 +118,7 @@ class TcpListener:
 def bound_socket(key: ServiceKey) -> socket.socket:
     """Return a non-blocking socket bound to a service's address, which need not be on this machine yet (IP_FREEBIND)."""
     family = socket.AF_INET6 if ":" in key.endpoint.address else socket.AF_INET
-    kind = socket.SOCK_STREAM if key.protocol is Protocol.TCP else socket.SOCK_DGRAM
+    kind = socket.SOCK_STREAM if key.protocol is Transport.TCP else socket.SOCK_DGRAM
     sock = socket.socket(family, kind | socket.SOCK_NONBLOCK)
     try:
         if kind == socket.SOCK_STREAM:

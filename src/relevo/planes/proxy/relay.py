@@ -23,7 +23,7 @@ from typing import Final, Protocol
 from relevo.model import Endpoint
 from relevo.planes.proxy import mover
 from relevo.planes.proxy.loop import EDGES
-from relevo.planes.proxy.pipes import PipePool
+from relevo.planes.proxy.pipes import Pipe, PipePool
 from relevo.planes.servers import Server
 from relevo.planes.table import Assignment
 
@@ -35,17 +35,19 @@ SPLICE_SIZE: Final = 1 << 20
 ROUNDS: Final = 16
 """Chunks that one flow moves before the other connections get their turn."""
 ENDED: Final = EPOLLPRI | EPOLLRDHUP | EPOLLHUP | EPOLLERR
-"""Events after which a short read may not be the last one. One ends before an urgent byte too."""
+"""Events after which a short read does not mean an empty socket: an end, an error or an urgent byte may follow."""
 READABLE: Final = EPOLLIN | ENDED
 _SPLICE_FLAGS: Final = os.SPLICE_F_MOVE | os.SPLICE_F_NONBLOCK
 _RESET: Final = struct.pack("ii", 1, 0)  # SO_LINGER on, 0 s: close sends RST
-_IP_LOCAL_PORT_RANGE, _ALL_PORTS = 51, struct.pack("I", 65_535 << 16)  # ``begin`` in relay.c says why
+_IP_LOCAL_PORT_RANGE: Final = 51
+_ALL_PORTS: Final = struct.pack("I", 65_535 << 16)
+"""For a socket with a range of its own, the kernel finds a free port faster. It cuts this range down to the host's."""
 
-_read, _write, _splice = os.read, os.write, os.splice
+_read, _write, _splice = os.read, os.write, os.splice  # one look-up less for each chunk
 
 
 class Owner(mover.Owner, Protocol):
-    """What a relay whose bytes Python moves needs besides: the loop that watches its sockets."""
+    """What these relays need of the engine beyond ``mover.Owner``: its event loop and its pipes."""
 
     pipes: PipePool
 
@@ -63,7 +65,7 @@ class Owner(mover.Owner, Protocol):
 
 
 class Flow:
-    """One direction of a relay. ``pending`` is what the sink did not take yet; ``piped`` counts bytes in the pipe."""
+    """One direction of a relay, between two descriptors."""
 
     __slots__ = ("eof", "full_reads", "pending", "pipe", "piped", "relay", "shut", "sink", "source", "transferred", "writes")
 
@@ -72,14 +74,14 @@ class Flow:
     def __init__(self, source: int, sink: int) -> None:
         self.source = source
         self.sink = sink
-        self.pending = b""
-        self.pipe: tuple[int, int] | None = None
-        self.piped = 0
+        self.pending = b""  # read, but not yet taken by the sink
+        self.pipe: Pipe | None = None  # once the flow splices
+        self.piped = 0  # bytes in the pipe
         self.full_reads = 0
-        self.transferred = 0
+        self.transferred = 0  # bytes since the last ``Relay.count``
         self.writes = 0
-        self.eof = False
-        self.shut = False
+        self.eof = False  # the source has ended
+        self.shut = False  # and the sink has been told so
 
     def pump(self, ended: bool) -> None:
         """Move what the source has. With ``ended``, its end or an error follows the data."""
@@ -221,7 +223,7 @@ class Relay:
         "tried",
         "up",
         "watched",
-    )  # fmt: skip
+    )
 
     assignment: Assignment
 
@@ -293,7 +295,7 @@ class Relay:
         if mask & READABLE and self.connected:
             self.up.pump(bool(mask & ENDED))
         if mask & EPOLLOUT and not self.closed and (self.down.pending or self.down.piped) and self.down.flush():
-            self.down.pump(ended=True)  # events of the source have passed unused, perhaps that of its end
+            self.down.pump(ended=True)  # the source was not read while the sink was full, and may have ended
 
     def on_server(self, mask: int) -> None:
         """Handle events of the server's socket."""

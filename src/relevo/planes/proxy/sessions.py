@@ -1,10 +1,14 @@
-"""The sessions of all UDP services: how long each lasts, and which one makes room.
+"""The sessions of the proxy's UDP services: how long each lasts, and which one ends when there is no room for another.
 
-    unanswered ◀──▶ answered          a question, which waits for an answer or has all
-    stream                            a server has answered, one side has sent a third datagram, and it is not DNS
+Every session takes a port and a descriptor of this node, and UDP does not say when it is over. A DNS resolver uses a new port for
+each request: with IPVS's time-out of five minutes, a hundred requests a second would use up all ports. So each session is in one
+of three queues, by the datagrams that it has had, and ``make_room`` ends those first that are probably over:
 
-UDP has no end, and a resolver takes a new port for each question. A session has a port and a descriptor of this node, so that at
-a hundred questions a second IPVS's five minutes would use all. The eBPF plane has the same rules.
+    unanswered   the client has sent more datagrams than the server
+    answered     the server has sent at least as many as the client
+    streams      the server has answered, one side has sent more than ``BRIEF`` datagrams, and the service is not DNS
+
+The eBPF plane has the same rules.
 """
 
 from __future__ import annotations
@@ -25,16 +29,18 @@ from relevo.planes.table import Assignment, ServiceTable
 from relevo.planes.user_space import IDLE
 
 BRIEF: Final = 2
-"""Datagrams each way that are still a question and its answer: resolvers ask for both IP versions at once."""
+"""Datagrams each way that still count as one request and its answer: resolvers ask for both IP versions at once."""
 DNS_PORT: Final = 53
-"""All its sessions are questions: a busy resolver comes from each port again and again."""
+"""A session of DNS is never a stream, though a busy resolver comes from the same port again and again."""
 DNS_S: Final = 10.0
-"""Their idle time-out. Others end early only for room: a telephone registers with two datagrams, and is called minutes later."""
+"""The idle time-out of DNS. Other sessions end early only for room: a telephone registers, and is called minutes later."""
 STREAM_S: Final = 120.0
-"""Silence that a stream outlasts in any case (RFC 4787 REQ-5)."""
+"""A stream is not ended for room until it has been silent for this long (RFC 4787 REQ-5)."""
 PORT_RANGE: Final = Path("/proc/sys/net/ipv4/ip_local_port_range")
 
 Address = tuple[str, int]
+Queue = OrderedDict["Session", None]
+"""An ordered set, the session that has been silent longest first. A plain dict finds its first key slowly after deletions."""
 
 
 class Session(msgspec.Struct, eq=False):
@@ -44,50 +50,47 @@ class Session(msgspec.Struct, eq=False):
     socket: socket.SocketType
     assignment: Assignment
     seen: float
-    of_service: dict[Address, Session]
-    """The sessions of its service by client, from which it is taken when it ends."""
+    by_client: dict[Address, Session]
+    """The listener's index of its sessions, which holds this session for as long as it lasts."""
     tried: tuple[Server, ...]
-    """The servers that this client's questions were sent to before."""
-    kind: OrderedDict[Session, None]
-    """The queue that it is in: unanswered, answered, or streams."""
-    questions: list[bytes] = []
-    """What another server gets if this one refuses; nothing after an answer."""
-    asked: int = 0  # datagrams of the client
-    answered: int = 0  # and of the server
+    """The servers that have refused this client's requests."""
+    queue: Queue
+    requests: list[bytes] = []
+    """The client's first datagrams, kept until the server answers: if it refuses, another server gets them."""
+    from_client: int = 0  # datagrams
+    from_server: int = 0
 
     @property
     def is_dns(self) -> bool:
-        """Whether it is of a name service."""
         return self.assignment.service.entry.key.endpoint.port == DNS_PORT
 
 
 class Sessions:
-    """``max_sessions`` is three quarters of the ports: the node's other programs and the health checks need UDP too."""
+    """The sessions of all UDP services."""
 
     def __init__(self, loop: Loop, table: ServiceTable) -> None:
         self.idle_s: float = IDLE.udp_s
-        self.max_sessions = 20_000  # where the kernel does not tell
+        self.max_sessions = 20_000  # if the kernel's range of ports cannot be read
         self.count = 0
         self._loop = loop
         self._table = table
-        # The one that was silent for longest comes first. A plain dict finds its first key slowly after deletions.
-        self._unanswered: OrderedDict[Session, None] = OrderedDict()
-        self._answered: OrderedDict[Session, None] = OrderedDict()
-        self._streams: OrderedDict[Session, None] = OrderedDict()
-        # While ``recycling``: ended sessions by the server to which their sockets are connected; under ``None`` those to close.
+        self._unanswered: Queue = OrderedDict()
+        self._answered: Queue = OrderedDict()
+        self._streams: Queue = OrderedDict()
+        # Only during ``recycling``: ended sessions whose sockets are still open, by server. Those under ``None`` are not reused.
         self._spare: dict[Server | None, list[Session]] | None = None
-        self._read_ports()
+        self._follow_port_range()
 
     def add(
         self,
         client: Address,
         sock: socket.SocketType,
         assignment: Assignment,
-        of_service: dict[Address, Session],
+        by_client: dict[Address, Session],
         tried: tuple[Server, ...],
     ) -> Session:
-        """Return a new session, which is in ``of_service`` as long as it lasts."""
-        session = of_service[client] = Session(client, sock, assignment, self._loop.now, of_service, tried, self._unanswered)
+        """Return a new session, which is in ``by_client`` as long as it lasts."""
+        session = by_client[client] = Session(client, sock, assignment, self._loop.now, by_client, tried, self._unanswered)
         assignment.server.connections.add(session)
         self._unanswered[session] = None
         self.count += 1
@@ -95,9 +98,9 @@ class Sessions:
 
     @contextlib.contextmanager
     def recycling(self) -> Iterator[None]:
-        """Have answered questions that make room meanwhile leave their sockets to new clients of their servers.
+        """Within this context ``make_room`` closes no socket, so that ``recycle`` can give it to a new client of its server.
 
-        To open, watch and close a socket is a third of what a question costs. No socket is closed before the end.
+        To open, watch and close a socket is a third of what a request costs.
         """
         self._spare = defaultdict(list)
         try:
@@ -107,60 +110,67 @@ class Sessions:
             self._spare = None
 
     def recycle(self, client: Address, assignment: Assignment, tried: tuple[Server, ...]) -> Session | None:
-        """Return a new session on a socket that another one has left, which is still watched; ``None`` if there is none."""
+        """Return a new session on a spare socket of the assigned server, which is still watched; ``None`` if there is none."""
         spare = self._spare and self._spare[assignment.server]
         if not spare:
             return None
         session = spare.pop()
-        session.client, session.assignment, session.tried, session.kind = client, assignment, tried, self._unanswered
-        session.asked = session.answered = 0
-        session.of_service[client] = session
+        session.client = client
+        session.assignment = assignment
+        session.tried = tried
+        session.queue = self._unanswered
+        session.from_client = session.from_server = 0
+        session.by_client[client] = session
         self._unanswered[session] = None
         self.count += 1
         return session
 
     def close_spare(self) -> None:
-        """Close the sockets that sessions have left."""
+        """Close the spare sockets."""
         while self._spare:
-            for session in self._spare.popitem()[1]:
+            _, sessions = self._spare.popitem()
+            for session in sessions:
                 self._close_socket(session)
 
     def used(self, session: Session, *, by_server: bool) -> None:
-        """Note a datagram."""
+        """Count a datagram, and move its session to the end of the queue that it belongs in."""
         session.seen = self._loop.now
         if by_server:
-            session.answered += 1
-            session.questions.clear()  # this server works: no other will need them
+            session.from_server += 1
+            session.requests.clear()  # this server works: no other will need them
         else:
-            session.asked += 1
-        if session.answered and (session.asked > BRIEF or session.answered > BRIEF) and not session.is_dns:
-            kind = self._streams
+            session.from_client += 1
+        if session.from_server and (session.from_client > BRIEF or session.from_server > BRIEF) and not session.is_dns:
+            queue = self._streams
+        elif session.from_server < session.from_client:
+            queue = self._unanswered
         else:
-            kind = self._unanswered if session.answered < session.asked else self._answered
-        if kind is session.kind:
-            kind.move_to_end(session)
+            queue = self._answered
+        if queue is session.queue:
+            queue.move_to_end(session)
             return
-        del session.kind[session]
-        session.kind, kind[session] = kind, None
-        self._table.settle(session.assignment, settled=kind is self._answered)
+        del session.queue[session]
+        queue[session] = None
+        session.queue = queue
+        self._table.settle(session.assignment, settled=queue is self._answered)
 
     def make_room(self) -> bool:
-        """End a question, or else a stream that has been silent for long; return whether there was one.
+        """End the session that is least likely to be used again; return whether there was one.
 
-        The question is of the kind of which there are more: a flood of answered ones leaves slow answers their time, and one of
-        messages that nobody answers, as syslog's, leaves handshakes theirs.
+        Of ``answered`` and ``unanswered`` the longer queue gives way. So a flood of answered requests leaves slow servers their
+        time, and a flood that nobody answers, as of syslog, does not cut handshakes short. Streams come last.
         """
-        questions = self._answered if len(self._answered) >= len(self._unanswered) else self._unanswered
-        kind = questions or self._streams
-        oldest = next(iter(kind), None)
-        if oldest is None or (kind is self._streams and self._loop.now - oldest.seen < STREAM_S):
+        longer = self._answered if len(self._answered) >= len(self._unanswered) else self._unanswered
+        queue = longer or self._streams
+        oldest = next(iter(queue), None)
+        if oldest is None or (queue is self._streams and self._loop.now - oldest.seen < STREAM_S):
             return False
         self._end(oldest)
         if self._spare is None:
             self._close_socket(oldest)
-        else:  # while an answer may come, or a datagram of this batch is still to be sent, the socket goes to nobody
-            is_done = kind is self._answered and oldest.seen < self._loop.now
-            self._spare[oldest.assignment.server if is_done else None].append(oldest)
+        else:  # no other client may get a socket on which an answer may come, or a datagram of this batch is yet to be sent
+            is_reusable = queue is self._answered and oldest.seen < self._loop.now
+            self._spare[oldest.assignment.server if is_reusable else None].append(oldest)
         return True
 
     def ends_at(self, session: Session) -> float:
@@ -169,11 +179,11 @@ class Sessions:
 
     def expire(self, now: float) -> None:
         """Close the sessions that were idle for too long."""
-        self._read_ports()  # an administrator may widen the range while this runs
-        # Only the front of each queue can have ended. To go through all of a busy name service would hold its queries up.
+        self._follow_port_range()  # an administrator may widen the range while this runs
+        # Only the front of each queue can have ended. Going through all sessions would delay a busy DNS service.
         silent_since = now - min(DNS_S, self.idle_s)
-        for kind in (self._streams, self._answered, self._unanswered):
-            for session in list(takewhile(lambda session: session.seen <= silent_since, kind)):
+        for queue in (self._streams, self._answered, self._unanswered):
+            for session in list(takewhile(lambda session: session.seen <= silent_since, queue)):
                 if self.ends_at(session) <= now:
                     self.close(session)
 
@@ -183,8 +193,8 @@ class Sessions:
         self._close_socket(session)
 
     def _end(self, session: Session) -> None:
-        del session.kind[session]
-        del session.of_service[session.client]
+        del session.queue[session]
+        del session.by_client[session.client]
         self._table.close(session.assignment)
         self.count -= 1
 
@@ -193,7 +203,8 @@ class Sessions:
         self._loop.closing(session.socket.fileno())
         session.socket.close()
 
-    def _read_ports(self) -> None:
+    def _follow_port_range(self) -> None:
+        """Allow three quarters of the node's ports: other programs and the health checks need UDP too."""
         with contextlib.suppress(OSError, ValueError):
             first, last = map(int, PORT_RANGE.read_bytes().split())
             self.max_sessions = (last - first + 1) * 3 // 4

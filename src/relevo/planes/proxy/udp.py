@@ -1,9 +1,12 @@
-"""UDP services: a session per client, with a connected socket to its server.
+"""The proxy's UDP services. Each client has a session (``sessions.py``), with a socket that is connected to its server.
 
-A client keeps its server while its session exists, as with a UDP entry of IPVS. Replies are sent from the service's address.
-What a server refuses before its first answer goes to another one. A client that gets none is told so, by ``Host.unserved``.
+    client ─▶ the service's socket ─▶ _receive ─▶ _forward ─▶ _flush ─▶ the session's socket ─▶ server
+    client ◀─ the service's socket ◀───────────── _reply ◀───────────── the session's socket ◀─ server
 
-Datagrams are read, then decided on, then sent, a batch at a time: the interpreter is slower right after a system call.
+A client keeps its server while its session lasts, as with IPVS. If a server's port turns out to be closed before its first
+answer, ``_pass_on`` sends the client's requests to another server. ``Host.unserved`` hears of every client that gets no server.
+
+A batch of datagrams is first read, then assigned, then sent, because the interpreter is slower right after a system call.
 """
 
 from __future__ import annotations
@@ -14,10 +17,10 @@ import socket
 import struct
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Final
-from typing import Protocol as Protocol_
+from typing import Final, Protocol
 
-from relevo.model import Endpoint, Protocol
+from relevo.model import Endpoint
+from relevo.model import Protocol as Transport
 from relevo.model.table import Connection
 from relevo.planes.port import PickRefusal
 from relevo.planes.proxy.listener import bound_socket
@@ -35,13 +38,14 @@ MAX_DATAGRAM: Final = 65_535
 RECEIVE_BUFFER: Final = 4 << 20
 """Bytes of datagrams that may wait for a service; net.core.rmem_max caps it. The usual size is full after 256 small ones."""
 KEPT_SIZE: Final = 1500
-"""Questions of up to this size are kept for another server."""
+"""Requests of up to this size are kept for another server."""
 MANY_DROPS: Final = 100
-"""Fewer between two sweeps are no shortage: the kernel counts datagrams with a wrong checksum among them."""
-_SO_MEMINFO, _DROPS = 55, struct.Struct("=32xI")  # SK_MEMINFO_DROPS
+"""Drops between two sweeps that count as overload. A few are normal: the kernel also counts wrong checksums."""
+_SO_MEMINFO: Final = 55
+_DROPS: Final = struct.Struct("=32xI")  # the field SK_MEMINFO_DROPS of that option
 
 
-class Host(Protocol_):
+class Host(Protocol):
     """What a listener needs of the engine that made it."""
 
     table: ServiceTable
@@ -88,7 +92,7 @@ class UdpListener:
             self.socket = None
 
     def _on_event(self, session: Session | None, mask: int) -> None:
-        """Note that a session's socket, or the service's, is readable. ``loop`` says why no socket is opened within a batch."""
+        """Note a readable socket for the end of the batch of events: only then may new sockets be opened (``loop.py``)."""
         if not self._readable:
             self.loop.later(self._serve)
         self._readable.append(session)
@@ -96,7 +100,9 @@ class UdpListener:
     def _serve(self) -> None:
         readable, self._readable = self._readable, []
         if self.socket is not None:
-            self._reply(self.socket, filter(None, readable))  # first: an answered question may lose its socket to a new one
+            self._reply(
+                self.socket, filter(None, readable)
+            )  # first: ``_receive`` may give the socket of an answered session away
             if None in readable:
                 self._receive(self.socket)
 
@@ -117,10 +123,10 @@ class UdpListener:
             self.host.unserved(client, self.service.entry.key.endpoint)
             return
         self._sessions.used(session, by_server=False)
-        if not session.answered and session.asked <= BRIEF and len(data) <= KEPT_SIZE:
-            session.questions.append(data)
+        if not session.from_server and session.from_client <= BRIEF and len(data) <= KEPT_SIZE:
+            session.requests.append(data)
         entry = session.assignment.server.entry
-        if entry.proxy_protocol:  # before every datagram, and after it was kept: the next server may want none
+        if entry.proxy_protocol:  # not in the kept requests: the next server may want no header
             data = header(entry.proxy_protocol, Endpoint(*client), self.service.entry.key.endpoint, stream=False) + data
         self._unsent.append((session, data))
 
@@ -129,7 +135,7 @@ class UdpListener:
         for session, data in unsent:
             try:
                 session.assignment.server.bytes_in += session.socket.send(data)
-            except ConnectionRefusedError:  # of an earlier datagram
+            except ConnectionRefusedError:  # the ICMP error of an earlier datagram
                 self._refused(session)
             except OSError:
                 pass  # the buffer is full: UDP may lose datagrams
@@ -148,7 +154,8 @@ class UdpListener:
             if tried:  # else the table has counted it
                 service.refused[PickRefusal.CONNECT_FAILED] += 1
             return None
-        if (session := sessions.recycle(client, assignment, tried)) is not None:
+        session = sessions.recycle(client, assignment, tried)
+        if session is not None:
             return session
         endpoint = assignment.server.entry.endpoint
         try:
@@ -162,13 +169,13 @@ class UdpListener:
         return session
 
     def _connect(self, server: Endpoint) -> socket.SocketType:
-        """Return a socket of the C type, which costs less; ``OSError`` if there can be none."""
+        """Return a socket that is connected to a server, or raise ``OSError``. ``SocketType`` costs less than its subclass."""
         family = socket.AF_INET6 if ":" in server.address else socket.AF_INET
         sock = socket.SocketType(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
         try:
             try:
                 sock.connect((server.address, server.port))
-            except BlockingIOError:  # other programs have more than their share of the ports
+            except BlockingIOError:  # no port is free, as other programs have too many: give up one of ours
                 self._flush()
                 self._sessions.make_room()
                 self._sessions.close_spare()
@@ -179,11 +186,12 @@ class UdpListener:
         return sock
 
     def _reply(self, listener: socket.socket, sessions: Iterable[Session]) -> None:
+        """Send the clients what their servers have answered."""
         answers, refused = [], []
         for session in sessions:
             try:
-                # A first answer is seldom followed by more at once; if it is, that is an event again.
-                for _ in range(DATAGRAMS if session.answered else 1):
+                # A first answer seldom has more behind it. If it has, epoll reports the socket again.
+                for _ in range(DATAGRAMS if session.from_server else 1):
                     data = session.socket.recv(MAX_DATAGRAM)
                     answers.append((session, len(data)))
                     listener.sendto(data, session.client)
@@ -199,19 +207,19 @@ class UdpListener:
 
     def _refused(self, session: Session) -> None:
         """End a session whose server's port is closed."""
-        if self._by_client.get(session.client) is session:  # else it has made room since its datagram came
+        if self._by_client.get(session.client) is session:  # else ``make_room`` has ended it meanwhile
             self._sessions.close(session)
             self.loop.later(lambda: self._pass_on(session))
 
     def _pass_on(self, session: Session) -> None:
-        """Send the questions of a refused session to another server, so that the client need not wait for its time-out."""
+        """Send the requests of a refused session to another server, so that the client need not wait for its time-out."""
         tried = (*session.tried, session.assignment.server)
-        if self.socket is None or not session.questions or len(tried) == MAX_TRIES:
+        if self.socket is None or not session.requests or len(tried) == MAX_TRIES:
             self.service.refused[PickRefusal.CONNECT_FAILED] += 1
             self.host.unserved(session.client, self.service.entry.key.endpoint)
             return
-        for question in session.questions:
-            self._forward(session.client, question, tried)
+        for request in session.requests:
+            self._forward(session.client, request, tried)
         self._flush()
 
     def count_dropped(self) -> None:
@@ -219,7 +227,8 @@ class UdpListener:
         assert self.socket is not None
         with contextlib.suppress(OSError, struct.error):  # a kernel in a sandbox may not tell
             (dropped,) = _DROPS.unpack(self.socket.getsockopt(socket.SOL_SOCKET, _SO_MEMINFO, _DROPS.size))
-            lately, self._dropped = (dropped - self._dropped) % 2**32, dropped  # it has 32 bits, and wraps
+            lately = (dropped - self._dropped) % 2**32  # the counter wraps around
+            self._dropped = dropped
             if lately:
                 self.service.refused[PickRefusal.TOO_BUSY] += lately
             if lately >= MANY_DROPS:
@@ -238,7 +247,7 @@ class UdpListener:
 
     def _to_connection(self, session: Session) -> Connection:
         return Connection(
-            protocol=Protocol.UDP,
+            protocol=Transport.UDP,
             client=Endpoint(*session.client),
             virtual=self.service.entry.key.endpoint,
             server=session.assignment.server.entry.endpoint,

@@ -12,6 +12,7 @@ import select
 import socket
 from collections.abc import Callable
 from ctypes import CDLL
+from typing import Final
 
 from relevo.host import libc
 from relevo.model import Endpoint
@@ -32,32 +33,32 @@ from relevo.planes.proxy.messages import (
 from relevo.planes.proxy.sessions import Address
 from relevo.wire.framing import Deframer
 
-READ_SIZE = 1 << 16
-REFUSALS_PER_S = 200
+READ_SIZE: Final = 1 << 16
+REFUSALS_PER_S: Final = 200
 """Further datagrams without a server are dropped in silence, as the kernel limits its own refusals."""
 
 
-class Commander:
+class ControlConnection:
     """One connection from a balancer: requests in, replies out, in order."""
 
     def __init__(self, engine: Engine, connection: socket.socket) -> None:
         self.engine = engine
         self.connection = connection
         self.received = Deframer()
-        self.unsent = bytearray()
+        self.unsent = bytearray()  # a large table does not fit into the socket, and relays must not wait for the balancer
         connection.setblocking(False)
         engine.watch(connection.fileno(), select.EPOLLIN | select.EPOLLOUT | select.EPOLLRDHUP | select.EPOLLET, self.on_event)
 
     def on_event(self, mask: int) -> None:
         """Read requests, reply to complete ones, send what is unsent."""
-        # A table of thousands of services does not fit into the socket. Relays go on while the balancer reads it.
         try:
             if mask & select.EPOLLOUT and self.unsent:
-                self._send(b"")
+                self._flush()
             while data := self.connection.recv(READ_SIZE):
                 for body in self.received.feed(data):
-                    self._send(pack(self._handle(body)))
-            self.close()
+                    self.unsent += pack(self._handle(body))
+                    self._flush()
+            self.close()  # the balancer has closed its end
         except BlockingIOError:
             return
         except (OSError, ValueError):  # ValueError: no request that this release knows
@@ -66,8 +67,10 @@ class Commander:
     def _handle(self, body: bytes) -> Reply:
         match decode_request(body):
             case Apply(operations=operations, spared=spared):
-                refused = {id(each.operation): each.reason for each in self.engine.apply(operations, spared)}
-                return Reply(refused={at: refused[id(each)] for at, each in enumerate(operations) if id(each) in refused})
+                # By identity, because two operations may be equal.
+                reasons = {id(refused.operation): refused.reason for refused in self.engine.apply(operations, spared)}
+                identities = enumerate(map(id, operations))
+                return Reply(refused={index: reasons[identity] for index, identity in identities if identity in reasons})
             case Observe():
                 return Reply(services=self.engine.observe(), events=self.engine.shortages.take())
             case ListConnections():
@@ -82,8 +85,7 @@ class Commander:
                 self.engine.set_timeouts(timeouts)
         return Reply()
 
-    def _send(self, data: bytes) -> None:
-        self.unsent += data
+    def _flush(self) -> None:
         try:
             sent = self.connection.send(self.unsent)
         except BlockingIOError:
@@ -97,19 +99,20 @@ class Commander:
 
 
 class Refuser:
-    """Has the supervisor refuse datagrams, by the channel ``alive``: ICMP needs a right that this process must not have."""
+    """Asks the supervisor to answer unserved datagrams with ICMP errors, which need a right that this process must not have."""
 
     def __init__(self, engine: Engine, alive: socket.socket) -> None:
         self._engine = engine
         self._alive = alive
-        self._second = self._sent = 0
+        self._second = 0
+        self._sent = 0  # requests in that second
 
     def __call__(self, client: Address, virtual: Endpoint) -> None:
         if self._second != int(self._engine.now):
             self._second, self._sent = int(self._engine.now), 0
         if self._sent < REFUSALS_PER_S:
             self._sent += 1
-            with contextlib.suppress(OSError):  # a Unix socket takes so few bytes as a whole, or not at all
+            with contextlib.suppress(OSError):  # no frame is cut: a Unix socket takes so few bytes whole, or not at all
                 self._alive.send(pack(Unserved(Endpoint(*client), virtual)), socket.MSG_DONTWAIT)
 
 
@@ -124,21 +127,18 @@ def serve(
     engine.unserved = Refuser(engine, alive)
     commands.setblocking(False)
 
-    def accept(mask: int) -> None:
-        engine.later(accept_pending)
-
-    def accept_pending() -> None:
+    def accept_balancer() -> None:
         try:
             connection, _ = commands.accept()
         except OSError:
             return  # the balancer has closed it, or no descriptor is left: it connects again
-        Commander(engine, connection)
+        ControlConnection(engine, connection)  # the engine keeps it, by its handler
 
-    engine.watch(commands.fileno(), select.EPOLLIN, accept)
+    engine.watch(commands.fileno(), select.EPOLLIN, lambda mask: engine.later(accept_balancer))
     engine.watch(alive.fileno(), select.EPOLLIN | select.EPOLLRDHUP, lambda mask: engine.stop())
     libc.settle_memory()
-    # Closing breaks the cycle of a relay and its flows, so that collections find next to nothing, and a full one
-    # over 10 000 connections would delay every packet by tens of milliseconds.
+    # Collect garbage rarely: closed relays leave no cycles, and a full collection over 10 000 connections would delay every
+    # packet by tens of milliseconds.
     gc.set_threshold(200_000, 50, 1000)
     ready()
     engine.run()
