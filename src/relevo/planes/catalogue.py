@@ -125,7 +125,6 @@ def make(name: str, runtime: Path, configuration: Configuration) -> Plane:
 
 
 def capabilities(name: str) -> Capabilities:
-    """What the plane ``name`` can do."""
     match name:
         case "ipvs":
             from relevo.planes.ipvs.plane import capabilities_of_ipvs

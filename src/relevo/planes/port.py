@@ -120,18 +120,15 @@ class ConnectionSync(Protocol):
         Where the plane can know it, ``in_sync`` is called with True when it has received every connection of the other
         directors' masters, and with False when that is no longer so.
         """
-        ...
 
     async def complete_sync(self) -> int:
         """Send every connection to the peers at once, before a planned hand-over; return how many were sent."""
-        ...
 
     async def sync_state(self, *, counted: bool) -> SyncState | None:
         """Return the state of synchronisation; ``None`` where the plane does not synchronise.
 
         With ``counted`` it includes the number of connections, which may take seconds.
         """
-        ...
 
 
 class Plane(ConnectionSync, Protocol):
@@ -139,86 +136,66 @@ class Plane(ConnectionSync, Protocol):
 
     def capabilities(self) -> Capabilities:
         """What the plane can do."""
-        ...
 
     def prepare(self, owner: tuple[int, int]) -> None:
         """Do what needs root, for a process that will be ``owner``, a user and a group; ``PlaneError`` if that fails."""
-        ...
 
     async def observe(self) -> list[ServiceState]:
         """Return the table with its counters."""
-        ...
 
     async def apply(self, operations: Sequence[Operation], spared: Spared | None = None) -> list[Refused]:
         """Carry operations out, in order; return those refused, the objects themselves: two may be equal.
 
         A removed server keeps its connections while it is ``spared``, and has them again when it is added. ``None``: as before.
         """
-        ...
 
     async def connections(self) -> list[Connection]:
         """Return connections and persistence templates."""
-        ...
 
     async def drop(self, selection: ConnectionFilter) -> int:
         """Drop connections and templates that match; return how many. ``PlaneError`` where the plane cannot."""
-        ...
 
     async def change_access(self, change: AccessChange, limit: int) -> Listings:
         """Deny or always allow prefixes; return what is listed. ``PlaneError`` where the plane cannot, or if one is no prefix."""
-        ...
 
     async def read_access(self, part: AccessPart) -> ListRead:
         """Deny or allow what some lines of a file have; after the last ones return what it had."""
-        ...
 
     def access_counts(self) -> tuple[int, int]:
         """Return how many prefixes are denied, and how many allowed."""
-        ...
 
     def everybody_denied(self) -> tuple[str, ...]:
         """Return the IP versions of which no client is let in: ``IPv4``, ``IPv6``."""
-        ...
 
     async def trace(self, flow: Flow) -> Trace:
         """Return which server the first packet of a connection would get now, and why. Nothing changes."""
-        ...
 
     async def set_local(self, local: frozenset[str], floating: frozenset[str]) -> None:
         """Set which of the ``floating`` addresses, those that VRRP moves, are on this node now (``local``)."""
-        ...
 
     async def settings(self) -> PlaneSettings:
         """Return the size of the connection table, and the time-outs."""
-        ...
 
     async def set_timeouts(self, timeouts: PlaneTimeouts) -> str:
         """Change time-outs; 0 leaves one as it is. Return why it could not be done, or an empty string."""
-        ...
 
     async def set_sysctls(self, sysctls: Sequence[Sysctl]) -> list[str]:
         """Set sysctls of IPVS, and restore those that are no longer wanted; return a line for each that failed."""
-        ...
 
     def events(self) -> list[PlaneEvent]:
         """Return what happened since the last call, as lines for the log."""
-        ...
 
     def attachments(self) -> tuple[str, ...]:
         """Return where the plane is attached, such as interfaces and hooks, a line each, for ``status``."""
-        ...
 
     def drop_counters(self) -> dict[str, int]:
         """Return how many packets were dropped or treated specially, by reason."""
-        ...
 
     async def close(self) -> None:
         """Release the plane. Its table stays if the plane survives the daemon."""
-        ...
 
     async def remove(self, *, keep_connections: bool = False) -> None:
         """Release the plane and remove its services, so that it forwards nothing any more.
 
         With ``keep_connections`` established connections are kept, where the plane can, for a daemon that is started later.
         """
-        ...

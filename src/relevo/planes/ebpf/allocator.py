@@ -76,7 +76,6 @@ class Numbers:
         return self._freed.popitem(last=False)[0]
 
     def give(self, number: int) -> None:
-        """Give a slot back."""
         self._freed[number] = None
 
     def take_again(self, number: int) -> None:

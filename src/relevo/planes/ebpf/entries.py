@@ -82,7 +82,6 @@ class Service(msgspec.Struct, eq=False):
         return [*self.servers, *self.spared.values()]
 
     def find(self, endpoint: Endpoint) -> Server | None:
-        """Return the server at ``endpoint``."""
         return next((server for server in self.servers if server.entry.endpoint == endpoint), None)
 
 
@@ -144,7 +143,6 @@ def mask_bytes(prefix: int, ipv6: bool) -> bytes:
 
 
 def is_ipv6(value: ServiceValue) -> bool:
-    """Whether a service is for IPv6."""
     return value.family == 6 if value.family else ":" in address_text(bytes(value.address.bytes))
 
 

@@ -35,7 +35,7 @@ class LocalPorts:
         self._reserved = KernelSetting(RESERVED)
 
     def claim(self) -> tuple[range, PlaneEvent | None]:
-        """Return them. If the kernel's range leaves too few, some of it are reserved, and an event says so."""
+        """Return the ports. If the kernel's range leaves too few, a part of it is reserved, and an event says so."""
         try:
             low, high = map(int, RANGE.read_text(encoding="ascii").split())
         except OSError:
@@ -55,5 +55,5 @@ class LocalPorts:
         return SHARE, PlaneEvent(f"ebpf: {what}: it gets {ours}, by net.ipv4.ip_local_reserved_ports")
 
     def restore(self) -> None:
-        """Reserve none any more."""
+        """Give the reserved ports back to the kernel."""
         self._reserved.restore()

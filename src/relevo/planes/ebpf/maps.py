@@ -66,7 +66,6 @@ class Map:
         return cls(get(path))
 
     def close(self) -> None:
-        """Close the descriptor."""
         os.close(self.descriptor)
 
     def lookup(self, key: bytes) -> bytes | None:

@@ -44,7 +44,7 @@ class Policies:
                 self._neighbours.update(place.to_bytes(4, "little"), bytes(self._neighbours.value_size))
 
     def close(self) -> None:
-        """Follow no changes any more."""
+        """Stop following the policies."""
         self._changes.close()
 
 

@@ -47,12 +47,10 @@ class ServerSlots:
 
     @property
     def capacity(self) -> int:
-        """The number of slots."""
         return self._maps["servers"].max_entries
 
     @property
     def are_full(self) -> bool:
-        """Whether no slot is free."""
         return not self._free
 
     def adopt(self, used: set[int]) -> None:

@@ -157,7 +157,6 @@ def server_state(destination: Destination, entry: ServerEntry) -> ServerState:
 
 
 def service_state(service: Service, entry: ServiceEntry, servers: tuple[ServerState, ...]) -> ServiceState:
-    """Return the state of a service."""
     return ServiceState(service=entry, servers=servers, traffic=traffic_of(service.counters))
 
 

@@ -50,7 +50,6 @@ class Kernel:
         return [wire.read_daemon(body) for body in self._netlink.dump(Command.GET_DAEMON)]
 
     def timeouts(self) -> Timeouts:
-        """Return the three time-outs."""
         return wire.read_timeouts(self._answer(Command.GET_CONFIG))
 
     def info(self) -> Info:
@@ -70,7 +69,6 @@ class Kernel:
         self._netlink.ask(Command.SET_CONFIG, wire.encode_timeouts(timeouts))
 
     def start_daemon(self, daemon: Daemon) -> None:
-        """Start a synchronisation daemon."""
         self._netlink.ask(Command.NEW_DAEMON, wire.encode_daemon(daemon))
 
     def stop_daemon(self, state: int) -> None:
@@ -94,7 +92,6 @@ class Kernel:
         self._netlink.ask(Command.FLUSH)
 
     def close(self) -> None:
-        """Close the socket."""
         self._netlink.close()
 
     def _answer(self, command: Command, body: bytes = b"") -> memoryview:

@@ -30,7 +30,7 @@ def _commands(machine: str, target: Path) -> list[list[str]]:
 
 def main() -> int:
     """Build what is stale; return 0, or 1 after a message when something cannot be built."""
-    return build(Target(object_file(each), (SOURCE,), partial(_commands, each)) for each in MACHINES)
+    return build(Target(object_file(machine), (SOURCE,), partial(_commands, machine)) for machine in MACHINES)
 
 
 if __name__ == "__main__":

@@ -90,7 +90,7 @@ class ProxyPlane(UserSpace):
         return PlaneSettings(timeouts=self._timeouts)
 
     async def set_timeouts(self, timeouts: PlaneTimeouts) -> str:
-        """Set those that are given."""
+        """Set the time-outs that are not 0."""
         self._timeouts = _completed(timeouts, self._timeouts)
         await self._ask(SetTimeouts(self._timeouts))
         return ""

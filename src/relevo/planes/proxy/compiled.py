@@ -7,7 +7,7 @@ So that one call of the library serves many connections, the two sides exchange 
     orders    Python ─▶ C   the server that ``relevo_connect`` shall connect each client to
     reports   C ─▶ Python   what has happened to relays: connected, failed, half closed, ended, bytes moved
 
-A function of the library returns how many records it has written. Both sides name a relay by its client's descriptor.
+A function that fills a buffer returns the number of records. Both sides name a relay by its client's descriptor.
 """
 
 from __future__ import annotations
@@ -102,22 +102,18 @@ class CompiledRelay:
             mover.flush()
 
     def disconnect(self) -> None:
-        """Give up an attempt to connect."""
         self.mover.library.relevo_disconnect(self.mover.handle, self.client)
 
     def turn_away(self) -> None:
-        """Reset a client that has no server."""
         self.closed = True
         self.mover.relays.pop(self.client, None)
         self.mover.library.relevo_reset(self.mover.handle, self.client)
 
     def abort(self) -> None:
-        """Reset both sides."""
         if not self.closed:
             self.mover.read_reports(self.mover.library.relevo_reset(self.mover.handle, self.client))
 
     def descriptors(self) -> tuple[int, int]:
-        """Return the sockets of the client and of the server."""
         return self.client, self.mover.library.relevo_server(self.mover.handle, self.client)
 
 
@@ -140,7 +136,6 @@ class CompiledMover:
             raise MemoryError
 
     def accept(self, listener: socket.socket, limit: int) -> list[CompiledRelay]:
-        """Accept up to ``limit`` clients."""
         count = self.library.relevo_accept(self.handle, listener.fileno(), limit)
         if count < 0:
             raise OSError(-count, os.strerror(-count))

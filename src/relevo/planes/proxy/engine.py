@@ -213,7 +213,6 @@ class Engine(Loop):
         return ends_at if left_at is None else min(ends_at, max(relay.seen, left_at) + AWAY_TCP_S)
 
     def close(self) -> None:
-        """Close everything."""
         for listener in self._listeners.values():
             listener.close()
         for relay in list(self._relays):
@@ -289,7 +288,6 @@ class Engine(Loop):
         self._connect(relay)
 
     def _connect(self, relay: Relay) -> None:
-        """Connect to the assigned server."""
         assignment = relay.assignment
         entry = assignment.server.entry
         if self._ports.used_up and entry.endpoint in self._ports.used_up:

@@ -40,19 +40,15 @@ class Acceptor(Protocol):
 
     def room(self) -> int:
         """Return how many further connections can be accepted now."""
-        ...
 
     def pause(self, listener: TcpListener, pause_s: float) -> None:
         """Stop watching the listener for a while."""
-        ...
 
     def refuse(self, service: Service, reason: PickRefusal, at: Endpoint) -> None:
         """Count a client that gets no server."""
-        ...
 
     def accepted(self, listener: TcpListener, relay: Relay) -> None:
         """Take a new connection over."""
-        ...
 
 
 class TcpListener:

@@ -53,15 +53,12 @@ class Owner(mover.Owner, Protocol):
 
     def watch(self, descriptor: int, mask: int, handler: Callable[[int], None]) -> None:
         """Call ``handler`` with the mask of each event."""
-        ...
 
     def closing(self, *descriptors: int) -> None:
         """Forget descriptors that are closed at once."""
-        ...
 
     def later(self, task: Callable[[], None]) -> None:
         """Run ``task`` when the current batch of events is done."""
-        ...
 
 
 class Flow:
@@ -250,7 +247,6 @@ class Relay:
         self.up.pending = preface
 
     def connect(self, endpoint: Endpoint, preface: bytes) -> None:
-        """Begin to connect to a server."""
         family = socket.AF_INET6 if ":" in endpoint.address else socket.AF_INET
         try:
             server = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
@@ -272,12 +268,10 @@ class Relay:
             self.owner.connect_failed(self, error.errno or 0)
 
     def disconnect(self) -> None:
-        """Give up an attempt to connect."""
         self.owner.closing(self.server.fileno())
         self.server.close()
 
     def descriptors(self) -> tuple[int, int]:
-        """Return the sockets of the client and of the server."""
         return self.client.fileno(), self.server.fileno()
 
     def turn_away(self) -> None:
@@ -290,7 +284,6 @@ class Relay:
     # -- events ------------------------------------------------------------------------------------------------
 
     def on_client(self, mask: int) -> None:
-        """Handle events of the client's socket."""
         self.seen = self.owner.now
         if mask & READABLE and self.connected:
             self.up.pump(bool(mask & ENDED))
@@ -298,7 +291,6 @@ class Relay:
             self.down.pump(ended=True)  # the source was not read while the sink was full, and may have ended
 
     def on_server(self, mask: int) -> None:
-        """Handle events of the server's socket."""
         self.seen = self.owner.now
         if not self.connected:
             if mask & (EPOLLERR | EPOLLHUP):
@@ -380,7 +372,6 @@ class PythonMover:
         self.wait = poll
 
     def accept(self, listener: socket.socket, limit: int) -> list[Relay]:
-        """Accept up to ``limit`` clients."""
         accepted: list[Relay] = []
         while len(accepted) < limit:
             try:

@@ -126,7 +126,6 @@ class Sessions:
         return session
 
     def close_spare(self) -> None:
-        """Close the spare sockets."""
         while self._spare:
             _, sessions = self._spare.popitem()
             for session in sessions:
@@ -188,7 +187,6 @@ class Sessions:
                     self.close(session)
 
     def close(self, session: Session) -> None:
-        """End a session."""
         self._end(session)
         self._close_socket(session)
 

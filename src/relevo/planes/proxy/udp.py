@@ -55,11 +55,9 @@ class Host(Protocol):
 
     def room(self) -> int:
         """Return how many further connections there are descriptors for."""
-        ...
 
     def refuse(self, service: Service, reason: PickRefusal, at: Endpoint) -> None:
         """Count a client that gets no server."""
-        ...
 
 
 class UdpListener:
