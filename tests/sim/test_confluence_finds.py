@@ -99,7 +99,9 @@ def test_a_root_cause_that_comes_back_is_found(fault, monkeypatch, capsys):
     for seed in range(MAX_HISTORIES):
         try:
             FAULTS[fault].history(seed)
-        except AssertionError:
+        except AssertionError as error:
+            # A history reports every exception so: a stand-in that no longer fits the code would count as found.
+            assert isinstance(error.__cause__, AssertionError), error
             with capsys.disabled():
                 print(f" found after {seed + 1} histories ", end="")  # noqa: T201
             return
