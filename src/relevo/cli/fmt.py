@@ -9,6 +9,7 @@ from __future__ import annotations
 import sys
 
 import click
+from msgspec.structs import replace
 
 from relevo.cli.files import exit_unreadable
 from relevo.cli.options import PATH, config_id_option
@@ -50,4 +51,6 @@ def fmt(file: str, write: bool, check: bool, config_id: str | None) -> None:
 
 
 def _meaning(text: str, file: str, around: Surroundings) -> Configuration:
-    return compile_text(text, file, read_included, surroundings=around).configuration
+    """Compile a text. Without ``random_seed`` the seed is 0: ``${_RANDOM}`` must draw the same numbers for both texts."""
+    repeatable = replace(around, random=lambda seed: around.random(seed or 0))
+    return compile_text(text, file, read_included, surroundings=repeatable).configuration

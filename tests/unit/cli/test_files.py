@@ -102,3 +102,8 @@ def test_a_file_is_written_with_its_line_ends_and_only_if_that_changes_it() -> N
 def test_a_layout_that_would_change_the_meaning_is_not_written(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fmt, "formatted", lambda text: text.replace("150", "15"))
     assert (run("fmt -w tidy").exit_code, Path("tidy").read_text()) == (4, TIDY)
+
+
+def test_a_file_with_random_numbers_and_no_seed_is_laid_out() -> None:
+    Path("drawn").write_text("global_defs {\nrouter_id lb${_RANDOM 1 999999999}\n}\n")
+    assert run("fmt drawn").output == "global_defs {\n    router_id lb${_RANDOM 1 999999999}\n}\n"
