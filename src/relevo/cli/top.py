@@ -97,11 +97,15 @@ def _look(run_dir: Path, delay: float, news: News) -> None:
 def _send(run_dir: Path, request: schema.Server, news: News) -> None:
     """Give an order, in a thread for the same reason."""
     try:
-        orders = ask(run_dir, request).servers
+        answer = ask(run_dir, request)
     except ControlError as error:
         news.put((str(error), Style.BAD))
+        return
+    in_force = "; ".join(f"{order.server}: {order}" for order in answer.servers)
+    if answer.not_kept:
+        news.put((f"{in_force}, but a restart would undo it: {answer.not_kept}", Style.WARN))
     else:
-        news.put(("; ".join(f"{order.server}: {order}" for order in orders), Style.GOOD))
+        news.put((in_force, Style.GOOD))
 
 
 def _run(window: Any, run_dir: Path, news: News) -> None:

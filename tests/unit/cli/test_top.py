@@ -3,11 +3,17 @@
 from __future__ import annotations
 
 import os
+import queue
 import select
 import termios
+from pathlib import Path
 
 import pytest
 
+from relevo.api import schema
+from relevo.cli import top
+from relevo.cli.cells import Style
+from relevo.model import ServerMode
 from tests.unit.running import FIRST, SECOND, Running, begin, status_of, until
 
 
@@ -53,3 +59,11 @@ def test_the_server_under_the_cursor_is_drained(name: str, running: Running, mon
         os.close(keyboard)
         os.close(terminal)
     assert status == 0
+
+
+def test_an_order_that_the_disk_refuses_is_a_warning(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(top, "ask", lambda *_: schema.ServersSet(not_kept="orders.json: No space left on device"))
+    news: top.News = queue.SimpleQueue()
+    top._send(Path(), schema.Server("all", FIRST, ServerMode.READY), news)
+    text, style = news.get_nowait()
+    assert ("No space left on device" in text, style) == (True, Style.WARN)
