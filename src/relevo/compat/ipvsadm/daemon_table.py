@@ -2,7 +2,7 @@
 
 ``DaemonTable`` is a ``tables.Table``, so that ipvsadm's commands work where the plane is ``ebpf`` or ``proxy``. It speaks the
 kernel's types to its caller and the model's to the daemon, and fails as the kernel would: by ``OSError`` with its number.
-A daemon that does not answer has no such number, and that stays a ``ControlError``.
+What has no such number is a ``ControlError`` with the reason: a daemon that does not answer, or refuses time-outs.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ import msgspec
 
 from relevo.api import schema
 from relevo.api.client import ask
+from relevo.errors import ControlError
 from relevo.model import Endpoint, PlaneTimeouts, ServiceKey
 from relevo.model.table import (
     AddServer,
@@ -83,10 +84,10 @@ class DaemonTable:
     # -- requests ----------------------------------------------------------------------------------------------
 
     def _ask(self, request: schema.Table) -> schema.TableAnswer:
-        """Send a request and keep the table of its answer; ``OSError`` when the daemon refuses."""
+        """Send a request and keep the table of its answer; ``ControlError`` when the plane refuses time-outs."""
         answer = ask(self._run_dir, request)
         if answer.problem:
-            raise OSError(errno.EOPNOTSUPP, answer.problem)
+            raise ControlError(answer.problem)
         self._present = None
         if answer.table is not None:
             services = {convert.identity_of(state.service.key): state for state in answer.table.services}

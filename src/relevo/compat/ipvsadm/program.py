@@ -151,7 +151,7 @@ class Program:
         table = self._open()
         match request.command:
             case "list":
-                self._list(table, request)
+                self._out.writelines(_as_json(table, request) if self._json else _as_text(table, request))
             case "save":
                 self._save(_whole(table), request)
             case "restore":
@@ -228,31 +228,48 @@ class Program:
         except (OSError, ValueError):  # it is in memory
             return False
 
-    def _list(self, table: Table, request: Request) -> None:
-        naming = _naming(request)
-        if request.has("connection"):
-            self._out.writelines(listing.connections(table.connections(), engines=request.has("persistent-conn"), naming=naming))
-        elif request.has("timeout"):
-            self._out.write(listing.timeouts(table.timeouts()))
-        elif request.has("daemon"):
-            self._out.write(listing.daemons(table.daemons()))
-        else:
-            self._out.write(self._services(table, request, naming))
-
-    def _services(self, table: Table, request: Request, naming: listing.Naming) -> str:
-        if request.has("rate"):
-            table.measure()
-        identity = request.identity
-        services = _whole(table) if identity is None else [(table.service(identity), table.destinations(identity))]
-        if self._json:
-            items = [{"service": service, "servers": servers} for service, servers in listing.in_order(services, request)]
-            return msgspec.json.encode(items).decode() + "\n"
-        header = "" if identity else listing.header(table.info())
-        return header + listing.services(services, request, naming)
-
     def _report(self, text: str) -> None:
         self._out.flush()  # what was printed before comes first, also where both go into one file
         self._err.write(f"{text}\n")
+
+
+def _as_text(table: Table, request: Request) -> Iterator[str]:
+    """Yield what ``-L`` prints."""
+    naming = _naming(request)
+    if request.has("connection"):
+        yield from listing.connections(table.connections(), engines=request.has("persistent-conn"), naming=naming)
+    elif request.has("timeout"):
+        yield listing.timeouts(table.timeouts())
+    elif request.has("daemon"):
+        yield listing.daemons(table.daemons())
+    else:
+        services = _listed_services(table, request)
+        header = "" if request.identity else listing.header(table.info())
+        yield header + listing.services(services, request, naming)
+
+
+def _as_json(table: Table, request: Request) -> Iterator[str]:
+    """Yield what ``-j -L`` prints."""
+    listed: object
+    if request.has("connection"):
+        listed = [connection._asdict() for connection in table.connections()]
+    elif request.has("timeout"):
+        listed = table.timeouts()
+    elif request.has("daemon"):
+        listed = table.daemons()
+    else:
+        services = listing.in_order(_listed_services(table, request), request)
+        listed = [{"service": service, "servers": servers} for service, servers in services]
+    yield msgspec.json.encode(listed).decode() + "\n"
+
+
+def _listed_services(table: Table, request: Request) -> listing.Table:
+    """Return the service that the command line names, or all of them."""
+    if request.has("rate"):
+        table.measure()
+    if request.identity is None:
+        return _whole(table)
+    return [(table.service(request.identity), table.destinations(request.identity))]
 
 
 def _parse(words: Sequence[str]) -> Request:

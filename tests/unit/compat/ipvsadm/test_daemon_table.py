@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import json
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -15,6 +16,8 @@ from relevo.compat.ipvsadm.daemon_table import DaemonTable
 from relevo.compat.ipvsadm.program import Program
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.table import ServerEntry, ServerState, ServiceEntry, ServiceState, Traffic
+from relevo.wire.ipvs_netlink import Daemon, DaemonState, Timeouts
+from relevo.wire.ipvs_proc import ConnectionLine
 from tests.unit.growth import grows_evenly
 from tests.unit.running import FIRST, SECOND, VIRTUAL, Running, connection, relevo
 
@@ -63,6 +66,28 @@ def test_a_change_without_an_answer_is_not_called_unsupported(tmp_path: Path) ->
     errors = io.StringIO()
     assert Program(lambda: DaemonTable(tmp_path), io.StringIO(), io.StringIO(), errors).run(["-A", "-f", "7"]) == 255
     assert "no daemon is running" in errors.getvalue()
+
+
+def test_refused_timeouts_have_the_reason_of_the_daemon(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(daemon_table, "ask", lambda *_: TableAnswer(problem="the proxy has ended"))
+    errors = io.StringIO()
+    assert Program(lambda: DaemonTable(Path()), io.StringIO(), io.StringIO(), errors).run(["--set", "1", "2", "3"]) == 255
+    assert errors.getvalue() == "the proxy has ended\n"
+
+
+def test_connections_timeouts_and_daemons_are_listed_as_json(monkeypatch: pytest.MonkeyPatch) -> None:
+    def as_json(option: str) -> Any:
+        out = io.StringIO()
+        assert Program(lambda: DaemonTable(Path()), io.StringIO(), out, io.StringIO(), as_json=True).run(["-L", option]) == 0
+        return json.loads(out.getvalue())
+
+    line = ConnectionLine("TCP", "198.51.100.7", 4000, "192.0.2.1", 80, "10.0.0.1", 80, "ESTABLISHED", 900)
+    monkeypatch.setattr(DaemonTable, "connections", lambda _: iter([line]))
+    monkeypatch.setattr(DaemonTable, "timeouts", lambda _: Timeouts(900, 120, 300))
+    monkeypatch.setattr(DaemonTable, "daemons", lambda _: [Daemon(state=DaemonState.MASTER, interface="eth0")])
+    assert as_json("-nc") == [line._asdict()]
+    assert as_json("--timeout") == {"tcp_s": 900, "tcp_fin_s": 120, "udp_s": 300}
+    assert [daemon["interface"] for daemon in as_json("--daemon")] == ["eth0"]
 
 
 def test_saving_says_that_fullnat_becomes_nat(monkeypatch: pytest.MonkeyPatch) -> None:
