@@ -16,7 +16,7 @@ import click
 from relevo import __version__
 from relevo.cli.commands import COMMANDS, relevo
 from relevo.compat.ipvsadm.program import HELP as IPVSADM
-from relevo.compat.keepalived.command import HELP as KEEPALIVED
+from relevo.compat.keepalived.options import HELP as KEEPALIVED
 from relevo.config.language.reference import Entry, blocks
 from relevo.config.language.reference import entry as entry_of
 from relevo.config.language.registry import Standing

@@ -5,7 +5,7 @@
 becomes the command ``add-server``, with the service's ``identity`` and the ``destination`` in the form that the kernel takes.
 
 Scripts depend on the messages, and only the first error is reported. So the checks must stay in the original's order: each option
-by itself, then the combination of options (``check``), then the combination of their values.
+by itself, then the combination of options (``check``), then the combination of their values (``records``).
 
 The caller supplies the look-ups of host and port names, so parsing does no I/O.
 """
@@ -19,26 +19,21 @@ from typing import Final
 import msgspec
 
 from relevo.compat.ipvsadm.options import (
-    CHECKSUMS,
     DAEMON_COMMANDS,
     FORMATS,
     METHODS,
     OPTIONS,
     PROTOCOLS,
-    SCHEDULER_FLAGS,
-    TUNNEL,
     TUNNEL_TYPES,
     Number,
     Usage,
     check,
 )
+from relevo.compat.ipvsadm.records import Given
 from relevo.compat.ipvsadm.words import Words
 from relevo.wire import ipvs_netlink as wire
-from relevo.wire.ipvs_netlink import Daemon, DaemonState, Destination, Identity, Method, Service, Timeouts, TunnelType
+from relevo.wire.ipvs_netlink import Daemon, DaemonState, Destination, Identity, Service, Timeouts
 
-DEFAULT_SCHEDULER: Final = "wlc"
-DEFAULT_PERSISTENCE_S: Final = 360
-"""ipvsadm's manual page says 300, but the program uses 360."""
 MAX_TIMEOUT_S: Final = 31 * 24 * 3600
 
 
@@ -78,17 +73,12 @@ def parse(words: Sequence[str], names: Names) -> Request:
 
 
 class _Parser:
-    """The state of parsing one command line."""
+    """Reads the options of one command line from left to right: an address before them decides what ``-r`` and ``-M`` take."""
 
     def __init__(self, words: Sequence[str], names: Names) -> None:
         self._names = names
         self._words = Words(words)
-        self._given: dict[str, str] = {}  # the options so far, with their arguments
-        self._family = wire.AF_INET
-        self._identity: Identity | None = None
-        self._mask: int | None = None
-        self._method = Method.ROUTE
-        self._real_server: tuple[str, int | None] = ("", None)
+        self._given = Given()
 
     def parse(self) -> Request:
         command = self._words.command()
@@ -100,14 +90,14 @@ class _Parser:
         timeouts = self._timeouts() if command == "set" else None
         if self._words.others:
             raise Usage(f"unexpected argument {self._words.others[0]}")
-        check(command, self._given)
-        request = Request(command, set(self._given), self._identity, timeouts=timeouts)
+        check(command, self._given.options)
+        request = Request(command, set(self._given.options), self._given.identity, timeouts=timeouts)
         if command in ("add-service", "edit-service"):
-            request.service = self._service()
+            request.service = self._given.service()
         elif command in ("add-server", "edit-server", "delete-server"):
-            request.destination = self._destination(command)
+            request.destination = self._given.destination(command)
         elif command in DAEMON_COMMANDS:
-            request.daemon = self._daemon(command, daemon_state)
+            request.daemon = self._given.daemon(command, daemon_state)
         return request
 
     def _daemon_role(self, command: str) -> int:
@@ -116,6 +106,15 @@ class _Parser:
         if role not in states:
             raise Usage(f"illegal {command} parameter specified")
         return states[role]
+
+    def _timeouts(self) -> Timeouts:
+        """Take the three values of ``--set`` from the words that are no options."""
+        words = self._words.others
+        seconds = [_seconds(word, least=0) for word in words[:3]]
+        if len(seconds) < 3:
+            raise Usage("--set option requires 3 timeout values")
+        del words[:3]
+        return Timeouts(*seconds)
 
     # -- options -----------------------------------------------------------------------------------------------
 
@@ -127,47 +126,51 @@ class _Parser:
             self._set_ipv6()
             return
         name = OPTIONS[option].group or option
-        if name in self._given:
+        if name in self._given.options:
             raise Usage(f"multiple '{name}' options specified")
-        self._given[name] = value
+        self._given.options[name] = value
         match name:
             case "service-address":
-                self._set_service(option, value)
+                self._given.identity = self._service_address(option, value)
             case "forwarding-method":
-                self._method = METHODS[option]
+                self._given.method = METHODS[option]
             case "netmask":
-                self._mask = self._netmask(value)
+                self._given.netmask = self._netmask(value)
             case "real-server":
-                endpoint = self._parse_endpoint(value, self._identity.protocol if self._identity else wire.TCP)
-                if endpoint is None:
-                    raise Usage("illegal real server address[:port] specified")
-                self._real_server = endpoint
+                self._given.real_server = self._real_server(value)
             case _:
                 _check_value(option, value)
 
-    def _set_service(self, option: str, value: str) -> None:
+    def _service_address(self, option: str, value: str) -> Identity:
         if option == "fwmark-service":
             mark = _number(value, 1, 2**32 - 1)
             if mark is None:
                 raise Usage(f"invalid fwmark value `{value}' specified")
-            self._identity = Identity(mark)
-            return
+            return Identity(mark=mark)
         endpoint = self._parse_endpoint(value, PROTOCOLS[option])
         if endpoint is None:
             raise Usage("illegal virtual server address[:port] specified")
         address, port = endpoint
-        self._family = wire.AF_INET6 if ":" in address else wire.AF_INET
-        self._identity = Identity(0, self._family, PROTOCOLS[option], address, port or 0)
+        family = wire.AF_INET6 if ":" in address else wire.AF_INET
+        return Identity(family=family, protocol=PROTOCOLS[option], address=address, port=port or 0)
+
+    def _real_server(self, value: str) -> tuple[str, int | None]:
+        identity = self._given.identity
+        endpoint = self._parse_endpoint(value, identity.protocol if identity else wire.TCP)
+        if endpoint is None:
+            raise Usage("illegal real server address[:port] specified")
+        return endpoint
 
     def _set_ipv6(self) -> None:
-        if self._identity is None or not self._identity.mark:
+        identity = self._given.identity
+        if identity is None or not identity.mark:
             raise Usage("-6 used before -f\n")  # the original prints two line feeds
-        self._family = wire.AF_INET6
-        self._identity = Identity(self._identity.mark, wire.AF_INET6)
+        self._given.identity = Identity(mark=identity.mark, family=wire.AF_INET6)
 
     def _netmask(self, value: str) -> int:
-        """Parse a netmask: for IPv4 an address or a host's name, for IPv6 a prefix length."""
-        if self._family == wire.AF_INET6:
+        """Parse a netmask: a prefix length after the address of an IPv6 service, else an address or a host's name."""
+        identity = self._given.identity
+        if identity is not None and identity.family == wire.AF_INET6:
             length = _number(value, 1, 128)
             if length is None:
                 raise Usage("illegal ipv6 netmask specified")
@@ -206,116 +209,6 @@ class _Parser:
             return number  # a number out of range is not looked up as a name
         return self._names.port(text, "udp" if protocol == wire.UDP else "tcp")
 
-    # -- the kernel's records, from all options together -------------------------------------------------------
-
-    def _timeouts(self) -> Timeouts:
-        """Return the three values of ``--set``."""
-        words = self._words.others
-        values = [_seconds(word, 0) for word in words[:3]]
-        if len(values) < 3:
-            raise Usage("--set option requires 3 timeout values")
-        del words[:3]
-        return Timeouts(*values)
-
-    def _service(self) -> Service:
-        assert self._identity is not None
-        identity = self._identity
-        scheduler = self._given.get("scheduler") or DEFAULT_SCHEDULER
-        flags = self._scheduler_flags(scheduler)
-        timeout_s = 0
-        if "persistent" in self._given:
-            flags |= wire.PERSISTENT
-            timeout_s = int(self._given["persistent"] or DEFAULT_PERSISTENCE_S)
-        elif not (identity.mark or identity.port):
-            raise Usage("Zero port specified for non-persistent service")
-        if "ops" in self._given:
-            if not identity.mark and identity.protocol != wire.UDP:
-                raise Usage("One-Packet Scheduling is only for UDP virtual services")
-            flags |= wire.ONE_PACKET
-        full_mask = 128 if identity.family == wire.AF_INET6 else 0xFFFFFFFF
-        return Service(
-            identity=identity,
-            scheduler=scheduler[:15],  # IP_VS_SCHEDNAME_MAXLEN, with the zero byte at its end
-            flags=flags,
-            timeout_s=timeout_s,
-            netmask=full_mask if self._mask is None else self._mask,
-            engine=self._given.get("pe", "")[:16],
-        )
-
-    def _scheduler_flags(self, scheduler: str) -> int:
-        flags = 0
-        for name in filter(None, self._given.get("sched-flags", "").split(",")):
-            if name not in SCHEDULER_FLAGS:
-                raise Usage(f"invalid scheduler flag `{name}'")
-            only_for, position = SCHEDULER_FLAGS[name]
-            if only_for and only_for != scheduler:
-                raise Usage(f"incompatible scheduler flag `{name}'")
-            flags |= wire.SCHEDULER_FLAGS[position]
-        return flags
-
-    def _destination(self, command: str) -> Destination:
-        assert self._identity is not None
-        identity, method = self._identity, self._method
-        address, port = self._real_server
-        adds_or_edits = command != "delete-server"
-        tunnel_type, tunnel_port, tunnel_flags = self._tunnel() if adds_or_edits else (TunnelType.IPIP, 0, 0)
-        mixes_families = (":" in address) != (identity.family == wire.AF_INET6)
-        if mixes_families and adds_or_edits and method != Method.TUNNEL:
-            raise Usage("Different address family is allowed only for tunneling servers")
-        if port is None or (adds_or_edits and not identity.mark and method in (Method.ROUTE, Method.TUNNEL)):
-            port = identity.port  # DR and TUN cannot change the port, so a given one is ignored
-        return Destination(
-            address=address,
-            port=port,
-            method=method,
-            weight=self._value("weight", 1),
-            upper_threshold=self._value("u-threshold", 0),
-            lower_threshold=self._value("l-threshold", 0),
-            tunnel_type=tunnel_type,
-            tunnel_port=tunnel_port,
-            tunnel_flags=tunnel_flags,
-        )
-
-    def _tunnel(self) -> tuple[int, int, int]:
-        """Return type, port and flags of the tunnel."""
-        options = [name for name in TUNNEL if name in self._given]
-        if self._method != Method.TUNNEL:
-            if options:
-                raise Usage("Tunnel options conflict with forward method")
-            return TunnelType.IPIP, 0, 0
-        kind = self._given.get("tun-type", "ipip")
-        needs_port = "tun-port" in TUNNEL_TYPES[kind]
-        if needs_port and "tun-port" not in options:
-            raise Usage(f"You need to supply the 'tun-port' option for the '{kind}' tunnel type")
-        if not needs_port and "tun-port" in options:
-            raise Usage(f"Illegal 'tun-port' option with the '{kind}' tunnel type")
-        checksum = ""
-        for name in CHECKSUMS:
-            if name not in options:
-                continue
-            if name not in TUNNEL_TYPES[kind]:
-                raise Usage(f"Illegal '{name}' option with the '{kind}' tunnel type")
-            if checksum:
-                raise Usage(f"The option '{name}' conflicts with the '{checksum}' option in the '{kind}' tunnel type")
-            checksum = name
-        flags = {"tun-csum": wire.TUNNEL_CHECKSUM, "tun-remcsum": wire.TUNNEL_REMOTE_CHECKSUM}.get(checksum, 0)
-        return TunnelType[kind.upper()], self._value("tun-port", 0), flags
-
-    def _daemon(self, command: str, state: int) -> Daemon:
-        interface = "eth0" if command == "start-daemon" else ""
-        return Daemon(
-            state=state,
-            interface=self._given.get("mcast-interface", interface)[:15],
-            sync_id=self._value("syncid", 0),
-            max_length=self._value("sync-maxlen", 0),
-            group=self._given.get("mcast-group", ""),
-            port=self._value("mcast-port", 0),
-            ttl=self._value("mcast-ttl", 0),
-        )
-
-    def _value(self, name: str, default: int) -> int:
-        return int(self._given.get(name, default))
-
 
 def _check_value(option: str, value: str) -> None:
     """Validate an argument that is a number, a time, a tunnel type or a multicast group."""
@@ -324,7 +217,7 @@ def _check_value(option: str, value: str) -> None:
         if _number(value, argument.least, argument.most) is None:
             raise Usage(f"illegal {argument.noun} specified")
     elif option == "persistent" and value:
-        _seconds(value, 1)
+        _seconds(value, least=1)
     elif option == "tun-type" and value not in TUNNEL_TYPES:
         raise Usage("illegal tunnel type specified")
     elif option == "mcast-group" and not _is_multicast(value):

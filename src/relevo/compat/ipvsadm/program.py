@@ -1,15 +1,15 @@
 """``relevo-ipvsadm``: parses a command line, runs it on a table, prints, and returns an exit status.
 
 Scripts that were written for ipvsadm read its messages and statuses, so those are the original's, wording and quirks included.
-The ``Table`` is the kernel's or that of a running daemon. Both refuse with the kernel's error numbers, which ``message`` words.
+The ``Table`` is the kernel's or that of a running daemon. Both refuse with the kernel's error numbers.
+
+``main`` connects a ``Program`` to the streams of the process. ``listing_of`` runs a ``Program`` for other commands of Relevo.
 """
 
 from __future__ import annotations
 
-import errno
 import os
 import select
-import socket
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from functools import cache
@@ -19,9 +19,10 @@ from typing import TextIO
 
 import msgspec
 
-from relevo.compat.ipvsadm import grammar, listing, notices
+from relevo.compat.ipvsadm import grammar, listing, notices, resolver, saving
 from relevo.compat.ipvsadm.daemon_table import BATCH, Change, DaemonTable
 from relevo.compat.ipvsadm.grammar import Names, Request
+from relevo.compat.ipvsadm.messages import message
 from relevo.compat.ipvsadm.options import FAILED, REFUSED, USAGE, Usage
 from relevo.compat.ipvsadm.tables import Table, table_in_charge
 from relevo.errors import ControlError, PlaneError
@@ -48,26 +49,7 @@ relevo-ipvsadm: the commands, options and layouts of ipvsadm 1.31.
 """
 _WITHOUT_TABLE = ("-h", "--help", "-v", "--version")
 """First words of the command lines that work where there is no IPVS."""
-_SERVICE_ERRORS = {
-    errno.EEXIST: "Service already exists",
-    errno.ESRCH: "No such service",
-    errno.ENOENT: "Scheduler or persistence engine not found",
-}
-_SERVER_ERRORS = {
-    errno.EEXIST: "Destination already exists",
-    errno.ESRCH: "Service not defined",
-    errno.ENOENT: "No such destination",
-}
-_DAEMON_ERRORS = {errno.EEXIST: "Daemon has already run", errno.ESRCH: "No daemon is running"}
-# The kernel answers with few numbers: what one means depends on the command, as in ipvs_strerror() of libipvs.
-_ERRORS = {
-    "add-server": _SERVER_ERRORS,
-    "edit-server": _SERVER_ERRORS,
-    "delete-server": _SERVER_ERRORS,
-    "start-daemon": _DAEMON_ERRORS,
-    "stop-daemon": _DAEMON_ERRORS,
-}
-_COMMANDS = {
+_CHANGES = {
     "add-service": Command.NEW_SERVICE,
     "edit-service": Command.SET_SERVICE,
     "delete-service": Command.DEL_SERVICE,
@@ -75,6 +57,7 @@ _COMMANDS = {
     "edit-server": Command.SET_DEST,
     "delete-server": Command.DEL_DEST,
 }
+"""The commands that change a service or a server, each with the kernel's command."""
 
 
 def main(words: list[str] | None = None) -> int:
@@ -86,7 +69,8 @@ def main(words: list[str] | None = None) -> int:
         status = program.run(words[1:] if as_json else words)
         if sys.stdout is not None:  # the caller may have closed it
             sys.stdout.flush()
-        if notice := notices.of_changes(program.changed, flushed=program.flushed):
+        notice = notices.of_changes(program.changed, flushed=program.flushed)
+        if notice:
             sys.stderr.write(f"{notice}\n")
         return status
     except OSError as error:  # of the output: ``Program`` reports those of the table
@@ -113,8 +97,9 @@ class Program:
         self._in, self._out, self._err = in_, out, err
         self._json = as_json
         self.changed: set[Identity] = set()
-        """The services that it has changed or removed."""
+        """The services that this run has changed or removed."""
         self.flushed = False
+        """Whether this run has removed all services."""
 
     def run(self, words: Sequence[str]) -> int:
         """Run a command line; return the exit status."""
@@ -153,7 +138,7 @@ class Program:
             case "list":
                 self._out.writelines(_as_json(table, request) if self._json else _as_text(table, request))
             case "save":
-                self._save(_whole(table), request)
+                self._save(_all_services(table), request)
             case "restore":
                 return self._restore()
             case "flush":
@@ -180,57 +165,82 @@ class Program:
         for request in requests:
             assert request.identity is not None
             service = request.service or Service(identity=request.identity)
-            changes.append(Change(_COMMANDS[request.command], service, request.destination))
+            changes.append(Change(_CHANGES[request.command], service, request.destination))
         errors = self._open().change(changes)
-        for request, number in zip(requests, errors, strict=True):
-            if number:
-                self._report(message(request.command, number))
-        self.changed.update(change.service.identity for change, number in zip(changes, errors, strict=True) if not number)
+        for request, change, error_number in zip(requests, changes, errors, strict=True):
+            if error_number:
+                self._report(message(request.command, error_number))
+            else:
+                self.changed.add(change.service.identity)
         return REFUSED if errors[-1] else 0
 
-    def _save(self, whole: listing.Table, request: Request) -> None:
-        self._out.write(listing.save(whole, request, _naming(request)))
-        if any(server.method == FULLNAT for _, servers in whole for server in servers):
+    def _save(self, services: listing.Services, request: Request) -> None:
+        self._out.write(saving.command_lines(services, request, _naming(request)))
+        if any(server.method == FULLNAT for _, servers in services for server in servers):
             self._report(notices.FULLNAT_SAVED)
 
     def _restore(self) -> int:
         """Run every line of the input. A line that the kernel refuses is reported and skipped; a wrong line stops the run."""
         status = 0
-        for requests in self._batches():
-            status = self._change(requests) if requests[0].command in _COMMANDS else self._execute_or_report(requests[0])
+        for batch in _batches(self._in):
+            status = self._change(batch) if batch[0].command in _CHANGES else self._execute_or_report(batch[0])
         return status
-
-    def _batches(self) -> Iterator[list[Request]]:
-        """Yield the commands of the input. Changes that follow each other come together: a daemon answers 50 times a second."""
-        changes: list[Request] = []
-        lines = text_lines(self._in.buffer) if isinstance(self._in, TextIOWrapper) else self._in
-        try:
-            for request in map(_parse_line, lines):
-                stands_alone = request is not None and request.command not in _COMMANDS  # such as -C or --set
-                if request is not None and not stands_alone:
-                    changes.append(request)
-                if changes and (stands_alone or len(changes) == BATCH or self._input_pauses()):
-                    yield changes
-                    changes = []
-                if request is not None and stands_alone:
-                    yield [request]
-        except Usage:
-            if changes:  # the lines before a wrong one count
-                yield changes
-            raise
-        if changes:
-            yield changes
-
-    def _input_pauses(self) -> bool:
-        """Whether the next line may be long in coming: a program may keep the pipe open, and expects its lines to count."""
-        try:
-            return not select.select([self._in], (), (), 0)[0]
-        except (OSError, ValueError):  # it is in memory
-            return False
 
     def _report(self, text: str) -> None:
         self._out.flush()  # what was printed before comes first, also where both go into one file
         self._err.write(f"{text}\n")
+
+
+# -- reading commands -------------------------------------------------------------------------------------------------
+
+
+def _parse(words: Sequence[str]) -> Request:
+    return grammar.parse(words, Names(resolver.find_host, resolver.find_port))
+
+
+def _batches(saved: TextIO) -> Iterator[list[Request]]:
+    """Yield the commands of a saved table: consecutive changes together, and any other command, such as ``-C``, alone.
+
+    A daemon answers 50 requests a second, so a request for each line would make a large table take minutes.
+    """
+    changes: list[Request] = []
+    lines = text_lines(saved.buffer) if isinstance(saved, TextIOWrapper) else saved
+    try:
+        for request in map(_parse_line, lines):
+            stands_alone = request is not None and request.command not in _CHANGES
+            if request is not None and not stands_alone:
+                changes.append(request)
+            if changes and (stands_alone or len(changes) == BATCH or _pauses(saved)):
+                yield changes
+                changes = []
+            if request is not None and stands_alone:
+                yield [request]
+    except Usage:
+        if changes:  # the lines before a wrong line take effect
+            yield changes
+        raise
+    if changes:
+        yield changes
+
+
+def _parse_line(line: str) -> Request | None:
+    """Parse a line of a saved table, which may begin with the name of the program; ``None`` if the line is empty."""
+    words = line.split()
+    if words[:1] == ["ipvsadm"]:
+        del words[0]
+    return _parse(words) if words else None
+
+
+def _pauses(stream: TextIO) -> bool:
+    """Whether no further line is ready. A writer may keep its pipe open, and expects the lines so far to take effect."""
+    try:
+        readable, _, _ = select.select([stream], (), (), 0)
+    except (OSError, ValueError):  # a stream in memory has no descriptor, and never pauses
+        return False
+    return not readable
+
+
+# -- listing the table ------------------------------------------------------------------------------------------------
 
 
 def _as_text(table: Table, request: Request) -> Iterator[str]:
@@ -263,78 +273,18 @@ def _as_json(table: Table, request: Request) -> Iterator[str]:
     yield msgspec.json.encode(listed).decode() + "\n"
 
 
-def _listed_services(table: Table, request: Request) -> listing.Table:
+def _listed_services(table: Table, request: Request) -> listing.Services:
     """Return the service that the command line names, or all of them."""
     if request.has("rate"):
         table.measure()
     if request.identity is None:
-        return _whole(table)
+        return _all_services(table)
     return [(table.service(request.identity), table.destinations(request.identity))]
 
 
-def _parse(words: Sequence[str]) -> Request:
-    return grammar.parse(words, Names(find_host, find_port))
-
-
-def _parse_line(line: str) -> Request | None:
-    """Parse a line of a saved table, which may begin with the name of the program; ``None`` if it is empty."""
-    words = line.split()
-    if words[:1] == ["ipvsadm"]:
-        del words[0]
-    return _parse(words) if words else None
-
-
-def message(command: str, number: int) -> str:
-    """Return the original's message for an error number."""
-    if number == errno.EPERM:
-        return "Permission denied (you must be root)"
-    if number == errno.EINVAL:
-        return "Invalid operation.  Possibly wrong module version, address not unicast, ..."
-    return _ERRORS.get(command, _SERVICE_ERRORS).get(number) or os.strerror(number)
-
-
-def _whole(table: Table) -> listing.Table:
+def _all_services(table: Table) -> listing.Services:
     return [(service, table.destinations(service.identity)) for service in table.services()]
 
 
 def _naming(request: Request) -> listing.Naming:
-    return listing.Naming() if request.has("numeric") else listing.Naming(_host_name, _port_name)
-
-
-# -- names ------------------------------------------------------------------------------------------------------------
-
-
-def find_host(name: str) -> str | None:
-    """Return the IPv4 address of a host name, or of an address in any form that ``inet_aton`` takes."""
-    try:
-        return socket.inet_ntoa(socket.inet_aton(name)) if " " not in name else None
-    except OSError:
-        pass
-    try:
-        return socket.gethostbyname(name)
-    except (OSError, UnicodeError):
-        return None
-
-
-def find_port(name: str, protocol: str) -> int | None:
-    """Return the port of a named service; ``None`` when there is none."""
-    try:
-        return socket.getservbyname(name, protocol)
-    except OSError:
-        return None
-
-
-@cache
-def _host_name(address: str) -> str:
-    try:
-        return socket.gethostbyaddr(address)[0]
-    except (OSError, UnicodeError):
-        return address
-
-
-@cache
-def _port_name(port: int, protocol: str) -> str:
-    try:
-        return socket.getservbyport(port, protocol)
-    except OSError:
-        return str(port)
+    return listing.Naming() if request.has("numeric") else listing.Naming(resolver.host_name, resolver.port_name)

@@ -80,9 +80,8 @@ class Words:
         return name, self._argument(name, word)
 
     def _argument(self, name: str, as_written: str) -> str:
-        if (
-            OPTIONS[name].argument is Argument.OPTIONAL
-        ):  # -p alone: its argument is the next word unless that looks like an option
+        """Take the next word as the argument of an option. An optional argument, as of ``-p``, must not begin with a dash."""
+        if OPTIONS[name].argument is Argument.OPTIONAL:
             return self._words.pop(0) if self._words and not self._words[0].startswith("-") else ""
         if not self._words:
             raise Usage(f"{as_written}: missing argument", REFUSED)

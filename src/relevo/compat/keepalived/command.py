@@ -3,14 +3,15 @@
 Unit files, scripts, and roles of Ansible and Puppet that call ``keepalived`` work when this program is linked in its place. So
 texts and statuses that such a caller may look at are keepalived's, to the letter. ``tests/compat`` runs both programs with the
 same options; ``docs/reference/differences.md`` lists where they differ on purpose.
+
+``run`` answers a question such as ``--version``, tests a file (``-t``), or prepares the start of the daemon. ``options`` reads
+the command line, and ``places`` says where the daemon's files go.
 """
 
 from __future__ import annotations
 
 import contextlib
-import hashlib
 import os
-import re
 import sys
 from pathlib import Path
 from typing import Final, NoReturn, TextIO
@@ -19,17 +20,16 @@ import msgspec
 
 from relevo import __version__
 from relevo.alerts.journal import FACILITIES
-from relevo.compat.keepalived.options import OPTIONS, SIGNALS, Arguments, BadOption, read
+from relevo.compat.keepalived.options import HELP, SIGNALS, Arguments, BadOption, read
+from relevo.compat.keepalived.places import daemon_name, make_folders, pid_files_of, running_daemon
 from relevo.daemon.files.reader import read_apart
 from relevo.daemon.files.reading import Reading
 from relevo.daemon.launch import Start, hand_over, split
 from relevo.daemon.options import Options, Scope
 from relevo.errors import ConfigurationError, RelevoError
-from relevo.host.files import state_mark
 from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION
-from relevo.host.files.folders import private_directory, runtime_directory
-from relevo.host.files.state_folder import passed_over, state_directory
-from relevo.model.process import PlaneAtStop, Processes
+from relevo.host.files.state_folder import passed_over
+from relevo.model.process import PlaneAtStop
 from relevo.observe.configuration import without_secrets
 
 KEEPALIVED_VERSION: Final = "2.4.3"
@@ -38,48 +38,8 @@ EXIT_FATAL: Final = 1
 EXIT_CONFIG: Final = 2
 EXIT_NO_CONFIG: Final = 6
 """keepalived's exit statuses (lib/scheduler.h)."""
-ENDING: Final = ("version", "help", "signum", "genhash", "config-test")
+WITHOUT_DAEMON: Final = ("version", "help", "signum", "genhash", "config-test")
 """Options that answer something and start no daemon."""
-PID_FOLDER: Final = "/run"
-PID_FILES: Final = {
-    "pid": ("main", "keepalived"),
-    "vrrp_pid": ("director", "vrrp"),
-    "checkers_pid": ("balancer", "checkers"),
-}
-"""Option → process, and the name of its PID file; keepalived(8) names other ones than its program writes."""
-DAEMONS: Final = frozenset((b"keepalived", b"relevo", b"relevo-keepalived"))
-"""What the command line of a daemon contains."""
-MAX_NAME: Final = 40
-"""Characters of a PID file's name that go into a folder's: the path of a socket in there may have 107 bytes (unix(7))."""
-_UNNEEDED: Final = sorted(
-    f"-{option.letter}" if option.letter else f"--{name}" for name, option in OPTIONS.items() if option.unneeded
-)
-HELP: Final = f"""Usage: keepalived [OPTION...]     (Relevo {__version__} in place of keepalived)
-  -f, --use-file=FILE          Use the specified configuration file (default {DEFAULT_CONFIGURATION})
-  -P, --vrrp                   Only run VRRP
-  -C, --check                  Only run health checks and the data plane
-  -l, --log-console            Log messages to local console
-  -D, --log-detail             Detailed log messages (always on)
-  -S, --log-facility=FACILITY  Set syslog facility to local0..7, user or daemon (default)
-  -g, --log-file[=FILE]        Also log to FILE (default /tmp/keepalived.log)
-  -G, --no-syslog              Don't log via syslog
-  -u, --umask=MASK             umask for file creation
-  -I, --dont-release-ipvs      Leave the data plane running on daemon stop
-  -R, --dont-respawn           Stop when a child process dies
-  -n, --dont-fork              Don't fork the daemon process
-  -d, --dump-conf              Dump the configuration as JSON
-  -p, --pid=FILE               PID file of the parent process
-  -r, --vrrp_pid=FILE          PID file of the VRRP process
-  -c, --checkers_pid=FILE      PID file of the checkers process
-  -s, --namespace=NAME         Run in network namespace NAME (overrides config)
-  -m, --core-dump              Produce core dump if terminate abnormally
-  -i, --config-id=ID           Skip lines beginning '@' that don't match ID
-      --signum=SIGFUNC         Return signal number for {", ".join(SIGNALS)}
-  -t, --config-test[=LOG_FILE] Check the configuration
-  -v, --version                Display the version number
-  -h, --help                   Display this help message
-Accepted without effect: {" ".join(_UNNEEDED)}
-"""
 
 
 def main() -> None:
@@ -88,7 +48,7 @@ def main() -> None:
         arguments = read(sys.argv[1:])
     except BadOption as error:
         _fail(str(error))
-    if not any(map(arguments.has, ENDING)):
+    if not any(map(arguments.has, WITHOUT_DAEMON)):
         split("keepalived")  # returns in the child; the parent waits for ``hand_over``, and then becomes the daemon
     try:
         sys.exit(run(arguments))
@@ -99,7 +59,8 @@ def main() -> None:
 
 def run(arguments: Arguments) -> int:
     """Do what the options say. Return the exit status, unless the options start a daemon."""
-    if arguments.has("log-facility") and (facility := arguments.value("log-facility")) not in FACILITIES:
+    facility = arguments.given.get("log-facility")
+    if facility is not None and facility not in FACILITIES:
         sys.stderr.write(f"Invalid log facility '{facility}'\n")  # and it goes on with daemon, as keepalived does
     if arguments.has("version"):
         sys.stderr.write(f"Keepalived v{KEEPALIVED_VERSION} (Relevo {__version__} in its place)\n")
@@ -123,12 +84,12 @@ def run(arguments: Arguments) -> int:
     config_id = arguments.given.get("config-id")
     if arguments.has("config-test"):
         with _test_log(arguments.value("config-test")) as log:
-            return _test(file, config_id, log)
+            return _test_configuration(file, config_id, log)
     start = _prepare_start(arguments, file, config_id)
     return hand_over(start)  # never returns: this child exits, and its parent runs the daemon
 
 
-def _test(file: str, config_id: str | None, out: TextIO) -> int:
+def _test_configuration(file: str, config_id: str | None, out: TextIO) -> int:
     """Check a file as ``keepalived -t`` does: write the findings to ``out``, and return the status of the gravest."""
     # Imported here because the daemon has this module in memory, and never the compiler: `read_apart` runs that elsewhere.
     from relevo.config import STATUS_UNREADABLE, Places, Severity, exit_status, render
@@ -146,7 +107,9 @@ def _test(file: str, config_id: str | None, out: TextIO) -> int:
     for finding in compiled.findings.in_order():
         out.write(render(finding, compiled.sources) + "\n")
     # keepalived does not count a file that is not there to be included: it may be written later.
-    return exit_status(f for f in compiled.findings if f.severity is not Severity.WARNING or f.keyword not in INCLUDES)
+    return exit_status(
+        finding for finding in compiled.findings if not (finding.severity is Severity.WARNING and finding.keyword in INCLUDES)
+    )
 
 
 def _test_log(path: str) -> contextlib.AbstractContextManager[TextIO]:
@@ -167,10 +130,12 @@ def _prepare_start(arguments: Arguments, file: str, config_id: str | None) -> St
     pid_files = pid_files_of(arguments, reading.configuration.global_defs.processes)
     with contextlib.suppress(OSError):  # a daemon runs without its PID file too; the log says that it cannot be written
         pid_files["main"].parent.mkdir(mode=0o755, parents=True, exist_ok=True)
-    if running := _running(pid_files["main"]):
-        _fail(f"daemon is already running with PID {running}", EXIT_FATAL)
+    other_pid = running_daemon(pid_files["main"])
+    if other_pid is not None:
+        _fail(f"daemon is already running with PID {other_pid}")
     if arguments.has("dump-conf"):
-        sys.stderr.write(msgspec.json.format(msgspec.json.encode(without_secrets(reading.configuration))).decode() + "\n")
+        dump = msgspec.json.encode(without_secrets(reading.configuration))
+        sys.stderr.write(msgspec.json.format(dump).decode() + "\n")
     return Start(
         _options(arguments, file, config_id, reading, pid_files),
         reading.configuration,
@@ -194,13 +159,12 @@ def _read_or_exit(file: str, config_id: str | None) -> Reading:
 
 def _options(arguments: Arguments, file: str, config_id: str | None, reading: Reading, pid_files: dict[str, Path]) -> Options:
     """Translate keepalived's options into the daemon's, and make the daemon's folders."""
-    umask = _mask(arguments.value("umask")) if arguments.has("umask") else None
+    umask = _parse_umask(arguments.value("umask")) if arguments.has("umask") else None
     if umask is not None:
         os.umask(umask)  # for the folders below; the daemon is another process, and sets its own
     processes = reading.configuration.global_defs.processes
-    name = _own_name(arguments, processes, pid_files["main"])
-    runtime, state = _folders(processes, name)
-    scopes = [scope for option, scope in (("vrrp", Scope.VRRP), ("check", Scope.SERVICES)) if arguments.has(option)]
+    name = daemon_name(arguments, processes, pid_files["main"])
+    runtime, state = make_folders(processes, name)
     return Options(
         os.path.abspath(file),
         runtime,
@@ -209,7 +173,7 @@ def _options(arguments: Arguments, file: str, config_id: str | None, reading: Re
         echo=arguments.has("log-console"),
         left_out=reading.left_out,
         config_id=config_id,
-        scope=scopes[0] if scopes else Scope.ALL,
+        scope=_scope(arguments),
         pid_files=pid_files,
         at_stop=PlaneAtStop.KEEP if arguments.has("dont-release-ipvs") else PlaneAtStop.KEEP_CONNECTIONS,
         respawn=not arguments.has("dont-respawn"),
@@ -223,77 +187,18 @@ def _options(arguments: Arguments, file: str, config_id: str | None, reading: Re
     )
 
 
+def _scope(arguments: Arguments) -> Scope:
+    if arguments.has("vrrp"):
+        return Scope.VRRP
+    return Scope.SERVICES if arguments.has("check") else Scope.ALL
+
+
 def _log_file(name: str) -> str:
     """Return the file of ``-g``. As in keepalived, a name that is no full path is in the folder of temporary files."""
     return os.path.abspath(os.path.join(os.environ.get("TMPDIR") or "/tmp", name or "keepalived.log"))  # noqa: S108
 
 
-def pid_files_of(arguments: Arguments, processes: Processes) -> dict[str, Path]:
-    """Return the PID files of the processes: as the options name them, else where keepalived has them."""
-    folder, suffix = Path(PID_FOLDER), f"_{processes.instance}" if processes.instance else ""
-    namespace = arguments.value("namespace") or processes.net_namespace
-    if processes.use_pid_dir or processes.instance or namespace:
-        # keepalived mounts the namespace's folder over the one above, for itself alone (core/namespaces.c, set_run_mount).
-        folder = folder / "keepalived" / os.path.basename(namespace)
-    return {
-        process: Path(arguments.value(option) or folder / f"{name}{suffix}.pid") for option, (process, name) in PID_FILES.items()
-    }
-
-
-def run_folder(processes: Processes) -> str | None:
-    """Return the folder of sockets that the environment names, or that an ``instance`` has to itself; ``None``: the usual one."""
-    folder = os.environ.get("RELEVO_RUN_DIR")
-    if folder is None and processes.instance and os.geteuid() == 0:
-        return f"/run/relevo-{processes.instance}"
-    return folder
-
-
-def _folders(processes: Processes, name: str) -> tuple[Path, Path]:
-    """Return the folders of a daemon's sockets and of its state. ``name`` is from ``_own_name``.
-
-    A named daemon gets folders of its own, because an unnamed daemon may start later and need the usual folders. There are two
-    exceptions: a folder was chosen explicitly, or the usual state folder already belongs to the named daemon.
-    """
-    run_dir, state_dir = run_folder(processes), os.environ.get("RELEVO_STATE_DIR")
-    runtime = runtime_directory(run_dir)
-    state = state_directory(state_dir, runtime)
-    is_chosen = run_dir is not None or state_dir is not None
-    if name and not is_chosen and not state_mark.is_of(state, name):
-        runtime = private_directory(runtime.with_name(f"{runtime.name}-{name}"))
-        state = private_directory(state / name)
-    return runtime, state
-
-
-def _own_name(arguments: Arguments, processes: Processes, pid_file: Path) -> str:
-    """Return the name by which a daemon is told apart from others of this machine, empty if it is the only one.
-
-    keepalived tells them apart by their PID files, or by their network namespace.
-    """
-    path = os.path.realpath(pid_file)
-    if not arguments.has("pid") or path == os.path.realpath(f"{PID_FOLDER}/{PID_FILES['pid'][1]}.pid"):
-        return arguments.value("namespace") or processes.net_namespace
-    # The file's own name is for people, and may be that of another one in another folder. The digest tells them apart.
-    name = re.sub("[^A-Za-z0-9.]+", "-", pid_file.stem)[:MAX_NAME]
-    return f"{name}-{hashlib.sha256(os.fsencode(path)).hexdigest()[:8]}"
-
-
-def _running(file: Path) -> int:
-    """Return the PID in a PID file if that is a running daemon, else 0.
-
-    The file may be stale, above all in a container: its PID is another process's now, or our own.
-    """
-    try:
-        pid = int(file.read_text())
-        command = Path(f"/proc/{pid}/cmdline").read_bytes()
-    except (OSError, ValueError):
-        return 0
-    # The parent is the process that becomes the daemon, and its command line is a daemon's already.
-    # The program may be a script, whose interpreter comes before it, or a module (``python -m relevo``).
-    names = set(map(os.path.basename, command.split(b"\0")[:3]))
-    return pid if names & DAEMONS and pid not in (os.getpid(), os.getppid()) else 0
-
-
-def _mask(text: str) -> int:
+def _parse_umask(text: str) -> int:
     """Read a number as strtol(3) does with base 0: ``0x1b``, ``033`` and ``27`` are the same."""
     base = 8 if text.startswith("0") else 10
     try:

@@ -12,6 +12,9 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from relevo import __version__
+from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION
+
 
 class Value(enum.Enum):
     """Whether an option takes a value. An optional one counts only in the same word: ``-tlog``, ``--config-test=log``."""
@@ -81,6 +84,35 @@ SIGNALS: Final = {
     "JSON": signal.SIGRTMIN + 2,
 }
 """``--signum``: the signals that the daemon understands. Scripts ask for the numbers, because they differ between builds."""
+_UNNEEDED: Final = sorted(
+    f"-{option.letter}" if option.letter else f"--{name}" for name, option in OPTIONS.items() if option.unneeded
+)
+HELP: Final = f"""Usage: keepalived [OPTION...]     (Relevo {__version__} in place of keepalived)
+  -f, --use-file=FILE          Use the specified configuration file (default {DEFAULT_CONFIGURATION})
+  -P, --vrrp                   Only run VRRP
+  -C, --check                  Only run health checks and the data plane
+  -l, --log-console            Log messages to local console
+  -D, --log-detail             Detailed log messages (always on)
+  -S, --log-facility=FACILITY  Set syslog facility to local0..7, user or daemon (default)
+  -g, --log-file[=FILE]        Also log to FILE (default /tmp/keepalived.log)
+  -G, --no-syslog              Don't log via syslog
+  -u, --umask=MASK             umask for file creation
+  -I, --dont-release-ipvs      Leave the data plane running on daemon stop
+  -R, --dont-respawn           Stop when a child process dies
+  -n, --dont-fork              Don't fork the daemon process
+  -d, --dump-conf              Dump the configuration as JSON
+  -p, --pid=FILE               PID file of the parent process
+  -r, --vrrp_pid=FILE          PID file of the VRRP process
+  -c, --checkers_pid=FILE      PID file of the checkers process
+  -s, --namespace=NAME         Run in network namespace NAME (overrides config)
+  -m, --core-dump              Produce core dump if terminate abnormally
+  -i, --config-id=ID           Skip lines beginning '@' that don't match ID
+      --signum=SIGFUNC         Return signal number for {", ".join(SIGNALS)}
+  -t, --config-test[=LOG_FILE] Check the configuration
+  -v, --version                Display the version number
+  -h, --help                   Display this help message
+Accepted without effect: {" ".join(_UNNEEDED)}
+"""
 
 
 class BadOption(Exception):

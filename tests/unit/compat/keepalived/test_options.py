@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from relevo.compat.keepalived.command import HELP
-from relevo.compat.keepalived.options import BadOption, read
+from relevo.compat.keepalived.options import HELP, BadOption, read
 
 
 def test_every_option_is_read() -> None:

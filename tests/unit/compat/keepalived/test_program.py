@@ -13,9 +13,9 @@ from typing import Any, NamedTuple
 import pytest
 from msgspec.structs import asdict
 
-from relevo.compat.keepalived import command
-from relevo.compat.keepalived.command import pid_files_of, run_folder
+from relevo.compat.keepalived import command, places
 from relevo.compat.keepalived.options import read
+from relevo.compat.keepalived.places import pid_files_of, run_folder
 from relevo.daemon.launch import Start
 from relevo.daemon.options import Scope
 from relevo.host.files import folders
@@ -38,9 +38,9 @@ Keepalived = Callable[..., Ran]
 def keepalived(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> Iterator[Keepalived]:
     """Runs a command line on a file with a service and a text, on a machine whose /run and /var/lib are in ``tmp_path``."""
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(command, "PID_FOLDER", str(tmp_path))
+    monkeypatch.setattr(places, "PID_FOLDER", str(tmp_path))
     monkeypatch.setattr(folders, "_runtime_path", lambda given: Path(given or "run"))
-    monkeypatch.setattr(command, "state_directory", lambda given, _: folders.private_directory(Path(given or "state")))
+    monkeypatch.setattr(places, "state_directory", lambda given, _: folders.private_directory(Path(given or "state")))
     monkeypatch.delenv("RELEVO_RUN_DIR", raising=False)
     monkeypatch.delenv("RELEVO_STATE_DIR", raising=False)
 
