@@ -28,7 +28,7 @@ COMMANDS = {
     "explain": ("relevo.cli.explain", "explain", "Say why a node, a service or a server is as it is, or what a keyword means."),
     "digest": ("relevo.cli.digest", "digest", "Print the digests of pages, for HTTP_GET and SSL_GET."),
     "status": ("relevo.cli.status", "status", "Show which instances are master and which servers are up."),
-    "top": ("relevo.cli.top", "top", "Show the servers live in the terminal."),
+    "top": ("relevo.cli.top.command", "top", "Show the servers live in the terminal."),
     "events": ("relevo.cli.events", "events", "Show what happened, and why; follow what happens."),
     "record": ("relevo.cli.record", "record", "Write what the node has heard and decided lately to a file."),
     "replay": ("relevo.cli.replay", "replay", "Show what a node decided in a recording, and why."),

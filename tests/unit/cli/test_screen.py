@@ -8,8 +8,8 @@ import msgspec
 import pytest
 
 from relevo.api import schema
-from relevo.cli.cells import Style
-from relevo.cli.screen import HELP, Screen
+from relevo.cli.top.cells import Style
+from relevo.cli.top.screen import HELP, Screen
 from relevo.model import ServerMode
 from tests.unit.observe.test_verdict import DOWN, node, server, service
 from tests.unit.web.asking import EVIL, NOW, snapshot
@@ -76,9 +76,9 @@ def test_a_long_list_scrolls_with_the_cursor():
 
 def test_a_search_shows_what_has_the_text_until_escape():
     screen = press(opened(1000), "/", *"DOWN", "enter")
-    assert len(screen.visible()) == 1
+    assert len(screen.table.visible()) == 1
     assert "only with 'DOWN'" in text(screen)[-1]
-    assert len(press(screen, "escape").visible()) == 1000
+    assert len(press(screen, "escape").table.visible()) == 1000
 
 
 def test_enter_says_why_the_server_is_as_it_is():
@@ -105,7 +105,7 @@ def test_rates_are_those_between_two_looks():
     services = (msgspec.structs.replace(service, servers=servers),)
     balancer = msgspec.structs.replace(later.balancer, services=services)
     screen.show(msgspec.structs.replace(later, taken_at=NOW + 2, balancer=balancer))
-    assert [(row.connections, row.bytes_in) for row in screen.rows] == [(50.0, 2_500_000.0)] * 2
+    assert [(row.connections_per_s, row.bytes_in_per_s) for row in screen.table.rows] == [(50.0, 2_500_000.0)] * 2
     assert "2.5M" in "\n".join(text(screen))
 
 
@@ -123,7 +123,7 @@ def test_rates_of_a_server_are_those_of_its_virtual_server():
     screen = opened()
     screen.show(counted(NOW, 0, 1000))
     screen.show(counted(NOW + 1, 100, 1000))
-    assert sorted(row.connections for row in screen.rows) == [0, 100]
+    assert sorted(row.connections_per_s for row in screen.table.rows) == [0, 100]
 
 
 def test_a_narrow_terminal_shows_what_is_wrong_and_why():
@@ -174,7 +174,7 @@ def test_a_drain_asks_first_and_says_what_remains():
 @pytest.mark.parametrize("key", ["n", "enter", "d", "escape", "q"])
 def test_any_other_key_changes_nothing(key):
     screen = press(with_servers(server(1), server(2)), "d", key, "y")
-    assert (screen.orders, screen.over) == ([], False)
+    assert (screen.orders, screen.is_closed) == ([], False)
 
 
 def test_whoever_would_now_drain_the_last_server_is_asked_again():

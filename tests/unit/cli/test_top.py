@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from relevo.api import schema
-from relevo.cli import top
-from relevo.cli.cells import Style
+from relevo.cli.top import command as top
+from relevo.cli.top.cells import Style
 from relevo.model import ServerMode
 from tests.unit.running import FIRST, SECOND, Running, begin, status_of, until
 

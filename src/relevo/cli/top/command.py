@@ -1,7 +1,7 @@
 """``relevo top``: the servers of a running daemon, live in the terminal.
 
 Threads ask the daemon, and put its snapshots and its answers to orders into a queue. The main thread reads keys, and draws what
-``relevo.cli.screen`` makes of them.
+the ``Screen`` makes of them.
 """
 
 from __future__ import annotations
@@ -14,15 +14,15 @@ import threading
 import time
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import click
 
 from relevo.api import schema
 from relevo.api.client import ask
-from relevo.cli.cells import Style
 from relevo.cli.options import run_dir_option
-from relevo.cli.screen import Screen
+from relevo.cli.top.cells import Piece, Style
+from relevo.cli.top.screen import Screen
 from relevo.errors import ControlError, HostError
 from relevo.host.files.folders import directory_of_daemon
 from relevo.observe.snapshot import Snapshot
@@ -53,7 +53,7 @@ LOOK_MS: Final = 100
 """Milliseconds after which the display looks for news while no key is pressed."""
 ESCAPE_MS: Final = 25
 """Milliseconds after which an escape is the key, and not the beginning of another key's code. Curses would wait for a second."""
-News = queue.SimpleQueue[Snapshot | ControlError | tuple[str, Style]]
+News = queue.SimpleQueue[Snapshot | ControlError | Piece]
 """A snapshot, why there is none, or what became of an order."""
 
 
@@ -70,7 +70,7 @@ def top(delay: float, run_dir: str | None) -> None:
         raise HostError(f"relevo top cannot draw with TERM={os.environ.get('TERM', '')}", hint="try TERM=xterm relevo top")
     news: News = queue.SimpleQueue()
     directory = directory_of_daemon(run_dir)  # here, where an error becomes a message; in the thread it would be a traceback
-    threading.Thread(target=_look, args=(directory, delay, news), daemon=True).start()
+    threading.Thread(target=_poll, args=(directory, delay, news), daemon=True).start()
     with suppress(KeyboardInterrupt):  # as good a way to leave as q
         curses.wrapper(_run, directory, news)
 
@@ -84,7 +84,7 @@ def _can_move_cursor() -> bool:
     return curses.tigetstr("cup") is not None
 
 
-def _look(run_dir: Path, delay: float, news: News) -> None:
+def _poll(run_dir: Path, delay: float, news: News) -> None:
     """Ask the daemon again and again, in a thread: it may take long to answer, and keys must not wait."""
     while True:
         try:
@@ -95,7 +95,7 @@ def _look(run_dir: Path, delay: float, news: News) -> None:
 
 
 def _send(run_dir: Path, request: schema.Server, news: News) -> None:
-    """Give an order, in a thread for the same reason."""
+    """Give an order, in a thread as ``_poll`` does, and report what became of it."""
     try:
         answer = ask(run_dir, request)
     except ControlError as error:
@@ -108,14 +108,14 @@ def _send(run_dir: Path, request: schema.Server, news: News) -> None:
         news.put((in_force, Style.GOOD))
 
 
-def _run(window: Any, run_dir: Path, news: News) -> None:
+def _run(window: curses.window, run_dir: Path, news: News) -> None:
     attributes = _attributes()
     with suppress(curses.error):  # a vt100, as on a serial console, cannot hide its cursor
         curses.curs_set(0)
     curses.set_escdelay(ESCAPE_MS)
     window.timeout(LOOK_MS)
     screen = Screen()
-    while not screen.over:
+    while not screen.is_closed:
         while not news.empty():
             answer = news.get()
             if isinstance(answer, Snapshot):
@@ -145,7 +145,7 @@ def _attributes() -> dict[Style, int]:
     return attributes
 
 
-def _draw(window: Any, screen: Screen, attributes: dict[Style, int]) -> None:
+def _draw(window: curses.window, screen: Screen, attributes: dict[Style, int]) -> None:
     height, width = window.getmaxyx()
     window.erase()
     # Curses reports an error after a character in the last cell of the window, so the last column stays empty.

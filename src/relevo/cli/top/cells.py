@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import enum
+from typing import Final
 from unicodedata import combining, east_asian_width
 
 
@@ -19,7 +20,20 @@ class Style(enum.Enum):
     CURSOR = enum.auto()
 
 
-Line = list[tuple[str, Style]]
+Piece = tuple[str, Style]
+Line = list[Piece]
+
+_STATE_STYLES: Final = {
+    **dict.fromkeys(("MASTER", "UP"), Style.GOOD),
+    "BACKUP": Style.CALM,
+    **dict.fromkeys(("SORRY", "DRAIN", "MAINT", "KEPT", "LEAVING", "HANDING_OVER"), Style.WARN),
+    **dict.fromkeys(("DOWN", "FAULT"), Style.BAD),
+}
+
+
+def style_of(state: str) -> Style:
+    """Return the style for the state of an instance or of a server."""
+    return _STATE_STYLES.get(state, Style.PLAIN)
 
 
 def fit(text: str, width: int, *, to_the_right: bool = False) -> str:

@@ -1,0 +1,129 @@
+"""The rows of ``relevo top``'s table, and the columns that turn a row into text.
+
+A ``Row`` is one real server of one virtual server. A new column is a constant here and a place in ``COLUMNS``; its key then sorts
+the table, and the search finds its text.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, Final, NamedTuple
+
+from relevo.cli.top.cells import fit
+from relevo.observe import explain
+from relevo.observe.names import title
+from relevo.observe.rates import scaled
+from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
+
+MIN_REASON_WIDTH: Final = 30
+"""Characters that the last column needs. A terminal with less room does not show that column."""
+
+
+class RowName(NamedTuple):
+    """Identifies a row in every snapshot. A server that belongs to several virtual servers has a row for each."""
+
+    service: str
+    server: str
+
+
+class Row(NamedTuple):
+    """A real server of a virtual server at the time ``at``, with the rates of its counters."""
+
+    service: ServiceSnapshot
+    server: ServerSnapshot
+    at: float
+    connections_per_s: float
+    bytes_in_per_s: float
+    bytes_out_per_s: float
+
+    @property
+    def name(self) -> RowName:
+        return RowName(title(self.service), self.server.endpoint)
+
+    @property
+    def state(self) -> str:
+        return explain.state_of_server(self.server)
+
+    @property
+    def reason(self) -> str:
+        """What an administrator has ordered, and the result of the last check."""
+        parts = [*explain.remarks(self.server, self.at), explain.worst_check(self.server)]
+        return "; ".join(str(part) for part in parts if part)
+
+
+def rows_of(snapshot: Snapshot, former: Snapshot) -> list[Row]:
+    """Return a row for each real server, with its rates since the ``former`` snapshot."""
+    before = {(title(service), server.endpoint): server for service in former.balancer.services for server in service.servers}
+    seconds = max(0.001, snapshot.taken_at - former.taken_at)  # the clock may have been set back
+
+    def rate(count: int, former_count: int) -> float:
+        return max(0, count - former_count) / seconds  # a counter begins anew when the plane gets the server again
+
+    rows = []
+    for service in snapshot.balancer.services:
+        for server in service.servers:
+            old = before.get((title(service), server.endpoint), server)  # a new server has the rate 0
+            connections = rate(server.connections, old.connections)
+            bytes_in, bytes_out = rate(server.bytes_in, old.bytes_in), rate(server.bytes_out, old.bytes_out)
+            rows.append(Row(service, server, snapshot.taken_at, connections, bytes_in, bytes_out))
+    return rows
+
+
+class Column(NamedTuple):
+    """A column of the table. Pressing its ``key`` sorts the rows by ``order``; the default keeps the order of the file."""
+
+    key: str
+    title: str
+    width: int
+    """The greatest width; 0 is the rest of the line."""
+    text: Callable[[Row], str]
+    order: Callable[[Row], Any] = lambda row: 0
+    to_the_right: bool = False
+
+    def cell(self, text: str) -> str:
+        """Return a text in this column's width."""
+        return fit(text, self.width, to_the_right=self.to_the_right) if self.width else text
+
+
+def _figures(key: str, title: str, width: int, figure: Callable[[Row], float], text: Callable[[float], str] = str) -> Column:
+    """Return a column of numbers, which sorts the greatest to the top."""
+    return Column(key, title, width, lambda row: text(figure(row)), order=lambda row: -figure(row), to_the_right=True)
+
+
+def _size(count: float) -> str:
+    digits, prefix = scaled(count)
+    return digits + prefix
+
+
+VIRTUAL: Final = Column("v", "virtual server", 27, lambda row: title(row.service))
+REAL: Final = Column("n", "real server", 24, lambda row: row.server.endpoint, order=lambda row: row.server.endpoint)
+STATE: Final = Column("s", "state", 6, lambda row: row.state, order=lambda row: (row.state == "UP", row.state))  # UP comes last
+WEIGHT: Final = _figures("w", "weight", 7, lambda row: row.server.weight)
+ACTIVE: Final = _figures("a", "active", 7, lambda row: row.server.active)
+NEW: Final = _figures("c", "new/s", 7, lambda row: row.connections_per_s, "{:.1f}".format)
+BYTES_IN: Final = _figures("i", "in/s", 6, lambda row: row.bytes_in_per_s, _size)
+BYTES_OUT: Final = _figures("o", "out/s", 6, lambda row: row.bytes_out_per_s, _size)
+REASON: Final = Column("", "last check", 0, lambda row: row.reason)
+
+COLUMNS: Final = (VIRTUAL, REAL, STATE, WEIGHT, ACTIVE, NEW, BYTES_IN, BYTES_OUT, REASON)
+BY_KEY: Final = {column.key: column for column in COLUMNS if column.key}
+DROPPED_FIRST: Final = (WEIGHT, BYTES_IN, BYTES_OUT, NEW, ACTIVE)
+"""The columns that a narrow terminal drops, in this order."""
+
+
+def fitting_columns(rows: Sequence[Row], width: int) -> list[Column]:
+    """Return the columns that fit into a terminal. The numbers have priority over the column of reasons."""
+    columns = [_narrowed(column, rows) if column in (VIRTUAL, REAL) else column for column in COLUMNS if column is not REASON]
+    spare = width + 1 - sum(column.width + 1 for column in columns)  # a blank follows each column but the last
+    for column in DROPPED_FIRST:
+        if spare < 0:
+            columns.remove(column)
+            spare += column.width + 1
+    return [*columns, REASON] if spare > MIN_REASON_WIDTH else columns
+
+
+def _narrowed(column: Column, rows: Sequence[Row]) -> Column:
+    """Return a column that is no wider than its longest text needs."""
+    longest = max((len(column.text(row)) for row in rows), default=0)
+    title_with_arrow = len(column.title) + 1
+    return column._replace(width=min(column.width, max(longest, title_with_arrow)))

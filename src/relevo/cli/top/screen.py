@@ -1,0 +1,255 @@
+"""What ``relevo top`` shows, without a terminal: keys and snapshots in, lines out.
+
+::
+
+    lb1  Relevo 0.2.0, up 1 min 40 s, data plane ebpf
+    WARNING TCP 192.0.2.80:80 lacks servers: 1 of 3 servers fail: 10.0.0.2:80 TCP_CHECK: connection refused
+    VI_1  MASTER  for 1 min 0 s: started
+
+    virtual server    real server  state▾  weight  active   new/s   in/s  out/s
+    TCP 192.0.2.80:80 10.0.0.2:80  DOWN         1       0     0.0      0      0
+      TCP_CHECK: connection refused
+    TCP 192.0.2.80:80 10.0.0.1:80  UP           1      12     3.0   1.2k   480k
+    ? help  d drain  u undo  q leave
+
+The screen has a head about the node, a body, and one line at the foot. The body is the ``Table``, unless a question, the help or
+an explanation covers it. ``command`` passes keys to ``press`` and snapshots to ``show``, draws ``lines``, and sends ``orders``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from textwrap import wrap
+from typing import Final, NamedTuple
+
+from relevo.api import schema
+from relevo.cli.top.cells import Line, Piece, Style, cut, style_of
+from relevo.cli.top.columns import BY_KEY, Row, RowName, rows_of
+from relevo.cli.top.table import Table
+from relevo.model import ServerMode
+from relevo.model.problems import Level
+from relevo.observe import explain
+from relevo.observe.alike import foremost
+from relevo.observe.explain import Sentence, span
+from relevo.observe.snapshot import Snapshot
+from relevo.observe.verdict import verdict
+from relevo.web.orders import QUESTIONS, Remains, remains_without
+
+LEVELS: Final = {Level.CRITICAL: Style.BAD, Level.WARNING: Style.WARN}
+MAX_PROBLEMS: Final = 3
+MAX_INSTANCES: Final = 8
+"""How many problems and instances the head shows: the table needs its room."""
+MIN_TEXT_WIDTH: Final = 20
+"""Text is not wrapped into shorter lines than this; a narrower terminal cuts the lines."""
+MODES: Final = {"d": ServerMode.DRAIN, "u": ServerMode.READY}
+"""The orders that keys give."""
+STEPS: Final = {"up": -1, "down": 1, "page up": -20, "page down": 20, "home": -(10**9), "end": 10**9}
+"""How many rows a key moves the cursor. The cursor stops at the ends of the table."""
+HELP: Final = (
+    "arrows   move; so do page up, page down, home and end",
+    "enter    why the server under the cursor is as it is; again: back",
+    "d        drain it: no new connections. It asks first, and says what remains",
+    "u        undo that: it is ready, as the file and its checks say",
+    "/        only lines with a text; an empty one ends that",
+    "v n s w  sort by virtual server, name, state, weight",
+    "a c i o  sort by active connections, new ones, bytes in, bytes out",
+    "r        the other way round",
+    "? or h   this help",
+    "q        leave",
+)
+
+
+class Question(NamedTuple):
+    """An order that waits for a yes. ``remains`` is what the order would have left when the question was asked."""
+
+    about: RowName
+    mode: ServerMode
+    remains: Remains
+
+
+class Screen:
+    """The state of the display. A key goes to the search while that is typed, else to an open question, else it is a command."""
+
+    def __init__(self) -> None:
+        self.table = Table()
+        self.orders: list[schema.Server] = []  # confirmed, and not sent yet: the sender removes them
+        self.notice: Piece | None = None  # what became of an order; it replaces the foot until the next key
+        self.is_closed = False
+        self._snapshot: Snapshot | None = None  # the latest, which stays on the screen while the daemon is silent
+        self._error = ""  # why the daemon is silent; empty while it answers
+        self._silent_since = 0.0
+        self._is_typing = False
+        self._question: Question | None = None
+        self._shows_help = False
+        self._shows_explanation = False
+
+    # -- news from the daemon --------------------------------------------------------------------------------------
+
+    def show(self, snapshot: Snapshot) -> None:
+        """Use the newest snapshot."""
+        self.table.replace_rows(rows_of(snapshot, former=self._snapshot or snapshot))
+        self._snapshot, self._error = snapshot, ""
+        if self._question is not None and self.table.find(self._question.about) is None:
+            self.notice = (f"nothing was changed: {self._question.about.server} is gone", Style.WARN)
+            self._question = None
+
+    def lose(self, error: str, now: float) -> None:
+        """Remember that the daemon does not answer."""
+        if not self._error:
+            self._silent_since = now
+        self._error = error
+
+    # -- keys ------------------------------------------------------------------------------------------------------
+
+    def press(self, key: str) -> None:
+        """Act on a key: a character, or a name such as ``down``."""
+        if not key:  # curses reports a new size of the window as a key
+            return
+        self.notice = None
+        if self._is_typing:
+            self._edit_search(key)
+        elif self._question is not None:
+            self._answer(self._question, key)
+        else:
+            self._command(key)
+
+    def _command(self, key: str) -> None:
+        row = self.table.under_cursor()
+        match key:
+            case "d" | "u" if row is not None and not self._shows_help:
+                self._ask(row, MODES[key])
+            case "q":
+                self.is_closed = True
+            case "?" | "h":
+                self._shows_help = not self._shows_help
+            case "escape":
+                self._shows_explanation = self._shows_help = False
+                self.table.search = ""
+            case "enter":
+                self._shows_explanation = not self._shows_explanation and row is not None
+            case "/":
+                self._is_typing = True
+                self.table.search = ""
+            case "r":
+                self.table.reverse()
+            case _ if key in BY_KEY:
+                self.table.sort_by(BY_KEY[key])
+            case _:
+                self.table.move_cursor(STEPS.get(key, 0))
+
+    def _edit_search(self, key: str) -> None:
+        text = self.table.search
+        if key == "escape":
+            text = ""
+        elif key == "backspace":
+            text = text[:-1]
+        elif len(key) == 1:  # not the name of a key, such as "down"
+            text += key
+        self.table.search_for(text)
+        self._is_typing = key not in ("enter", "escape")
+
+    def _ask(self, row: Row, mode: ServerMode) -> None:
+        if row.server.sorry:
+            self.notice = ("a sorry server takes no orders", Style.WARN)
+        elif mode is ServerMode.READY and not row.server.order:
+            self.notice = (f"nothing to undo: {row.server.endpoint} has no order", Style.WARN)
+        else:
+            self._question = Question(row.name, mode, _remains_without(row))
+
+    def _answer(self, question: Question, key: str) -> None:
+        """Give the order after a yes. If a drain would by now leave something else than the question said, ask again."""
+        self._question = None
+        row = self.table.find(question.about)
+        if key != "y" or row is None:
+            self.notice = ("nothing was changed", Style.PLAIN)
+        elif self._error:
+            self.notice = ("nothing was changed: the daemon does not answer, so what remains is not known", Style.BAD)
+        elif question.mode is ServerMode.DRAIN and question.remains.decisive != _remains_without(row).decisive:
+            self._question = question._replace(remains=_remains_without(row))
+            self.notice = ("what remains has changed meanwhile: y yes, any other key no", Style.WARN)
+        else:
+            self.orders.append(schema.Server(row.service.name, row.server.endpoint, question.mode))
+            self.notice = ("asking the daemon …", Style.QUIET)
+
+    # -- lines -----------------------------------------------------------------------------------------------------
+
+    def lines(self, width: int, height: int, now: float) -> list[Line]:
+        """Return exactly ``height`` lines, none of them longer than ``width``."""
+        head = self._head(width, now)
+        if self._shows_help or self._question:  # on a low terminal, the whole head would leave no room for these
+            head = head[: max(1, height - len(HELP) - 1)]
+        room = max(0, height - len(head) - 1)  # the last line of the terminal is the foot
+        body = self._body(width, room)[:room]
+        padding: list[Line] = [[] for _ in range(room - len(body))]
+        foot = [self.notice or (self._keys_to_press(), Style.QUIET)]
+        return [cut(line, width) for line in (*head, *body, *padding, foot)][:height]
+
+    def _head(self, width: int, now: float) -> list[Line]:
+        """Return which node this is, what is wrong and who is master, with a blank line below."""
+        snapshot = self._snapshot
+        if snapshot is None:
+            return [[(self._error, Style.BAD) if self._error else ("asking the daemon …", Style.QUIET)]]
+        lines = [_node_line(snapshot)]
+        if self._error:
+            lines.append([(f"no answer for {span(now - self._silent_since)}, what follows is old: {self._error}", Style.BAD)])
+        return [*lines, *_problem_lines(snapshot, width), *_instance_lines(snapshot), []]
+
+    def _body(self, width: int, height: int) -> list[Line]:
+        if self._question is not None and (row := self.table.find(self._question.about)):
+            return _paragraphs(_question_about(row, self._question.mode), width)
+        if self._shows_help:
+            return [[(text, Style.PLAIN)] for text in HELP]
+        if self._shows_explanation and (row := self.table.under_cursor()):
+            sentences = map(str, explain.server(row.server, row.at))
+            return _paragraphs((f"{row.name.server} of {row.name.service}", *sentences), width)
+        return self.table.lines(width, height)
+
+    def _keys_to_press(self) -> str:
+        search = self.table.search
+        if self._is_typing:
+            return f"/{search}_"
+        if self._question is not None:
+            return "y yes, any other key no"
+        return f"only with '{search}'  (/ changes it)" if search else "? help  d drain  u undo  q leave"
+
+
+def _node_line(snapshot: Snapshot) -> Line:
+    about = f"Relevo {snapshot.version}, up {span(snapshot.taken_at - snapshot.started_at)}"
+    if snapshot.balancer.plane:
+        about += f", data plane {snapshot.balancer.plane}"
+    return [(f"{snapshot.router_id}  ", Style.HEAD), (about, Style.QUIET)]
+
+
+def _problem_lines(snapshot: Snapshot, width: int) -> Iterator[Line]:
+    """Yield the worst problems, in at most two lines each."""
+    problems = verdict(snapshot).problems
+    for problem in foremost(problems, MAX_PROBLEMS):
+        level = f"{problem.level.upper()} "
+        first, *further = wrap(str(problem), max(MIN_TEXT_WIDTH, width - len(level))) or [""]
+        yield [(level, LEVELS[problem.level]), (first, Style.PLAIN)]
+        if further:
+            yield [(" " * len(level) + further[0], Style.PLAIN)]
+    if len(problems) > MAX_PROBLEMS:
+        yield [(f"and {len(problems) - MAX_PROBLEMS} more: relevo status --problems", Style.QUIET)]
+
+
+def _instance_lines(snapshot: Snapshot) -> Iterator[Line]:
+    for instance in snapshot.director.instances[:MAX_INSTANCES]:
+        reason = f"  for {span(snapshot.taken_at - instance.since_at)}: {instance.reason}"
+        yield [(f"{instance.name}  ", Style.PLAIN), (instance.state, style_of(instance.state)), (reason, Style.QUIET)]
+
+
+def _question_about(row: Row, mode: ServerMode) -> list[str]:
+    """Return the question that the dashboard asks too, and the facts to decide by."""
+    service = f"the group {row.service.group}" if row.service.group else row.name.service
+    question = Sentence(QUESTIONS[mode], server=f"{row.name.server} of {service}")
+    facts = _remains_without(row).sentences if mode is ServerMode.DRAIN else [row.reason]
+    return [str(question), *map(str, facts), "The order is for this node alone, not for its peers."]
+
+
+def _remains_without(row: Row) -> Remains:
+    return remains_without(row.service, [row.server.endpoint])
+
+
+def _paragraphs(texts: Iterable[str], width: int) -> list[Line]:
+    return [[(line, Style.PLAIN)] for text in texts for line in wrap(text, max(MIN_TEXT_WIDTH, width), subsequent_indent="  ")]
