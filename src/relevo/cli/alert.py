@@ -1,7 +1,7 @@
 """``relevo alert``: whether alerts arrive, before one is needed.
 
-The daemon puts an alert into a queue for mails and one for the webhook, and tries until it arrives. So nobody can answer the
-request with the outcome: the command compares the queues with what they were before, and looks until nothing waits any more.
+The daemon puts an alert into a queue for mails and one for the webhook, and tries until it arrives. So the answer to the request
+cannot have the outcome. Instead, the command polls both queues until they are empty, and compares them with their former state.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 import sys
 import time
 from http import HTTPStatus
-from typing import Final
+from typing import Final, NamedTuple
 
 import click
 
@@ -20,6 +20,14 @@ from relevo.cli.output import echo
 from relevo.observe.snapshot import MailSnapshot, Snapshot
 
 POLL_S: Final = 0.2
+
+
+class _Queue(NamedTuple):
+    """A queue of the daemon, before the alert was sent and at the last poll."""
+
+    name: str
+    before: MailSnapshot
+    now: MailSnapshot
 
 
 @click.group()
@@ -34,42 +42,51 @@ def test(timeout: float, run_dir: str | None) -> None:
     """Send an alert to every recipient and to the webhook, and say what the mail server and the receiver answer."""
     before = ask_daemon(run_dir, schema.Status())
     ask_daemon(run_dir, schema.TestAlert())
-    deadline, reported = time.monotonic() + timeout, set[str]()
-    while True:
-        time.sleep(POLL_S)
-        present = ask_daemon(run_dir, schema.Status())
-        # A queue that does not change has no recipient.
-        queues = {name: (former, now) for name, former, now in _queues(before, present) if now != former}
-        if (queues and all(not now.waiting for _, now in queues.values())) or time.monotonic() > deadline:
-            break
-        for name, (_, now) in queues.items():
-            if now.last_error and now.last_error not in reported:
-                reported.add(now.last_error)
-                echo(f"not yet, {name}: {now.last_error}", err=True)
-    failed = not queues
-    if failed:
+    queues = _wait_for_delivery(run_dir, before, timeout)
+    if not queues:
         echo("relevo: the alert went nowhere; the log says why", err=True)
-    for name, (former, now) in queues.items():
-        if now.delivered > former.delivered and now.last_error:
-            failed = True
-            echo(f"relevo: {name}: accepted, but not for everybody: {now.last_error}", err=True)
-        elif now.delivered > former.delivered:
-            echo(f"{name}: {_taken(now) if name == 'webhook' else 'accepted'}")
-        else:
-            failed = True
-            echo(f"relevo: {name}: not sent: {now.last_error or 'no answer yet'}", err=True)
-    if failed:
+        sys.exit(1)
+    arrived = [_report(queue) for queue in queues]
+    if not all(arrived):
         sys.exit(1)
 
 
-def _taken(webhook: MailSnapshot) -> str:
+def _wait_for_delivery(run_dir: str | None, before: Snapshot, timeout_s: float) -> list[_Queue]:
+    """Return the queues that got the alert, when they are empty or the time is over. Meanwhile print each new error."""
+    deadline = time.monotonic() + timeout_s
+    printed: set[str] = set()
+    while True:
+        time.sleep(POLL_S)
+        now = ask_daemon(run_dir, schema.Status())
+        both = _Queue("mail", before.mail, now.mail), _Queue("webhook", before.webhook, now.webhook)
+        queues = [queue for queue in both if queue.now != queue.before]  # a queue without a recipient does not change
+        is_done = bool(queues) and not any(queue.now.waiting for queue in queues)
+        if is_done or time.monotonic() > deadline:
+            return queues
+        for queue in queues:
+            error = queue.now.last_error
+            if error and error not in printed:
+                printed.add(error)
+                echo(f"not yet, {queue.name}: {error}", err=True)
+
+
+def _report(queue: _Queue) -> bool:
+    """Print what became of the alert in a queue; return whether every recipient took it."""
+    error = queue.now.last_error
+    if queue.now.delivered <= queue.before.delivered:
+        echo(f"relevo: {queue.name}: not sent: {error or 'no answer yet'}", err=True)
+        return False
+    if error:
+        echo(f"relevo: {queue.name}: accepted, but not for everybody: {error}", err=True)
+        return False
+    echo(f"{queue.name}: {_receipt(queue.now) if queue.name == 'webhook' else 'accepted'}")
+    return True
+
+
+def _receipt(webhook: MailSnapshot) -> str:
     """Say what the answer of a receiver proves. 202 is noncommittal (RFC 9110 §15.3.3): Teams gives it to anything."""
     if webhook.last_status == HTTPStatus.ACCEPTED:
         return "received (status 202); the receiver does not say whether it shows the alert: look there"
     if not webhook.last_status:  # a daemon of a former release
         return "received; the daemon does not say with which status: look whether the alert is shown"
     return "accepted"
-
-
-def _queues(before: Snapshot, present: Snapshot) -> list[tuple[str, MailSnapshot, MailSnapshot]]:
-    return [("mail", before.mail, present.mail), ("webhook", before.webhook, present.webhook)]

@@ -1,4 +1,8 @@
-"""What a shell completes: the names of what the daemon has. Without a daemon there are none, and no message disturbs the line."""
+"""Shell completion of the names that the running daemon knows: its instances, virtual servers and real servers.
+
+The public functions are callbacks for click's ``shell_complete``; ``begun`` is the part of the word that is typed so far. Without
+a daemon they offer nothing, and print no message, which would disturb the line that is being edited.
+"""
 
 from __future__ import annotations
 
@@ -15,55 +19,64 @@ from relevo.host.files.folders import directory_of_daemon
 from relevo.observe.names import is_same
 from relevo.observe.snapshot import ServiceSnapshot, Snapshot
 
-Completion = Callable[[click.Context, click.Parameter, str], list[str]]
 WAIT_S: Final = 2.0
 """Seconds that somebody who pressed the tabulator waits at the longest."""
 
 
-def _completion(names: Callable[[Snapshot, click.Context], Iterable[str]]) -> Completion:
-    def complete(context: click.Context, _: click.Parameter, begun: str) -> list[str]:
-        try:  # `--run-dir` counts if it was written before: click has read that far
-            snapshot = ask(directory_of_daemon(context.params.get("run_dir")), schema.Status(), WAIT_S)
-        except RelevoError:
-            return []
-        return sorted({name for name in names(snapshot, context) if name.startswith(begun)})
-
-    return complete
+def instances(context: click.Context, _: click.Parameter, begun: str) -> list[str]:
+    """Complete the name of a VRRP instance."""
+    return _complete(context, begun, _instance_names)
 
 
-def _name(virtual: ServiceSnapshot) -> str:
-    return f"mark {virtual.mark}" if virtual.mark else virtual.endpoint
+def services(context: click.Context, _: click.Parameter, begun: str) -> list[str]:
+    """Complete the name of a virtual server, or ``all``."""
+    return _complete(context, begun, lambda snapshot: ["all", *_service_names(snapshot)])
 
 
-def _servers(snapshot: Snapshot, context: click.Context) -> Iterable[str]:
-    """Return the real servers, of the service that was named before if there is one."""
+def servers(context: click.Context, _: click.Parameter, begun: str) -> list[str]:
+    """Complete the last of several real servers with commas between them, from the service that the command line names."""
     service = context.params.get("service") or "all"
-    for virtual in snapshot.balancer.services:
-        if service == "all" or is_same(service, _name(virtual)):
-            yield from (real.endpoint for real in virtual.servers if not real.sorry)
-
-
-_server = _completion(_servers)
-
-
-def servers(context: click.Context, parameter: click.Parameter, begun: str) -> list[str]:
-    """Complete the last of several servers with commas between them."""
     before, comma, last = begun.rpartition(",")
-    named = before.split(",")
-    return [f"{before}{comma}{name}" for name in _server(context, parameter, last) if name not in named]
+    names = _complete(context, last, lambda snapshot: _server_names(snapshot, service))
+    return [f"{before}{comma}{name}" for name in names if name not in before.split(",")]
 
 
-instances = _completion(lambda snapshot, _: (instance.name for instance in snapshot.director.instances))
-services = _completion(lambda snapshot, _: ("all", *map(_name, snapshot.balancer.services)))
-everything = _completion(
-    lambda snapshot, context: (
-        *(instance.name for instance in snapshot.director.instances),
-        *map(_name, snapshot.balancer.services),
-        *_servers(snapshot, context),
-    )
-)
+def everything(context: click.Context, _: click.Parameter, begun: str) -> list[str]:
+    """Complete the name of an instance, a virtual server or a real server."""
+    return _complete(context, begun, _all_names)
 
 
 def name_or_file(context: click.Context, parameter: click.Parameter, begun: str) -> list[str] | list[CompletionItem]:
-    """Complete a name of the daemon's; where none begins so, that of a file."""
+    """Complete any name; if none begins so, leave it to the shell to complete a file."""
     return everything(context, parameter, begun) or [CompletionItem(begun, type="file")]
+
+
+def _complete(context: click.Context, begun: str, names_in: Callable[[Snapshot], Iterable[str]]) -> list[str]:
+    run_dir = context.params.get("run_dir")  # click has read the line only up to the cursor
+    try:
+        snapshot = ask(directory_of_daemon(run_dir), schema.Status(), WAIT_S)
+    except RelevoError:
+        return []
+    return sorted({name for name in names_in(snapshot) if name.startswith(begun)})
+
+
+def _all_names(snapshot: Snapshot) -> list[str]:
+    return [*_instance_names(snapshot), *_service_names(snapshot), *_server_names(snapshot, "all")]
+
+
+def _instance_names(snapshot: Snapshot) -> list[str]:
+    return [instance.name for instance in snapshot.director.instances]
+
+
+def _service_names(snapshot: Snapshot) -> list[str]:
+    return [_name_of(virtual) for virtual in snapshot.balancer.services]
+
+
+def _server_names(snapshot: Snapshot, service: str) -> Iterable[str]:
+    for virtual in snapshot.balancer.services:
+        if service == "all" or is_same(service, _name_of(virtual)):
+            yield from (real.endpoint for real in virtual.servers if not real.sorry)
+
+
+def _name_of(virtual: ServiceSnapshot) -> str:
+    return f"mark {virtual.mark}" if virtual.mark else virtual.endpoint

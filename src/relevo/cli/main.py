@@ -18,19 +18,9 @@ if TYPE_CHECKING:
 
 
 def main() -> None:
-    """Run the command. An error prints a sentence and a hint, never a traceback.
-
-    ``relevo run`` parts here, so that the daemon has nothing of the command line in memory.
-    """
+    """Run the command. An error prints a sentence and a hint, never a traceback."""
     if sys.argv[1:2] == ["run"]:
-        from relevo.host.processes import early_signals
-
-        early_signals.remember()
-        _take_run_folder(sys.argv[2:])
-        import_msgspec()
-        from relevo.daemon.launch import split
-
-        split("relevo")  # before any other import: the process that becomes the daemon keeps what it has loaded here
+        _fork_for_daemon(sys.argv[2:])
     gc.disable()  # a command ends before it has garbage worth looking for; the lab, which lasts, enables it
     import_msgspec(parts_on_demand=True)
     from relevo.cli import quick
@@ -68,8 +58,23 @@ def main() -> None:
         raise  # a text for Python to print
 
 
+def _fork_for_daemon(words: list[str]) -> None:
+    """Fork for ``relevo run``, and return in the child, which reads the command line.
+
+    The parent becomes the daemon, and keeps in memory whatever it has imported. So this comes before any other import.
+    """
+    from relevo.host.processes import early_signals
+
+    early_signals.remember()
+    _take_run_folder(words)
+    import_msgspec()
+    from relevo.daemon.launch import split
+
+    split("relevo")
+
+
 def _take_run_folder(words: list[str]) -> None:
-    """Take the folder of ``relevo run`` before imports and file take their seconds: commands then wait for this daemon."""
+    """Claim the daemon's folder at once. Its start takes seconds, and meanwhile other commands then wait instead of failing."""
     from relevo.errors import HostError
     from relevo.host.files.folders import runtime_directory, take
 

@@ -32,8 +32,9 @@ def verdict_lines(verdict: Verdict, now: float, limit: int | None = None) -> lis
     for problem in foremost(problems, limit or len(problems)):
         out.append(f"{state_text(problem.level.upper())} {problem}{age(problem, now)}")
         # Advice is a comment of the shell, so that the whole line can be pasted.
-        steps = [problem.ask, f"# {problem.advice}" if problem.advice else ""]
-        out += [f"  {'    '.join(filter(None, steps))}"] if any(steps) else []
+        next_steps = "    ".join(filter(None, (problem.ask, problem.advice and f"# {problem.advice}")))
+        if next_steps:
+            out.append(f"  {next_steps}")
     if limit is not None and len(problems) > limit:
         out.append(f"and {len(problems) - limit} more: relevo status --problems")
     return out

@@ -1,4 +1,4 @@
-"""Completion in bash and fish, where click's own takes an address apart. It is loaded only when a shell asks.
+"""Completion in bash and fish, whose support in click takes addresses apart. This module is loaded only when a shell asks.
 
 bash splits its words at colons (``COMP_WORDBREAKS``), so that ``192.0.2.80:80`` is three of them, and replaces only the last.
 Here the line itself is read, and the shell gets what follows the last colon.
@@ -20,7 +20,7 @@ _SPECIAL: Final = re.compile(r"[^\w./:,@%+=\[\]-]")
 
 
 class Bash(BashComplete):
-    """Reads the line up to the cursor."""
+    """Splits the line up to the cursor into words by itself. click calls ``get_completion_args``, then ``format_completion``."""
 
     source_template = """\
 %(complete_func)s() {
@@ -42,26 +42,32 @@ complete -o nosort -F %(complete_func)s %(prog_name)s
     """Whether the cursor is inside quotes, which bash closes."""
 
     def get_completion_args(self) -> tuple[list[str], str]:
-        """Return the words before the last one, and that."""
+        """Return the complete arguments before the cursor, and the word that is being typed."""
         if "COMP_LINE" not in os.environ:  # a shell that still has the function of a former release
             return super().get_completion_args()
         breaks = set(os.environ.get("COMP_WORDBREAKS", "")) & set(":=,")
         words = [""]
         for piece in _PIECE.findall(os.environ["COMP_LINE"].lstrip()):
             if piece.isspace():
-                words += [""] if words[-1] else []
+                if words[-1]:
+                    words.append("")
                 self._kept = ""
-                continue
-            try:
-                words[-1] += "".join(shlex.split(piece))
-            except ValueError:  # a quote or a backslash that waits for more
-                self._quoted = piece[0] != "\\"
-                self._kept = words[-1] if self._quoted else self._kept
-                words[-1] += piece[1:]
-            if piece in breaks:
-                self._kept = words[-1]
+            else:
+                words[-1] += self._unquoted(piece, word_so_far=words[-1])
+                if piece in breaks:
+                    self._kept = words[-1]
         self._kept = re.sub(r"^--[\w-]+=", "", self._kept)  # click completes the value of an option without its name
         return words[1:-1], words[-1]
+
+    def _unquoted(self, piece: str, word_so_far: str) -> str:
+        """Return a piece without its quotes or its backslash. After an open quote, bash replaces only the quoted text."""
+        try:
+            return "".join(shlex.split(piece))
+        except ValueError:  # the line ends within quotes, or after a backslash
+            self._quoted = not piece.startswith("\\")
+            if self._quoted:
+                self._kept = word_so_far
+            return piece[1:]
 
     def format_completion(self, item: CompletionItem) -> str:
         """Return the kind of an item, and the text that bash puts into the line."""
@@ -77,6 +83,6 @@ class Fish(FishComplete):
 
 
 def register() -> None:
-    """Have click use these."""
+    """Replace click's own classes for bash and fish."""
     add_completion_class(Bash)
     add_completion_class(Fish)

@@ -22,8 +22,8 @@ completion.ask = lambda *_: None
 completion.directory_of_daemon = lambda _: None
 names = ("192.0.2.80:80", "192.0.2.80:443", "[2001:db8::80]:80", "mark 7")
 servers = ("10.0.0.1:80", "10.0.0.22:80", "[2001:db8::5]:80")
-completion.services = completion.everything = completion._completion(lambda *_: names)
-completion._server = completion._completion(lambda _, context: servers if context.params["service"] in names else ())
+completion._service_names = completion._all_names = lambda _: names
+completion._server_names = lambda _, service: servers if service in names else ()
 commands.relevo(prog_name="relevo")
 """
 """The command with the names of a daemon that is not there; called, it prints its words."""
