@@ -1,6 +1,6 @@
 """A client of the control socket for callers without an event loop.
 
-``relevo status`` runs every few seconds where monitoring calls it: what is imported here is what it waits for.
+Monitoring runs ``relevo status`` every few seconds, and each run waits for the imports of this module: keep them few.
 """
 
 from __future__ import annotations
@@ -20,6 +20,9 @@ from relevo.host.files.folders import SOCKET_NAME, directory_of_daemon, is_taken
 A = TypeVar("A")
 AGAIN_S: Final = 0.05
 """Seconds between two tries to reach a daemon that is starting."""
+SHORTEST_S: Final = 0.001
+"""The least time limit for a socket. 0 means no limit to the kernel, and no waiting at all to Python."""
+READ_BYTES: Final = 1 << 20
 
 
 def ask_daemon(run_dir: str | None, request: _Request[A]) -> A:
@@ -47,30 +50,38 @@ def ask_raw(path: Path, request: _Request[A], timeout_s: float | None = None) ->
         from relevo.host.processes.caller import caller
 
         request = msgspec.structs.replace(request, by=caller().encode(errors="replace").decode())  # a name may be no UTF-8
-    limit = max(0.001, limit_s(request) if timeout_s is None else timeout_s)  # 0 would mean to wait for ever
+    limit = max(SHORTEST_S, limit_s(request) if timeout_s is None else timeout_s)
     with socket.socket(socket.AF_UNIX) as sock:
         try:
-            # One limit for all reads: a daemon that sends a byte now and then does not keep anybody.
-            ends = _connect_when_open(sock, path, limit) + limit
-            sock.settimeout(max(0.001, ends - time.monotonic()))  # 0 would mean not to wait at all
+            deadline = _connect_when_open(sock, path, limit) + limit
+            sock.settimeout(_time_left(deadline))
             sock.sendall(msgspec.json.encode(request) + b"\n")
-            received = bytearray()
-            while not received.endswith(b"\n"):
-                sock.settimeout(max(0.001, ends - time.monotonic()))
-                data = sock.recv(1 << 20)
-                if not data:
-                    raise NoAnswer(f"the daemon at {path} closed the connection before the end of its answer")
-                received += data
+            return _read_line(sock, path, deadline)
         except FileNotFoundError as error:
             raise NoAnswer(f"no daemon is running: {path} does not exist", hint="start it with relevo run") from error
         except OSError as error:
             what = error.strerror or "no answer in time"  # a TimeoutError of Python's has no number
             raise NoAnswer(f"no answer from the daemon at {path}: {what}") from error
+
+
+def _read_line(sock: socket.socket, path: Path, deadline: float) -> bytes:
+    """Read an answer. All reads share one deadline, so that a daemon that sends a byte now and then cannot keep the caller."""
+    received = bytearray()
+    while not received.endswith(b"\n"):
+        sock.settimeout(_time_left(deadline))
+        data = sock.recv(READ_BYTES)
+        if not data:
+            raise NoAnswer(f"the daemon at {path} closed the connection before the end of its answer")
+        received += data
     return bytes(received)
 
 
+def _time_left(deadline: float) -> float:
+    return max(SHORTEST_S, deadline - time.monotonic())
+
+
 def _connect_when_open(sock: socket.socket, path: Path, limit_s: float) -> float:
-    """Connect, also to a daemon that has its folder and no socket yet; return when the try began that has succeeded."""
+    """Connect, and wait for a daemon that has its folder but no socket yet. Return the time at which the last try began."""
     gives_up = time.monotonic() + limit_s / 2
     while True:
         now = time.monotonic()
@@ -89,7 +100,8 @@ def _connect_when_open(sock: socket.socket, path: Path, limit_s: float) -> float
 def _connect(sock: socket.socket, path: Path, limit_s: float) -> None:
     """Connect within ``limit_s``. If the queue is full this waits; a socket with Python's time limit fails at once (EAGAIN)."""
     seconds = int(limit_s)
-    sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, struct.pack("ll", seconds, int((limit_s - seconds) * 1e6)))
+    timeval = struct.pack("ll", seconds, int((limit_s - seconds) * 1e6))
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, timeval)
     try:
         sock.connect(str(path))
     except BlockingIOError:

@@ -20,7 +20,8 @@ import msgspec
 
 from relevo.api import schema
 from relevo.api.schema import Request, RequestRefusal
-from relevo.api.server import Turns, answer
+from relevo.api.server import answer
+from relevo.api.turns import Turns
 from relevo.daemon.control.requests import handle
 from relevo.daemon.part import Daemon
 from relevo.daemon.processes import WorkerPart
