@@ -27,10 +27,10 @@ from relevo.errors import ControlError
 from relevo.web.access import Right
 from relevo.web.body import body_of
 from relevo.web.frame import Frame, language_of, local, to_login, word
-from relevo.web.guard import may
+from relevo.web.guard import may, who
 from relevo.web.orders import Form, Remains, order, what_remains
 from relevo.web.plan import agreed_to, shown
-from relevo.web.port import Daemon, Feed, ask, who
+from relevo.web.port import Daemon, Feed, ask
 from relevo.web.words import say
 
 REMEMBERED: Final = 256

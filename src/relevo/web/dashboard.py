@@ -29,12 +29,14 @@ from relevo.observe.rates import Sample
 from relevo.web.access import COOKIE, Access, Right
 from relevo.web.body import body_of
 from relevo.web.changing import Changing
+from relevo.web.events import NO_BUFFER
 from relevo.web.frame import LANGUAGE, Frame, local, path_and_query, to_login, view_of, word
 from relevo.web.guard import failure, may
 from relevo.web.live import Live
+from relevo.web.news import News
 from relevo.web.packed import packed
 from relevo.web.pages import KINDS, Missing, State, View
-from relevo.web.port import NO_BUFFER, Daemon, Feed, News, ask
+from relevo.web.port import Daemon, Feed, ask
 from relevo.web.rendering import load_templates
 from relevo.web.words import LANGUAGES
 

@@ -2,8 +2,8 @@
 
     descriptions([Event])["Event"]    {"": "Something that changed.", "number": "Counts the events of this daemon from 1.", …}
 
-Python keeps only those of classes, so the source is read for those below fields. A field without one is described by the
-sentences of its class that name it.
+The OpenAPI document takes its texts from here. Python discards a docstring that stands below a field, so this module parses the
+source of the class. A field without such a docstring is described by the sentences of the class's docstring that name the field.
 """
 
 from __future__ import annotations
@@ -23,70 +23,86 @@ _SENTENCE: Final = re.compile(r"(?<=\.)\s+(?=[^a-z])")
 """Where one sentence ends and the next begins."""
 
 Descriptions = dict[str, str]
-"""By field, or word; ``""`` has that of the class."""
+"""The texts of one class, by field or by the value of an enumeration's member. The key ``""`` has the text of the class."""
+_FieldDocstrings = dict[tuple[str, str], str]
+"""The docstrings below the fields of one module, by the names of class and field."""
 
 
-def descriptions(kinds: Iterable[type]) -> dict[str, Descriptions]:
-    """Return those of every structure and enumeration that values of these types have in them, by its name."""
+def descriptions(roots: Iterable[type]) -> dict[str, Descriptions]:
+    """Describe the ``roots``, and every structure and enumeration that occurs in their fields. The keys are names of classes."""
     classes: set[type] = set()
-    for kind in kinds:
-        _add_classes(msgspec.inspect.type_info(kind), classes)
-    below = {name: _below(name) for name in {base.__module__ for cls in classes for base in cls.__mro__}}
-    return {cls.__name__: _of(cls, below) for cls in classes}
+    for root in roots:
+        _collect_classes(msgspec.inspect.type_info(root), classes)
+    modules = {base.__module__ for cls in classes for base in cls.__mro__}  # a field may be inherited from another module
+    by_module = {module: _field_docstrings(module) for module in modules}
+    return {cls.__name__: _describe(cls, by_module) for cls in classes}
 
 
-def _add_classes(info: Any, classes: set[type]) -> None:
-    """Add the classes in a description of a type by ``msgspec.inspect``. A structure may have its own kind in it."""
+def _collect_classes(info: Any, classes: set[type]) -> None:
+    """Add to ``classes`` the structures and enumerations in a type, as ``msgspec.inspect`` describes it."""
     match info:
         case msgspec.inspect.StructType(cls=cls, fields=fields):
-            if cls not in classes:
+            if cls not in classes:  # a structure may contain itself
                 classes.add(cls)
                 for field in fields:
-                    _add_classes(field.type, classes)
+                    _collect_classes(field.type, classes)
         case msgspec.inspect.EnumType(cls=cls):
             classes.add(cls)
         case _:
-            inner = [getattr(info, name, None) for name in ("type", "item_type", "key_type", "value_type")]
-            for part in (*inner, *getattr(info, "types", ()), *getattr(info, "item_types", ())):
-                if part is not None:
-                    _add_classes(part, classes)
+            for inner in _inner_types(info):
+                _collect_classes(inner, classes)
 
 
-def _below(module: str) -> dict[tuple[str, str], str]:
-    """Return the docstrings below fields in a module, by class and field; none if its source is not there."""
+def _inner_types(info: Any) -> list[Any]:
+    """Return the types that an annotated type, a collection, a union or a tuple is made of."""
+    single = [getattr(info, name) for name in ("type", "item_type", "key_type", "value_type") if hasattr(info, name)]
+    return [*single, *getattr(info, "types", ()), *getattr(info, "item_types", ())]
+
+
+def _field_docstrings(module: str) -> _FieldDocstrings:
+    """Read the docstrings below fields from the source of a module; there are none if the source is missing."""
     if not module.startswith("relevo."):
         return {}
     loader: Any = sys.modules[module].__loader__  # finds the source in a zip file too
     try:
         tree = ast.parse(loader.get_source(module) or "")
-    except (ImportError, SyntaxError):  # an upgrade is replacing it
+    except (ImportError, SyntaxError):  # an upgrade is replacing the file
         return {}
     docstrings = {}
     for cls in tree.body:
         if not isinstance(cls, ast.ClassDef):
             continue
-        for field, text in pairwise(cls.body):
-            match field, text:
+        for statement, following in pairwise(cls.body):
+            match statement, following:
                 case (
-                    ast.AnnAssign(target=ast.Name(id=name)) | ast.Assign(targets=[ast.Name(id=name)]),
+                    ast.AnnAssign(target=ast.Name(id=field)) | ast.Assign(targets=[ast.Name(id=field)]),
                     ast.Expr(value=ast.Constant(value=str(docstring))),
                 ):
-                    docstrings[cls.name, name] = _plain(docstring)
+                    docstrings[cls.name, field] = _markdown(docstring)
     return docstrings
 
 
-def _of(kind: Any, below: dict[str, dict[tuple[str, str], str]]) -> Descriptions:
-    whole = inspect.cleandoc(kind.__doc__ or "")
-    sentences = [_plain(sentence) for sentence in _SENTENCE.split(whole)]
-    described = {"": _plain(whole.partition("\n\n")[0])}
-    if issubclass(kind, enum.Enum):
-        return described | {word.value: below[kind.__module__].get((kind.__name__, word.name), "") for word in kind}
-    for name in kind.__struct_fields__:
-        own = (below[base.__module__].get((base.__name__, name)) for base in kind.__mro__)
-        described[name] = next(filter(None, own), "") or " ".join(text for text in sentences if f"`{name}`" in text)
+def _describe(cls: Any, by_module: dict[str, _FieldDocstrings]) -> Descriptions:
+    docstring = inspect.cleandoc(cls.__doc__ or "")
+    first_paragraph, _, _ = docstring.partition("\n\n")
+    described = {"": _markdown(first_paragraph)}
+    if issubclass(cls, enum.Enum):
+        return described | {member.value: _docstring_below(cls, member.name, by_module) for member in cls}
+    sentences = [_markdown(sentence) for sentence in _SENTENCE.split(docstring)]
+    for field in cls.__struct_fields__:
+        mentions = " ".join(sentence for sentence in sentences if f"`{field}`" in sentence)
+        described[field] = _docstring_below(cls, field, by_module) or mentions
     return described
 
 
-def _plain(text: str) -> str:
+def _docstring_below(cls: type, field: str, by_module: dict[str, _FieldDocstrings]) -> str:
+    """Return the docstring of a field from the nearest class that has one."""
+    for base in cls.__mro__:
+        if docstring := by_module[base.__module__].get((base.__name__, field)):
+            return docstring
+    return ""
+
+
+def _markdown(text: str) -> str:
     """Return a docstring as one line of Markdown."""
     return " ".join(text.split()).replace("``None``", "`null`").replace("``", "`")

@@ -28,14 +28,17 @@ from relevo.observe.history import Event
 from relevo.observe.selection import names_in_events
 from relevo.web.arguments import MAX_EVENTS, After, SomeEvents
 from relevo.web.guard import failure
-from relevo.web.port import NO_BUFFER, Daemon, Feed, News, ask
+from relevo.web.news import News
+from relevo.web.port import Daemon, Feed, ask
 
+NO_BUFFER: Final = {"Cache-Control": "no-store", "X-Accel-Buffering": "no"}
+"""Headers of a stream, which keep reverse proxies from buffering it."""
 STREAM_WAIT_S: Final = 15.0
 """Seconds after which a stream without news sends a comment, so that a dead client is noticed."""
 
 
 class Events:
-    """Answers the requests for events. Those who wait do so on ``news``, and hold no request to the daemon open."""
+    """Answers the requests for events. A client that waits does so on ``news``, and holds no request to the daemon open."""
 
     def __init__(self, daemon: Daemon, news: News, feed: Feed) -> None:
         self._feed = feed
@@ -43,20 +46,21 @@ class Events:
         self._news = news
 
     async def listed(self, query: After) -> bytes:
-        """Return a list as JSON."""
+        """Return the events that match a query, as JSON. With ``after`` and ``wait_s``, wait until there is such an event."""
         if not (query.is_choosy or query.since or query.until):
             if query.after is not None and query.wait_s:
                 await self._news.after(query.after, query.started_at, query.wait_s)
             return await self._daemon.ask(schema.Events(after=query.after, started_at=query.started_at, limit=query.limit))
         is_meant = await self._filter_of(query)
         chosen = await self._matching(query, is_meant)
-        after, started_at, ends = query.after, query.started_at, time.monotonic() + query.wait_s
-        while after is not None and not chosen.events and (left := ends - time.monotonic()) > 0:
-            began, news = await self._news.after(after, started_at, left)
+        after, started_at = query.after, query.started_at
+        deadline = time.monotonic() + query.wait_s
+        while after is not None and not chosen.events and time.monotonic() < deadline:
+            daemon_started_at, news = await self._news.after(after, started_at, deadline - time.monotonic())
             if any(map(is_meant, news)):
                 chosen = await self._matching(query, is_meant)
-            if news:  # they concern somebody else: wait for the ones after them
-                after, started_at = news[-1].number, began
+            if news:  # if none of them matches, the wait goes on after the last of them
+                after, started_at = news[-1].number, daemon_started_at
         return msgspec.json.encode(chosen)
 
     async def _filter_of(self, query: SomeEvents) -> Callable[[Event], bool]:
@@ -87,13 +91,13 @@ class Events:
         return StreamingResponse(self.happening(query, after, started_at), media_type="text/event-stream", headers=NO_BUFFER)
 
     async def happening(self, query: SomeEvents, after: int | None, started_at: float | None) -> AsyncIterator[bytes]:
-        """Yield what is sent, without end."""
+        """Yield the chunks of a stream, without end: new events, or a comment if there were none for ``STREAM_WAIT_S``."""
         is_meant = await self._filter_of(query)
         while True:
             began, news = await self._news.after(after, started_at, STREAM_WAIT_S)
             matching = filter(is_meant, news)
             # %r keeps every digit of the time: a rounded one would be that of another daemon.
             lines = [b"id: %r:%d\ndata: %s\n\n" % (began, event.number, msgspec.json.encode(event)) for event in matching]
-            yield b"".join(lines) or b":\n\n"  # a comment
+            yield b"".join(lines) or b":\n\n"
             if news:
                 after, started_at = news[-1].number, began

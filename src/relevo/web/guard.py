@@ -1,4 +1,8 @@
-"""What stands before every page: ``Access``, and headers that keep a browser from doing more than these pages need."""
+"""The ASGI middleware in front of every route, and the answers that refuse a request.
+
+``Guard`` refuses requests for a foreign host name or from another site, notes the client's right for the routes to check with
+``may``, and adds headers that keep a browser from doing more than the pages need.
+"""
 
 from __future__ import annotations
 
@@ -7,6 +11,7 @@ from typing import Final
 
 import msgspec
 from starlette.datastructures import Headers, MutableHeaders
+from starlette.requests import HTTPConnection
 from starlette.responses import PlainTextResponse, Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
@@ -24,7 +29,7 @@ HEADERS: Final = {
     "Referrer-Policy": "same-origin",  # a question leads back to the page that asked it
     "Cross-Origin-Resource-Policy": "same-origin",
 }
-"""Of every answer."""
+"""The headers that every answer gets."""
 
 STATUSES: Final = {
     UnknownName: HTTPStatus.NOT_FOUND,
@@ -40,7 +45,7 @@ def passed_on(error: ControlError) -> Response:
 
 
 def failure(status: HTTPStatus, reason: str) -> Response:
-    """Return an answer that says why there is none."""
+    """Return an error as JSON."""
     headers = {"WWW-Authenticate": 'Bearer realm="relevo"'} if status is HTTPStatus.UNAUTHORIZED else None
     return Response(msgspec.json.encode({"error": reason}), status, headers, "application/json")
 
@@ -65,13 +70,18 @@ class Guard:
         headers = Headers(scope=scope)
         refused = self._access.refusal(scope["method"], headers)
         if refused is not None:
-            is_read = "text/html" in headers.get("accept", "")  # by somebody in a browser, and not by a program
-            answer = PlainTextResponse(f"{refused.reason}.\n", refused.status) if is_read else failure(*refused)
+            is_browser = "text/html" in headers.get("accept", "")
+            answer = PlainTextResponse(f"{refused.reason}.\n", refused.status) if is_browser else failure(*refused)
             await answer(scope, receive, send_with_headers)
             return
         scope["right"] = self._access.right(headers)
         scope["access"] = self._access
         await self._app(scope, receive, send_with_headers)
+
+
+def who(request: HTTPConnection) -> str:
+    """Return who sends a request, for the log."""
+    return f"from {request.client.host}" if request.client is not None and request.client.host else "by the socket"
 
 
 def may(scope: Scope, right: Right) -> bool:

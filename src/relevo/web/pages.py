@@ -26,7 +26,7 @@ from relevo.observe.snapshot import Snapshot
 from relevo.observe.times import period
 from relevo.observe.verdict import Verdict, verdict
 from relevo.web import views
-from relevo.web.port import RECENT
+from relevo.web.news import RECENT
 from relevo.web.wiring import wiring
 from relevo.web.words import translate
 

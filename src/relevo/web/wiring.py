@@ -16,7 +16,7 @@ from typing import Final
 import msgspec
 
 from relevo.observe.names import title
-from relevo.observe.snapshot import Snapshot
+from relevo.observe.snapshot import InstanceSnapshot, Snapshot
 
 BOX, GAP, ROW = 150, 20, 130
 """Width of a machine (as in ``wiring.html``), space between two, and height of a network with its machines."""
@@ -27,7 +27,7 @@ MAX_MACHINES: Final = 12
 
 
 class Machine(msgspec.Struct):
-    """A box: its title and lines, and its place."""
+    """A box with an address as its ``name``, and ``lines`` below that. ``kind`` is its CSS class; ``_lay_out`` sets x and y."""
 
     name: str
     lines: list[str]
@@ -45,7 +45,7 @@ class Network(msgspec.Struct):
 
 
 class Wiring(msgspec.Struct, frozen=True):
-    """The drawing, and how real servers must be set up, by kind of forwarding."""
+    """The drawing. The text below it explains each kind of ``forwarding`` in use, and names the ``gateways`` for NAT."""
 
     networks: list[Network]
     width: int
@@ -56,54 +56,69 @@ class Wiring(msgspec.Struct, frozen=True):
 
 def wiring(snapshot: Snapshot) -> Wiring:
     """Draw what the snapshot knows: this node, the masters it hears, the virtual addresses and the real servers."""
-    networks: dict[str, Network] = {}
-    _directors(snapshot, networks)
-    servers: dict[str, Machine] = {}  # one machine may serve several virtual servers
-    for service in snapshot.balancer.services:
-        for server in service.servers:
-            machine = servers.get(server.address)
-            if machine is None:
-                machine = servers[server.address] = Machine(server.address, [], "sorry" if server.sorry else "server")
-                _network(networks, server.address).machines.append(machine)
-            machine.lines.append(title(service).rpartition(" ")[2])
-    for number, network in enumerate(networks.values()):
-        _place(network, number)
-    widest = max((len(network.machines) for network in networks.values()), default=1)
-    virtual = [address.partition("/")[0] for router in snapshot.director.instances for address in router.addresses]
+    by_name: dict[str, Network] = {}
+    for machine in (*_directors(snapshot), *_real_servers(snapshot)):
+        name = _network_of(machine.name)
+        by_name.setdefault(name, Network(name)).machines.append(machine)
+    networks = list(by_name.values())
+    for row, network in enumerate(networks):
+        _lay_out(network, row)
+    most_machines = max((len(network.machines) for network in networks), default=1)
     is_proxied = snapshot.balancer.plane == "proxy"  # it opens connections of its own, whatever ``lb_kind`` says
-    kinds = {"proxy" if is_proxied else server.forwarding for server in snapshot.balancer.servers}
-    return Wiring(list(networks.values()), GAP + widest * (BOX + GAP), GAP + ROW * len(networks), sorted(kinds), virtual or ["?"])
+    return Wiring(
+        networks=networks,
+        width=GAP + most_machines * (BOX + GAP),
+        height=GAP + len(networks) * ROW,
+        forwarding=sorted({"proxy" if is_proxied else server.forwarding for server in snapshot.balancer.servers}),
+        gateways=[address for router in snapshot.director.instances for address in _virtual_addresses(router)] or ["?"],
+    )
 
 
-def _directors(snapshot: Snapshot, networks: dict[str, Network]) -> None:
-    """Add this node, and others that are master of something."""
-    others: dict[str, list[str]] = {}
-    own: dict[str, list[str]] = {}
+def _directors(snapshot: Snapshot) -> list[Machine]:
+    """Return a box for each address of this node, and for each other node that is master of an instance."""
+    own: dict[str, Machine] = {}
+    masters: dict[str, Machine] = {}
     for router in snapshot.director.instances:
-        virtual = [f"{address.partition('/')[0]} ({router.name})" for address in router.addresses]
-        lines = virtual if router.state == "MASTER" else [f"{router.name}: {router.state}"]
-        own.setdefault(router.own_address, []).extend(lines)
+        virtual = [f"{address} ({router.name})" for address in _virtual_addresses(router)]
+        if router.own_address:  # an interface in FAULT may have none
+            here = own.setdefault(router.own_address, Machine(router.own_address, [snapshot.router_id], "here"))
+            here.lines += virtual if router.state == "MASTER" else [f"{router.name}: {router.state}"]
         if router.state != "MASTER" and router.master_address:
-            others.setdefault(router.master_address, []).extend(virtual)
-    for address, lines in own.items():
-        if address:  # an interface in FAULT may have none
-            _network(networks, address).machines.append(Machine(address, [snapshot.router_id, *lines], "here"))
-    for address, lines in others.items():
-        _network(networks, address).machines.append(Machine(address, lines, "director"))
+            master = masters.setdefault(router.master_address, Machine(router.master_address, [], "director"))
+            master.lines += virtual
+    return [*own.values(), *masters.values()]
 
 
-def _network(networks: dict[str, Network], address: str) -> Network:
-    """Return the network of an address, taken to be as large as most: the daemon is not told the masks of others."""
+def _real_servers(snapshot: Snapshot) -> list[Machine]:
+    """Return a box for each address of a real server, with a line for each virtual server that it serves."""
+    machines: dict[str, Machine] = {}
+    for service in snapshot.balancer.services:
+        _, _, without_protocol = title(service).rpartition(" ")
+        for server in service.servers:
+            if server.address not in machines:
+                machines[server.address] = Machine(server.address, [], "sorry" if server.sorry else "server")
+            machines[server.address].lines.append(without_protocol)
+    return list(machines.values())
+
+
+def _virtual_addresses(router: InstanceSnapshot) -> list[str]:
+    return [address.partition("/")[0] for address in router.addresses]
+
+
+def _network_of(address: str) -> str:
+    """Name the network of an address. It is taken to be a /24 or a /64, since the daemon does not know the masks of others."""
     parsed = ip_address(address)
-    name = f"{address.rpartition('.')[0]}.x" if parsed.version == 4 else ":".join(parsed.exploded.split(":")[:4]) + "::x"
-    return networks.setdefault(name, Network(name))
+    if parsed.version == 4:
+        return f"{address.rpartition('.')[0]}.x"
+    return ":".join(parsed.exploded.split(":")[:4]) + "::x"
 
 
-def _place(network: Network, number: int) -> None:
+def _lay_out(network: Network, row: int) -> None:
+    """Give a network and its machines their coordinates, and leave out the machines and lines that have no room."""
     left_out = len(network.machines) - MAX_MACHINES
     if left_out > 0:
         network.machines[MAX_MACHINES - 1 :] = [Machine(f"+ {left_out + 1}", [], "server")]
-    network.y = GAP + number * ROW
+    network.y = GAP + row * ROW
     for place, machine in enumerate(network.machines):
         machine.x, machine.y = GAP + place * (BOX + GAP), network.y + GAP
         if len(machine.lines) > MAX_LINES:

@@ -13,7 +13,8 @@ from prometheus_client.parser import text_string_to_metric_families
 from relevo.model.problems import Kind
 from relevo.observe.snapshot import Snapshot
 from relevo.observe.verdict import verdict
-from relevo.web.metrics import exposition, labels
+from relevo.web.metrics import exposition
+from relevo.web.prometheus import labels
 from tests.conftest import program
 from tests.unit.observe.test_verdict import PROBLEMS, WELL, node, server, service
 

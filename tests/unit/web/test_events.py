@@ -14,8 +14,9 @@ from relevo.api import schema
 from relevo.observe.history import EventKind, History
 from relevo.web.arguments import After, SomeEvents
 from relevo.web.events import Events
+from relevo.web.news import News
 from relevo.web.pages import KINDS, State, View
-from relevo.web.port import Feed, News
+from relevo.web.port import Feed
 from tests.unit.web.asking import NOW, Asker, FakeDaemon, snapshot
 from tests.unit.web.test_app import ALL
 

@@ -14,7 +14,8 @@ from relevo.model.reason import SENTENCES, Reason
 from relevo.observe import explain, plan
 from relevo.observe.snapshot import BalancerSnapshot
 from relevo.web import pages
-from relevo.web.words import SPANISH, preferred, say
+from relevo.web.spanish import SPANISH
+from relevo.web.words import preferred, say
 from tests.unit.observe.test_verdict import NOW, REFUSED, server, service
 
 FOLDER = Path(web.__file__).parent

@@ -1,0 +1,78 @@
+"""Writes Prometheus's text format ("Exposition formats")::
+
+    # HELP relevo_service_up Whether a virtual server has its quorum.
+    # TYPE relevo_service_up gauge
+    relevo_service_up{local_address="192.0.2.80",local_port="80",proto="TCP",local_mark=""} 1
+
+No library does this here: ten thousand servers have a hundred thousand lines, so the labels of a server are formatted once, and
+that string is used for all of its metrics.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Final, Generic, TypeVar
+
+CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
+
+Subject = TypeVar("Subject")
+Series = Iterable[tuple[str, float]]
+"""The series of one metric: the labels of each as ``labels`` formats them, and its value."""
+
+
+def labels(**values: object) -> str:
+    """Return labels as the text format has them."""
+    return ",".join(f'{name}="{_escape(str(value))}"' for name, value in values.items())
+
+
+def _escape(value: str) -> str:
+    return value.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n")
+
+
+def unlabelled(value: float) -> Series:
+    """Return the only series of a metric without labels."""
+    return [("", value)]
+
+
+class Text:
+    """The answer to one scrape. Metrics appear in the order in which they are added."""
+
+    def __init__(self) -> None:
+        self._lines: list[str] = []
+
+    def gauge(self, name: str, description: str, series: Series) -> None:
+        """Add a value that goes up and down."""
+        self._add(name, description, "gauge", series)
+
+    def counter(self, name: str, description: str, series: Series) -> None:
+        """Add a value that only grows: the name gets ``_total``."""
+        self._add(f"{name}_total", description, "counter", series)
+
+    def about(self, subjects: Iterable[tuple[str, Subject]]) -> Subjects[Subject]:
+        """Begin metrics that have a series for each of these pairs of labels and subject."""
+        return Subjects(self, list(subjects))
+
+    def encode(self) -> bytes:
+        return "\n".join([*self._lines, ""]).encode()
+
+    def _add(self, name: str, description: str, kind: str, series: Series) -> None:
+        self._lines += (f"# HELP {name} {description}", f"# TYPE {name} {kind}")
+        # ``int`` turns True and False into 1 and 0.
+        self._lines += [f"{name}{{{labelled}}} {value if type(value) is float else int(value)}" for labelled, value in series]
+
+
+class Subjects(Generic[Subject]):
+    """Things of one kind, such as all real servers, with their labels. ``read`` returns the value of a metric for one thing."""
+
+    def __init__(self, text: Text, subjects: list[tuple[str, Subject]]) -> None:
+        self._text = text
+        self._subjects = subjects
+
+    def gauge(self, name: str, description: str, read: Callable[[Subject], float]) -> None:
+        self._text.gauge(name, description, self._series(read))
+
+    def counter(self, name: str, description: str, read: Callable[[Subject], float]) -> None:
+        self._text.counter(name, description, self._series(read))
+
+    def _series(self, read: Callable[[Subject], float]) -> Series:
+        return [(labelled, read(subject)) for labelled, subject in self._subjects]
