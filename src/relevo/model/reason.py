@@ -8,7 +8,7 @@ Programs read the kind and the values. The sentence is made where people see it,
 In status and events the value (``why``) stands beside the English text (``reason``), for programs that know that alone. A ``why``
 that nobody has is left out, so whoever shows a reason takes ``why or reason``.
 
-A new reason needs a name and a sentence here, and its Spanish in ``web.words``. Tests find what is missing.
+A new reason needs a name and a sentence here, and its Spanish in ``web.spanish``. Tests find what is missing.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@
       It stays master until it fails, or hears an advert of higher priority.
 
 ``explain`` finds the subject in a snapshot; ``instance``, ``route``, ``service`` and ``server`` yield the sentences.
-Any sentence may be reworded, together with its Spanish in ``web.words``: programs read the snapshot, not these texts.
+Any sentence may be reworded, together with its Spanish in ``web.spanish``: programs read the snapshot, not these texts.
 """
 
 from relevo.observe.explain.routers import WAITING, dropped_lately, instance, route
