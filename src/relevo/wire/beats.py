@@ -1,9 +1,12 @@
-"""The beats of directors, their second way to hear of each other: who lives, and what each of its virtual routers does.
+"""Encodes and decodes beats: UDP messages by which directors hear of each other even when VRRP's adverts do not get through.
 
     | tag: 32 bytes | Beat in MessagePack |
 
-The tag is that of a hello (``wire.signed_hello``) with the port in it, so that neither passes for the other. That module
-loads OpenSSL, so it is imported where it is used: ``relevo check`` and a director without beats load this one, and sign nothing.
+A beat says that its sender is alive, and has a ``Stance`` for each of its virtual routers. Fields are encoded by position: a new
+field goes to the end of its class, with a default.
+
+Beats are signed like hellos (``wire.signed_hello``), but their tag also covers the port, so that neither passes for the other.
+That module loads OpenSSL, and is therefore imported late: ``relevo check`` and a director without beats sign nothing.
 """
 
 from __future__ import annotations
@@ -18,7 +21,7 @@ import msgspec
 from relevo.model import VrrpInstance
 
 PORT: Final = 8850
-"""UDP port. That of hellos is the balancer's, which may be busy for seconds."""
+"""UDP port. Beats cannot share the port of hellos: the balancer reads that port, and may be busy for seconds."""
 MAX_STANCES: Final = 64
 """Virtual routers that a beat tells of: each is encoded and decoded ten times a second."""
 MAX_BEAT: Final = 10_240
@@ -30,45 +33,47 @@ class Reach(enum.IntEnum):
 
     NOBODY = 0
     NOT_ASKED = 1
-    """It knows of nobody there, or has no address to ask from."""
+    """The director knows no host on the link, or has no address to ask from."""
     NEIGHBOUR = 2
     WITNESS = 3
     """The ``witness``, or without one the default gateway."""
 
 
 class Stance(msgspec.Struct, frozen=True, array_like=True):
-    """A virtual router of the sender, with the ``source`` and ``priority`` of its adverts; 0 if it would not take over."""
+    """The state of one virtual router at the sender of a beat."""
 
     router: int
-    """Its ``router_of``."""
+    """The number that ``router_of`` gives it."""
     source: str
+    """The source address of its adverts."""
     priority: int
+    """The priority in its adverts; 0 if it would not take over."""
     master: bool = False
     misses_adverts: bool = False
-    """It would have taken over, but for the beats of the master."""
+    """The master's adverts are missing, and only the master's beats keep this router from taking over."""
     follows: str = ""
-    """The source of a master whose beats it hears."""
-    # These are known only while something is cut.
+    """The ``source`` of the master, if the sender hears its beats."""
+    # The remaining fields are set only while a path between two directors is cut.
     reach: Reach | None = None
     together: bool | None = None
-    """Whether the ``counterpart`` answers on its link."""
+    """Whether the ``counterpart`` answers on the link of this router."""
     counterpart: str = ""
-    """The source of the director with which something is cut."""
+    """The ``source`` of the director at the other end of that path."""
 
 
 class Beat(msgspec.Struct, frozen=True, array_like=True):
-    """``clock`` is the sender's, in seconds from a random origin; ``echo`` is what it takes the receiver's to show now."""
-
-    # Fields count by their places, here and above: a new one goes to the end, with a default.
+    """One message from a director to another."""
 
     clock: float
+    """The sender's clock, in seconds from a random origin."""
     echo: float
+    """The sender's estimate of what the receiver's clock shows now."""
     echo_age_s: float
     """How long ago the sender has read the receiver's clock."""
     hears: bool
-    """The receiver's beats arrive there, and count."""
+    """The sender gets the receiver's beats, and accepts them."""
     asks: bool
-    """It wants a beat at once."""
+    """The sender wants a beat in return at once."""
     stances: tuple[Stance, ...] = ()
 
 
@@ -83,7 +88,7 @@ def router_of(instance: VrrpInstance) -> int:
 
 
 def are_sound(stances: tuple[Stance, ...]) -> bool:
-    """Whether the stances have addresses and priorities where they belong. Whoever gets them afterwards relies on that."""
+    """Whether ``source``, ``follows`` and ``priority`` are valid in all stances. ``decode`` checks only their types."""
     try:
         for stance in stances:
             ip_address(stance.source)
@@ -94,14 +99,14 @@ def are_sound(stances: tuple[Stance, ...]) -> bool:
 
 
 def encode(beat: Beat, key: bytes, sender: str, receiver: str) -> bytes:
-    """Return the message from one address to another."""
+    """Return the signed datagram for a beat; ``sender`` and ``receiver`` are IP addresses."""
     from relevo.wire.signed_hello import seal
 
     return seal(_encode(beat), key, sender, f"{receiver}:{PORT}")
 
 
 def decode(data: bytes, key: bytes, sender: str, receiver: str) -> Beat | None:
-    """Return the content of a message; ``None`` if it has another key, or is no beat."""
+    """Return the beat in a datagram; ``None`` if it is signed with another key, or malformed."""
     from relevo.wire.signed_hello import unseal
 
     body = unseal(data, key, sender, f"{receiver}:{PORT}")

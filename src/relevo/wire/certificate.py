@@ -1,8 +1,8 @@
-"""X.509 certificates, as far as somebody has to renew them: for which name, and until when (RFC 5280 §4.1).
+"""Reads the name and the validity of an X.509 certificate (RFC 5280 §4.1), to warn before it expires.
 
-Servers send them, and nobody has verified them: what is no certificate is refused, and a name steers no terminal.
+The input comes from servers and is not verified: malformed data is refused, and control characters in a name are made visible.
 
-DER is elements within elements, each with a tag, a length and its content. A certificate is:
+DER nests elements, each of which has a tag, a length and content. The elements of a certificate are:
 
     certificate
       to be signed
@@ -23,7 +23,7 @@ from binascii import a2b_base64
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from hashlib import sha256
-from typing import Final
+from typing import Final, NamedTuple
 
 from relevo.model.certificate import Certificate
 from relevo.octets import visible
@@ -44,16 +44,20 @@ _TIMES: Final = {0x17: re.compile(rb"(\d\d)" + _REST_OF_TIME), 0x18: re.compile(
 _PEM: Final = re.compile(rb"-----BEGIN (?:X509 |TRUSTED )?CERTIFICATE-----([^-]*)-----END")
 
 
+class _Element(NamedTuple):
+    tag: int
+    content: bytes
+
+
 def decode(data: bytes) -> Certificate:
-    """Read a certificate in DER; ``ValueError`` if ``data`` is none."""
-    # To unpack too few or too many elements is a ValueError as well.
-    (_, certificate), *_ = _elements(data)
-    (_, signed), *_ = _elements(certificate)
-    _serial, _algorithm, _issuer, (_, validity), (_, subject), _public_key, *more = (
-        (tag, content) for tag, content in _elements(signed) if tag != _VERSION
-    )
-    begins_at, ends_at = (_time(tag, text) for tag, text in _elements(validity))
-    names = (visible(" ".join(name[:MAX_NAME].split())) for name in _names(subject, more))
+    """Read a certificate in DER; ``ValueError`` if it is malformed."""
+    # Unpacking too few or too many elements raises ``ValueError`` as well.
+    certificate, *_ = _elements(data)
+    to_be_signed, *_ = _elements(certificate.content)
+    fields = [field for field in _elements(to_be_signed.content) if field.tag != _VERSION]
+    _serial, _algorithm, _issuer, validity, subject, _public_key, *optional = fields
+    begins_at, ends_at = (_time(tag, text) for tag, text in _elements(validity.content))
+    names = (visible(" ".join(name[:MAX_NAME].split())) for name in _names(subject, optional))
     return Certificate(
         name=next(filter(None, names), NAMELESS),
         fingerprint_sha256=sha256(data).hexdigest(),
@@ -63,7 +67,7 @@ def decode(data: bytes) -> Certificate:
 
 
 def decode_file(content: bytes) -> list[Certificate]:
-    """Read the certificates in a file in PEM, without those that are none."""
+    """Read the certificates in a file in PEM, skipping malformed ones."""
     certificates = []
     for text in _PEM.findall(content):
         try:
@@ -73,20 +77,20 @@ def decode_file(content: bytes) -> list[Certificate]:
     return certificates
 
 
-def _elements(data: bytes) -> Iterator[tuple[int, bytes]]:
-    """Yield tag and content of each element that ``data`` is made of; ``ValueError`` if one is cut off (X.690 §8.1, §10.1)."""
-    at = 0
-    while at < len(data):
-        tag, length = data[at], int.from_bytes(data[at + 1 : at + 2])
-        at += 2
-        if length >= 0x80:  # it does not fit seven bits: so many bytes follow that have it
-            size = length - 0x80 or len(data)  # 0x80 is "until an end mark" (BER), which DER has not: cut off
-            length = int.from_bytes(data[at : at + size])
-            at += size
-        if at + length > len(data):
+def _elements(data: bytes) -> Iterator[_Element]:
+    """Yield the consecutive elements in ``data``; ``ValueError`` if one is cut off (X.690 §8.1, §10.1)."""
+    offset = 0
+    while offset < len(data):
+        tag, length = data[offset], int.from_bytes(data[offset + 1 : offset + 2])
+        offset += 2
+        if length >= 0x80:  # the long form: the lower bits count the bytes of the length
+            size = length - 0x80 or len(data)  # DER forbids a count of 0, so make the check below fail
+            length = int.from_bytes(data[offset : offset + size])
+            offset += size
+        if offset + length > len(data):
             raise ValueError("an element is cut off")
-        yield tag, data[at : at + length]
-        at += length
+        yield _Element(tag, data[offset : offset + length])
+        offset += length
 
 
 def _time(tag: int, text: bytes) -> float:
@@ -99,22 +103,29 @@ def _time(tag: int, text: bytes) -> float:
     return datetime(year, month, day, hour, minute, second, tzinfo=UTC).timestamp()
 
 
-def _names(subject: bytes, more: list[tuple[int, bytes]]) -> Iterator[str]:
-    """Yield what a certificate is for: names of hosts, the name of its subject, and URIs, which those of programs have."""
-    alternatives = list(_alternative_names(more))
+def _names(subject: _Element, optional: list[_Element]) -> Iterator[str]:
+    """Yield the names of a certificate, the most telling first: host names, the common name of the subject, URIs."""
+    alternatives = list(_alternative_names(optional))
     yield from (name.decode("ascii", "replace") for tag, name in alternatives if tag == _DNS_NAME)
-    for _, pairs in _elements(subject):
-        for _, pair in _elements(pairs):
-            (_, kind), (_, name) = _elements(pair)
-            if kind == _COMMON_NAME:
-                yield name.replace(b"\0", b"").decode("utf-8", "replace")  # a BMPString has two bytes for each character
+    for pairs in _elements(subject.content):
+        for pair in _elements(pairs.content):
+            identifier, name = _elements(pair.content)
+            if identifier.content == _COMMON_NAME:
+                yield name.content.replace(b"\0", b"").decode("utf-8", "replace")  # a BMPString has two bytes a character
     yield from (name.decode("ascii", "replace") for tag, name in alternatives if tag == _URI)
 
 
-def _alternative_names(more: list[tuple[int, bytes]]) -> Iterator[tuple[int, bytes]]:
-    for _, extensions in (element for element in more if element[0] == _EXTENSIONS):
-        for _, extension in _elements(next(_elements(extensions), (0, b""))[1]):
-            (_, kind), *_, (_, value) = _elements(extension)  # a flag may stand between: whether one must understand it
-            if kind == _ALTERNATIVE_NAMES:
-                for _, names in _elements(value):
-                    yield from _elements(names)
+def _alternative_names(optional: list[_Element]) -> Iterator[_Element]:
+    for field in optional:
+        if field.tag != _EXTENSIONS:
+            continue
+        for extension in _members(field):
+            identifier, *_critical, value = _elements(extension.content)
+            if identifier.content == _ALTERNATIVE_NAMES:
+                yield from _members(value)
+
+
+def _members(wrapper: _Element) -> Iterator[_Element]:
+    """Yield the members of the sequence that is the content of ``wrapper``."""
+    for sequence in _elements(wrapper.content):
+        yield from _elements(sequence.content)

@@ -1,4 +1,7 @@
-"""What directors that work at the same time tell each other: which tables they have, and what they announce."""
+"""The hello, a periodic UDP message in which a director tells the others its services, its routes and its problems.
+
+A hello must fit one Ethernet frame, so its texts and lists have limits. ``wire.signed_hello`` encodes and signs it.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,7 @@ PORT: Final = 8849
 MAX_NAMED: Final = 16
 """Prefixes that a message names; ``routes`` counts all."""
 MAX_TEXT: Final = 160
-"""Bytes of a problem that a message has."""
+"""Bytes of ``Hello.worst``."""
 MAX_MASTERS: Final = 8
 """Instances that a message names as master, each with ``MAX_NAME`` bytes."""
 MAX_NAME: Final = 24
@@ -24,28 +27,31 @@ MAX_HELLO: Final = 1400
 
 
 class Departure(msgspec.Struct, frozen=True, array_like=True):
-    """Why a director gave up virtual routers that it has not been master of since. Clocks differ: so it says how long ago."""
+    """Why a director gave up some virtual routers, of which it has not been master since."""
 
     routers: bytes
     """Their VRIDs, a byte each."""
     why: Reason
     ago_s: float
+    """An age instead of a time, because the clocks of directors differ."""
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True):
-    """A director: ``name`` is its router_id. ``started_at`` (Unix seconds) and ``number`` grow, so that no old one counts.
+    """The state of one director.
 
-    ``services`` is a digest of what its file declares, ``table`` one of what its data plane has.
+    Fields are encoded by position, and two releases run side by side during an update. A new field therefore goes to the end,
+    with a default; older releases skip it.
     """
 
-    # Directors of two releases run beside each other during an update. A message has these fields by their places: a new one
-    # goes to the end, with a default for messages that lack it, and older releases pass over it.
-
     name: str
+    """The director's ``router_id``."""
     started_at: float
+    """Unix seconds. Together with ``number`` it only grows, so that a receiver can ignore old messages."""
     number: int
     services: str = ""
+    """A digest of the services that the configuration declares."""
     table: str = ""
+    """A digest of the services in the data plane."""
     routes: int = 0
     announced: tuple[str, ...] = ()
     connections: int = 0
@@ -54,8 +60,9 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     """How bad its worst problem is, as ``relevo status`` says it; empty from a release that does not say."""
     problems: int = 0
     worst: str = ""
+    """The worst problem in words."""
     masters: tuple[str, ...] = ()
-    """The first of the instances that are master there."""
+    """The names of up to ``MAX_MASTERS`` instances that are master at this director."""
     why: Reason | None = None
     """The worst problem as a value, if a message has room for it."""
     departures: tuple[Departure, ...] = ()
@@ -67,8 +74,8 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
 
 
 def shortened(text: str, length: int) -> str:
-    """Return what a message has room for."""
+    """Cut a text to ``length`` bytes of UTF-8, with an ellipsis where it is cut."""
     content = text.encode(errors="replace")
     if len(content) <= length:
         return text
-    return f"{content[: length - 3].decode(errors='ignore')}…"  # which has three bytes; half a character before it is left out
+    return f"{content[: length - 3].decode(errors='ignore')}…"  # the ellipsis takes three bytes

@@ -54,16 +54,17 @@ SCTP: Final = 132
 _STATES: Final = {TCP: 11, UDP: 1, SCTP: 14}
 """Number of states of each protocol."""
 _TEMPLATE_STATES: Final = {0: 2, TCP: 2, UDP: 2, SCTP: 2}
-"""That of templates; those of firewall marks have the protocol 0."""
+"""Number of states of a template. Templates of firewall marks have the protocol 0."""
 
 _HEADER: Final = struct.Struct("!BBHBBH")
 _ENTRY: Final = struct.Struct("!BBHIHHHHII")
+"""The fixed part of an entry, up to its addresses."""
 _IPV6: Final = 0x01
 _LENGTH_MASK: Final = 0x0FFF
 _VERSION_SHIFT: Final = 12
 _OPTION_SEQUENCE, _OPTION_DATA, _OPTION_NAME = 1, 2, 3
 _IGNORABLE: Final = 0x40
-"""Set in the type of an option that a receiver may skip if he does not know it."""
+"""Set in the type of an option that a receiver may skip if it does not know it."""
 _SEQUENCE_SIZE: Final = 24
 _MAX_ENGINE_NAME: Final = 16
 
@@ -201,16 +202,17 @@ def _decode_1(message: bytes, count: int) -> Received:
     received = Received([], [])
     start = _HEADER.size
     for _ in range(count):
-        start = (start + 3) & ~3  # the padding between entries is in the length of none
+        start = (start + 3) & ~3  # entries are aligned to four bytes; their lengths leave the padding out
         addresses = start + _ENTRY.size
         if addresses > len(message):
             received.add(SyncRefusal.TRUNCATED)
             break
         fields = _ENTRY.unpack_from(message, start)
-        options = addresses + 3 * (16 if fields[0] & _IPV6 else 4)
-        end = start + (fields[2] & _LENGTH_MASK)
+        kind, _protocol, version_and_length = fields[:3]
+        options = addresses + 3 * (16 if kind & _IPV6 else 4)
+        end = start + (version_and_length & _LENGTH_MASK)
         fault = None
-        if fields[2] >> _VERSION_SHIFT:
+        if version_and_length >> _VERSION_SHIFT:
             fault = SyncRefusal.VERSION
         elif end < options:
             fault = SyncRefusal.ENTRY_LENGTH

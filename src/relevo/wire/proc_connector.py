@@ -41,6 +41,9 @@ class Kind(enum.IntEnum):
     EXIT = 0x80000000
 
 
+_KINDS: Final = frozenset(Kind)
+
+
 class ProcessEvent(msgspec.Struct, frozen=True):
     """An event of the process ``pid``; ``parent`` is that of a new one. Events of threads are left out."""
 
@@ -72,7 +75,7 @@ def _decode(body: memoryview) -> ProcessEvent | None:
     index, value, *_ = _CONNECTOR.unpack_from(body)
     what = _EVENT.unpack_from(body, _CONNECTOR.size)[0]
     data = body[_CONNECTOR.size + _EVENT.size :]
-    if (index, value) != (CN_IDX_PROC, CN_VAL_PROC) or what not in Kind._value2member_map_:
+    if (index, value) != (CN_IDX_PROC, CN_VAL_PROC) or what not in _KINDS:
         return None
     kind = Kind(what)
     if kind is Kind.ACKNOWLEDGED:

@@ -13,7 +13,7 @@ def keeps_the_address():
 
 def no_announcement():
     """A master does not announce its addresses: neighbours send to the former one."""
-    from relevo.host.sockets.vrrp_port import NeighbourSender
+    from relevo.host.sockets.neighbour_sender import NeighbourSender
 
     NeighbourSender.send = lambda self, link, address: ""
 

@@ -38,7 +38,8 @@ from relevo.host.network.interfaces import drain
 from relevo.host.network.neighbours import Neighbours
 from relevo.host.processes import privileges
 from relevo.host.sockets.bfd_port import BfdPort
-from relevo.host.sockets.vrrp_port import Arrived, NeighbourSender
+from relevo.host.sockets.neighbour_sender import NeighbourSender
+from relevo.host.sockets.vrrp_port import Arrived
 from relevo.machines.machine import earliest
 from relevo.machines.said import limited
 from relevo.model import Configuration

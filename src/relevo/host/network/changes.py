@@ -1,4 +1,8 @@
-"""Calls back when the kernel tells of a change, by the multicast groups of a netlink protocol. Many changes at once are one."""
+"""Calls back when the kernel announces a change in the multicast groups of a netlink protocol.
+
+The messages are not decoded. The first message begins a short pause, after which all are discarded and the callback runs once,
+so a burst of changes costs one call.
+"""
 
 from __future__ import annotations
 
@@ -8,11 +12,11 @@ from collections.abc import Callable
 from typing import Final
 
 PAUSE_S: Final = 0.02
-"""Between the first of some changes and the call."""
+"""Seconds between the first message of a burst and the callback."""
 
 
 class Changes:
-    """The changes of ``groups``, a bit for each. ``changed`` is called in the event loop that ``follow`` was called in."""
+    """A subscription to ``groups``, a bit mask. ``changed`` runs in the event loop in which ``follow`` was last called."""
 
     def __init__(self, protocol: int, groups: int, changed: Callable[[], None]) -> None:
         self._protocol, self._groups, self._changed = protocol, groups, changed
@@ -32,24 +36,24 @@ class Changes:
         except OSError:
             return
         self._loop = loop
-        loop.add_reader(self._socket, self._begin)
+        loop.add_reader(self._socket, self._begin_pause)
         self._changed()
 
-    def _begin(self) -> None:
+    def _begin_pause(self) -> None:
         if self._loop is not None and self._socket is not None:
             self._loop.remove_reader(self._socket)  # the messages stay unread during the pause, and would call this again
-            self._loop.call_later(PAUSE_S, self._end)
+            self._loop.call_later(PAUSE_S, self._end_pause)
 
-    def _end(self) -> None:
+    def _end_pause(self) -> None:
         if self._loop is None or self._socket is None:
             return
-        while _had_message(self._socket):
+        while _discard_message(self._socket):
             pass
-        self._loop.add_reader(self._socket, self._begin)
+        self._loop.add_reader(self._socket, self._begin_pause)
         self._changed()  # last: what changes from now on begins another pause, so that nothing is missed
 
     def close(self) -> None:
-        """Follow them no longer."""
+        """End the subscription; ``follow`` can begin it again."""
         if self._socket is not None:
             if self._loop is not None and not self._loop.is_closed():
                 self._loop.remove_reader(self._socket)
@@ -57,7 +61,7 @@ class Changes:
         self._loop = self._socket = None
 
 
-def _had_message(sock: socket.socket) -> bool:
+def _discard_message(sock: socket.socket) -> bool:
     """Drop a message, or the error that some were lost; return False when there is none left."""
     try:
         return bool(sock.recv(1 << 16))

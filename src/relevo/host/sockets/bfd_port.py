@@ -17,16 +17,16 @@ from collections.abc import Collection, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from relevo.errors import HostError
+from relevo.host.sockets.options import mark_as_network_control, opening_udp
 from relevo.node.director.effects import BfdEnd
 from relevo.node.director.observation import BfdReceived
-from relevo.wire.vrrp import TOS
 
 PORT: Final = 3784
 MULTIHOP_PORT: Final = 4784
 SOURCE_PORTS: Final = range(49_152, 65_536)
 """Packets leave by one of these ports, the same for a whole session (RFC 5881 §4)."""
 MAX_PACKET: Final = 512
-"""Bytes that are read of one. Its length field is a byte (RFC 5880 §4.1)."""
+"""Bytes that are read of a packet, whose length field is a byte (RFC 5880 §4.1)."""
 MAX_AT_ONCE: Final = 64
 """Packets that are read before timers are looked at again."""
 _ANCILLARY: Final = 64
@@ -35,8 +35,8 @@ _IP_RECVTTL: Final = 12  # linux/in.h
 _TTL: Final = struct.Struct("@i")
 
 
-class Kind(NamedTuple):
-    """What packets a receiver is for."""
+class _Kind(NamedTuple):
+    """All sessions with the same IP version and destination port share one receiver."""
 
     ipv6: bool
     multihop: bool
@@ -47,28 +47,28 @@ class BfdPort:
 
     def __init__(self) -> None:
         self._epoll = select.epoll()  # one descriptor for the loop of the director, however many receivers there are
-        self._receivers: dict[int, tuple[socket.socket, Kind]] = {}  # by descriptor
+        self._receivers: dict[int, tuple[socket.socket, _Kind]] = {}  # by descriptor
         self._senders: dict[str, tuple[socket.socket, BfdEnd]] = {}  # by session
-        self._opened = 0  # senders so far: the next one tries the port of this number first
+        self._next_port = 0  # the index in ``SOURCE_PORTS`` that the next sender tries first
 
     def fileno(self) -> int:
         """Descriptor to poll for packets."""
         return self._epoll.fileno()
 
     def use(self, ends: Sequence[BfdEnd]) -> None:
-        """Have the sockets of these sessions, and of no others; ``HostError`` says which cannot be opened.
+        """Open the sockets that these sessions need, and close all others. A session that goes on keeps its port.
 
-        The others are, and those that are open stay: a session keeps its port (RFC 5881 §4).
+        If some sockets cannot be opened, the rest are opened all the same, and ``HostError`` lists the failures.
         """
-        kinds = {Kind(":" in end.neighbour, end.multihop) for end in ends}
-        self._close_others(kinds, frozenset(ends))
+        kinds = {_Kind(":" in end.neighbour, end.multihop) for end in ends}
+        self._close_all_but(kinds, frozenset(ends))
         present = {kind for _, kind in self._receivers.values()}
         problems = [self._open_receiver(kind) for kind in sorted(kinds - present)]
         problems += [self._open_sender(end) for end in ends if end.session not in self._senders]
         if any(problems):
             raise HostError("; ".join(filter(None, problems)))
 
-    def _open_receiver(self, kind: Kind) -> str:
+    def _open_receiver(self, kind: _Kind) -> str:
         try:
             receiver = _receiver(MULTIHOP_PORT if kind.multihop else PORT, ipv6=kind.ipv6)
         except OSError as error:
@@ -80,14 +80,14 @@ class BfdPort:
 
     def _open_sender(self, end: BfdEnd) -> str:
         try:
-            self._senders[end.session] = (_sender(end, self._opened), end)
+            self._senders[end.session] = (_sender(end, self._next_port), end)
         except OSError as error:
             return f"bfd_instance {end.session} cannot send from {end.source or 'any address'}: {error.strerror}"
-        self._opened += 1
+        self._next_port += 1
         return ""
 
     def send(self, session: str, payload: bytes) -> None:
-        """Send a packet. One that cannot leave is as good as lost: the session goes down by it."""
+        """Send a packet. An error counts as packet loss, which the session detects by itself."""
         if session in self._senders:
             sock, end = self._senders[session]
             with contextlib.suppress(OSError):
@@ -106,7 +106,7 @@ class BfdPort:
                 ttl = next((_TTL.unpack_from(value)[0] for _, _, value in ancillary if len(value) >= _TTL.size), 0)
                 yield BfdReceived(source, ttl, data, kind.multihop)
 
-    def _close_others(self, kinds: Collection[Kind], ends: Collection[BfdEnd]) -> None:
+    def _close_all_but(self, kinds: Collection[_Kind], ends: Collection[BfdEnd]) -> None:
         for descriptor, (receiver, kind) in list(self._receivers.items()):
             if kind not in kinds:
                 self._epoll.unregister(descriptor)
@@ -119,48 +119,40 @@ class BfdPort:
 
     def close(self) -> None:
         """Close every socket."""
-        self._close_others((), ())
+        self._close_all_but((), ())
         self._epoll.close()
 
 
-def _socket(*, ipv6: bool) -> socket.socket:
-    return socket.socket(socket.AF_INET6 if ipv6 else socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+def _any_address(*, ipv6: bool) -> str:
+    return "::" if ipv6 else "0.0.0.0"  # noqa: S104 - a session accepts only packets of its neighbour
 
 
 def _receiver(port: int, *, ipv6: bool) -> socket.socket:
-    sock = _socket(ipv6=ipv6)
-    try:
+    address = _any_address(ipv6=ipv6)
+    with opening_udp(address) as sock:
         if ipv6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)  # else "::" is in the way of the receiver for IPv4
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVHOPLIMIT, 1)
         else:
             sock.setsockopt(socket.IPPROTO_IP, _IP_RECVTTL, 1)
-        sock.bind(("::" if ipv6 else "0.0.0.0", port))  # noqa: S104 - packets are for any address, and sessions know their neighbour
-    except OSError:
-        sock.close()
-        raise
+        sock.bind((address, port))
     return sock
 
 
 def _sender(end: BfdEnd, number: int) -> socket.socket:
     ipv6 = ":" in end.neighbour
-    sock = _socket(ipv6=ipv6)
-    try:
+    with opening_udp(end.neighbour) as sock:
         if ipv6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_UNICAST_HOPS, end.ttl)
-            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_TCLASS, TOS)
         else:
             sock.setsockopt(socket.IPPROTO_IP, socket.IP_TTL, end.ttl)
-            sock.setsockopt(socket.IPPROTO_IP, socket.IP_TOS, TOS)
-        _bind(sock, end.source or ("::" if ipv6 else "0.0.0.0"), number)  # noqa: S104 - the route decides
-    except OSError:
-        sock.close()
-        raise
+        mark_as_network_control(sock)
+        _bind(sock, end.source or _any_address(ipv6=ipv6), number)
     return sock
 
 
 def _bind(sock: socket.socket, source: str, number: int) -> None:
-    """Bind to the first free port from that of session ``number`` on: sessions should not share one (RFC 5881 §4)."""
+    """Bind to the first free port from ``SOURCE_PORTS[number]`` on: sessions should not share one (RFC 5881 §4)."""
     count = len(SOURCE_PORTS)
     for turn in range(count):
         try:

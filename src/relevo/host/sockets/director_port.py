@@ -17,9 +17,9 @@ MAX_READ: Final = 64
 
 
 class DirectorPort:
-    """Bound to that of ``directors`` which this node has; ``HostError`` if it has none of them.
+    """Bound to this node's address among ``directors``; ``HostError`` if none of the addresses is this node's.
 
-    Messages are signed with the key in ``key_file``, if there is one. ``others`` are the directors that are told, and heard.
+    Messages are signed with the key in ``key_file``, if there is one. ``others`` are the addresses of the other directors.
     """
 
     def __init__(self, directors: Sequence[str], key_file: str) -> None:
@@ -61,7 +61,7 @@ class DirectorPort:
 
 
 def own_and_others(directors: Sequence[str]) -> tuple[str, list[str]]:
-    """Return that of ``directors`` which this node has, and those that it can reach from there; ``HostError`` if it has none."""
+    """Return this node's address among ``directors``, and the others of its IP version; ``HostError`` if it has none."""
     own = next(filter(_is_own, directors), None)
     if own is None:
         raise HostError("no address of `directors` is one of this node", hint="write the addresses of all, this one's too")
@@ -73,11 +73,11 @@ def _family(address: str) -> socket.AddressFamily:
 
 
 def _is_own(address: str) -> bool:
-    """Whether packets to an address would have it as their source too. Binding says nothing: ``ip_nonlocal_bind`` allows all."""
+    """Whether this node has an address, judged by its route. A bind would prove nothing: ``ip_nonlocal_bind`` allows any."""
     try:
         with socket.socket(_family(address), socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as probe:
             if ":" not in address and not address.startswith("127."):
-                # The route to a secondary address has the primary one as its source. From one that is not ours IPv4 has no route.
+                # Unbound, a secondary address would get the primary one as its source. Bound to a foreign one, connect fails.
                 probe.bind((address, 0))
             probe.connect((address, PORT))  # sends nothing: the kernel looks for a route, and takes its source address (udp(7))
             return bool(probe.getsockname()[0] == address)

@@ -10,8 +10,8 @@ attaches this program:
     if it is at least 2³² / 1024: reject
     accept
 
-A program has one accumulator. A jump only skips the next few instructions, so inserting an instruction means adjusting every jump
-over it. A load beyond the end of the packet rejects the packet.
+A program has one accumulator. The ``accept_…`` functions chain small tests, each of which ends the program or falls through to
+the next test, so no jump leaves its test. A load beyond the end of the packet rejects the packet.
 """
 
 from __future__ import annotations
@@ -37,12 +37,13 @@ _JUMP_GREATER_EQUAL: Final = 0x35
 _RETURN: Final = 0x06
 _NETWORK_HEADER: Final = -0x100000 & 0xFFFFFFFF
 """Add an offset to this to load from the network header, wherever the socket's data begin (SKF_NET_OFF)."""
-_RANDOM: Final = -0x1000 + 56 & 0xFFFFFFFF
-"""Loading this yields a random number (SKF_AD_OFF + SKF_AD_RANDOM)."""
-_PACKET_TYPE: Final = -0x1000 + 4 & 0xFFFFFFFF
-"""Loading this yields ``sll_pkttype`` of packet(7) (SKF_AD_OFF + SKF_AD_PKTTYPE)."""
-_ETHERTYPE: Final = -0x1000 & 0xFFFFFFFF
-"""Loading this yields the type of the frame (SKF_AD_OFF + SKF_AD_PROTOCOL)."""
+_ANCILLARY: Final = -0x1000 & 0xFFFFFFFF  # SKF_AD_OFF
+_RANDOM: Final = _ANCILLARY + 56
+"""Loading this yields a random number (SKF_AD_RANDOM)."""
+_PACKET_TYPE: Final = _ANCILLARY + 4
+"""Loading this yields ``sll_pkttype`` of packet(7) (SKF_AD_PKTTYPE)."""
+_ETHERTYPE: Final = _ANCILLARY + 0
+"""Loading this yields the type of the frame (SKF_AD_PROTOCOL)."""
 _IPV4: Final = 0x0800
 _OUTGOING: Final = 4
 """PACKET_OUTGOING: a packet socket also receives the packets that this host sends."""
@@ -95,9 +96,7 @@ def accept_senders(senders: Sequence[str], sample: int, *, ipv6: bool = False) -
 def accept_claims(addresses: Sequence[str]) -> list[Instruction]:
     """Return a filter that passes incoming ARP packets whose sender address is one of ``addresses``."""
     return [
-        Instruction(_LOAD_WORD, 0, 0, _PACKET_TYPE),
-        Instruction(_JUMP_EQUAL, 0, 1, _OUTGOING),
-        _REJECT,
+        *_reject_if(_LOAD_WORD, _PACKET_TYPE, _OUTGOING),
         *_accept_only(addresses, _SENDER_IN_ARP),
     ]
 
@@ -105,15 +104,10 @@ def accept_claims(addresses: Sequence[str]) -> list[Instruction]:
 def accept_advertisements(addresses: Sequence[str]) -> list[Instruction]:
     """Return a filter that passes incoming neighbour advertisements whose target is one of ``addresses``."""
     return [
-        Instruction(_LOAD_WORD, 0, 0, _ETHERTYPE),
-        Instruction(_JUMP_EQUAL, 0, 6, ndp.ETHERTYPE),  # not IPv6: to the reject
-        Instruction(_LOAD_BYTE, 0, 0, _PROTOCOL_IN_IPV6),  # by the fast plain load: this sees every packet
-        Instruction(_JUMP_EQUAL, 0, 4, ndp.ICMPV6),  # another protocol: to the reject
-        Instruction(_LOAD_WORD, 0, 0, _PACKET_TYPE),
-        Instruction(_JUMP_EQUAL, 2, 0, _OUTGOING),  # this host's own: to the reject
-        Instruction(_LOAD_BYTE, 0, 0, _TYPE_IN_ICMPV6),
-        Instruction(_JUMP_EQUAL, 1, 0, ndp.NEIGHBOUR_ADVERTISEMENT),  # over the reject
-        _REJECT,
+        *_require(_LOAD_WORD, _ETHERTYPE, ndp.ETHERTYPE),
+        *_require(_LOAD_BYTE, _PROTOCOL_IN_IPV6, ndp.ICMPV6),
+        *_reject_if(_LOAD_WORD, _PACKET_TYPE, _OUTGOING),
+        *_require(_LOAD_BYTE, _TYPE_IN_ICMPV6, ndp.NEIGHBOUR_ADVERTISEMENT),
         *_accept_only(addresses, _TARGET_IN_ADVERTISEMENT),
     ]
 
@@ -124,19 +118,41 @@ def accept_owners(addresses: Sequence[str]) -> list[Instruction]:
     They must come from the link, also by unicast: a packet socket has them before the host's firewall could keep others out.
     """
     return [
-        Instruction(_LOAD_BYTE, 0, 0, _PROTOCOL_IN_IPV4),  # first, and by the fast plain load: this sees every packet
-        Instruction(_JUMP_EQUAL, 0, 8, vrrp.PROTOCOL),  # another protocol: to the reject
-        Instruction(_LOAD_WORD, 0, 0, _ETHERTYPE),
-        Instruction(_JUMP_EQUAL, 0, 6, _IPV4),  # that byte was no protocol: to the reject
-        Instruction(_LOAD_WORD, 0, 0, _PACKET_TYPE),
-        Instruction(_JUMP_EQUAL, 4, 0, _OUTGOING),  # this host's own: to the reject
-        Instruction(_LOAD_BYTE, 0, 0, _TTL_IN_IPV4),
-        Instruction(_JUMP_EQUAL, 0, 2, vrrp.TTL),  # it has passed a router: to the reject
-        Instruction(_LOAD_BYTE, 0, 0, _PRIORITY_IN_ADVERT),
-        Instruction(_JUMP_EQUAL, 1, 0, PRIORITY_OWNER),  # over the reject
-        _REJECT,
+        *_require(_LOAD_BYTE, _PROTOCOL_IN_IPV4, vrrp.PROTOCOL),  # first, and by the fast plain load: this sees every packet
+        *_require(_LOAD_WORD, _ETHERTYPE, _IPV4),
+        *_reject_if(_LOAD_WORD, _PACKET_TYPE, _OUTGOING),
+        *_require(_LOAD_BYTE, _TTL_IN_IPV4, vrrp.TTL),
+        *_require(_LOAD_BYTE, _PRIORITY_IN_ADVERT, PRIORITY_OWNER),
         *_accept_only(addresses, _SOURCE_IN_IPV4),
     ]
+
+
+def accept_routes_of(protocol: int) -> list[Instruction]:
+    """Return a filter for a netlink socket that drops the messages about routes of other protocols, and passes all others."""
+    return [
+        # BPF loads in network byte order, but netlink headers are in host order: hence htons.
+        Instruction(_LOAD_HALF, 0, 0, _TYPE_IN_NETLINK),
+        Instruction(_JUMP_EQUAL, 2, 0, socket.htons(_RTM_NEWROUTE)),
+        Instruction(_JUMP_EQUAL, 1, 0, socket.htons(_RTM_DELROUTE)),
+        _ACCEPT,  # not about a route
+        *_require(_LOAD_BYTE, _PROTOCOL_IN_ROUTE, protocol),
+        _ACCEPT,
+    ]
+
+
+def reject_all() -> list[Instruction]:
+    """Return a filter that passes nothing."""
+    return [_REJECT]
+
+
+def _require(load: int, offset: int, value: int) -> list[Instruction]:
+    """Return a test that rejects a packet unless the field at ``offset`` has ``value``."""
+    return [Instruction(load, 0, 0, offset), Instruction(_JUMP_EQUAL, 1, 0, value), _REJECT]
+
+
+def _reject_if(load: int, offset: int, value: int) -> list[Instruction]:
+    """Return a test that rejects a packet if the field at ``offset`` has ``value``."""
+    return [Instruction(load, 0, 0, offset), Instruction(_JUMP_EQUAL, 0, 1, value), _REJECT]
 
 
 def _accept_only(addresses: Sequence[str], offset: int) -> list[Instruction]:
@@ -155,25 +171,6 @@ def _accept_addresses(addresses: Sequence[str], offset: int) -> list[Instruction
         packed = socket.inet_pton(socket.AF_INET6 if ":" in address else socket.AF_INET, address)
         program += [Instruction(_JUMP_EQUAL, 0, 1, int.from_bytes(packed[-4:])), _ACCEPT]
     return program
-
-
-def accept_routes_of(protocol: int) -> list[Instruction]:
-    """Return a filter for a netlink socket that drops the messages about routes of other protocols, and passes all others."""
-    return [
-        # BPF loads in network byte order, but netlink headers are in host order: hence htons.
-        Instruction(_LOAD_HALF, 0, 0, _TYPE_IN_NETLINK),
-        Instruction(_JUMP_EQUAL, 1, 0, socket.htons(_RTM_NEWROUTE)),
-        Instruction(_JUMP_EQUAL, 0, 3, socket.htons(_RTM_DELROUTE)),  # not about a route: to the accept
-        Instruction(_LOAD_BYTE, 0, 0, _PROTOCOL_IN_ROUTE),
-        Instruction(_JUMP_EQUAL, 1, 0, protocol),
-        _REJECT,
-        _ACCEPT,
-    ]
-
-
-def reject_all() -> list[Instruction]:
-    """Return a filter that passes nothing."""
-    return [_REJECT]
 
 
 def attach_filter(sock: socket.socket, program: Sequence[Instruction]) -> None:

@@ -1,4 +1,4 @@
-"""Hears which hosts take no adverts: the kernel keeps the ICMP errors for who asks for them (``IP_RECVERR``, ip(7))."""
+"""Finds out which peers our adverts do not reach, and why, from the ICMP errors that come back (``IP_RECVERR``, ip(7))."""
 
 from __future__ import annotations
 
@@ -16,11 +16,15 @@ from relevo.wire.vrrp import PROTOCOL
 
 _IPV6_RECVERR: Final = 25
 _IP_RECVERR: Final = 11
-_ERROR: Final = struct.Struct("=IBBB")
-"""``sock_extended_err`` begins with the number of the error, its origin, and the type and code of ICMP."""
-_PROHIBITED: Final = frozenset(((2, 3, 9), (2, 3, 10), (2, 3, 13), (3, 1, 1), (3, 1, 5), (3, 1, 6)))
-"""Origin, type and code of what firewalls answer (RFC 1812 §5.2.7.1, RFC 4443 §3.1). Its number is that of a dead host."""
-_ROOM: Final = 128
+_EXTENDED_ERROR: Final = struct.Struct("=IBBB")
+"""The beginning of ``struct sock_extended_err``: errno, origin, and the type and code of ICMP."""
+_FROM_ICMP, _FROM_ICMPV6 = 2, 3  # SO_EE_ORIGIN_…
+_PROHIBITED: Final = {
+    (_FROM_ICMP, 3): (9, 10, 13),  # network, host or communication prohibited (RFC 1812 §5.2.7.1)
+    (_FROM_ICMPV6, 1): (1, 5, 6),  # prohibited, source failed a policy, reject route (RFC 4443 §3.1)
+}
+"""The codes with which firewalls answer, by origin and type. The errno does not tell a firewall from a dead host."""
+_ANCILLARY_SIZE: Final = 128
 MAX_ERRORS: Final = 16
 """Errors read at once: more of them say nothing new."""
 NO_PROGRAM: Final = (errno.ENOPROTOOPT, errno.EPROTO)
@@ -31,8 +35,8 @@ class UndeliveredListener:
     """A raw socket that receives no packet, but the errors of those that this host sends; needs CAP_NET_RAW.
 
     The kernel tells an error to every raw socket of the protocol, not only to the one that sent (raw_icmp_error() in
-    net/ipv4/raw.c). This one is of no interface, because an error that this host makes itself, when nobody answers ARP, comes by
-    none.
+    net/ipv4/raw.c). This socket is bound to no interface: it would miss the error that this host makes itself when nobody
+    answers ARP.
     """
 
     def __init__(self, *, ipv6: bool, with_ah: bool) -> None:
@@ -55,18 +59,22 @@ class UndeliveredListener:
         reasons = {}
         for _ in range(MAX_ERRORS):
             try:
-                _, ancillary, _, (destination, *_) = self._socket.recvmsg(0, _ROOM, socket.MSG_ERRQUEUE)
+                _, ancillary, _, (destination, *_) = self._socket.recvmsg(0, _ANCILLARY_SIZE, socket.MSG_ERRQUEUE)
             except OSError:  # nothing left
                 break
-            errors = [_ERROR.unpack_from(value) for _, _, value in ancillary if len(value) >= _ERROR.size]
-            if errors:
-                reasons[destination] = Reason(Why.PROHIBITED) if errors[0][1:] in _PROHIBITED else _reason(errors[0][0])
+            for _level, _kind, error in ancillary:
+                if len(error) >= _EXTENDED_ERROR.size:
+                    reasons[destination] = _reason(error)
+                    break
         # An error for which the kernel had no memory is in no queue, but wakes the reader until it is asked for here.
         self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
         return reasons
 
 
-def _reason(number: int) -> Reason:
+def _reason(extended_error: bytes) -> Reason:
+    number, origin, icmp_type, icmp_code = _EXTENDED_ERROR.unpack_from(extended_error)
+    if icmp_code in _PROHIBITED.get((origin, icmp_type), ()):
+        return Reason(Why.PROHIBITED)
     if number in NO_PROGRAM:
         return Reason(Why.NO_PROGRAM)
     return Reason(Why.HOST_SILENT) if number == errno.EHOSTUNREACH else in_words(os.strerror(number).lower())

@@ -1,11 +1,9 @@
-"""The sockets of VRRP. ``open_port`` returns one of the first two, which have the same methods:
+"""The sockets that send and receive VRRP adverts. ``open_port`` returns one of two classes with the same methods:
 
     RawPort           adverts as IP protocol 112, or 51 with an authentication header: multicast, or unicast to peers
     UdpPort           adverts in UDP to peers, for networks that drop these protocols
-    NeighbourSender   gratuitous ARP and unsolicited neighbour advertisements
 
-Receiving never blocks. Sending returns an error text instead of raising: the state machine decides what a
-failure means.
+Receiving never blocks. Sending returns an error text instead of raising: the state machine decides what a failure means.
 """
 
 from __future__ import annotations
@@ -18,19 +16,20 @@ from typing import Final
 import msgspec
 
 from relevo.errors import HostError
+from relevo.host.sockets.options import enlarge_buffer, mark_as_network_control, opening_udp
 from relevo.host.sockets.socket_filter import limit_senders
 from relevo.node.director.effects import PortSpec
 from relevo.node.director.observation import Link
 from relevo.node.flood import SAMPLE
-from relevo.wire import ah, arp, ndp
+from relevo.wire import ah
 from relevo.wire.ip import decode_ipv4
-from relevo.wire.vrrp import PROTOCOL, TOS, TTL, Envelope
+from relevo.wire.vrrp import PROTOCOL, TTL, Envelope
 
 MAX_PACKET: Final = 2048
 """Receive buffer in bytes: more than an advert with 255 IPv4 addresses and the IP header, or with 90 IPv6 ones."""
 QUEUE: Final = 1 << 21
-"""The size of the receive queue in bytes; the kernel counts about 800 for an advert."""
-_SO_RCVBUFFORCE: Final = 33
+"""Bytes of the receive queue, for the adverts of a thousand routers at once: the kernel counts about 800 for each. After three
+lost adverts a live master is taken for dead."""
 _ANCILLARY: Final = 256
 """Bytes for the ancillary data of an IPv6 packet: its destination and its hop limit."""
 _IN6_ADDRESS: Final = 16
@@ -72,9 +71,10 @@ class RawPort:
         try:
             prepare_receiver = _prepare_receiver6 if self._ipv6 else _prepare_receiver4
             prepare_receiver(spec, link, self._receiver)
-            _enlarge_queue(self._receiver)
+            enlarge_buffer(self._receiver, socket.SO_RCVBUF, QUEUE)
             prepare_sender = _prepare_sender6 if self._ipv6 else _prepare_sender4
             prepare_sender(spec, self._sender)
+            mark_as_network_control(self._sender)
             # The kernel queues incoming packets at the sender too (raw(7)). They are never read, so make the queue minimal.
             self._sender.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 0)
             self._sender.bind(self._socket_address(spec.source))
@@ -121,18 +121,13 @@ class UdpPort:
     def __init__(self, source: str, port: int) -> None:
         self.source = source
         self._port = port
-        self._ipv6 = ":" in source
-        family = socket.AF_INET6 if self._ipv6 else socket.AF_INET
-        self._socket = socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
         try:
-            if self._ipv6:
-                self._socket.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_TCLASS, TOS)
-            else:
-                self._socket.setsockopt(socket.IPPROTO_IP, socket.IP_TOS, TOS)
-            self._socket.bind((self.source, self._port))
+            with opening_udp(source) as sock:
+                mark_as_network_control(sock)
+                sock.bind((source, port))
         except OSError as error:
-            self._socket.close()
             raise HostError(f"cannot bind UDP {self.source}:{self._port} for VRRP: {error.strerror}") from error
+        self._socket = sock
 
     def fileno(self) -> int:
         """Descriptor to poll for packets."""
@@ -163,48 +158,6 @@ class UdpPort:
         self._socket.close()
 
 
-class NeighbourSender:
-    """Announces addresses by gratuitous ARP and unsolicited neighbour advertisements; needs CAP_NET_RAW."""
-
-    def __init__(self) -> None:
-        self._socket: socket.socket | None = None
-
-    def send(self, link: Link, address: str, *, router: bool = False) -> str:
-        """Announce ``address`` on ``link``; return the error, if any. ``router`` is the flag of an IPv6 advertisement."""
-        if ":" in address:
-            return self._send(link, ndp.ETHERTYPE, ndp.neighbour_advertisement(link.hardware_address, address, router=router))
-        return self._send(link, arp.ETHERTYPE, arp.gratuitous_arp(link.hardware_address, address))
-
-    def ask(self, link: Link, address: str, source: str = "") -> None:
-        """Probe for another owner of ``address``. Errors are ignored: the announcement would fail alike, and be reported."""
-        if ":" in address:
-            self._send(link, ndp.ETHERTYPE, ndp.probe(link.hardware_address, address))
-        else:
-            self._send(link, arp.ETHERTYPE, arp.probe(link.hardware_address, address, source))
-
-    def _send(self, link: Link, ethertype: int, frame: bytes) -> str:
-        try:
-            if self._socket is None:  # opened late: a node with UDP adverts may lack CAP_NET_RAW, and still runs
-                self._socket = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0)  # protocol 0: it receives nothing (packet(7))
-            self._socket.sendto(frame, (link.name, ethertype))
-        except OSError as error:
-            return error.strerror or str(error)
-        return ""
-
-    def close(self) -> None:
-        """Close the socket."""
-        if self._socket is not None:
-            self._socket.close()
-
-
-def _enlarge_queue(receiver: socket.socket) -> None:
-    """Make room for the adverts of a thousand routers at once: after three lost adverts a live master is taken for dead."""
-    try:
-        receiver.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, QUEUE)
-    except OSError:  # without CAP_NET_ADMIN, net.core.rmem_max is the limit
-        receiver.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, QUEUE)
-
-
 def _prepare_receiver4(spec: PortSpec, link: Link, receiver: socket.socket) -> None:
     if spec.group:
         receiver.setsockopt(socket.IPPROTO_IP, _IP_MULTICAST_ALL, 0)  # or it also gets the groups that other sockets have joined
@@ -222,7 +175,6 @@ def _prepare_sender4(spec: PortSpec, sender: socket.socket) -> None:
     sender.setsockopt(socket.IPPROTO_IP, socket.IP_TTL, spec.ttl or 1)  # ``unicast_ttl`` may be 0, which the kernel refuses
     # Without this our receiver would get our own adverts. The option belongs to the sending socket (ip(7)).
     sender.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_LOOP, 0)
-    sender.setsockopt(socket.IPPROTO_IP, socket.IP_TOS, TOS)
 
 
 def _prepare_receiver6(spec: PortSpec, link: Link, receiver: socket.socket) -> None:
@@ -240,7 +192,6 @@ def _prepare_sender6(spec: PortSpec, sender: socket.socket) -> None:
     sender.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_HOPS, TTL)
     sender.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_UNICAST_HOPS, spec.ttl or 1)
     sender.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_LOOP, 0)
-    sender.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_TCLASS, TOS)
 
 
 def _receive4(sock: socket.socket) -> Arrived:

@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from relevo.host.sockets.claims import MAX_CLAIMS, ClaimListener, OwnerListener
-from relevo.host.sockets.vrrp_port import NeighbourSender
+from relevo.host.sockets.neighbour_sender import NeighbourSender
 from relevo.wire.arp import Claim
 from relevo.wire.vrrp import PROTOCOL
 from tests.unit.host.sockets.conftest import Cable, await_input, link_here
