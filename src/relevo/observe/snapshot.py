@@ -73,7 +73,7 @@ class InstanceSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     took_over_at: float | None = None
     """When it last took over from another master, also before a restart of the daemon; ``None`` if that is not known."""
     took_over: Reason | UnsetType = UNSET
-    """Why it did."""
+    """Why it last took over."""
     waiting: str = ""
     """Why a backup does not preempt a master of lower priority; empty if it may."""
     interface: str
@@ -128,7 +128,7 @@ class InstanceSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     refused: dict[str, int] = {}
     """Adverts that were not admitted, by reason."""
     dropped: DroppedSnapshot | None = None
-    """The last of them."""
+    """The last advert that was not admitted."""
 
     @property
     def is_last_resort(self) -> bool:
@@ -174,7 +174,7 @@ class MissingPeerSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     why: Reason | UnsetType = UNSET
     """The reason for programs: its kind, and what it is about. Absent if there is none."""
     since_at: float
-    """Since when it says so."""
+    """Since when adverts do not reach it."""
 
 
 class DirectorSnapshot(msgspec.Struct, frozen=True, kw_only=True):
@@ -266,15 +266,15 @@ class ServerSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     sorry: bool = False
     """Whether it is the sorry server."""
     source: str = ""
-    """Who told of it (``discover``); empty if it is in the file."""
+    """The source of ``discover`` that has named it; empty if it is in the file."""
     order: str = ""
     """What ``relevo server`` said: drain, maint, or a weight."""
     ordered_by: str = ""
-    """Who said it; empty if that is not known."""
+    """Who gave that order; empty if that is not known."""
     ordered_at: float | None = None
-    """When it was said."""
+    """When the order was given."""
     order_reason: str = ""
-    """Why, if a reason was given."""
+    """The ``--reason`` of the order."""
     kept: bool = False
     """Whether it is in service although a check fails, because of ``max_unavailable``."""
     grows: bool = False
@@ -374,7 +374,7 @@ class DirectorPeerSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     routes: int = 0
     """How many prefixes it announces."""
     announced: tuple[str, ...] = ()
-    """The first of them."""
+    """Up to 16 of these prefixes."""
     connections: int = 0
     """Its open connections."""
     rate: float = 0.0
@@ -386,9 +386,9 @@ class DirectorPeerSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     worst: str = ""
     """The worst of them, in words for people."""
     why: Reason | UnsetType = UNSET
-    """That for programs, from a director that says it."""
+    """The worst problem for programs: its kind, and what it is about. Absent if that director does not send it."""
     masters: tuple[str, ...] = ()
-    """The first of the instances that are master there."""
+    """Up to 8 of the instances that are master there."""
     heard_at: float
     """When it was last heard."""
 
@@ -462,7 +462,7 @@ class BgpRouteSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """A route that a routing daemon announces for this node, or why it does not."""
 
     prefix: str
-    """The prefix."""
+    """The network that the route is for, such as ``192.0.2.80/32``."""
     announced: bool
     """Whether it is announced."""
     reason: str = ""
@@ -470,7 +470,7 @@ class BgpRouteSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     detail: str = ""
     """The reason in words for people."""
     since_at: float
-    """Since when this is so."""
+    """Since when it is announced, or withheld."""
     neighbours: tuple[str, ...] = ()
     """Who is told the route, as the routing daemon says."""
 
@@ -497,9 +497,9 @@ class SourceSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     service: str
     """The virtual server that it is for."""
     source: str
-    """What is asked."""
+    """The source, as its ``discover`` line names it."""
     servers: int
-    """How many servers it told."""
+    """How many servers it has named."""
     changed_at: float | None
     """When they last changed; ``None`` before the first answer."""
     problem: str = ""

@@ -2,6 +2,8 @@
 
 A spell is a cost, and need not be a fault: after a crash there is no master until a backup's timer fires. So ``Spells`` looks at
 addresses and cables alone, and records also what ``judge`` excuses because VRRP cannot help it.
+
+A *trouble* is an ``Event``, such as a crash or a cut cable. The cluster is *at rest* when nothing changes any more without one.
 """
 
 from __future__ import annotations
@@ -49,7 +51,7 @@ class Spells:
         self._troubles: list[Event] = []  # all that there were since ``_rested_at``
 
     def restart(self) -> None:
-        """Forget the spells that have ended, and take second 0 for the last rest."""
+        """Forget the spells that have ended, and take second 0 for the last rest. Those that go on, and their troubles, stay."""
         self.ended.clear()
         self._rested_at = 0.0
 

@@ -89,6 +89,7 @@ class Changing:
         try:
             # A second press is not asked again, though the first one has changed what remains.
             if once not in self._done and not await self._is_agreed(form):
+                # The old ``known`` goes along: by it the question sees that it is asked again, and says so.
                 again = [(name, value) for name, values in form.items() if name not in ("once", "sure") for value in values]
                 return RedirectResponse(f"/change?{urlencode([*again, ('back', back)])}", HTTPStatus.SEE_OTHER)
             await self._once(once, msgspec.structs.replace(change.request, by=who(request)))

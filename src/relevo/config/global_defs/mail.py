@@ -104,7 +104,7 @@ def _server(cursor: Cursor) -> Endpoint:
 
 
 def _looks_numeric(word: str) -> bool:
-    """Whether a word is meant as an address, with or without a port: no name has only digits behind its last dot."""
+    """Whether a word is meant as an address, with or without a port: it looks like IPv6, or has only digits and dots."""
     host, _, port = word.partition(":")
     return word.startswith("[") or word.count(":") > 1 or (bool(host) and not (host + port).strip("0123456789."))
 

@@ -7,8 +7,7 @@
         certificate /etc/relevo/checks.pem
     }
 
-keepalived reads ``ca`` and accepts any certificate all the same. Here the line means what it says, and a note names the checks
-that accept any because there is none.
+Unlike in keepalived, ``ca`` turns the verification of servers' certificates on. Without it, a note names the unverified checks.
 """
 
 from __future__ import annotations

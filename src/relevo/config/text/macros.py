@@ -258,6 +258,7 @@ class Expander:
                 self._definitions.assign(name, value)
             yield from self._expand(loop.body, inside)
             if may_copy and loop.body not in self._bodies_without_template and not self._budget.exceeded:
+                # With a template this uses ``loop.values`` up, and so ends the loop.
                 yield from self._copy_rounds(loop.names[0], loop.values, loop.body, inside)
 
     def _resolve_limits(self, limits: str, folder: str) -> str:

@@ -52,6 +52,7 @@ def read_tls_files(configuration: Configuration) -> TlsFiles:
     key = _read(tls.key or tls.certificate, problems)  # one file may have both
     expiring = [first_certificate(tls.certificate, own_certificate)]
     if tls.authorities:  # those of the system are not the administrator's to replace
+        # A file may keep an expired authority beside its successor, so only the one that ends last is a deadline.
         expiring.append(max(_certificates(tls.authorities, authorities), key=lambda authority: authority.ends_at, default=None))
     return TlsFiles(
         authorities=authorities,

@@ -1,4 +1,8 @@
-"""Which routes lead here (``bgp``), as far as it follows from the services, the data plane and the other directors."""
+"""Collects the facts on which BGP routes depend into a ``Serving``, by which ``bgp.BgpRoutes`` announces or withdraws them.
+
+The facts are: whether the data plane is ready and answers, whether it has each service, whether the pools have their quorums and
+their first results, whether VRRP has an address on another node, and whether other directors serve something else.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +24,7 @@ PLANE_PATIENCE_S: Final = 1.0
 
 
 class Announcing:
-    """Looks at everything that a route depends on after each look at the plane's table."""
+    """Has the routes judged anew each time that the balancer has read the plane's table, or has failed to."""
 
     INPUTS: ClassVar[tuple[type, ...]] = (TableMatched, PlaneFailed, Leave, RoutesPresent)
 
@@ -63,6 +67,7 @@ class Announcing:
             present = {state.service.key: state for state in observed}
             pools = services.pools.items()
             self._refused = {name: reason for name, pool in pools if (reason := _refusal(pool.service, present))}
+            # Only a change of this sum matters. The proxy plane counts bytes and no packets.
             traffic = sum(state.traffic.packets_in + state.traffic.bytes_in for state in observed)
             effects += self._routes.observe_traffic(traffic, now)
         silent = self._silent_since is not None and now - self._silent_since >= PLANE_PATIENCE_S

@@ -157,7 +157,7 @@ class Interfaces:
         # The addresses of ``holders`` must be here now. Those of the other ``instances`` must not.
         instances = [static, *(router.instance for router in situation.routers.values())]
         holders = [router.instance for router in active]
-        if not finished:
+        if not finished:  # static addresses and routes go last, when every router has stopped
             holders.insert(0, static)
         effects: list[Effect] = []
         for operation in situation.addresses.operations(situation.world, holders, instances):

@@ -364,6 +364,7 @@ class Table:
             return Refusal(Kind.NO_TRANSLATION)
         if entry.forwarding is Forwarding.FULLNAT:
             addresses = entry.local_addresses or (self._source_towards(entry.endpoint.address),)
+            # This stores them already. ``_write_server`` then finds them, and no server refers to them if it is not called.
             if self._snat_addresses.place(addresses) is None:
                 return Refusal(Kind.MANY_LOCAL_ADDRESSES, limit=self._snat_addresses.capacity)
         return None

@@ -3,8 +3,8 @@
  * The packet path: parse, find the connection (or open one), find the route, check the MTU, then rewrite and send. A packet
  * is not changed before it is certain that it can be sent, so a packet that XDP passes on reaches TC unchanged.
  *
- * Every function returns a `reason`: GO_ON, or why the packet is not forwarded. The hook's program turns it into its own
- * return value.
+ * Each of these steps returns a `reason`: GO_ON, or why the packet is not forwarded. The hook's program turns it into its own
+ * return value. This file is compiled twice, for XDP (RELEVO_XDP) and for TC.
  */
 #pragma once
 #include "admit.h"
@@ -310,6 +310,10 @@ INLINE enum reason find_connection(struct job *job)
 	if (likely(s && s->generation == e->generation && !(unlikely(p->tcp_flags & TCP_SYN) && begins_anew(e, s)))) {
 		if (likely(s->weight))
 			return GO_ON;
+		/*
+		 * The server takes nothing new. A TCP connection stays with it in any case. A UDP flow leaves a server that has failed
+		 * (spared) at once, and a drained one when that no longer answers it.
+		 */
 		job->draining = is_draining(p, e);
 		if (s->is_spared ? e->state != STATE_UDP : !job->draining || !is_unanswered(job->settings, p, e))
 			return GO_ON;

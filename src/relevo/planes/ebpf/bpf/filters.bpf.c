@@ -48,10 +48,10 @@ struct bpf_nf_ctx {
 #define FIELD_OFFSET(field) __builtin_preserve_field_info(field, 0)
 
 extern int bpf_dynptr_from_skb(struct sk_buff *skb, __u64 flags, struct bpf_dynptr *pointer) __attribute__((section(".ksyms")));
-static long HELPER(bpf_dynptr_read)(void *to, __u32 length, const struct bpf_dynptr *from, __u32 offset, __u64 flags) = (void *)BPF_FUNC_dynptr_read;
-static long HELPER(bpf_dynptr_write)(const struct bpf_dynptr *to, __u32 offset, void *from, __u32 length, __u64 flags) = (void *)BPF_FUNC_dynptr_write;
-static long HELPER(bpf_ringbuf_reserve_dynptr)(void *ring, __u32 size, __u64 flags, struct bpf_dynptr *record) = (void *)BPF_FUNC_ringbuf_reserve_dynptr;
-static void HELPER(bpf_ringbuf_submit_dynptr)(struct bpf_dynptr *record, __u64 flags) = (void *)BPF_FUNC_ringbuf_submit_dynptr;
+static long (*bpf_dynptr_read)(void *to, __u32 length, const struct bpf_dynptr *from, __u32 offset, __u64 flags) = (void *)BPF_FUNC_dynptr_read;
+static long (*bpf_dynptr_write)(const struct bpf_dynptr *to, __u32 offset, void *from, __u32 length, __u64 flags) = (void *)BPF_FUNC_dynptr_write;
+static long (*bpf_ringbuf_reserve_dynptr)(void *ring, __u32 size, __u64 flags, struct bpf_dynptr *record) = (void *)BPF_FUNC_ringbuf_reserve_dynptr;
+static void (*bpf_ringbuf_submit_dynptr)(struct bpf_dynptr *record, __u64 flags) = (void *)BPF_FUNC_ringbuf_submit_dynptr;
 
 /* Returns the offset of the transport header, or 0 for what has none. */
 INLINE __u32 read_network(const struct bpf_dynptr *bytes, struct packet *p)
