@@ -100,7 +100,7 @@ class Sources:
         for service in self._services:
             address, port = service.endpoint.address, service.endpoint.port
             if service.group:
-                spellings = [f"group {service.group}", f"fwmark {service.mark}"]  # the mark of its first member
+                spellings = [f"group {service.group}"]
             elif service.mark:
                 spellings = [f"fwmark {service.mark}"]
             else:
