@@ -4,7 +4,7 @@ A command is a line, and is answered by lines of which the last is ``done`` or `
 
     announce route 192.0.2.80/32 next-hop self med 20 community [ 64500:80 ]
     done
-    show adj-rib clauses extensive
+    show adj-rib out extensive
     neighbor 10.0.0.2 local-ip 10.0.0.1 … ipv4 unicast 192.0.2.80/32 next-hop self med 20 community 64500:80
     done
 """
@@ -20,7 +20,7 @@ from relevo.wire.communities import communities_of
 
 DONE: Final = frozenset(("done", "error"))
 """Last lines of an answer."""
-SHOW: Final = "show adj-rib clauses extensive"
+SHOW: Final = "show adj-rib out extensive"
 PEERS: Final = "show neighbor summary"
 MAX_LINES: Final = 100_000
 

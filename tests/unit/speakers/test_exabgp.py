@@ -56,12 +56,14 @@ class FakeExaBgp:
                     untold.discard(prefix)
             case ["withdraw", "route", prefix, *_]:
                 self.routes.pop(prefix, None)
-            case ["show", "adj-rib", *_]:
+            case ["show", "adj-rib", "out", "extensive"]:
                 told = [(name, each) for name, untold in self.neighbours.items() for each in self.routes if each not in untold]
                 shown = "neighbor {} local-ip 10.0.0.1 ipv4 unicast {} next-hop self {}"
                 return [*(shown.format(name, prefix, self.routes[prefix]) for name, prefix in told), "done"]
             case ["show", "neighbor", "summary"]:
                 return [*(f"{name} 64501 0:00:08 established 3 1" for name in self.neighbours), "done"]
+            case ["show", *_]:
+                return ["error"]
         return ["done"]
 
 
