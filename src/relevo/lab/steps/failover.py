@@ -178,8 +178,8 @@ class FailoverSteps(Steps):
         master = self.context.require_master()
         service = self._probed_endpoint()
         if service is None:
-            took_s = self._take_over(master, trigger, bound_s)
-            return f"{self.context.require_master().name} is master after {took_s:.1f} s; no service shows the gap"
+            self._take_over(master, trigger, bound_s)
+            return f"{self.context.require_master().name} is master; no service shows the gap"
 
         is_synchronised = self._sends_connections(master)
         held = self.context.client.hold(service, HELD)
@@ -198,12 +198,11 @@ class FailoverSteps(Steps):
             raise StepFailed(f"{lost} of {HELD} held connections lost, though connections are synchronised")
         return f"{successor.name} answers after a gap of {gap_s * 1000:.0f} ms; {lost} of {HELD} held connections lost"
 
-    def _take_over(self, master: Host, trigger: Action, bound_s: float) -> float:
-        """Call ``trigger``; return the seconds from its end until another director is master."""
+    def _take_over(self, master: Host, trigger: Action, bound_s: float) -> None:
+        """Call ``trigger``, and wait until another director is master."""
         trigger()
-        took_s = self.context.wait("another director is master", lambda: self.context.master() not in (None, master), bound_s)
+        self.context.wait("another director is master", lambda: self.context.master() not in (None, master), bound_s)
         time.sleep(AFTER_S)
-        return took_s
 
     def _probed_endpoint(self) -> Endpoint | None:
         service = self.files.probed_service()

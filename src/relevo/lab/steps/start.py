@@ -47,6 +47,8 @@ class StartSteps(Steps):
             names_by_reason["another director is preferred"] = list(staying)
         for service in self.files.unserved_services():
             names_by_reason.setdefault(self.files.why_unserved(service), []).append(service.name)
+        if self.cluster.topology.router is not None and self.files.probed_service() is None:
+            names_by_reason["no TCP service can be asked"] = ["the loss of a director"]
         return [f"not drilled, as {reason}: {' '.join(names)}" for reason, names in names_by_reason.items()]
 
     def address_on_master(self) -> str:
