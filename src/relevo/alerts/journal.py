@@ -1,6 +1,7 @@
 """Writes the daemon's log. ``Journal`` chooses the destination by the first row that applies:
 
-    under systemd, with a facility or keepalived's tags    syslog
+    under systemd, with keepalived's tags                  syslog
+    under systemd, with a facility and no ``console``      syslog
     under systemd                                          standard error, as ``<6>Relevo: text``
     ``console``, or there is no syslog                     standard error, with a time stamp
     otherwise                                              syslog

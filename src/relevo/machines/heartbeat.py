@@ -52,7 +52,8 @@ DRIFT: Final = 0.001
 ORIGINS_S: Final = 1e12
 """The range of a clock's random origin. A float of this size still resolves milliseconds."""
 CUT_S: Final = 2.5
-"""Seconds for which beats must fail, while hellos arrive, before that is reported. Hellos come every second."""
+"""Seconds for which beats must fail, while hellos arrive, before that is reported; and for which the report lasts after a hello.
+Hellos come every second."""
 _LAG_S: Final = 0.005
 """A node that beats in step with a peer waits this much longer, so that the peer's beat comes first."""
 _TICK_S: Final = 0.001

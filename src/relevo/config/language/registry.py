@@ -12,7 +12,7 @@ and a ``keywords.py`` declares both words::
     VRRP_INSTANCE = Block("vrrp_instance", (PRIORITY, …), (VrrpInstance,), header=read_name, syntax="NAME")
     INSTANCES = Keyword("vrrp_instance", in_braces(VRRP_INSTANCE), "a virtual router", again=Again.EACH)
 
-Everything else is derived from these declarations. ``reading`` parses lines into values, ``inheritance`` picks the value that
+Everything else is derived from these declarations. ``reading`` parses lines into values, ``fields`` picks the value that
 applies, and the reference page, ``relevo explain``, completion and "did you mean" are generated from them. To add a keyword,
 declare it in its block and use it in a file of ``tests/corpus``: a test fails for a keyword that the corpus lacks.
 """

@@ -22,7 +22,10 @@ def key_files(configuration: Configuration) -> tuple[str, ...]:
 
 
 def advert_keys(configuration: Configuration, keys: Mapping[str, Key], former: Mapping[str, bytes], say: Say) -> dict[str, bytes]:
-    """Return the keys to use, by file. A file without a usable key is a condition, and keeps its ``former`` key if it had one."""
+    """Return the keys to use, by file. A file without a usable key is a condition, and keeps its ``former`` key if it had one.
+
+    An instance that is left without any key is in FAULT.
+    """
     for_beats_alone = {configuration.directors.key_file} - set(configuration.advert_key_files())
     usable: dict[str, bytes] = {}
     problems: dict[str, str] = {}

@@ -120,9 +120,8 @@ def _spared_of(pool: PoolMachine, outage: Outage | None, runners: Mapping[CheckK
         has_alternative = pool.live_weight() or pool.uses_sorry
         spared += [endpoint for endpoint, absence in outage.absent.items() if absence.is_silent or not has_alternative]
     spared = [endpoint for endpoint in spared if not _is_in_maintenance(pool.servers[endpoint])]
-    if (
-        spared and pool.uses_sorry
-    ):  # the sorry server also replaces servers that have not failed yet, or are back before the others
+    # The sorry server also replaces servers that have not failed yet, or are back before the others.
+    if spared and pool.uses_sorry:
         spared += [endpoint for endpoint, health in pool.servers.items() if health.up]
     return spared
 

@@ -98,9 +98,8 @@ class UdpListener:
     def _serve(self) -> None:
         readable, self._readable = self._readable, []
         if self.socket is not None:
-            self._reply(
-                self.socket, filter(None, readable)
-            )  # first: ``_receive`` may give the socket of an answered session away
+            # Replies first: ``_receive`` may give the socket of an answered session away.
+            self._reply(self.socket, filter(None, readable))
             if None in readable:
                 self._receive(self.socket)
 
