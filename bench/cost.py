@@ -18,10 +18,10 @@ from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.table import AddServer, AddService, EditServer, Operation, ServerEntry, ServiceEntry
 from relevo.planes.ebpf import syscall
 from relevo.planes.ebpf.libbpf import Object
-from relevo.planes.ebpf.maps import Map
 from relevo.planes.ebpf.pins import ROOT, remove_pins
 from relevo.planes.ebpf.plane import EbpfPlane
 from relevo.planes.ebpf.sizes import Sizes
+from relevo.planes.ebpf.syscall import Map
 
 PIN = ROOT / "relevo" / "cost"
 REPEAT = 1_000_000

@@ -19,8 +19,8 @@ from relevo.planes.ebpf import syscall
 from relevo.planes.ebpf.build import FLAGS, compiler
 from relevo.planes.ebpf.clsact import add_filter
 from relevo.planes.ebpf.libbpf import Object
-from relevo.planes.ebpf.maps import Map
 from relevo.planes.ebpf.objects import SOURCES
+from relevo.planes.ebpf.syscall import Map
 
 HERE = Path(__file__).parent
 LIVE_FRAMES, XDP, DRIVER = 2, 37, 4

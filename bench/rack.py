@@ -30,8 +30,8 @@ from relevo.lab.namespaces import NetworkNamespaces, bring_up, index_of, netlink
 from relevo.observe.snapshot import Snapshot
 from relevo.planes.catalogue import pin_folder
 from relevo.planes.ebpf.layout import ServiceValue
-from relevo.planes.ebpf.maps import Map
 from relevo.planes.ebpf.slots import Slots
+from relevo.planes.ebpf.syscall import Map
 
 SERVERS, SERVICES = 10_000, 100
 EVERY_S = 5

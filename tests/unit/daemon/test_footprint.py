@@ -11,7 +11,7 @@ import tracemalloc
 import pytest
 
 from relevo.host import libc
-from relevo.planes.ebpf import maps
+from relevo.planes.ebpf import syscall
 
 NOT_IN_THE_SUPERVISOR = (
     # Of the command line, and of workers that load them after the fork.
@@ -40,8 +40,8 @@ def test_reading_a_small_map_in_large_batches_takes_little_memory(monkeypatch: p
         attr.count = 1
         raise FileNotFoundError  # ENOENT: this is the last batch
 
-    monkeypatch.setattr(maps, "bpf", answer)
-    table = maps.Map.__new__(maps.Map)
+    monkeypatch.setattr(syscall, "bpf", answer)
+    table = syscall.Map.__new__(syscall.Map)
     table.descriptor, table.key_size, table.value_size = 0, 4, 64
     tracemalloc.start()
     try:

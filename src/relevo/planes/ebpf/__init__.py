@@ -4,7 +4,7 @@ Packets only meet the programs in ``bpf``, where ``balance.h`` is their way. Pyt
 
     plane            the port of data planes; it holds the rest together
     table            services and servers: entries, server_lists, server_slots, snat_addresses, allocator
-    instance         open maps and programs: layout, requests, slots, maps, syscall
+    instance         open maps and programs: layout, requests, slots, syscall
     loading          how they come into the kernel and outlive the daemon: sizes, build, objects, libbpf, former, pins
     surroundings     the host: attach, devices, clsact, filters, late, policies, forwarding, local_ports
     synchroniser     other directors: exporter, ring, sync_import

@@ -30,7 +30,6 @@ from relevo.planes.ebpf.layout import (
     TcpState,
     jiffies_of,
 )
-from relevo.planes.ebpf.maps import Map
 from relevo.planes.ebpf.pins import remove_pins
 from relevo.planes.ebpf.requests import (
     INSERT_MAX,
@@ -44,6 +43,7 @@ from relevo.planes.ebpf.requests import (
     SyncExportRequest,
     TraceRequest,
 )
+from relevo.planes.ebpf.syscall import Map
 from relevo.planes.ebpf.system import SYSCTL_FLAGS
 
 LINKS: Final = "links"

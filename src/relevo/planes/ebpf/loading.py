@@ -29,10 +29,10 @@ from relevo.planes.ebpf import filters, former, local_ports, syscall
 from relevo.planes.ebpf.instance import LINKS, Instance
 from relevo.planes.ebpf.layout import LAYOUT_VERSION, Settings
 from relevo.planes.ebpf.libbpf import Object, require_programs
-from relevo.planes.ebpf.maps import Map
 from relevo.planes.ebpf.objects import NEEDED, PROGRAMS, object_file
 from relevo.planes.ebpf.pins import ROOT, ensure_bpf_fs, remove_pins
 from relevo.planes.ebpf.sizes import Sizes
+from relevo.planes.ebpf.syscall import Map
 
 HERTZ: Final = (100, 250, 300, 1000)
 """The values of CONFIG_HZ."""

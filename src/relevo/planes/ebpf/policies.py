@@ -10,7 +10,7 @@ from typing import Final
 from relevo.host.network.changes import Changes
 from relevo.host.network.netlink import XFRM, ask_once
 from relevo.planes.ebpf.layout import mapped
-from relevo.planes.ebpf.maps import Map
+from relevo.planes.ebpf.syscall import Map
 from relevo.wire import xfrm
 
 _LISTED: Final = b"\1\0\0\0"

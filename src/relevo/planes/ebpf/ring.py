@@ -16,7 +16,7 @@ import mmap
 from struct import Struct
 from typing import Final
 
-from relevo.planes.ebpf.maps import Map
+from relevo.planes.ebpf.syscall import Map
 
 BUSY: Final = 1 << 31
 """The record is still being written."""

@@ -21,7 +21,7 @@ from typing import Final
 from relevo.planes.ebpf.allocator import Allocator
 from relevo.planes.ebpf.entries import TABLED, Server, Service, known_scheduler
 from relevo.planes.ebpf.layout import SchedulerNumber
-from relevo.planes.ebpf.maps import Map
+from relevo.planes.ebpf.syscall import Map
 from relevo.schedulers import destination_hash, maglev, source_hash
 from relevo.schedulers.base import fold
 

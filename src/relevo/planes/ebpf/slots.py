@@ -11,7 +11,7 @@ import mmap
 from collections.abc import Iterator
 from typing import Final, Generic, TypeVar
 
-from relevo.planes.ebpf.maps import Map
+from relevo.planes.ebpf.syscall import Map
 
 PART: Final = mmap.PAGESIZE // 8
 """Values in a part. Values are multiples of 8 bytes, so that a part is a whole number of pages, which have 4 to 64 KiB."""

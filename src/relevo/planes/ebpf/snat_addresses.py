@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from relevo.planes.ebpf.layout import address_text, packed
-from relevo.planes.ebpf.maps import Map
+from relevo.planes.ebpf.syscall import Map
 
 ADDRESS_BYTES: Final = 16
 

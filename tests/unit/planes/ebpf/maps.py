@@ -9,7 +9,7 @@ from pathlib import Path
 
 from relevo.planes.ebpf import layout
 from relevo.planes.ebpf.instance import Instance
-from relevo.planes.ebpf.maps import Map
+from relevo.planes.ebpf.syscall import Map
 
 SERVICES, SERVERS = 16, 64
 MOST_MAPPED = 1 << 20
