@@ -10,10 +10,10 @@ from typing import Any, get_args
 import pytest
 
 from relevo.api import schema
-from relevo.daemon.control.requests import answer, handle
+from relevo.daemon.control.requests import _describe, answer, handle
 from relevo.daemon.files.server_orders import ServerOrders
 from relevo.errors import ControlError, UnknownName
-from relevo.model import ServerMode
+from relevo.model import PlaneTimeouts, ServerMode
 from tests.unit.daemon.files.test_server_orders import configuration
 from tests.unit.daemon.house import House
 
@@ -69,3 +69,14 @@ def test_who_is_content_with_a_former_status_waits_for_no_other(tmp_path: Path) 
     asyncio.run(handle(house, schema.Status(age_s=5.0)))
     asyncio.run(handle(house, schema.Status()))
     assert house.ages == (5.0, 0.0)
+
+
+@pytest.mark.parametrize(
+    ("request_", "line"),
+    [
+        (schema.Table(zero_all=True), "table: zero the counters of all"),
+        (schema.Table(timeouts=PlaneTimeouts(tcp_s=60)), "table: set timeouts"),
+    ],
+)
+def test_the_log_line_of_a_change_of_the_table_names_just_what_was_asked(request_: schema.Table, line: str) -> None:
+    assert _describe(request_) == line

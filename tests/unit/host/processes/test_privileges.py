@@ -94,3 +94,10 @@ def test_the_first_word_of_the_command_line_is_changed_and_no_other(name: str, c
 
     name = name if changed else name * len(b" ".join(words()))
     assert in_child(lambda: libc.set_first_argument(name) or words()) == ([b"k", *words()[1:]] if changed else words())
+
+
+@pytest.mark.parametrize("no_swap", [True, False])
+def test_memory_is_locked_only_with_no_swap(monkeypatch: pytest.MonkeyPatch, no_swap: bool) -> None:
+    locked: list[bool] = []
+    monkeypatch.setattr(libc, "lock_memory", lambda: locked.append(True))
+    assert (privileges.apply_settings(ProcessSettings(no_swap=no_swap)), any(locked)) == ([], no_swap)
