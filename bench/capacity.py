@@ -92,6 +92,7 @@ def queries(seconds: int = SECONDS, ways: Sequence[str] = WAYS) -> None:
             daemon_s = sum(map(cpu_s, pids_of(daemon))) - before
             rows.append([way, f"{asked:.0f}", f"{taken_s:g} s", f"{asked - answered:.0f}", f"{daemon_s / taken_s:.0%} of a core"])
             print(f"{way}: {problems(rig)}")
+            print(rig.ask("director", relevo(rig, "events", "--kind", "problem")), end="")  # of losses that have ended too
     show(f"{RATE} queries a second, each of a new flow", rows, ["way", "asked", "in", "lost", "the daemon took"])
 
 
