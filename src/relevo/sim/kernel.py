@@ -21,8 +21,9 @@ from ipaddress import ip_interface
 from msgspec.structs import replace
 
 from relevo.model import LinkKind, VirtualLink
+from relevo.model.link import Link
 from relevo.model.routes import Route, Rule
-from relevo.node.director.observation import Link, ObservedAddress, SetAddress, World
+from relevo.node.director.observation import ObservedAddress, SetAddress, World
 from relevo.node.director.routes import is_possible, is_same
 from relevo.wire import rtnetlink
 

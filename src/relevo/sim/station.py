@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 
+from relevo.model.link import Link
 from relevo.node.director.effects import PortSpec, SendPacket
-from relevo.node.director.observation import Link, PacketReceived, PortFailed, PortOpened, is_local_everywhere
+from relevo.node.director.observation import PacketReceived, PortFailed, PortOpened, is_local_everywhere
 from relevo.node.flood import SAMPLE
 from relevo.sim.kernel import Kernel
 from relevo.sim.lan import Member, Simulation

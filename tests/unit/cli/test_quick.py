@@ -44,7 +44,7 @@ def test_every_other_call_is_left_to_click(words: str) -> None:
     ("words", "text", "needed", "unwanted"),
     [
         ("check --offline", ROUTER + SERVICE, "relevo.config", {"relevo.planes", "socket", "msgspec.json"}),
-        ("check", ROUTER, "relevo.host.network.interfaces", {"relevo.planes"}),
+        ("check", ROUTER, "relevo.host.network.interfaces", {"relevo.planes", "relevo.node"}),
         ("status", "", "relevo.api.client", {"relevo.config", "relevo.planes"}),
         ("events", "", "relevo.api.client", {"relevo.config", "relevo.planes"}),
     ],

@@ -22,8 +22,8 @@ from relevo.config.files.remark import Remark
 from relevo.daemon.files import named
 from relevo.daemon.files.named_files import OFFLINE, look_at_files, look_at_lists, out_of_reach
 from relevo.errors import HostError, PlaneError
-from relevo.host.network.addresses import local_addresses, local_networks
 from relevo.host.network.interfaces import Interfaces
+from relevo.host.network.local import local_addresses, local_networks
 from relevo.host.processes.scripts import needs_shell, prepare, problem_of
 from relevo.model import Configuration, Forwarding, GlobalDefs, HttpCheck, Script
 from relevo.model.script import DEFAULT_USER

@@ -11,7 +11,6 @@ import os
 import time
 from collections.abc import Callable, Collection
 from functools import partial
-from ipaddress import IPv4Network, IPv6Network, ip_network
 from typing import Final
 
 from relevo.errors import HostError
@@ -176,20 +175,3 @@ def _observed(address: rtnetlink.Address, link: str) -> ObservedAddress:
         tentative=ipv6 and bool(address.flags & rtnetlink.TENTATIVE) and not address.flags & rtnetlink.OPTIMISTIC,
         marked=address.protocol == PROTOCOL,
     )
-
-
-def local_addresses() -> set[str]:
-    """Return the addresses of this node; ``HostError`` if they cannot be listed."""
-    with contextlib.closing(AddressTable()) as table:
-        return {observed.set.address for observed in table.addresses({})}
-
-
-def local_networks() -> list[IPv4Network | IPv6Network]:
-    """Return the networks of this node's addresses, without host and link-local ones; ``HostError`` if they cannot be listed."""
-    with contextlib.closing(AddressTable()) as table:
-        networks = {
-            ip_network(f"{observed.set.address}/{observed.set.prefix_length}", strict=False)
-            for observed in table.addresses({})
-            if observed.set.scope == 0  # RT_SCOPE_UNIVERSE
-        }
-    return [network for network in networks if network.num_addresses > 1 and not network.is_link_local]

@@ -12,8 +12,8 @@ from typing import Final
 
 from relevo.host.network.netlink import ROUTE, NetlinkSocket
 from relevo.host.sockets.socket_filter import accept_routes_of, attach_filter
+from relevo.model.link import Link
 from relevo.model.routes import PROTOCOL
-from relevo.node.director.observation import Link
 from relevo.wire import rtnetlink
 from relevo.wire.netlink import Malformed
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import socket
 
-from relevo.node.director.observation import Link
+from relevo.model.link import Link
 from relevo.wire import arp, ndp
 
 

@@ -18,8 +18,8 @@ import msgspec
 from relevo.errors import HostError
 from relevo.host.sockets.options import enlarge_buffer, mark_as_network_control, opening_udp
 from relevo.host.sockets.socket_filter import limit_senders
+from relevo.model.link import Link
 from relevo.node.director.effects import PortSpec
-from relevo.node.director.observation import Link
 from relevo.node.flood import SAMPLE
 from relevo.wire import ah
 from relevo.wire.ip import decode_ipv4

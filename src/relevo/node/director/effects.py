@@ -10,9 +10,10 @@ import msgspec
 from relevo.machines.said import Said
 from relevo.machines.vrrp import State
 from relevo.model import VirtualLink
+from relevo.model.link import Link
 from relevo.model.reason import Reason
 from relevo.model.routes import Route, Rule
-from relevo.node.director.observation import Link, SetAddress
+from relevo.node.director.observation import SetAddress
 from relevo.wire.beats import Stance
 
 

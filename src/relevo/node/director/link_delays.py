@@ -17,7 +17,8 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from relevo.model import LinkDelay
-from relevo.node.director.observation import Link, World
+from relevo.model.link import Link
+from relevo.node.director.observation import World
 
 
 class LinkDelays:

@@ -17,9 +17,10 @@ from msgspec.structs import replace
 
 from relevo.machines.faults import Fault, FaultKind
 from relevo.model import Configuration, LinkKind, TrackerKind, VirtualLink, VrrpInstance
+from relevo.model.link import Link
 from relevo.node.director.effects import AddLink, LowerLink, RaiseLink, RemoveLink
 from relevo.node.director.network import static_network, virtual_addresses
-from relevo.node.director.observation import Link, LinkFailed, World
+from relevo.node.director.observation import LinkFailed, World
 from relevo.node.director.refusals import Refusals
 from relevo.wire import rtnetlink
 

@@ -15,6 +15,7 @@ import msgspec
 
 from relevo.machines.heartbeat import Heard
 from relevo.model import Configuration, TrackerKind
+from relevo.model.link import Link
 from relevo.model.reason import Reason
 from relevo.model.routes import Route, Rule
 from relevo.wire.vrrp import Envelope
@@ -23,26 +24,6 @@ AddressKey = tuple[int, str, int]
 """The index of an interface, an address, and its prefix length."""
 
 # -- the network of this host, as the kernel reports it ----------------------------------------------------------------
-
-
-class Link(msgspec.Struct, frozen=True):
-    """A network interface."""
-
-    name: str
-    index: int
-    up: bool
-    """Whether it is administratively up and has a carrier."""
-    hardware_address: bytes = bytes(6)
-    neighbours: bool = True
-    """Whether it uses ARP or neighbour discovery."""
-    # The remaining fields are set only for a macvlan or ipvlan.
-    kind: str = ""
-    base: int = 0
-    """The index of the parent interface."""
-    mode: int = 0
-    """The mode of a macvlan, as the kernel numbers it."""
-    raised: bool = True
-    """Whether it is administratively up, with or without a carrier."""
 
 
 class SetAddress(msgspec.Struct, frozen=True):

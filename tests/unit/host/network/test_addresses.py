@@ -11,7 +11,8 @@ from pathlib import Path
 import pytest
 
 from relevo.errors import HostError
-from relevo.host.network.addresses import AddressTable, local_addresses, local_networks
+from relevo.host.network.addresses import AddressTable
+from relevo.host.network.local import local_addresses, local_networks
 from relevo.host.network.packet_rules import kernel_version
 from relevo.node.director.observation import SetAddress
 from relevo.wire import rtnetlink

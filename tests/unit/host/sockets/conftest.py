@@ -11,7 +11,7 @@ import pytest
 
 from relevo.host.network.interfaces import Interfaces
 from relevo.lab.namespaces import NetworkNamespaces, await_carrier, bring_up, index_of, netlink
-from relevo.node.director.observation import Link
+from relevo.model.link import Link
 from relevo.wire.rtnetlink import NODAD
 
 OURS, MASTER, STRANGER = "10.3.0.1", "10.3.0.2", "10.3.0.3"

@@ -36,6 +36,7 @@ from relevo.model import (
 )
 from relevo.model.bfd import BfdSession
 from relevo.model.configuration import StaticNetwork
+from relevo.model.link import Link
 from relevo.model.routes import NextHop, Route, Rule
 from relevo.node.director.director import Director, startup_hold_s
 from relevo.node.director.effects import GroupChanged, InstanceChanged, InstanceNoticed, RemoveAddress, RemoveRoute
@@ -46,7 +47,6 @@ from relevo.node.director.observation import (
     BfdReceived,
     Configure,
     HandOverRequested,
-    Link,
     Observation,
     ObservedAddress,
     OperationFailed,

@@ -13,6 +13,7 @@ from relevo.model import Configuration, GlobalDefs, TrackerKind, VirtualAddress,
 from relevo.model.bfd import BfdSession
 from relevo.model.bgp import Announcement, Bgp, BgpRoute
 from relevo.model.configuration import Directors
+from relevo.model.link import Link
 from relevo.model.table import EditServer
 from relevo.node.balancer.bgp import RouteChanged, Withheld
 from relevo.node.balancer.inputs import HelloHeard, Leave, OthersKnown, PlaneFailed, TableMatched, UseConfiguration
@@ -22,7 +23,6 @@ from relevo.node.director.observation import (
     BfdReceived,
     Configure,
     Confirmed,
-    Link,
     Observation,
     ObservedAddress,
     PacketReceived,

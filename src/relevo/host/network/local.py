@@ -1,0 +1,29 @@
+"""The addresses and networks of this machine, for ``relevo check``. ``addresses`` would load the director's machines with it."""
+
+from __future__ import annotations
+
+from ipaddress import IPv4Network, IPv6Network, ip_network
+
+from relevo.errors import HostError
+from relevo.host.network.netlink import ROUTE, ask_once
+from relevo.wire import rtnetlink
+from relevo.wire.netlink import Malformed
+
+
+def local_addresses() -> set[str]:
+    """Return the addresses of this node; ``HostError`` if they cannot be listed."""
+    return {listed.address for listed in _listed()}
+
+
+def local_networks() -> list[IPv4Network | IPv6Network]:
+    """Return the networks of this node's addresses, without host and link-local ones; ``HostError`` if they cannot be listed."""
+    universal = (listed for listed in _listed() if listed.scope == 0)  # RT_SCOPE_UNIVERSE
+    networks = {ip_network(f"{listed.address}/{listed.prefix_length}", strict=False) for listed in universal}
+    return [network for network in networks if network.num_addresses > 1 and not network.is_link_local]
+
+
+def _listed() -> list[rtnetlink.Address]:
+    try:
+        return list(rtnetlink.decode_addresses(ask_once(ROUTE, rtnetlink.list_addresses)))
+    except (OSError, Malformed) as error:
+        raise HostError(f"cannot list addresses: {error}") from error
