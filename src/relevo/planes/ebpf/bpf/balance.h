@@ -564,6 +564,9 @@ RARE enum reason begin_connection(frame_t *frame, struct job *job)
 	job->packet->mark = 0;
 #else
 	job->packet->mark = job->packet->flags & SETTING_MARKS ? frame->mark : 0;
+	/* A rule for ports marks answers too, and a bridge shows them to the rules first (br_netfilter). They are no new clients. */
+	if (unlikely(job->packet->mark) && place_of_server() != NOWHERE)
+		return PASS_NOT_OURS;
 #endif
 	service = find_service();
 	reason = may_enter(frame, job, &service);
