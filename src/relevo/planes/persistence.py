@@ -8,14 +8,13 @@ is listed as a connection from their network and port 0::
 
 from __future__ import annotations
 
-from ipaddress import ip_address
 from typing import Final
 
 import msgspec
 
 from relevo.model import Endpoint
 from relevo.model.table import Connection, ServiceEntry
-from relevo.planes.servers import Server, address_number
+from relevo.planes.servers import Server, address_text
 
 MAX_TEMPLATES: Final = 1_000_000
 """The most templates of one service, about 200 MB. Further clients are scheduled without persistence."""
@@ -38,10 +37,11 @@ class Template(msgspec.Struct):
 class Templates(dict[int, Template]):
     """The templates of one service, by ``network_of``. Change it only by these methods, which update ``Server.templates``."""
 
-    def live(self, network: int, now: float) -> Template | None:
-        """Return the template of a network; one that has expired is removed."""
+    def usable(self, network: int, now: float, tried: tuple[Server, ...]) -> Template | None:
+        """Return the template of a network. One that has expired, or whose server was ``tried`` in vain, is removed."""
         template = self.get(network)
-        if template is not None and not template.is_live(now):
+        # Weight 0 drains a server of its persistent clients too. An overloaded one keeps them (ip_vs_check_template).
+        if template is not None and (not template.is_live(now) or template.server in tried or not template.server.weight):
             self.remove(network)
             return None
         return template
@@ -78,20 +78,17 @@ class Templates(dict[int, Template]):
                 self.remove(network)
 
 
-def network_of(client: str, service: ServiceEntry) -> int:
-    """Return the key of a client's template: the leading ``persistence_granularity`` bits of its address."""
-    number, width = address_number(client)
-    return number >> (width - service.persistence_granularity)
+def network_of(client: int, service: ServiceEntry) -> int:
+    """Return the key of a client's template: its address with only the leading ``persistence_granularity`` bits."""
+    host_bits = (128 if service.key.is_ipv6 else 32) - service.persistence_granularity
+    return client >> host_bits << host_bits
 
 
 def to_connection(service: ServiceEntry, network: int, template: Template, now: float) -> Connection:
     """Return a template as it appears in the list of connections."""
-    width = 128 if service.key.is_ipv6 else 32
-    address = network << (width - service.persistence_granularity)
     return Connection(
         protocol=service.key.protocol,
-        # From bytes, as ip_address() takes any number below 2**32 for an IPv4 address.
-        client=Endpoint(str(ip_address(address.to_bytes(width // 8, "big"))), 0),
+        client=Endpoint(address_text(network, service.key), 0),
         virtual=service.key.endpoint,
         server=template.server.entry.endpoint,
         state="ASSURED",  # a template is made by a connection

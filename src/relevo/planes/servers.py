@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import math
 import socket
-from functools import lru_cache
 
+from relevo.model import ServiceKey
 from relevo.model.table import ServerEntry
 from relevo.schedulers.base import fold
 
@@ -21,8 +21,10 @@ class Server:
         "ended_at",
         "entry",
         "inactive",
+        "needs_ack",
         "overloaded",
         "settled",
+        "sockaddr",
         "templates",
         "total",
         "weight",
@@ -40,6 +42,8 @@ class Server:
         self.bytes_in = 0
         self.bytes_out = 0
         self.ended_at = -math.inf  # when the last of its connections has ended
+        self.needs_ack = False  # it has once spoken before its client, or waited for the end of a handshake in another way
+        self.sockaddr = b""  # its endpoint as the compiled relay takes it, from its first connection on
         self.connections: set[object] = set()  # of the plane, to reset when the server is removed
 
     @property
@@ -60,14 +64,19 @@ class Server:
             self.overloaded = False
 
 
-@lru_cache(maxsize=16_384)
 def folded(address: str) -> int:
     """Return an address as schedulers hash it: in 32 bits."""
-    return fold(address_number(address)[0])
+    return fold(address_number(address))
 
 
-def address_number(address: str) -> tuple[int, int]:
-    """Return an address as an integer, and its width in bits: 32 or 128."""
-    family = socket.AF_INET6 if ":" in address else socket.AF_INET
-    packed = socket.inet_pton(family, address.partition("%")[0])  # for each new client, and ``ipaddress`` takes far longer
-    return int.from_bytes(packed, "big"), 8 * len(packed)
+def address_number(address: str) -> int:
+    """Return an address as an integer. It is called for each new client of UDP, and ``ipaddress`` takes far longer."""
+    if ":" in address:
+        return int.from_bytes(socket.inet_pton(socket.AF_INET6, address.partition("%")[0]))
+    return int.from_bytes(socket.inet_aton(address))
+
+
+def address_text(number: int, key: ServiceKey) -> str:
+    """Return the address of a service's client from its number, which does not tell the IP version."""
+    family, size = (socket.AF_INET6, 16) if key.is_ipv6 else (socket.AF_INET, 4)
+    return socket.inet_ntop(family, number.to_bytes(size))

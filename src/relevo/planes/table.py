@@ -3,8 +3,8 @@
 It picks the server of a connection and counts open connections; it moves no bytes. Time is an argument. The memory plane is
 this table alone, the proxy plane is this table with sockets::
 
-    assignment = table.open(service, "198.51.100.7", 40_000, now)   # or a PickRefusal
-    table.half_close(assignment)                                    # one side has finished
+    assignment = table.open(service, address_number("198.51.100.7"), 40_000, now)   # or a PickRefusal
+    table.half_close(assignment)                                                    # one side has finished
     table.close(assignment)
 
 What IPVS does with the same operations and connections is the measure: the conformance suite compares them.
@@ -41,8 +41,9 @@ from relevo.model.table import (
 from relevo.planes.persistence import Template, Templates, network_of, to_connection
 from relevo.planes.port import PickRefusal, Refused
 from relevo.planes.refusals import Kind, Refusal
-from relevo.planes.servers import Server, folded
+from relevo.planes.servers import Server, address_number
 from relevo.schedulers import SCHEDULERS, Scheduler
+from relevo.schedulers.base import Candidate, fold
 
 
 class Assignment(msgspec.Struct):
@@ -202,7 +203,7 @@ class ServiceTable:
     # -- connections -------------------------------------------------------------------------------------------
 
     def open(
-        self, service: Service, client: str, port: int, now: float, *, active: bool = True, tried: tuple[Server, ...] = ()
+        self, service: Service, client: int, port: int, now: float, *, active: bool = True, tried: tuple[Server, ...] = ()
     ) -> Assignment | PickRefusal:
         """Pick a server for a new connection and count the connection there.
 
@@ -213,13 +214,14 @@ class ServiceTable:
         persistent = service.entry.persistence_timeout_s
         if persistent:
             network = network_of(client, service.entry)
-            template = service.templates.live(network, now)
-            # Weight 0 drains a server of its persistent clients too. An overloaded one keeps them (ip_vs_check_template).
-            if template is not None and (template.server in tried or not template.server.weight):
-                service.templates.remove(network)
-                template = None
-        server = template.server if template else self._schedule(service, folded(client), port, tried)
-        if server is None:
+            template = service.templates.usable(network, now, tried)
+        if template is not None:
+            server: Candidate | None = template.server
+        elif tried:
+            server = _pick_another(service, fold(client), port, tried)
+        else:
+            server = service.scheduler.pick(service.servers, fold(client), port)
+        if not isinstance(server, Server):
             if not tried:  # else the caller knows better why: servers are there, and refuse
                 service.refused[PickRefusal.NO_DESTINATION] += 1
             return PickRefusal.NO_DESTINATION
@@ -228,8 +230,16 @@ class ServiceTable:
             if template is not None:
                 template.expires_at = now + persistent
                 template.controlled += 1
-        service.total += not tried  # a client that is sent on to another server is still one connection
-        return self._count(service, server, template, active)
+        if not tried:  # a client that is sent on to another server is still one connection
+            service.total += 1
+        server.total += 1
+        if active:
+            server.active += 1
+        else:
+            server.inactive += 1
+        if server.entry.upper_threshold:
+            server.update_overload()
+        return Assignment(service, server, template, not active)
 
     def trace(self, flow: Flow, connections: Iterable[Connection], now: float) -> Trace:
         """Return where ``open`` would assign a connection, unless it is one of ``connections``. Nothing changes."""
@@ -239,41 +249,17 @@ class ServiceTable:
             return Trace(by=Traced.CONNECTION, service=key if service else None, server=entry.server, expires_s=entry.expires_s)
         if service is None:
             return Trace(by=Traced.NO_SERVICE)
-        template = service.templates.get(network_of(flow.client.address, service.entry))
+        client = address_number(flow.client.address)
+        template = service.templates.get(network_of(client, service.entry))
         if template is not None and template.server.weight and template.is_live(now):
             expires_s = max(0.0, template.expires_at - now)
             return Trace(by=Traced.TEMPLATE, service=key, server=template.server.entry.endpoint, expires_s=expires_s)
         # A pick replaces what a scheduler remembers, and changes none of it in place: a copy keeps the original as it is.
-        picked = copy(service.scheduler).pick(service.servers, folded(flow.client.address), flow.client.port)
+        picked = copy(service.scheduler).pick(service.servers, fold(client), flow.client.port)
         if picked is None:
             return Trace(by=Traced.NO_SERVER, service=key)
         assert isinstance(picked, Server)
         return Trace(by=Traced.SCHEDULER, service=key, server=picked.entry.endpoint)
-
-    @staticmethod
-    def _schedule(service: Service, client: int, port: int, tried: tuple[Server, ...]) -> Server | None:
-        if not tried:
-            picked = service.scheduler.pick(service.servers, client, port)
-        else:  # every scheduler passes over overloaded servers: for this pick, those that were tried are some
-            overloaded = [server.overloaded for server in tried]
-            for server in tried:
-                server.overloaded = True
-            picked = service.scheduler.pick(service.servers, client, port)
-            for server, before in zip(tried, overloaded, strict=True):
-                server.overloaded = before
-        assert picked is None or isinstance(picked, Server)
-        return picked
-
-    @staticmethod
-    def _count(service: Service, server: Server, template: Template | None, active: bool) -> Assignment:
-        server.total += 1
-        if active:
-            server.active += 1
-        else:
-            server.inactive += 1
-        if server.entry.upper_threshold:
-            server.update_overload()
-        return Assignment(service, server, template, inactive=not active)
 
     @staticmethod
     def half_close(assignment: Assignment) -> None:
@@ -300,7 +286,8 @@ class ServiceTable:
             server.inactive -= 1
         else:
             server.active -= 1
-        server.settled -= assignment.settled
+        if assignment.settled:
+            server.settled -= 1
         if assignment.template is not None:
             assignment.template.controlled -= 1
         if server.entry.upper_threshold:
@@ -343,6 +330,17 @@ def find_connection(flow: Flow, connections: Iterable[Connection]) -> Connection
         if (connection.protocol, connection.client, connection.virtual) == ends and not connection.template:
             return connection
     return None
+
+
+def _pick_another(service: Service, client: int, port: int, tried: tuple[Server, ...]) -> Candidate | None:
+    """Pick a server that was not tried. Every scheduler passes over overloaded servers: for this pick, those are some."""
+    overloaded = [server.overloaded for server in tried]
+    for server in tried:
+        server.overloaded = True
+    picked = service.scheduler.pick(service.servers, client, port)
+    for server, before in zip(tried, overloaded, strict=True):
+        server.overloaded = before
+    return picked
 
 
 def _scheduler(entry: ServiceEntry) -> Scheduler:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
-from typing import Protocol
+from typing import ClassVar, Protocol
 
 
 class Candidate(Protocol):
@@ -29,7 +29,7 @@ class Candidate(Protocol):
 
 def fold(address: int) -> int:
     """Fold an address to 32 bits as IPVS does before hashing: XOR of its words. An IPv4 address stays as it is."""
-    return (address ^ address >> 32 ^ address >> 64 ^ address >> 96) & 0xFFFFFFFF
+    return (address ^ address >> 32 ^ address >> 64 ^ address >> 96) & 0xFFFFFFFF if address >> 32 else address
 
 
 def eligible(server: Candidate) -> bool:
@@ -39,6 +39,9 @@ def eligible(server: Candidate) -> bool:
 
 class Scheduler(ABC):
     """Picks among ``servers``, newest first. ``flags`` are those of ipvsadm's ``-b``."""
+
+    counts_connections: ClassVar[bool] = True
+    """Whether a pick may depend on ``active`` and ``inactive``. If not, a plane need not keep them exact at every moment."""
 
     def __init__(self, flags: Sequence[str] = ()) -> None:
         self.flags = frozenset(flags)

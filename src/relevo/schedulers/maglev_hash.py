@@ -13,6 +13,8 @@ class MaglevHash(Scheduler):
 
     size = maglev.DEFAULT_SIZE
 
+    counts_connections = False
+
     def __init__(self, flags: Sequence[str] = ()) -> None:
         super().__init__(flags)
         self._servers: list[Candidate] = []

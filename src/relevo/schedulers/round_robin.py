@@ -10,9 +10,12 @@ from relevo.schedulers.base import Candidate, Scheduler, eligible
 class RoundRobin(Scheduler):
     """Keeps the last pick. When that server is removed, its predecessor takes its place, as in IPVS."""
 
+    counts_connections = False
+
     def __init__(self, flags: Sequence[str] = ()) -> None:
         super().__init__(flags)
         self._last: Candidate | None = None
+        self._index = -1  # where it was in the list then, which saves a search unless the list has changed
 
     def changed(self, servers: Sequence[Candidate], removed: Candidate | None = None) -> None:
         """Step back when the last pick is removed: the one behind it is next, as if nothing had happened."""
@@ -22,17 +25,17 @@ class RoundRobin(Scheduler):
 
     def pick(self, servers: Sequence[Candidate], client: int, port: int) -> Candidate | None:
         """Walk the list once, from the server after the last pick."""
-        start = 0 if self._last is None else _index(servers, self._last) + 1
-        for offset in range(len(servers)):
-            server = servers[(start + offset) % len(servers)]
+        index, count = self._index, len(servers)
+        if not 0 <= index < count or servers[index] is not self._last:
+            index = _index(servers, self._last)
+        for _ in servers:
+            index = (index + 1) % count
+            server = servers[index]
             if eligible(server):
-                self._last = server
+                self._last, self._index = server, index
                 return server
         return None
 
 
-def _index(servers: Sequence[Candidate], sought: Candidate) -> int:
-    for index, server in enumerate(servers):  # a generator takes twice as long
-        if server is sought:
-            return index
-    return -1
+def _index(servers: Sequence[Candidate], sought: Candidate | None) -> int:
+    return next((index for index, server in enumerate(servers) if server is sought), -1)

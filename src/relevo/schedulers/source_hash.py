@@ -37,6 +37,8 @@ class SourceHash(Scheduler):
     client's port to the hash.
     """
 
+    counts_connections = False
+
     def __init__(self, flags: Sequence[str] = ()) -> None:
         super().__init__(flags)
         self._buckets: list[Candidate] = []

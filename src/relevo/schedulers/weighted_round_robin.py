@@ -19,6 +19,8 @@ class WeightedRoundRobin(Scheduler):
     An edit does not restart the cycle unless the threshold is above the new ceiling.
     """
 
+    counts_connections = False
+
     def __init__(self, flags: Sequence[str] = ()) -> None:
         super().__init__(flags)
         self._cursor = -1  # index of the last pick; -1 is the list head

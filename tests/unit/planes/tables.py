@@ -12,6 +12,7 @@ from relevo.model.table import (
     ServiceEntry,
 )
 from relevo.planes.port import PickRefusal
+from relevo.planes.servers import address_number
 from relevo.planes.table import ServiceTable
 
 KEY = ServiceKey(Protocol.TCP, Endpoint("192.0.2.10", 80))
@@ -71,7 +72,7 @@ class Table:
         return self.service.find(at(name))
 
     def open(self, client="198.51.100.1", **how):
-        return self.table.open(self.service, client, 40000, self.now, **how)
+        return self.table.open(self.service, address_number(client), 40000, self.now, **how)
 
     def pick(self, client="198.51.100.1", **how):
         """Name of the server a new connection gets, ``-`` for a refusal."""

@@ -170,8 +170,8 @@ def test_a_tried_server_that_is_overloaded_stays_so():
 
 
 def test_the_address_of_an_ipv6_client_is_folded_by_xor():
-    assert address_number("10.0.0.1") == (0x0A000001, 32)
-    assert address_number("::1") == (1, 128)
+    assert address_number("10.0.0.1") == 0x0A000001
+    assert address_number("::1") == 1
     assert fold(0x0A000001) == 0x0A000001
     assert fold(int.from_bytes(bytes(range(16)), "big")) == 0x00010203 ^ 0x04050607 ^ 0x08090A0B ^ 0x0C0D0E0F
 

@@ -80,3 +80,11 @@ def test_whatever_changes_only_an_eligible_server_of_the_list_is_picked(schedule
             picked = fleet.pick(number * 7919, weight)
             assert (picked != "-") is any(map(eligible, fleet.servers))
             assert picked == "-" or eligible(fleet[picked])
+
+
+@pytest.mark.parametrize("scheduler", [name for name, kind in SCHEDULERS.items() if not kind.counts_connections])
+def test_one_that_says_it_counts_no_connections_reads_none(scheduler):
+    fleet = Fleet(scheduler, 1, 2, 3)
+    for server in fleet.servers:
+        server.active = server.inactive = None
+    assert "-" not in fleet.picks(12)

@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 from relevo.model import Endpoint, ServiceKey
 from relevo.model.table import Connection, ConnectionFilter, Flow, Operation, ServiceState, Spared, Trace
 from relevo.planes.port import Capabilities, PickRefusal, PlaneEvent, Refused
-from relevo.planes.servers import Server
+from relevo.planes.servers import Server, address_number
 from relevo.planes.table import Assignment, ServiceTable
 from relevo.planes.user_space import UserSpace, capabilities_of_user_space
 
@@ -71,7 +71,8 @@ class MemoryPlane(UserSpace):
         service = self.table.services.get(key)
         if service is None:
             return PickRefusal.NO_SERVICE
-        assignment = self.table.open(service, client.address, client.port, self._clock(), active=key.protocol == "TCP")
+        address = address_number(client.address)
+        assignment = self.table.open(service, address, client.port, self._clock(), active=key.protocol == "TCP")
         if isinstance(assignment, PickRefusal):
             return assignment
         handle, self._next = self._next, self._next + 1

@@ -1,7 +1,7 @@
 """The Python side of ``relay.c``, which moves the bytes of the proxy's TCP connections in this process and thread.
 
 ``CompiledMover`` and ``CompiledRelay`` implement the interfaces of ``mover.py``; ``relay.py`` does the same in Python alone.
-So that one call of the library serves many connections, the two sides exchange records in three shared buffers:
+So that one call of the library serves many connections, the two sides exchange three kinds of records:
 
     clients   C ─▶ Python   the connections that ``relevo_accept`` has accepted
     orders    Python ─▶ C   the server that ``relevo_connect`` shall connect each client to
@@ -17,7 +17,6 @@ import os
 import platform
 import socket
 import struct
-from functools import lru_cache
 from typing import Final
 
 from relevo.model import Endpoint
@@ -26,29 +25,22 @@ from relevo.planes.proxy.objects import MACHINES, object_file
 from relevo.planes.servers import Server
 from relevo.planes.table import Assignment
 
-# The records, and how many of each the buffers hold. These and the flags must agree with relay.c.
-_CLIENT: Final = struct.Struct("@iHH16s")  # descriptor, family, port, address
+# The records, and how many of each the buffers hold. These and the states must agree with relay.c.
+_CLIENT: Final = struct.Struct("@iIQQ")  # descriptor, port, the two halves of the address
 _MAX_CLIENTS: Final = 64
-_ORDER: Final = struct.Struct("@iHH28s108s")  # descriptor, length of the address and of the preface, server's address, preface
-_MAX_ORDERS: Final = 512
-_REPORT: Final = struct.Struct("@iIQQd")  # descriptor, flags, bytes up, bytes down, time of the last data
+_ORDER: Final = struct.Struct("@i28s??110p")  # descriptor, server's address, delays ACKs, eager, preface with its length
+_REPORT: Final = struct.Struct("@iB?HQQd")  # descriptor, state, needs ACK, detail, bytes up, bytes down, time of the last data
 _MAX_REPORTS: Final = 1024
 
-# The flags of a report. A value below ``_OPEN`` is an event mask of epoll, for a descriptor that Python watches.
-_OPEN: Final = 1 << 16
-_CONNECTED: Final = 1 << 17
-_HALF_CLOSED: Final = 1 << 18
-_FAILED: Final = 1 << 19
-_ENDED: Final = 1 << 20
-_ERROR_SHIFT: Final = 24  # with ``_FAILED``, the errno begins at this bit
+_EVENT, _CONNECTING, _CONNECTED, _HALF_CLOSED, _FAILED, _ENDED = range(6)  # the states of a report
 
 _POINTER, _INT, _DOUBLE = ctypes.c_void_p, ctypes.c_int, ctypes.c_double
 _FUNCTIONS: Final = {
-    "relevo_open": (_POINTER, _INT, _POINTER, _POINTER, _POINTER),
+    "relevo_open": (_POINTER, _INT, _POINTER, _POINTER),
     "relevo_wait": (_INT, _POINTER, _DOUBLE, _DOUBLE),
     "relevo_review": (_INT, _POINTER, _POINTER),
     "relevo_accept": (_INT, _POINTER, _INT, _INT),
-    "relevo_connect": (_INT, _POINTER, _INT),
+    "relevo_connect": (_INT, _POINTER, _POINTER, _INT),
     "relevo_server": (_INT, _POINTER, _INT),
     "relevo_disconnect": (None, _POINTER, _INT),
     "relevo_reset": (_INT, _POINTER, _INT),
@@ -77,29 +69,28 @@ def load() -> ctypes.CDLL:
 class CompiledRelay:
     """A client, and its connection to a server."""
 
-    __slots__ = ("assignment", "client", "client_address", "closed", "connect_by", "connected", "mover", "seen", "tried")
+    __slots__ = ("address", "assignment", "client", "closed", "connect_by", "connected", "mover", "port", "seen", "tried")
 
     assignment: Assignment
+    connect_by: float
 
-    def __init__(self, mover: CompiledMover, client: int, address: tuple[str, int]) -> None:
+    def __init__(self, mover: CompiledMover, client: int, address: int, port: int, now: float) -> None:
         self.mover = mover
         self.client = client
-        self.client_address = address
+        self.address = address
+        self.port = port
+        self.seen = now
         self.tried: tuple[Server, ...] = ()
-        self.connected = False
-        self.connect_by = 0.0
-        self.closed = False
-        self.seen = mover.owner.now
+        self.connected = self.closed = False
 
-    def connect(self, endpoint: Endpoint, preface: bytes) -> None:
+    def connect(self, server: Server, preface: bytes) -> None:
         """Have the next ``flush`` begin to connect to a server."""
-        mover = self.mover
-        mover.relays[self.client] = self
-        address = _sockaddr(endpoint.address, endpoint.port)
-        _ORDER.pack_into(mover.orders, mover.ordered * _ORDER.size, self.client, len(address), len(preface), address, preface)
-        mover.ordered += 1
-        if mover.ordered == _MAX_ORDERS:
-            mover.flush()
+        if not server.sockaddr:
+            server.sockaddr = _sockaddr(server.entry.endpoint)
+        delays_acks = server.bytes_out > 0 and not server.needs_ack  # all it has said so far were answers
+        eager = self.assignment.service.scheduler.counts_connections
+        self.mover.relays[self.client] = self
+        self.mover.orders.append(_ORDER.pack(self.client, server.sockaddr, delays_acks, eager, preface))
 
     def disconnect(self) -> None:
         self.mover.library.relevo_disconnect(self.mover.handle, self.client)
@@ -125,13 +116,12 @@ class CompiledMover:
         self.library = library
         self.relays: dict[int, CompiledRelay] = {}  # by the client's descriptor
         self._wait = library.relevo_wait
-        # The library keeps pointers to these three buffers, so they must live as long as ``handle``.
+        # The library keeps pointers to these two buffers, so they must live as long as ``handle``.
         reports = ctypes.create_string_buffer(_MAX_REPORTS * _REPORT.size)
         clients = ctypes.create_string_buffer(_MAX_CLIENTS * _CLIENT.size)
         self._reports, self._clients = memoryview(reports).cast("B"), memoryview(clients).cast("B")
-        self.orders = ctypes.create_string_buffer(_MAX_ORDERS * _ORDER.size)
-        self.ordered = 0  # orders that wait for ``flush``
-        self.handle = library.relevo_open(epoll, reports, clients, self.orders)
+        self.orders: list[bytes] = []  # they wait for ``flush``
+        self.handle = _POINTER(library.relevo_open(epoll, reports, clients))
         if not self.handle:
             raise MemoryError
 
@@ -139,16 +129,15 @@ class CompiledMover:
         count = self.library.relevo_accept(self.handle, listener.fileno(), limit)
         if count < 0:
             raise OSError(-count, os.strerror(-count))
-        return [
-            CompiledRelay(self, client, (socket.inet_ntop(family, address if family == socket.AF_INET6 else address[:4]), port))
-            for client, family, port, address in _CLIENT.iter_unpack(self._clients[: count * _CLIENT.size])
-        ]
+        now = self.owner.now
+        clients = _CLIENT.iter_unpack(self._clients[: count * _CLIENT.size])
+        return [CompiledRelay(self, client, high << 64 | low if high else low, port, now) for client, port, high, low in clients]
 
     def flush(self) -> None:
         """Begin to connect the relays that asked for it."""
-        if self.ordered:
-            ordered, self.ordered = self.ordered, 0
-            self.read_reports(self.library.relevo_connect(self.handle, ordered))
+        while self.orders:
+            orders, self.orders = self.orders[:_MAX_REPORTS], self.orders[_MAX_REPORTS:]  # each may have a report
+            self.read_reports(self.library.relevo_connect(self.handle, b"".join(orders), len(orders)))
 
     def wait(self, limit_s: float) -> list[tuple[int, int]]:
         """Let the library move bytes until it has something to report; return the events of Python's descriptors."""
@@ -161,30 +150,32 @@ class CompiledMover:
         """Act on the first ``count`` reports; return the events of epoll among them, as descriptor and mask."""
         events = []
         owner, now, relays = self.owner, self.owner.now, self.relays
-        for client, flags, up, down, seen in _REPORT.iter_unpack(self._reports[: count * _REPORT.size]):
-            if flags < _OPEN:
-                events.append((client, flags))
+        for client, state, needs_ack, detail, up, down, seen in _REPORT.iter_unpack(self._reports[: count * _REPORT.size]):
+            if state == _EVENT:
+                events.append((client, detail))
                 continue
             relay = relays[client]
             if up or down:
                 server = relay.assignment.server
                 server.bytes_in += up
                 server.bytes_out += down
-            if flags & _ENDED:
+            if needs_ack:
+                relay.assignment.server.needs_ack = True
+            if state == _ENDED:
                 del relays[client]
                 relay.closed = True
                 owner.forget(relay)
-            elif flags & _FAILED:
-                owner.connect_failed(relay, flags >> _ERROR_SHIFT)
+            elif state == _FAILED:
+                owner.connect_failed(relay, detail)
             else:
                 relay.seen = seen if seen < now else now  # the library has a clock of its own; min() takes ten times as long
-                relay.connected = relay.connected or bool(flags & _CONNECTED)  # only one report has this flag
-                if flags & _HALF_CLOSED:
+                relay.connected = state != _CONNECTING
+                if state == _HALF_CLOSED:
                     owner.half_closed(relay)
         return events
 
     def count(self) -> None:
-        """Bring ``seen`` of all relays, and the bytes that their servers have counted, up to date."""
+        """Bring ``seen`` and ``connected`` of all relays, and the bytes that their servers have counted, up to date."""
         cursor = ctypes.c_int(0)  # each call fills the buffer and moves this on; -1 after the last relay
         while cursor.value >= 0:
             self.read_reports(self.library.relevo_review(self.handle, ctypes.byref(cursor)))
@@ -194,10 +185,10 @@ class CompiledMover:
         self.library.relevo_close(self.handle)
 
 
-@lru_cache(maxsize=4096)
-def _sockaddr(address: str, port: int) -> bytes:
+def _sockaddr(endpoint: Endpoint) -> bytes:
     """Return a ``struct sockaddr_in`` or ``sockaddr_in6``."""
     # The family is in the host's byte order, the rest in the network's. Flow label, scope and padding are zeros.
+    address, port = endpoint.address, endpoint.port
     if ":" in address:
         return struct.pack("=H", socket.AF_INET6) + struct.pack("!H4x16s4x", port, socket.inet_pton(socket.AF_INET6, address))
     return struct.pack("=H", socket.AF_INET) + struct.pack("!H4s8x", port, socket.inet_aton(address))

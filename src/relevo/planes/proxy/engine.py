@@ -13,8 +13,7 @@ from __future__ import annotations
 import math
 import select
 import time
-from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from ctypes import CDLL
 from ipaddress import ip_address
 from typing import Final
@@ -34,13 +33,15 @@ from relevo.planes.proxy.relay import PythonMover
 from relevo.planes.proxy.sessions import Address, Session, Sessions
 from relevo.planes.proxy.shortages import Shortages, reason_of
 from relevo.planes.proxy.udp import UdpListener
-from relevo.planes.servers import Server
+from relevo.planes.servers import Server, address_text
 from relevo.planes.table import Assignment, Service, ServiceTable
 from relevo.planes.user_space import IDLE
 from relevo.wire.proxy_protocol import header
 
 CONNECT_TIMEOUT_S: Final = 5.0
 """A connection to a server that is not established after this long is tried at another server."""
+OVERDUE_S: Final = 0.1
+"""The least time between two searches for such connections."""
 AWAY_TCP_S: Final = 30.0
 """The idle timeout of connections whose virtual address has moved to another node. That node resets any that a client uses; the
 idle ones can continue if the address comes back in time."""
@@ -78,9 +79,9 @@ class Engine(Loop):
             CompiledMover(self, library, self._epoll.fileno()) if library else PythonMover(self, self._relays, super()._poll)
         )
         self._listeners: dict[ServiceKey, TcpListener | UdpListener] = {}
-        self._connecting: deque[tuple[float, Relay]] = deque()  # sorted by deadline, since all attempts have the same timeout
+        self._next_overdue = self.now + CONNECT_TIMEOUT_S
         self._next_sweep = self.now + SWEEP_S
-        self._next_bind: float | None = None
+        self._next_bind = math.inf
         self._paused: list[TcpListener] = []
 
     # -- the port's operations ---------------------------------------------------------------------------------
@@ -147,7 +148,7 @@ class Engine(Loop):
             state = "FIN_WAIT" if relay.assignment.inactive else "ESTABLISHED"
         return Connection(
             protocol=Protocol.TCP,
-            client=Endpoint(*relay.client_address),
+            client=_client_of(relay),
             virtual=relay.assignment.service.entry.key.endpoint,
             server=relay.assignment.server.entry.endpoint,
             state=state,
@@ -163,36 +164,33 @@ class Engine(Loop):
     def _wait_s(self, limit_s: float | None) -> float:
         if self._later:
             return 0.0
-        due = [self._next_sweep]
-        if self._connecting:
-            due.append(self._connecting[0][0])
-        if self._next_bind is not None:
-            due.append(self._next_bind)
-        if self._ports.retry_at is not None:
-            due.append(self._ports.retry_at)
-        wait = max(0.0, min(due) - self.clock())
+        wait = max(0.0, min(self._next_sweep, self._next_overdue, self._next_bind, self._ports.retry_at) - self.clock())
         return wait if limit_s is None else min(wait, limit_s)
 
     def _timers(self) -> None:
-        if self._ports.retry_at is not None and self._ports.retry_at <= self.now:
+        if self._ports.retry_at <= self.now:
             for relay in self._ports.due():
                 self._resume(relay)
         self.mover.flush()  # starts the connections that this round of events has requested
-        while self._connecting:
-            due, relay = self._connecting[0]
-            # Entries are not removed early: skip those whose relay has connected, closed, or moved on to another server.
-            is_pending = due == relay.connect_by and not relay.connected and not relay.closed
-            if is_pending and due > self.now:
-                break
-            self._connecting.popleft()
-            if is_pending:
-                relay.disconnect()
-                self.connect_failed(relay)
-        if self._next_bind is not None and self._next_bind <= self.now:
+        if self._next_overdue <= self.now:
+            self._end_overdue_attempts()
+        if self._next_bind <= self.now:
             self._match_listeners()
         if self._next_sweep <= self.now:
             self._next_sweep = self.now + min(SWEEP_S, self.timeouts.tcp_s / 4)  # ``Keepalives`` needs sweeps within a time-out
             self._sweep()
+
+    def _end_overdue_attempts(self) -> None:
+        """Search for attempts to connect that have had their time. Nearly all succeed at once, so none has a timer of its own."""
+        self.mover.count()
+        earliest = self.now + CONNECT_TIMEOUT_S  # of those that begin after this search
+        for relay in [relay for relay in self._relays if not relay.connected]:
+            if relay.connect_by <= self.now:
+                relay.disconnect()
+                self.connect_failed(relay)
+            else:
+                earliest = min(earliest, relay.connect_by)
+        self._next_overdue = max(earliest, self.now + OVERDUE_S)
 
     def _sweep(self) -> None:
         self.mover.count()
@@ -235,11 +233,11 @@ class Engine(Loop):
         assert listener.socket is not None
         self.unwatch(listener.socket.fileno())
         self._paused.append(listener)
-        self._next_bind = min(self._next_bind or math.inf, self.now + pause_s)
+        self._next_bind = min(self._next_bind, self.now + pause_s)
 
     def _match_listeners(self) -> None:
         """Resume paused listeners, and give each service with servers a listener. A failed bind is retried after ``REBIND_S``."""
-        self._next_bind = None
+        self._next_bind = math.inf
         for paused in self._paused:
             if paused.socket is not None:
                 self.watch(paused.socket.fileno(), select.EPOLLIN, paused.on_event)
@@ -278,35 +276,34 @@ class Engine(Loop):
             if room > 0 or not self.sessions.make_room():
                 return room
 
-    def accepted(self, listener: TcpListener, relay: Relay) -> None:
-        """Connect a new client to a server, or reset it."""
-        assignment = self.table.open(listener.service, *relay.client_address, self.now)
-        if isinstance(assignment, PickRefusal):
-            relay.turn_away()  # the table has counted it
-            return
-        relay.assignment = assignment
-        self._connect(relay)
+    def accepted(self, service: Service, relays: Iterable[Relay]) -> None:
+        """Connect new clients to servers, or reset them."""
+        for relay in relays:
+            assignment = self.table.open(service, relay.address, relay.port, self.now)
+            if isinstance(assignment, Assignment):
+                relay.assignment = assignment
+                self._connect(relay)
+            else:
+                relay.turn_away()  # the table has counted it
 
     def _connect(self, relay: Relay) -> None:
-        assignment = relay.assignment
-        entry = assignment.server.entry
+        server = relay.assignment.server
+        entry = server.entry
         if self._ports.used_up and entry.endpoint in self._ports.used_up:
             self._leave_server(relay, PickRefusal.NO_PORT)
             return
         preface = b""
         if entry.proxy_protocol:
-            preface = header(entry.proxy_protocol, Endpoint(*relay.client_address), assignment.service.entry.key.endpoint)
-        assignment.server.connections.add(relay)
+            preface = header(entry.proxy_protocol, _client_of(relay), relay.assignment.service.entry.key.endpoint)
+        server.connections.add(relay)
         self._relays.add(relay)
         relay.connect_by = self.now + CONNECT_TIMEOUT_S
-        self._connecting.append((relay.connect_by, relay))
-        relay.connect(entry.endpoint, preface)
+        relay.connect(server, preface)
 
     def connect_failed(self, relay: Relay, error: int = 0) -> None:
         """Take a relay back whose attempt is over; none of the client's data has been sent yet."""
         relay.assignment.server.connections.discard(relay)
         self._relays.discard(relay)
-        relay.connect_by = 0.0  # invalidates its entry in ``_connecting``, which would fail the same attempt again
         self._leave_server(relay, reason_of(error))
 
     def _leave_server(self, relay: Relay, reason: PickRefusal) -> None:
@@ -334,7 +331,7 @@ class Engine(Loop):
         )
         assignment: Assignment | PickRefusal = reason
         if may_move and len(relay.tried) < MAX_TRIES and self._serves(former.service):
-            assignment = self.table.open(former.service, *relay.client_address, self.clock(), tried=relay.tried)
+            assignment = self.table.open(former.service, relay.address, relay.port, self.clock(), tried=relay.tried)
         if isinstance(assignment, PickRefusal):
             self.refuse(former.service, reason, former.server.entry.endpoint)
             relay.turn_away()
@@ -356,10 +353,11 @@ class Engine(Loop):
 
     def forget(self, relay: Relay) -> None:
         """Remove a relay from the engine and from its server's counts."""
-        relay.assignment.server.connections.discard(relay)
+        server = relay.assignment.server
+        server.connections.discard(relay)
+        server.ended_at = self.now
         self._relays.discard(relay)
         self.table.close(relay.assignment)
-        relay.assignment.server.ended_at = self.now
 
     def _reset_server(self, server: Server) -> None:
         """Reset every connection to a removed server."""
@@ -368,3 +366,7 @@ class Engine(Loop):
                 self.sessions.close(connection)
             else:
                 connection.abort()  # type: ignore[attr-defined]
+
+
+def _client_of(relay: Relay) -> Endpoint:
+    return Endpoint(address_text(relay.address, relay.assignment.service.entry.key), relay.port)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import select
 import socket
+from collections.abc import Iterable
 from typing import Final, Protocol
 
 from relevo.model import Endpoint, ServiceKey
@@ -47,8 +48,8 @@ class Acceptor(Protocol):
     def refuse(self, service: Service, reason: PickRefusal, at: Endpoint) -> None:
         """Count a client that gets no server."""
 
-    def accepted(self, listener: TcpListener, relay: Relay) -> None:
-        """Take a new connection over."""
+    def accepted(self, service: Service, relays: Iterable[Relay]) -> None:
+        """Take new connections over."""
 
 
 class TcpListener:
@@ -98,12 +99,12 @@ class TcpListener:
                 self.service.refused[reason_of(error.errno)] += 1
                 self._pause(reason_of(error.errno), REBIND_S)
             return
+        if room > 0:
+            self.acceptor.accepted(self.service, relays)
+            return
         for relay in relays:
-            if room > 0:
-                self.acceptor.accepted(self, relay)
-            else:
-                self.acceptor.refuse(self.service, PickRefusal.TOO_MANY, self.service.entry.key.endpoint)
-                relay.turn_away()
+            self.acceptor.refuse(self.service, PickRefusal.TOO_MANY, self.service.entry.key.endpoint)
+            relay.turn_away()
 
     def _pause(self, reason: PickRefusal, pause_s: float) -> None:
         """Note a shortage, and leave the clients in the accept queue for a while."""

@@ -6,7 +6,6 @@ import socket
 from collections.abc import Sequence
 from typing import Final, Protocol
 
-from relevo.model import Endpoint
 from relevo.planes.servers import Server
 from relevo.planes.table import Assignment
 
@@ -17,7 +16,9 @@ MAX_TRIES: Final = 3
 class Relay(Protocol):
     """A client, and its connection to a server once ``connect`` was called. It ends by itself, or by ``abort``."""
 
-    client_address: tuple[str, int]
+    address: int
+    """The client's, as a number: few connections ever need it as text."""
+    port: int
     assignment: Assignment
     tried: tuple[Server, ...]
     connected: bool
@@ -25,7 +26,7 @@ class Relay(Protocol):
     closed: bool
     seen: float
 
-    def connect(self, endpoint: Endpoint, preface: bytes) -> None:
+    def connect(self, server: Server, preface: bytes) -> None:
         """Begin to connect to a server, or have ``flush`` begin. The server gets ``preface`` before the client's first byte."""
 
     def disconnect(self) -> None:
@@ -72,7 +73,7 @@ class Mover(Protocol):
         """Wait for events, and set the owner's ``now``; return those that are not of relays, as descriptor and mask."""
 
     def count(self) -> None:
-        """Bring ``seen`` of all relays, and the bytes that their servers have counted, up to date."""
+        """Bring ``seen`` and ``connected`` of all relays, and the bytes that their servers have counted, up to date."""
 
     def close(self) -> None:
         """Close what is kept for reuse."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import Final
 
 from relevo.model import Endpoint
@@ -14,11 +15,11 @@ COMES_BACK_S: Final = 2.0
 
 
 class PortQueue:
-    """``retry_at`` is when ``due`` must be called; ``None`` while every server has ports."""
+    """``retry_at`` is when ``due`` must be called, which is never while every server has ports."""
 
     def __init__(self) -> None:
         self.used_up: set[Endpoint] = set()
-        self.retry_at: float | None = None
+        self.retry_at = math.inf
         self.waiting: dict[Relay, float] = {}  # since when
         self._retried: dict[Relay, float] = {}
 
@@ -26,7 +27,7 @@ class PortQueue:
         """Note that a relay has found no port; return whether it waits for one, as it does while one is about to come back."""
         server = relay.assignment.server
         self.used_up.add(server.entry.endpoint)
-        self.retry_at = self.retry_at or now + RETRY_S
+        self.retry_at = min(self.retry_at, now + RETRY_S)
         since = self._retried.get(relay, now)
         if now - min(since, server.ended_at) >= COMES_BACK_S:
             return False
@@ -36,5 +37,5 @@ class PortQueue:
     def due(self) -> list[Relay]:
         """Let all servers be tried again; return the relays that have waited, the earliest first."""
         self.used_up.clear()
-        self._retried, self.waiting, self.retry_at = self.waiting, {}, None
+        self._retried, self.waiting, self.retry_at = self.waiting, {}, math.inf
         return list(self._retried)

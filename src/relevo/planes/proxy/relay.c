@@ -7,6 +7,7 @@
  *
  * The functions of libc that are used here are in every libc for Linux, and have no version: the process has them already. */
 #define _GNU_SOURCE
+#include <endian.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <netinet/in.h>
@@ -25,6 +26,7 @@
 #define MAX_PIPES 256 /* idle pipes kept for reuse */
 #define BATCH 256 /* events fetched at once */
 #define BUSY_S 0.1 /* Python gets its turn after this long: signals wait for it */
+#define LATE_S 0.1 /* half of the time for which the kernel delays an ACK */
 #define REPORTS 1024
 #define CLIENTS 64
 
@@ -36,32 +38,38 @@
 #define READABLE (EPOLLIN | EPOLLRDHUP | EPOLLPRI | EPOLLHUP | EPOLLERR)
 #define UNCERTAIN (EPOLLPRI | EPOLLHUP | EPOLLERR) /* a short read may not be the last one */
 
-/* What has become of a pair, in a report. Events of other descriptors have their mask alone, which is below these. */
-enum { OPEN = 1 << 16, CONNECTED = 1 << 17, HALF_CLOSED = 1 << 18, FAILED = 1 << 19, ENDED = 1 << 20 };
-#define FAILED_BY(error) (FAILED | (uint32_t)(error) << 24)
+/* What a report is about: a descriptor that Python watches, or a pair in one of these states. */
+enum state { EVENT, CONNECTING, CONNECTED, HALF_CLOSED, FAILED, ENDED };
 
 struct report {
-	int32_t descriptor; /* of the client */
-	uint32_t what;
+	int32_t descriptor; /* of a pair's client */
+	uint8_t state;
+	uint8_t needs_ack; /* the server cannot wait for the end of the handshake: see ``delay_acks`` */
+	uint16_t detail; /* the mask of an EVENT, the errno of a pair that has FAILED */
 	uint64_t up, down; /* bytes since the last report */
 	double seen;
 };
 
 struct client {
 	int32_t descriptor;
-	uint16_t family, port;
-	uint8_t address[16];
+	uint32_t port;
+	uint64_t high, low; /* its address as a number */
+};
+
+union address {
+	struct sockaddr any;
+	struct sockaddr_in v4;
+	struct sockaddr_in6 v6;
 };
 
 /* A client to be connected, and what its server gets before the first byte. */
 struct order {
 	int32_t client;
-	uint16_t size, length; /* of the address, 0 if no port is free towards it; of the preface */
-	union {
-		struct sockaddr any;
-		uint8_t bytes[28];
-	} address;
-	char preface[108];
+	union address address;
+	uint8_t delays_acks;
+	uint8_t eager; /* report a half-close at once, as the next pick depends on it; else it waits for a review or the end */
+	uint8_t length;
+	char preface[109];
 };
 
 /* One direction. What the sink did not take yet is in ``pending``, or in the pipe. */
@@ -69,25 +77,24 @@ struct flow {
 	int source, sink, pipe[2];
 	char *pending;
 	uint32_t from, until, piped;
-	uint8_t full_reads, writes, eof, shut;
+	uint8_t full_reads, writes, begun, eof, shut;
 	uint64_t moved;
 };
 
 struct pair {
 	struct flow up, down;
-	double seen;
+	double seen, connected_at;
 	uint32_t client_mask; /* of the client's events before there was a server */
 	uint64_t call; /* the last one with a report of this pair, and which that is */
 	int32_t place;
-	uint8_t connected, used, watched;
+	uint8_t connected, used, watched, was_full, eager, delays_acks;
 };
 
 struct loop {
-	int32_t epoll, count, size, idle;
+	int32_t epoll, count, size, idle, lacks_ranges;
 	uint64_t call;
 	struct report *reports; /* of the caller, with room for REPORTS */
 	struct client *clients; /* of the caller, with room for CLIENTS */
-	struct order *orders; /* of the caller */
 	struct pair **pairs; /* by descriptor */
 	int pipes[MAX_PIPES][2];
 	char buffer[CHUNK];
@@ -122,8 +129,13 @@ static int remember(struct loop *loop, int descriptor, struct pair *pair)
 	return 0;
 }
 
-/* Add to the report of a pair, of which a call makes one at the most. */
-static void report(struct loop *loop, struct pair *pair, uint32_t what)
+static int watch(struct loop *loop, int operation, int descriptor, uint32_t mask)
+{
+	return epoll_ctl(loop->epoll, operation, descriptor, &(struct epoll_event){ .events = mask, .data.fd = descriptor });
+}
+
+/* Bring the report of a pair up to date, of which a call makes one at the most. */
+static struct report *report(struct loop *loop, struct pair *pair, enum state state)
 {
 	if (pair->call != loop->call) {
 		pair->call = loop->call;
@@ -131,12 +143,13 @@ static void report(struct loop *loop, struct pair *pair, uint32_t what)
 		loop->reports[pair->place] = (struct report){ .descriptor = pair->up.source };
 	}
 	struct report *made = &loop->reports[pair->place];
-	made->what |= what;
+	made->state = state;
 	made->up += pair->up.moved;
 	made->down += pair->down.moved;
 	made->seen = pair->seen;
 	pair->up.moved = pair->down.moved = 0;
 	pair->used = 0;
+	return made;
 }
 
 /* -- one direction: each function returns -1 when a side has failed ------------------------------------------------ */
@@ -195,7 +208,8 @@ static int finish(struct loop *loop, struct pair *pair, struct flow *flow)
 	flow->shut = 1;
 	if (pair->up.shut && pair->down.shut)
 		return 0;
-	report(loop, pair, HALF_CLOSED);
+	if (pair->eager)
+		report(loop, pair, HALF_CLOSED);
 	return shutdown(flow->sink, SHUT_WR);
 }
 
@@ -206,16 +220,15 @@ static int pump(struct loop *loop, struct pair *pair, struct flow *flow, uint32_
 	if (flushed <= 0)
 		return flushed;
 	for (int round = 0; !flow->eof; round++) {
-		if (round == ROUNDS) { /* a change makes the event anew, if there is more */
-			struct epoll_event event = { .events = EDGES, .data.fd = flow->source };
-			return epoll_ctl(loop->epoll, EPOLL_CTL_MOD, flow->source, &event);
-		}
+		if (round == ROUNDS) /* a change makes the event anew, if there is more */
+			return watch(loop, EPOLL_CTL_MOD, flow->source, EDGES);
 		int piped = flow->pipe[0] >= 0;
 		ssize_t size = piped ? RETRY(splice(flow->source, NULL, flow->pipe[1], NULL, SPLICE_SIZE, SPLICE_F_MOVE | SPLICE_F_NONBLOCK))
 				     : RETRY(recv(flow->source, loop->buffer, CHUNK, 0));
 		if (size < 0)
 			return errno == EAGAIN ? 0 : -1;
 		flow->eof = size == 0;
+		flow->begun |= size > 0;
 		flow->moved += size;
 		if (piped) {
 			flow->piped += size;
@@ -295,9 +308,40 @@ static void end(struct loop *loop, struct pair *pair, int failed)
 	free(pair);
 }
 
+static enum state state_of(const struct pair *pair)
+{
+	return pair->up.shut || pair->down.shut ? HALF_CLOSED : pair->connected ? CONNECTED : CONNECTING;
+}
+
 static int blocked(const struct flow *flow)
 {
 	return flow->pending || flow->piped;
+}
+
+/* A socket that delays its ACKs keeps the last one of the handshake for the first bytes, or for 200 ms
+ * (tcp_rcv_synsent_state_process()). That saves one of the sixteen packets of a short connection, and the server a wake-up. */
+static void delay_acks(struct pair *pair, int delays)
+{
+	setsockopt(pair->up.sink, IPPROTO_TCP, TCP_QUICKACK, &(int){ !delays }, sizeof(int));
+	pair->delays_acks = delays;
+}
+
+/* Whether a server has kept its window closed, as a proxy for SYNs does until it has that ACK alone. */
+static int had_no_window(int server)
+{
+	struct tcp_info info = { 0 };
+	getsockopt(server, IPPROTO_TCP, TCP_INFO, &info, &(socklen_t){ sizeof info });
+	return info.tcpi_rwnd_limited > LATE_S * 1e6;
+}
+
+/* Learn from a server's first bytes whether it can do without the ACK. */
+static void on_first_answer(struct loop *loop, struct pair *pair)
+{
+	int late = pair->delays_acks && pair->seen - pair->connected_at > LATE_S;
+	if (!pair->up.begun || (late && had_no_window(pair->up.sink)))
+		report(loop, pair, state_of(pair))->needs_ack = 1;
+	if (pair->delays_acks && !pair->down.eof) /* by Nagle's algorithm, the rest of its answer may wait for an ACK */
+		delay_acks(pair, 0);
 }
 
 /* Handle an event of one side; return whether Python has to act at once. */
@@ -305,7 +349,7 @@ static int on_event(struct loop *loop, struct pair *pair, int descriptor, uint32
 {
 	int is_client = descriptor == pair->up.source;
 	struct flow *from = is_client ? &pair->up : &pair->down, *to = is_client ? &pair->down : &pair->up;
-	int failed = 0;
+	int failed = 0, had_answer = pair->down.begun;
 	if (!pair->connected) {
 		if (is_client) {
 			pair->client_mask |= mask;
@@ -319,7 +363,7 @@ static int on_event(struct loop *loop, struct pair *pair, int descriptor, uint32
 		if (!(mask & EPOLLOUT))
 			return 0;
 		pair->connected = 1;
-		report(loop, pair, CONNECTED);
+		pair->connected_at = pair->seen;
 		if (pair->client_mask & READABLE || blocked(to)) /* what the client sent meanwhile, and its end */
 			failed = pump(loop, pair, to, pair->client_mask);
 	}
@@ -327,6 +371,12 @@ static int on_event(struct loop *loop, struct pair *pair, int descriptor, uint32
 		failed = pump(loop, pair, from, mask);
 	if (!failed && mask & EPOLLOUT && blocked(to))
 		failed = pump(loop, pair, to, UNCERTAIN);
+	if (!failed && blocked(&pair->down) && !pair->was_full) { /* until then, that a client can be written to is no news */
+		pair->was_full = 1;
+		failed = watch(loop, EPOLL_CTL_MOD, pair->down.sink, EDGES);
+	}
+	if (pair->down.begun && !had_answer)
+		on_first_answer(loop, pair);
 	if (failed || (pair->up.shut && pair->down.shut))
 		end(loop, pair, failed);
 	return 0;
@@ -334,14 +384,13 @@ static int on_event(struct loop *loop, struct pair *pair, int descriptor, uint32
 
 /* -- what Python calls --------------------------------------------------------------------------------------------- */
 
-struct loop *relevo_open(int epoll, struct report *reports, struct client *clients, struct order *orders)
+struct loop *relevo_open(int epoll, struct report *reports, struct client *clients)
 {
 	struct loop *loop = calloc(1, sizeof *loop);
 	if (loop) {
 		loop->epoll = epoll;
 		loop->reports = reports;
 		loop->clients = clients;
-		loop->orders = orders;
 	}
 	return loop;
 }
@@ -367,7 +416,7 @@ int relevo_wait(struct loop *loop, double now, double limit_s)
 				pair->used = 1;
 				urgent |= on_event(loop, pair, descriptor, events[i].events);
 			} else {
-				loop->reports[loop->count++] = (struct report){ .descriptor = descriptor, .what = events[i].events };
+				loop->reports[loop->count++] = (struct report){ .descriptor = descriptor, .detail = events[i].events };
 				urgent = 1;
 			}
 		}
@@ -384,7 +433,7 @@ int relevo_review(struct loop *loop, int *next)
 	for (; descriptor < loop->size && loop->count < REPORTS; descriptor++) {
 		struct pair *pair = loop->pairs[descriptor];
 		if (pair && pair->used && pair->up.source == descriptor)
-			report(loop, pair, OPEN);
+			report(loop, pair, state_of(pair));
 	}
 	*next = descriptor < loop->size ? descriptor : -1;
 	return loop->count;
@@ -395,23 +444,16 @@ int relevo_accept(struct loop *loop, int listener, int limit)
 {
 	int count = 0;
 	while (count < limit && count < CLIENTS) {
-		union {
-			struct sockaddr any;
-			struct sockaddr_in v4;
-			struct sockaddr_in6 v6;
-		} address;
+		union address address;
 		socklen_t size = sizeof address;
 		int descriptor = accept4(listener, &address.any, &size, SOCK_NONBLOCK | SOCK_CLOEXEC);
 		if (descriptor < 0)
 			return count ? count : -errno;
-		struct client *client = &loop->clients[count++];
-		client->descriptor = descriptor;
-		client->family = address.any.sa_family;
-		client->port = ntohs(address.v4.sin_port); /* at the same place in both */
-		if (client->family == AF_INET6)
-			memcpy(client->address, &address.v6.sin6_addr, 16);
-		else
-			memcpy(client->address, &address.v4.sin_addr, 4);
+		uint64_t words[2] = { 0, htobe64(ntohl(address.v4.sin_addr.s_addr)) };
+		if (address.any.sa_family == AF_INET6)
+			memcpy(words, &address.v6.sin6_addr, sizeof words);
+		uint16_t port = ntohs(address.v4.sin_port); /* at the same place in both */
+		loop->clients[count++] = (struct client){ descriptor, port, be64toh(words[0]), be64toh(words[1]) };
 	}
 	return count;
 }
@@ -431,45 +473,47 @@ static int begin(struct loop *loop, struct pair *pair, const struct order *order
 		return ENOMEM;
 	/* The kernel tries all even ports before an odd one, for milliseconds once half are used; from Linux 6.8 on not for a socket
 	 * with a range of its own (__inet_hash_connect()). This one is cut down to the host's. */
-	setsockopt(server, IPPROTO_IP, IP_LOCAL_PORT_RANGE, &(uint32_t){ 65535u << 16 }, sizeof(uint32_t));
-	if (connect(server, &order->address.any, order->size) && errno != EINPROGRESS)
+	if (!loop->lacks_ranges && setsockopt(server, IPPROTO_IP, IP_LOCAL_PORT_RANGE, &(uint32_t){ 65535u << 16 }, sizeof(uint32_t)))
+		loop->lacks_ranges = errno == ENOPROTOOPT; /* before Linux 6.3 */
+	pair->eager = order->eager;
+	pair->delays_acks = 0;
+	if (order->delays_acks)
+		delay_acks(pair, 1);
+	if (connect(server, &order->address.any, sizeof order->address) && errno != EINPROGRESS)
 		return errno;
-	struct epoll_event event = { .events = EDGES, .data.fd = server };
-	if (epoll_ctl(loop->epoll, EPOLL_CTL_ADD, server, &event))
-		return errno;
-	event.data.fd = client;
-	if (!pair->watched && epoll_ctl(loop->epoll, EPOLL_CTL_ADD, client, &event))
+	if (watch(loop, EPOLL_CTL_ADD, server, EDGES) || (!pair->watched && watch(loop, EPOLL_CTL_ADD, client, EDGES & ~EPOLLOUT)))
 		return errno;
 	pair->watched = 1;
 	return 0;
 }
 
-/* Begin to connect clients to servers; return the number of reports, which are of those that failed at once. */
-int relevo_connect(struct loop *loop, int orders)
+/* Begin to connect up to REPORTS clients to servers; return the number of reports, which are of those that failed at once. */
+int relevo_connect(struct loop *loop, const struct order *orders, int count)
 {
+	uint8_t no_port[REPORTS] = { 0 };
 	loop->call++;
 	loop->count = 0;
-	for (struct order *order = loop->orders; order < loop->orders + orders; order++) {
+	for (int i = 0; i < count; i++) {
+		const struct order *order = &orders[i];
 		struct pair *pair = pair_of(loop, order->client);
 		if (!pair) {
 			pair = calloc(1, sizeof *pair);
 			if (!pair || remember(loop, order->client, pair)) {
 				free(pair);
-				loop->reports[loop->count++] = (struct report){ .descriptor = order->client, .what = FAILED_BY(ENOMEM) };
+				loop->reports[loop->count++] = (struct report){ .descriptor = order->client, .state = FAILED, .detail = ENOMEM };
 				continue;
 			}
 			pair->up.source = pair->down.sink = order->client;
 			pair->up.sink = pair->down.source = pair->up.pipe[0] = pair->down.pipe[0] = -1;
 		}
-		int error = order->size ? begin(loop, pair, order) : EADDRNOTAVAIL;
+		int error = no_port[i] ? EADDRNOTAVAIL : begin(loop, pair, order);
 		if (!error)
 			continue;
 		leave_server(loop, pair);
-		report(loop, pair, FAILED_BY(error));
-		if (error == EADDRNOTAVAIL && order->size) /* it takes the kernel milliseconds to find that out */
-			for (struct order *next = order + 1; next < loop->orders + orders; next++)
-				if (!memcmp(&next->address, &order->address, sizeof order->address))
-					next->size = 0;
+		report(loop, pair, FAILED)->detail = error;
+		if (error == EADDRNOTAVAIL && !no_port[i]) /* it takes the kernel milliseconds to find that out */
+			for (int next = i + 1; next < count; next++)
+				no_port[next] |= !memcmp(&orders[next].address, &order->address, sizeof order->address);
 	}
 	return loop->count;
 }

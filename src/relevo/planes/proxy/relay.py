@@ -20,11 +20,10 @@ from collections.abc import Callable, Iterable, Sequence
 from select import EPOLLERR, EPOLLHUP, EPOLLIN, EPOLLOUT, EPOLLPRI, EPOLLRDHUP
 from typing import Final, Protocol
 
-from relevo.model import Endpoint
 from relevo.planes.proxy import mover
 from relevo.planes.proxy.loop import EDGES
 from relevo.planes.proxy.pipes import Pipe, PipePool
-from relevo.planes.servers import Server
+from relevo.planes.servers import Server, address_number
 from relevo.planes.table import Assignment
 
 CHUNK: Final = 32_768
@@ -207,14 +206,15 @@ class Relay:
     """A client's connection and the one to its server. It starts unconnected and ends by ``close`` or ``abort``."""
 
     __slots__ = (
+        "address",
         "assignment",
         "client",
-        "client_address",
         "closed",
         "connect_by",
         "connected",
         "down",
         "owner",
+        "port",
         "seen",
         "server",
         "tried",
@@ -224,10 +224,11 @@ class Relay:
 
     assignment: Assignment
 
-    def __init__(self, owner: Owner, client: socket.socket, address: tuple[str, int]) -> None:
+    def __init__(self, owner: Owner, client: socket.socket, address: int, port: int) -> None:
         self.owner = owner
         self.client = client
-        self.client_address = address
+        self.address = address
+        self.port = port
         self.tried: tuple[Server, ...] = ()
         self.connected = False
         self.connect_by = 0.0
@@ -246,20 +247,21 @@ class Relay:
         self.up.relay = self.down.relay = self
         self.up.pending = preface
 
-    def connect(self, endpoint: Endpoint, preface: bytes) -> None:
+    def connect(self, server: Server, preface: bytes) -> None:
+        endpoint = server.entry.endpoint
         family = socket.AF_INET6 if ":" in endpoint.address else socket.AF_INET
         try:
-            server = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+            sock = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
         except OSError as error:
             self.owner.connect_failed(self, error.errno or 0)
             return
-        self.attach(server, preface)
+        self.attach(sock, preface)
         with contextlib.suppress(OSError):  # before Linux 6.3
-            server.setsockopt(socket.IPPROTO_IP, _IP_LOCAL_PORT_RANGE, _ALL_PORTS)
+            sock.setsockopt(socket.IPPROTO_IP, _IP_LOCAL_PORT_RANGE, _ALL_PORTS)
         try:
             with contextlib.suppress(BlockingIOError):
-                server.connect((endpoint.address, endpoint.port))
-            self.owner.watch(server.fileno(), EDGES, self.on_server)
+                sock.connect((endpoint.address, endpoint.port))
+            self.owner.watch(sock.fileno(), EDGES, self.on_server)
             if not self.watched:  # else this is another server, after one that refused
                 self.owner.watch(self.client.fileno(), EDGES, self.on_client)
                 self.watched = True
@@ -381,7 +383,7 @@ class PythonMover:
                     break
                 raise
             client.setblocking(False)
-            accepted.append(Relay(self._owner, client, (address[0], address[1])))
+            accepted.append(Relay(self._owner, client, address_number(address[0]), address[1]))
         return accepted
 
     def flush(self) -> None:

@@ -28,7 +28,7 @@ from relevo.planes.proxy.loop import Loop
 from relevo.planes.proxy.mover import MAX_TRIES
 from relevo.planes.proxy.sessions import BRIEF, Address, Session, Sessions
 from relevo.planes.proxy.shortages import Shortages, reason_of
-from relevo.planes.servers import Server
+from relevo.planes.servers import Server, address_number
 from relevo.planes.table import Service, ServiceTable
 from relevo.wire.proxy_protocol import header
 
@@ -146,7 +146,7 @@ class UdpListener:
         if host.room() <= 0:
             host.refuse(service, PickRefusal.TOO_MANY, service.entry.key.endpoint)
             return None
-        assignment = host.table.open(service, *client, self.loop.now, active=False, tried=tried)
+        assignment = host.table.open(service, address_number(client[0]), client[1], self.loop.now, active=False, tried=tried)
         if isinstance(assignment, PickRefusal):
             if tried:  # else the table has counted it
                 service.refused[PickRefusal.CONNECT_FAILED] += 1

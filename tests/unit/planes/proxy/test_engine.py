@@ -50,11 +50,11 @@ class Bench:
         self.clock = Clock()
         self.engine = Engine(self.clock, library_of(relay))
 
-    def serve(self, *servers: ServerEntry, protocol: Protocol = Protocol.TCP) -> ServiceKey:
+    def serve(self, *servers: ServerEntry, protocol: Protocol = Protocol.TCP, scheduler: str = "rr") -> ServiceKey:
         kind = socket.SOCK_STREAM if protocol is Protocol.TCP else socket.SOCK_DGRAM
         key = ServiceKey(protocol, Endpoint(VIRTUAL, free_port(VIRTUAL, kind)))
         added = [AddServer(key, server) for server in servers]
-        assert self.engine.apply([AddService(ServiceEntry(key=key, scheduler="rr")), *added]) == []
+        assert self.engine.apply([AddService(ServiceEntry(key=key, scheduler=scheduler)), *added]) == []
         return key
 
     def service(self) -> ServiceState:
@@ -162,6 +162,17 @@ def test_deadlines_of_two_attempts_that_pass_together_fail_the_client_once(
         bench.clock.now += CONNECT_TIMEOUT_S + 0.1
         bench.turn()
         assert counts(bench.service()) == [(1, 0), (0, 0), (0, 0)]
+
+
+def test_the_next_pick_knows_of_a_half_close_though_nobody_has_looked(bench: Bench, backend: Make) -> None:
+    def leave(sock: socket.socket) -> None:
+        sock.shutdown(socket.SHUT_WR)
+        read_all(sock)
+
+    key = bench.serve(backend(leave).entry, backend(echo("A"), SERVERS + "2").entry, scheduler="lc")
+    with contextlib.ExitStack() as stack:
+        clients = (stack.enter_context(socket.create_connection((VIRTUAL, key.endpoint.port), 5.0)) for _ in range(3))
+        assert [bench.read(client, 9) for client in clients] == [b"A\n", b"", b""]
 
 
 def test_an_idle_connection_is_reset_and_a_busy_one_is_not(bench: Bench, backend: Make) -> None:

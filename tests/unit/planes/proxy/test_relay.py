@@ -341,7 +341,7 @@ def test_a_connection_that_has_ended_leaves_no_garbage() -> None:
         with contextlib.ExitStack() as stack:
             near, far = ([stack.enter_context(end) for end in socket.socketpair()] for _ in range(2))
             near[0].setblocking(False)
-            relay = Relay(owner, near[0], ("127.0.0.1", 1))  # type: ignore[arg-type]
+            relay = Relay(owner, near[0], 0x7F000001, 1)  # type: ignore[arg-type]
             relay.assignment = assignment  # type: ignore[assignment]
             far[0].setblocking(False)
             relay.attach(far[0], b"")
