@@ -270,11 +270,14 @@ class Engine(Loop):
 
     def room(self) -> int:
         """Return how many more connections there are descriptors for. If none, sessions of UDP make room."""
-        while True:
-            others = (self.sessions.count + len(self._listeners)) // 2  # these have one descriptor each
-            room = self.max_connections - len(self._relays) - len(self._ports.waiting) - others
-            if room > 0 or not self.sessions.make_room():
-                return room
+        limit = self.room_for_sessions()
+        while self.sessions.count >= limit and self.sessions.make_room():
+            self.sessions.close_spare()
+        return (limit - self.sessions.count + 1) // 2
+
+    def room_for_sessions(self) -> int:
+        """Return the descriptors that connections and listeners leave."""
+        return 2 * (self.max_connections - len(self._relays) - len(self._ports.waiting)) - len(self._listeners)
 
     def accepted(self, service: Service, relays: Iterable[Relay]) -> None:
         """Connect new clients to servers, or reset them."""
@@ -361,6 +364,7 @@ class Engine(Loop):
 
     def _reset_server(self, server: Server) -> None:
         """Reset every connection to a removed server."""
+        self.sessions.close_spare()
         for connection in list(server.connections):
             if isinstance(connection, Session):
                 self.sessions.close(connection)

@@ -16,12 +16,9 @@ from __future__ import annotations
 import contextlib
 import socket
 from collections import OrderedDict, defaultdict
-from collections.abc import Iterator
 from itertools import takewhile
 from pathlib import Path
 from typing import Final
-
-import msgspec
 
 from relevo.planes.proxy.loop import Loop
 from relevo.planes.servers import Server
@@ -36,29 +33,39 @@ DNS_S: Final = 10.0
 """The idle time-out of DNS. Other sessions end early only for room: a telephone registers, and is called minutes later."""
 STREAM_S: Final = 120.0
 """A stream is not ended for room until it has been silent for this long (RFC 4787 REQ-5)."""
+MAX_SPARE: Final = 64
+"""Sockets that wait for their next client. Servers answer in bursts: sessions do not end in the order that new ones need."""
 PORT_RANGE: Final = Path("/proc/sys/net/ipv4/ip_local_port_range")
 
 Address = tuple[str, int]
+"""As the socket module has it: one of IPv6 has two more parts."""
 Queue = OrderedDict["Session", None]
 """An ordered set, the session that has been silent longest first. A plain dict finds its first key slowly after deletions."""
 
 
-class Session(msgspec.Struct, eq=False):
-    """A client, and the socket connected to its server. ``seen`` is when the last datagram passed."""
+class Session:
+    """A socket connected to a server, and the client that has it. ``Sessions.begin`` gives it one, or its next one."""
+
+    __slots__ = (
+        "assignment", "by_client", "client", "from_client", "from_server", "has_ended", "queue", "requests", "seen", "socket",
+        "tried",
+    )  # fmt: skip
 
     client: Address
-    socket: socket.SocketType
     assignment: Assignment
-    seen: float
-    by_client: dict[Address, Session]
-    """The listener's index of its sessions, which holds this session for as long as it lasts."""
     tried: tuple[Server, ...]
     """The servers that have refused this client's requests."""
-    queue: Queue
-    requests: list[bytes] = []
+    requests: tuple[bytes, ...]
     """The client's first datagrams, kept until the server answers: if it refuses, another server gets them."""
-    from_client: int = 0  # datagrams
-    from_server: int = 0
+    from_client: int  # datagrams
+    from_server: int
+    seen: float  # when the last one passed
+    queue: Queue
+    has_ended: bool
+
+    def __init__(self, sock: socket.SocketType, by_client: dict[Address, Session]) -> None:
+        self.socket = sock
+        self.by_client = by_client  # the listener's index of its sessions, which holds this one for as long as it lasts
 
     @property
     def is_dns(self) -> bool:
@@ -77,68 +84,41 @@ class Sessions:
         self._unanswered: Queue = OrderedDict()
         self._answered: Queue = OrderedDict()
         self._streams: Queue = OrderedDict()
-        # Only during ``recycling``: ended sessions whose sockets are still open, by server. Those under ``None`` are not reused.
-        self._spare: dict[Server | None, list[Session]] | None = None
+        self.spare: defaultdict[Server | None, list[Session]] = defaultdict(list)
+        """Sessions that have made room, by server; under ``None`` those that must not be used again. A new client of the server
+        gets such a socket: to open, watch and close one is a third of what a request costs."""
         self._follow_port_range()
 
-    def add(
-        self,
-        client: Address,
-        sock: socket.SocketType,
-        assignment: Assignment,
-        by_client: dict[Address, Session],
-        tried: tuple[Server, ...],
-    ) -> Session:
-        """Return a new session, which is in ``by_client`` as long as it lasts."""
-        session = by_client[client] = Session(client, sock, assignment, self._loop.now, by_client, tried, self._unanswered)
-        assignment.server.connections.add(session)
-        self._unanswered[session] = None
-        self.count += 1
-        return session
-
-    @contextlib.contextmanager
-    def recycling(self) -> Iterator[None]:
-        """Within this context ``make_room`` closes no socket, so that ``recycle`` can give it to a new client of its server.
-
-        To open, watch and close a socket is a third of what a request costs.
-        """
-        self._spare = defaultdict(list)
-        try:
-            yield
-        finally:
-            self.close_spare()
-            self._spare = None
-
-    def recycle(self, client: Address, assignment: Assignment, tried: tuple[Server, ...]) -> Session | None:
-        """Return a new session on a spare socket of the assigned server, which is still watched; ``None`` if there is none."""
-        spare = self._spare and self._spare[assignment.server]
-        if not spare:
-            return None
-        session = spare.pop()
+    def begin(self, session: Session, client: Address, assignment: Assignment, tried: tuple[Server, ...]) -> None:
+        """Give a new or a spare session to a client, whose first datagram is counted."""
         session.client = client
         session.assignment = assignment
         session.tried = tried
+        session.requests = ()
+        session.from_client = 1
+        session.from_server = 0
+        session.seen = self._loop.now
+        session.has_ended = False
         session.queue = self._unanswered
-        session.from_client = session.from_server = 0
-        session.by_client[client] = session
         self._unanswered[session] = None
+        session.by_client[client] = session
         self.count += 1
-        return session
+
+    def trim_spare(self) -> None:
+        """Close the spare sockets that nobody may get, and all if they are too many. Their datagrams must have been sent."""
+        for session in self.spare.pop(None, ()):
+            self._close_socket(session)
+        if sum(map(len, self.spare.values())) > min(MAX_SPARE, self.count // 16):  # a few sessions may be all that has ports
+            self.close_spare()
 
     def close_spare(self) -> None:
-        while self._spare:
-            _, sessions = self._spare.popitem()
-            for session in sessions:
+        while self.spare:
+            for session in self.spare.popitem()[1]:
                 self._close_socket(session)
 
-    def used(self, session: Session, *, by_server: bool) -> None:
-        """Count a datagram, and move its session to the end of the queue that it belongs in."""
+    def used(self, session: Session) -> None:
+        """Move a session whose datagram was counted to the end of the queue that it belongs in."""
         session.seen = self._loop.now
-        if by_server:
-            session.from_server += 1
-            session.requests.clear()  # this server works: no other will need them
-        else:
-            session.from_client += 1
         if session.from_server and (session.from_client > BRIEF or session.from_server > BRIEF) and not session.is_dns:
             queue = self._streams
         elif session.from_server < session.from_client:
@@ -154,7 +134,7 @@ class Sessions:
         self._table.settle(session.assignment, settled=queue is self._answered)
 
     def make_room(self) -> bool:
-        """End the session that is least likely to be used again; return whether there was one.
+        """End the session that is least likely to be used again, which becomes ``spare``; return whether there was one.
 
         Of ``answered`` and ``unanswered`` the longer queue gives way. So a flood of answered requests leaves slow servers their
         time, and a flood that nobody answers, as of syslog, does not cut handshakes short. Streams come last.
@@ -165,11 +145,9 @@ class Sessions:
         if oldest is None or (queue is self._streams and self._loop.now - oldest.seen < STREAM_S):
             return False
         self._end(oldest)
-        if self._spare is None:
-            self._close_socket(oldest)
-        else:  # no other client may get a socket on which an answer may come, or a datagram of this batch is yet to be sent
-            is_reusable = queue is self._answered and oldest.seen < self._loop.now
-            self._spare[oldest.assignment.server if is_reusable else None].append(oldest)
+        # No other client may get a socket on which an answer may come, or a datagram of this batch is yet to be sent.
+        is_reusable = queue is self._answered and oldest.seen < self._loop.now
+        self.spare[oldest.assignment.server if is_reusable else None].append(oldest)
         return True
 
     def ends_at(self, session: Session) -> float:
@@ -179,6 +157,7 @@ class Sessions:
     def expire(self, now: float) -> None:
         """Close the sessions that were idle for too long."""
         self._follow_port_range()  # an administrator may widen the range while this runs
+        self.close_spare()
         # Only the front of each queue can have ended. Going through all sessions would delay a busy DNS service.
         silent_since = now - min(DNS_S, self.idle_s)
         for queue in (self._streams, self._answered, self._unanswered):
@@ -191,6 +170,7 @@ class Sessions:
         self._close_socket(session)
 
     def _end(self, session: Session) -> None:
+        session.has_ended = True
         del session.queue[session]
         del session.by_client[session.client]
         self._table.close(session.assignment)

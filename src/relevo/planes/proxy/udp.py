@@ -29,7 +29,7 @@ from relevo.planes.proxy.mover import MAX_TRIES
 from relevo.planes.proxy.sessions import BRIEF, Address, Session, Sessions
 from relevo.planes.proxy.shortages import Shortages, reason_of
 from relevo.planes.servers import Server, address_number
-from relevo.planes.table import Service, ServiceTable
+from relevo.planes.table import Assignment, Service, ServiceTable
 from relevo.wire.proxy_protocol import header
 
 DATAGRAMS: Final = 64
@@ -53,8 +53,8 @@ class Host(Protocol):
     shortages: Shortages
     unserved: Callable[[Address, Endpoint], None]
 
-    def room(self) -> int:
-        """Return how many further connections there are descriptors for."""
+    def room_for_sessions(self) -> int:
+        """Return how many sessions there are descriptors for, with those that are open."""
 
     def refuse(self, service: Service, reason: PickRefusal, at: Endpoint) -> None:
         """Count a client that gets no server."""
@@ -82,6 +82,7 @@ class UdpListener:
 
     def close(self) -> None:
         """Close the socket and every session."""
+        self._sessions.close_spare()
         for session in list(self._by_client.values()):
             self._sessions.close(session)
         if self.socket is not None:
@@ -108,24 +109,27 @@ class UdpListener:
         with contextlib.suppress(OSError):  # as a rule EAGAIN: there are no more
             for _ in range(DATAGRAMS):
                 datagrams.append(listener.recvfrom(MAX_DATAGRAM))
-        with self._sessions.recycling():
-            for data, address in datagrams:
-                self._forward(address[:2], data)  # an address of IPv6 has two more parts
-            self._flush()
+        self._forward(datagrams)
 
-    def _forward(self, client: Address, data: bytes, tried: tuple[Server, ...] = ()) -> None:
-        """Have the next ``_flush`` send a datagram to the client's server."""
-        session = self._by_client.get(client) or self._open(client, tried)
-        if session is None:
-            self.host.unserved(client, self.service.entry.key.endpoint)
-            return
-        self._sessions.used(session, by_server=False)
-        if not session.from_server and session.from_client <= BRIEF and len(data) <= KEPT_SIZE:
-            session.requests.append(data)
-        entry = session.assignment.server.entry
-        if entry.proxy_protocol:  # not in the kept requests: the next server may want no header
-            data = header(entry.proxy_protocol, Endpoint(*client), self.service.entry.key.endpoint, stream=False) + data
-        self._unsent.append((session, data))
+    def _forward(self, datagrams: Iterable[tuple[bytes, Address]], tried: tuple[Server, ...] = ()) -> None:
+        """Send datagrams to the servers of their clients."""
+        sessions, virtual = self._sessions, self.service.entry.key.endpoint
+        limit = min(sessions.max_sessions, self.host.room_for_sessions())
+        for data, client in datagrams:
+            session = self._by_client.get(client)
+            if session is not None:
+                session.from_client += 1
+                sessions.used(session)
+            elif (session := self._open(client, tried, limit)) is None:
+                self.host.unserved(client[:2], virtual)
+                continue
+            if not session.from_server and session.from_client <= BRIEF and len(data) <= KEPT_SIZE:
+                session.requests += (data,)
+            version = session.assignment.server.entry.proxy_protocol  # not in the kept requests: the next server may have none
+            preface = header(version, Endpoint(*client[:2]), virtual, stream=False) if version else b""
+            self._unsent.append((session, preface + data))
+        self._flush()
+        sessions.trim_spare()
 
     def _flush(self) -> None:
         unsent, self._unsent = self._unsent, []
@@ -137,32 +141,32 @@ class UdpListener:
             except OSError:
                 pass  # the buffer is full: UDP may lose datagrams
 
-    def _open(self, client: Address, tried: tuple[Server, ...]) -> Session | None:
+    def _open(self, client: Address, tried: tuple[Server, ...], limit: int) -> Session | None:
         """Return a new session with a server that was not ``tried``; ``None`` after counting why there is none."""
         host, sessions, service = self.host, self._sessions, self.service
-        if sessions.count >= sessions.max_sessions and not sessions.make_room():
-            host.refuse(service, PickRefusal.NO_PORT, service.entry.key.endpoint)
-            return None
-        if host.room() <= 0:
-            host.refuse(service, PickRefusal.TOO_MANY, service.entry.key.endpoint)
-            return None
+        while sessions.count >= limit:
+            if not sessions.make_room():
+                lack = PickRefusal.NO_PORT if limit == sessions.max_sessions else PickRefusal.TOO_MANY
+                host.refuse(service, lack, service.entry.key.endpoint)
+                return None
         assignment = host.table.open(service, address_number(client[0]), client[1], self.loop.now, active=False, tried=tried)
-        if isinstance(assignment, PickRefusal):
+        if not isinstance(assignment, Assignment):
             if tried:  # else the table has counted it
                 service.refused[PickRefusal.CONNECT_FAILED] += 1
             return None
-        session = sessions.recycle(client, assignment, tried)
-        if session is not None:
-            return session
-        endpoint = assignment.server.entry.endpoint
-        try:
-            sock = self._connect(endpoint)
-        except OSError as error:
-            host.refuse(service, reason_of(error.errno), endpoint)
-            host.table.close(assignment)
-            return None
-        session = sessions.add(client, sock, assignment, self._by_client, tried)
-        self.loop.watch(sock.fileno(), select.EPOLLIN, partial(self._on_event, session))
+        server = assignment.server
+        if spare := sessions.spare.get(server):
+            session = spare.pop()
+        else:
+            try:
+                session = Session(self._connect(server.entry.endpoint), self._by_client)
+            except OSError as error:
+                host.refuse(service, reason_of(error.errno), server.entry.endpoint)
+                host.table.close(assignment)
+                return None
+            server.connections.add(session)
+            self.loop.watch(session.socket.fileno(), select.EPOLLIN, partial(self._on_event, session))
+        sessions.begin(session, client, assignment, tried)
         return session
 
     def _connect(self, server: Endpoint) -> socket.SocketType:
@@ -186,6 +190,9 @@ class UdpListener:
         """Send the clients what their servers have answered."""
         answers, refused = [], []
         for session in sessions:
+            if session.has_ended:  # its next client must not get what has come for the last one
+                self._sessions.close_spare()
+                continue
             try:
                 # A first answer seldom has more behind it. If it has, epoll reports the socket again.
                 for _ in range(DATAGRAMS if session.from_server else 1):
@@ -195,16 +202,18 @@ class UdpListener:
             except ConnectionRefusedError:
                 refused.append(session)
             except OSError:
-                pass  # nothing more, another ICMP error of an earlier datagram, a full buffer, or the session has ended
+                pass  # nothing more, another ICMP error of an earlier datagram, or a full buffer
         for session, size in answers:
-            self._sessions.used(session, by_server=True)
+            session.from_server += 1
+            session.requests = ()  # this server works: no other will need them
+            self._sessions.used(session)
             session.assignment.server.bytes_out += size
         for session in refused:
             self._refused(session)
 
     def _refused(self, session: Session) -> None:
         """End a session whose server's port is closed."""
-        if self._by_client.get(session.client) is session:  # else ``make_room`` has ended it meanwhile
+        if not session.has_ended:  # ``make_room`` may have ended it meanwhile
             self._sessions.close(session)
             self.loop.later(lambda: self._pass_on(session))
 
@@ -213,11 +222,9 @@ class UdpListener:
         tried = (*session.tried, session.assignment.server)
         if self.socket is None or not session.requests or len(tried) == MAX_TRIES:
             self.service.refused[PickRefusal.CONNECT_FAILED] += 1
-            self.host.unserved(session.client, self.service.entry.key.endpoint)
+            self.host.unserved(session.client[:2], self.service.entry.key.endpoint)
             return
-        for request in session.requests:
-            self._forward(session.client, request, tried)
-        self._flush()
+        self._forward([(request, session.client) for request in session.requests], tried)
 
     def count_dropped(self) -> None:
         """Count the datagrams that the kernel has dropped since the last time, as this process did not read fast enough."""
@@ -245,7 +252,7 @@ class UdpListener:
     def _to_connection(self, session: Session) -> Connection:
         return Connection(
             protocol=Transport.UDP,
-            client=Endpoint(*session.client),
+            client=Endpoint(*session.client[:2]),
             virtual=self.service.entry.key.endpoint,
             server=session.assignment.server.entry.endpoint,
             state="UDP",

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from relevo.model import Endpoint, Protocol, ServiceKey
-from relevo.model.table import AddServer, AddService, EditServer, ServerEntry, ServiceEntry
+from relevo.model.table import AddServer, AddService, DeleteServer, EditServer, ServerEntry, ServiceEntry
 from relevo.planes.proxy import udp
 from relevo.planes.proxy.engine import SWEEP_S
 from relevo.planes.proxy.sessions import DNS_PORT, DNS_S, PORT_RANGE, STREAM_S
@@ -135,6 +135,26 @@ def test_an_answered_question_leaves_its_socket_to_a_client_of_its_server_alone(
         assert sorted(resolver.ask(5, 6)) == [False, True]
         assert other.received == [b"?"]
     assert len(ports()) == len(before)
+
+
+@pytest.mark.parametrize("event", ["a late answer", "the server is removed", "a sweep"])
+def test_a_socket_that_waits_for_its_next_client_is_closed_by(resolver: Resolver, event: str) -> None:
+    sessions = resolver.engine.sessions
+    sessions.max_sessions = 32
+    assert all(resolver.ask(*range(1, 33)))
+    resolver.clock.now += 1
+    with contextlib.closing(DatagramBackend("B")) as other:
+        resolver.engine.apply([AddServer(resolver.key, other.entry)])
+        resolver.ask(33)
+    ((spare,),) = filter(None, sessions.spare.values())
+    if event == "a late answer":
+        resolver.server.socket.sendto(b"late", spare.socket.getsockname())
+    elif event == "the server is removed":
+        resolver.engine.apply([DeleteServer(resolver.key, resolver.server.endpoint)])
+    else:
+        resolver.clock.now += SWEEP_S
+    resolver.turn(lambda: spare.socket.fileno() == -1)
+    assert not sessions.spare
 
 
 def test_questions_give_their_descriptors_to_connections(resolver: Resolver, backend: Callable[..., Backend]) -> None:
