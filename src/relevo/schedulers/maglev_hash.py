@@ -12,7 +12,6 @@ class MaglevHash(Scheduler):
     """Looks clients up in a Maglev table; ``mh-fallback`` hashes again when the server cannot take connections."""
 
     size = maglev.DEFAULT_SIZE
-
     counts_connections = False
 
     def __init__(self, flags: Sequence[str] = ()) -> None:

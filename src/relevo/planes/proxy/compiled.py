@@ -5,7 +5,7 @@ So that one call of the library serves many connections, the two sides exchange 
 
     clients   C ─▶ Python   the connections that ``relevo_accept`` has accepted
     orders    Python ─▶ C   the server that ``relevo_connect`` shall connect each client to
-    reports   C ─▶ Python   what has happened to relays: connected, failed, half closed, ended, bytes moved
+    reports   C ─▶ Python   the state of relays that have changed or that ``count`` asks about, and the bytes moved
 
 A function that fills a buffer returns the number of records. Both sides name a relay by its client's descriptor.
 """

@@ -7,7 +7,7 @@ Small messages are read and written; a flow that keeps filling its buffer change
 bytes never enter this process. The end of one direction is passed on as a half-close, and the other direction goes on.
 
 Sockets are watched edge-triggered and registered once: a flow therefore moves data until the kernel returns EAGAIN, and an
-event is only a hint to try. ``relay.c`` does the same where it can be loaded: a change here is one there.
+event is only a hint to try. ``relay.c`` does the same, and saves a packet, where it can be loaded: a change here is one there.
 """
 
 from __future__ import annotations
