@@ -17,6 +17,7 @@ from relevo.model.table import AddServer, AddService, DeleteService, ServerEntry
 from relevo.planes.proxy.engine import AWAY_TCP_S, CONNECT_TIMEOUT_S, Engine
 from relevo.planes.proxy.keepalive import SILENT_S
 from relevo.planes.user_space import IDLE
+from tests.conftest import program, shell
 from tests.unit.planes.proxy.rig import (
     CLIENT,
     SERVERS,
@@ -329,3 +330,14 @@ def test_a_client_that_resets_while_its_server_is_being_connected_is_dropped_wit
     bench.turn()
     assert bench.engine.connections() == []
     assert counts(bench.service()) == [(0, 0)]
+
+
+@pytest.mark.usefixtures("lone_host")
+@pytest.mark.parametrize("address", ["::1", "fd00:1:2:3:4:5:6:7"])
+def test_a_client_of_ipv6_is_known_by_its_whole_address(bench: Bench, backend: Make, address: str) -> None:
+    shell(f"{program('ip')} address replace {address} dev lo nodad")
+    key = ServiceKey(Protocol.TCP, Endpoint(address, 80))
+    assert bench.engine.apply([AddService(ServiceEntry(key=key)), AddServer(key, backend(echo("A")).entry)]) == []
+    with socket.create_connection((address, 80), 5.0) as client:
+        assert bench.read(client, 9) == b"A\n"
+        assert [connection.client for connection in bench.engine.connections()] == [Endpoint(address, client.getsockname()[1])]
