@@ -14,7 +14,7 @@ import msgspec
 
 from relevo.model import Endpoint
 from relevo.model.table import Connection, ServiceEntry
-from relevo.planes.servers import Server, address_text
+from relevo.planes.servers import Server, client_address
 
 MAX_TEMPLATES: Final = 1_000_000
 """The most templates of one service, about 200 MB. Further clients are scheduled without persistence."""
@@ -88,7 +88,7 @@ def to_connection(service: ServiceEntry, network: int, template: Template, now: 
     """Return a template as it appears in the list of connections."""
     return Connection(
         protocol=service.key.protocol,
-        client=Endpoint(address_text(network, service.key), 0),
+        client=Endpoint(client_address(network, service.key), 0),
         virtual=service.key.endpoint,
         server=template.server.entry.endpoint,
         state="ASSURED",  # a template is made by a connection

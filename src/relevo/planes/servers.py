@@ -73,10 +73,10 @@ def address_number(address: str) -> int:
     """Return an address as an integer. It is called for each new client of UDP, and ``ipaddress`` takes far longer."""
     if ":" in address:
         return int.from_bytes(socket.inet_pton(socket.AF_INET6, address.partition("%")[0]))
-    return int.from_bytes(socket.inet_aton(address))
+    return int.from_bytes(socket.inet_pton(socket.AF_INET, address))
 
 
-def address_text(number: int, key: ServiceKey) -> str:
+def client_address(number: int, key: ServiceKey) -> str:
     """Return the address of a service's client from its number, which does not tell the IP version."""
     family, size = (socket.AF_INET6, 16) if key.is_ipv6 else (socket.AF_INET, 4)
     return socket.inet_ntop(family, number.to_bytes(size))

@@ -175,7 +175,7 @@ class CompiledMover:
         return events
 
     def count(self) -> None:
-        """Bring ``seen`` and ``connected`` of all relays, and the bytes that their servers have counted, up to date."""
+        """Have the library report every relay that was used since its last report."""
         cursor = ctypes.c_int(0)  # each call fills the buffer and moves this on; -1 after the last relay
         while cursor.value >= 0:
             self.read_reports(self.library.relevo_review(self.handle, ctypes.byref(cursor)))

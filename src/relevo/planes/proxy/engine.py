@@ -33,7 +33,7 @@ from relevo.planes.proxy.relay import PythonMover
 from relevo.planes.proxy.sessions import Address, Session, Sessions
 from relevo.planes.proxy.shortages import Shortages, reason_of
 from relevo.planes.proxy.udp import UdpListener
-from relevo.planes.servers import Server, address_text
+from relevo.planes.servers import Server, client_address
 from relevo.planes.table import Assignment, Service, ServiceTable
 from relevo.planes.user_space import IDLE
 from relevo.wire.proxy_protocol import header
@@ -373,4 +373,4 @@ class Engine(Loop):
 
 
 def _client_of(relay: Relay) -> Endpoint:
-    return Endpoint(address_text(relay.address, relay.assignment.service.entry.key), relay.port)
+    return Endpoint(client_address(relay.address, relay.assignment.service.entry.key), relay.port)

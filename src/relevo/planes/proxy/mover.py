@@ -23,7 +23,6 @@ class Relay(Protocol):
     tried: tuple[Server, ...]
     connected: bool
     connect_by: float
-    closed: bool
     seen: float
 
     def connect(self, server: Server, preface: bytes) -> None:
@@ -73,7 +72,7 @@ class Mover(Protocol):
         """Wait for events, and set the owner's ``now``; return those that are not of relays, as descriptor and mask."""
 
     def count(self) -> None:
-        """Bring ``seen`` and ``connected`` of all relays, and the bytes that their servers have counted, up to date."""
+        """Bring ``seen``, ``connected`` and the half-closes of all relays up to date, and the bytes of their servers."""
 
     def close(self) -> None:
         """Close what is kept for reuse."""
