@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from copy import deepcopy
 from functools import reduce
 from operator import getitem
-from typing import Any
+from typing import Any, get_args
 
 import click
 import msgspec
@@ -23,6 +23,7 @@ from relevo.compat.keepalived.options import SIGNALS
 from relevo.config import compile_text
 from relevo.config.language.reference import blocks
 from relevo.model import Configuration
+from relevo.node.recorder import calls
 from relevo.observe.configuration import without_secrets
 from relevo.observe.former_names import with_former_names
 from relevo.sim.survey import Survey
@@ -91,6 +92,19 @@ def former_names() -> Iterator[str]:
         yield from (f"config.{'.'.join(map(str, path))}.{name}" for name in latter.keys() - former.keys())
 
 
+def recording_format() -> Iterator[str]:
+    """Yield the tag and the fields of every input and decision that a recording can contain."""
+    for kind in (*calls.INPUTS.values(), *get_args(calls.Decision)):
+        tag = kind.__struct_config__.tag
+        yield f"recording {tag}"
+        for field in msgspec.structs.fields(kind):
+            path = f"recording {tag}.{field.encode_name}"
+            yield path
+            # The lines of `config` cover a configuration. `entry` is a route or a rule, which have no tags.
+            if field.name not in ("configuration", "entry"):
+                yield from json_of(field.type, path)
+
+
 def lines() -> list[str]:
     """Return the whole interface."""
     found = set(commands(relevo, "relevo"))
@@ -99,9 +113,10 @@ def lines() -> list[str]:
     found |= {f"relevo-ipvsadm --{name}" for name in OPTIONS}
     found |= {*json_of(Configuration, "config"), *former_names(), *json_of(Survey, "simulate")}
     for request, answer in schema.ANSWERS.items():
-        found |= set(json_of(request, f"ask {request.__name__.lower()}")) | set(
-            json_of(answer, f"answer {request.__name__.lower()}")
-        )
+        command = schema.COMMANDS[request]
+        found |= {*json_of(request, f"ask {command}"), *json_of(answer, f"answer {command}")}
+    found |= set(recording_format())
+    found |= {f"openapi schema {name}" for name in document()["components"]["schemas"]}
     for path, methods in document()["paths"].items():
         for method, described in methods.items():
             found.add(f"{method.upper()} {path}")

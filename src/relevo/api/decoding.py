@@ -54,6 +54,6 @@ def _explain(line: bytes, error: Exception) -> str:
         name = msgspec.json.decode(line, type=_AnyCommand).command
     except _UNDECODABLE:
         return f"not a request: {error}"
-    if name in COMMANDS:
+    if name in COMMANDS.values():
         return f"{name}: {error}"
-    return f"unknown command '{name[:MAX_QUOTED]}'; known: {' '.join(COMMANDS)}"
+    return f"unknown command '{name[:MAX_QUOTED]}'; known: {' '.join(sorted(COMMANDS.values()))}"

@@ -4,7 +4,7 @@ A request is a JSON object on one line; ``command`` names it. The answer is a JS
 brackets after the request, or a ``RequestRefusal``. Times ending in ``_at`` are Unix seconds.
 
 Programs written against a release must keep working, so names here are only added, and a new field has a default. A command is
-the name of its class in lower case: renaming a request's class renames the command. Answers that the HTTP API returns keep their
+the ``tag`` of its class. Answers that the HTTP API returns keep their
 class names too, because the OpenAPI document has them.
 
 A new command needs a class, a place in ``Request``, and a handler in ``daemon.control.requests``. Add it to ``changes`` if it
@@ -52,13 +52,13 @@ class RequestRefusal(msgspec.Struct, frozen=True, omit_defaults=True):
         return _ERRORS.get(self.kind, ControlError)(self.error)
 
 
-class _Request(msgspec.Struct, Generic[A], frozen=True, kw_only=True, tag_field="command", tag=lambda name: name.lower()):
+class _Request(msgspec.Struct, Generic[A], frozen=True, kw_only=True, tag_field="command"):
     """A request with an answer of type ``A``. ``by`` says who asks, for the log; the daemon adds the user to it."""
 
     by: str = ""
 
 
-class Status(_Request[Snapshot], frozen=True):
+class Status(_Request[Snapshot], frozen=True, tag="status"):
     """Return the state of the daemon, as it was at most ``age_s`` ago."""
 
     age_s: float = 0.0
@@ -97,11 +97,11 @@ class Reloaded(msgspec.Struct, frozen=True):
     """After ``reloadformer``."""
 
 
-class Reload(_Request[Reloaded], frozen=True):
+class Reload(_Request[Reloaded], frozen=True, tag="reload"):
     """Read the configuration file again. A file with fatal findings changes nothing and is refused."""
 
 
-class ReloadFormer(_Request[Reloaded], frozen=True):
+class ReloadFormer(_Request[Reloaded], frozen=True, tag="reloadformer"):
     """Use the configuration that was in use before the present one. The file stays as it is.
 
     A command of its own: a former release would skip a field of ``reload`` that it does not know, and read the file.
@@ -125,7 +125,7 @@ class ReloadPlan(msgspec.Struct, frozen=True):
     """What the changes mean for clients. A former release does not say it, nor its ``findings``."""
 
 
-class Plan(_Request[ReloadPlan], frozen=True):
+class Plan(_Request[ReloadPlan], frozen=True, tag="plan"):
     """Return what a reload would do if the configuration file were ``file`` (empty: the daemon's own). Nothing changes.
 
     With ``former`` it is the plan of ``reloadformer``. With ``ask_checks``, new and changed checks are asked once.
@@ -136,7 +136,7 @@ class Plan(_Request[ReloadPlan], frozen=True):
     ask_checks: bool = False
 
 
-class Stop(_Request[Done], frozen=True):
+class Stop(_Request[Done], frozen=True, tag="stop"):
     """Stop gracefully. The answer comes when the stop begins."""
 
     plane: PlaneAtStop = PlaneAtStop.REMOVE
@@ -148,7 +148,7 @@ class PlaneName(msgspec.Struct, frozen=True):
     plane: str
 
 
-class Plane(_Request[PlaneName], frozen=True):
+class Plane(_Request[PlaneName], frozen=True, tag="plane"):
     """Return the data plane in use."""
 
 
@@ -161,7 +161,7 @@ class ConnectionList(msgspec.Struct, frozen=True):
     """The first of them, up to the limit."""
 
 
-class Connections(_Request[ConnectionList], frozen=True):
+class Connections(_Request[ConnectionList], frozen=True, tag="connections"):
     """List the connections that match, at most ``limit`` (0: all), or drop them."""
 
     filter: ConnectionFilter = ConnectionFilter()
@@ -169,7 +169,7 @@ class Connections(_Request[ConnectionList], frozen=True):
     drop: bool = False
 
 
-class Access(_Request[Listings], frozen=True):
+class Access(_Request[Listings], frozen=True, tag="access"):
     """Deny addresses and prefixes, let them in always, or list them no longer; return what is listed, at most ``limit`` prefixes.
 
     If one of them is no address or prefix, nothing is changed.
@@ -190,7 +190,7 @@ class TraceReport(msgspec.Struct, frozen=True):
     """The state of its virtual server; ``None`` if there is none."""
 
 
-class Trace(_Request[TraceReport], frozen=True):
+class Trace(_Request[TraceReport], frozen=True, tag="trace"):
     """Return which server a connection would get now, and why. Nothing is opened."""
 
     flow: Flow
@@ -216,7 +216,7 @@ class TableAnswer(msgspec.Struct, frozen=True):
     """For each entry of ``refused``, its kind, for programs. Later releases may add kinds; a former release sends none."""
 
 
-class Table(_Request[TableAnswer], frozen=True):
+class Table(_Request[TableAnswer], frozen=True, tag="table"):
     """Change the plane's table manually, and return it.
 
     Operations come first, then time-outs, then zeroing of counters: of service ``zero``, or all with ``zero_all``. A reload
@@ -237,7 +237,7 @@ class HandedOver(msgspec.Struct, frozen=True):
     """False after ``back``."""
 
 
-class Failover(_Request[HandedOver], frozen=True):
+class Failover(_Request[HandedOver], frozen=True, tag="failover"):
     """Sync all connections, then hand an instance over to another node; with ``back`` allow preemption by priority again."""
 
     instance: str
@@ -257,7 +257,7 @@ class ServersSet(msgspec.Struct, frozen=True):
     """Why a restart would not know them, though it should: they count now, and are written when the disk takes them."""
 
 
-class Server(_Request[ServersSet], frozen=True):
+class Server(_Request[ServersSet], frozen=True, tag="server"):
     """Say what a server does, whatever its checks say. It stays so until ``ready``, over reloads that keep the server.
 
     ``service`` is a virtual server as logs name it, its address and port, its group, or ``all``; ``server`` an address with or
@@ -274,7 +274,7 @@ class Server(_Request[ServersSet], frozen=True):
     reason: str = ""
 
 
-class TestAlert(_Request[Done], frozen=True):
+class TestAlert(_Request[Done], frozen=True, tag="testalert"):
     """Send a mail that says only that mails arrive."""
 
     __test__ = False  # pytest would take it for one
@@ -291,7 +291,7 @@ class SyncReport(msgspec.Struct, frozen=True):
     """``None`` if the plane does not synchronise."""
 
 
-class Sync(_Request[SyncReport], frozen=True):
+class Sync(_Request[SyncReport], frozen=True, tag="sync"):
     """Return the state of connection synchronisation, with counts of connections."""
 
 
@@ -304,7 +304,7 @@ class EventList(msgspec.Struct, frozen=True):
     """The events, oldest first."""
 
 
-class Events(_Request[EventList], frozen=True):
+class Events(_Request[EventList], frozen=True, tag="events"):
     """Return what happened: the last ``limit`` events, or with ``after`` the first ones that follow this number.
 
     With ``wait_s`` the answer comes when there is one, or after this time, at most a minute.
@@ -331,7 +331,7 @@ class Recording(msgspec.Struct, frozen=True):
     """The file: one JSON value a line, without secrets."""
 
 
-class Record(_Request[Recording], frozen=True):
+class Record(_Request[Recording], frozen=True, tag="record"):
     """Return a recording of the node: its last inputs, and what it has made of them."""
 
 
@@ -342,7 +342,7 @@ class RateHistory(msgspec.Struct, frozen=True):
     """Samples by virtual server (``TCP 192.0.2.1:80``), oldest first; the empty name has the sums."""
 
 
-class Rates(_Request[RateHistory], frozen=True):
+class Rates(_Request[RateHistory], frozen=True, tag="rates"):
     """Return the counters of the last hour."""
 
 
@@ -368,7 +368,8 @@ Request = (
 
 ANSWERS: Final = {request: get_args(request.__orig_bases__[0])[0] for request in get_args(Request)}
 """The type of each request's answer, as its class names it: ``Snapshot`` for ``class Status(_Request[Snapshot])``."""
-COMMANDS: Final = tuple(sorted(request.__name__.lower() for request in ANSWERS))
+COMMANDS: Final = {request: str(request.__struct_config__.tag) for request in ANSWERS}
+"""The ``command`` of each request."""
 
 ANSWER_S: Final = 5.0
 """Seconds that a client waits for an ordinary answer."""

@@ -18,7 +18,7 @@ class Log(msgspec.Struct, frozen=True, tag=True):
     severity: Severity = Severity.INFO
 
 
-class ServerChanged(msgspec.Struct, frozen=True, tag=True):
+class ServerChanged(msgspec.Struct, frozen=True, tag="ServerChanged"):
     """A check of a server changed. With ``transition`` the server entered or left service by it."""
 
     service: str
@@ -31,7 +31,7 @@ class ServerChanged(msgspec.Struct, frozen=True, tag=True):
     """An administrator keeps it out of service, whatever the check says."""
 
 
-class QuorumChanged(msgspec.Struct, frozen=True, tag=True):
+class QuorumChanged(msgspec.Struct, frozen=True, tag="QuorumChanged"):
     """A virtual server gained or lost its quorum; ``weight`` is the live weight."""
 
     service: str

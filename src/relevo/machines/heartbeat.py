@@ -70,7 +70,7 @@ class Hearing(enum.StrEnum):
     LOST = "lost"
 
 
-class Heard(msgspec.Struct, frozen=True):
+class Heard(msgspec.Struct, frozen=True, tag="Heard"):
     """The new state of the director at ``address``. While it is not heard, the fields keep the values of its last beat."""
 
     address: str

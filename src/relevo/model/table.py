@@ -83,39 +83,39 @@ class Desired(msgspec.Struct, frozen=True):
 # -- operations of a plane -------------------------------------------------------------------------------------------
 
 
-class AddService(msgspec.Struct, frozen=True, tag=True):
+class AddService(msgspec.Struct, frozen=True, tag="AddService"):
     """Create a service without servers."""
 
     service: ServiceEntry
 
 
-class EditService(msgspec.Struct, frozen=True, tag=True):
+class EditService(msgspec.Struct, frozen=True, tag="EditService"):
     """Change the settings of a service; its connections stay."""
 
     service: ServiceEntry
 
 
-class DeleteService(msgspec.Struct, frozen=True, tag=True):
+class DeleteService(msgspec.Struct, frozen=True, tag="DeleteService"):
     """Remove a service with its servers."""
 
     key: ServiceKey
 
 
-class AddServer(msgspec.Struct, frozen=True, tag=True):
+class AddServer(msgspec.Struct, frozen=True, tag="AddServer"):
     """Add a server at the head of a service's list, as IPVS does."""
 
     key: ServiceKey
     server: ServerEntry
 
 
-class EditServer(msgspec.Struct, frozen=True, tag=True):
+class EditServer(msgspec.Struct, frozen=True, tag="EditServer"):
     """Change a server in place."""
 
     key: ServiceKey
     server: ServerEntry
 
 
-class DeleteServer(msgspec.Struct, frozen=True, tag=True):
+class DeleteServer(msgspec.Struct, frozen=True, tag="DeleteServer"):
     """Remove a server. The plane resets its connections if it can; otherwise they hang until they time out."""
 
     key: ServiceKey

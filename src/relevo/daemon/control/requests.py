@@ -242,7 +242,7 @@ def _describe(request: Request) -> str:
         case schema.Table():
             return f"table: {_of_table(request)}"
         case _:
-            return type(request).__name__.lower()
+            return schema.COMMANDS[type(request)]
 
 
 def _of_table(request: schema.Table) -> str:

@@ -70,7 +70,7 @@ class Withholding(msgspec.Struct, frozen=True):
     text: str
 
 
-class RouteChanged(msgspec.Struct, frozen=True, tag=True):
+class RouteChanged(msgspec.Struct, frozen=True, tag="RouteChanged"):
     """Announce ``route`` for ``prefix``, or withdraw it with ``None``. ``why`` is empty if a reload has removed the prefix."""
 
     prefix: str

@@ -25,7 +25,7 @@ from relevo.node.director.effects import DirectorChanged
 from relevo.wire.hello import MAX_MASTERS, MAX_NAME, MAX_NAMED, MAX_TEXT, Departure, Hello, shortened
 
 
-class Standing(msgspec.Struct, frozen=True, tag=True):
+class Standing(msgspec.Struct, frozen=True, tag="Standing"):
     """The health of a director: the level of its worst problem, the number of its problems, and the worst one as text."""
 
     level: str = ""
@@ -35,7 +35,7 @@ class Standing(msgspec.Struct, frozen=True, tag=True):
     """The worst problem as a value."""
 
 
-class Parting(msgspec.Struct, frozen=True, tag=True):
+class Parting(msgspec.Struct, frozen=True, tag="Parting"):
     """Why this node has stopped being master, so that its successor can name the cause in its alert."""
 
     left: tuple[tuple[bytes, Reason, float], ...] = ()

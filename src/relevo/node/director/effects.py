@@ -169,7 +169,7 @@ class Confirm(msgspec.Struct, frozen=True):
     """The answer is ``Confirmed``, after those of the effects before."""
 
 
-class InstanceChanged(msgspec.Struct, frozen=True, tag=True):
+class InstanceChanged(msgspec.Struct, frozen=True, tag="InstanceChanged"):
     """A virtual router changed state; ``state`` is MASTER, BACKUP, FAULT, STOP, or DELETED by a reload."""
 
     name: str
@@ -210,7 +210,7 @@ class ProbePeer(msgspec.Struct, frozen=True):
     link: int
 
 
-class DirectorChanged(msgspec.Struct, frozen=True, tag=True):
+class DirectorChanged(msgspec.Struct, frozen=True, tag="DirectorChanged"):
     """Another director is missing, or is there (again). ``name`` is empty for one that never said it."""
 
     address: str
@@ -232,21 +232,21 @@ class SendBfd(msgspec.Struct, frozen=True):
     payload: bytes
 
 
-class SessionChanged(msgspec.Struct, frozen=True, tag=True):
+class SessionChanged(msgspec.Struct, frozen=True, tag="SessionChanged"):
     """A BFD session came up or went down."""
 
     name: str
     up: bool
 
 
-class GroupChanged(msgspec.Struct, frozen=True, tag=True):
+class GroupChanged(msgspec.Struct, frozen=True, tag="GroupChanged"):
     """A sync group changed state; ``state`` is MASTER, BACKUP, FAULT or STOP."""
 
     name: str
     state: str
 
 
-class LocalAddresses(msgspec.Struct, frozen=True, tag=True):
+class LocalAddresses(msgspec.Struct, frozen=True, tag="LocalAddresses"):
     """The virtual addresses on this node changed to ``addresses``.
 
     ``placed`` are the keys (index, address, prefix length) of those that it has set on interfaces.

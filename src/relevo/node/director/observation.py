@@ -4,7 +4,7 @@ The worker process turns each event into one of these values, and executes the e
 
     effects = director.receive(NetworkObserved(world), now)
 
-``Input`` at the end lists them all. A class with ``tag=True`` is also sent between processes, under the name of the class.
+``Input`` at the end lists them all. Recordings and messages between processes identify an input by its ``tag``.
 """
 
 from __future__ import annotations
@@ -103,25 +103,25 @@ def is_local_everywhere(address: str) -> bool:
 # -- orders, and news from the other processes -------------------------------------------------------------------------
 
 
-class Configure(msgspec.Struct, frozen=True):
+class Configure(msgspec.Struct, frozen=True, tag="Configure"):
     """Use this configuration, at the start or after a reload. ``world`` contains the interfaces that it names."""
 
     configuration: Configuration
     world: World
 
 
-class HandOverRequested(msgspec.Struct, frozen=True, tag=True):
+class HandOverRequested(msgspec.Struct, frozen=True, tag="HandOverRequested"):
     """``relevo failover``: hand ``instance`` over to another node; with ``back``, allow preemption by priority again."""
 
     instance: str
     back: bool = False
 
 
-class StopRequested(msgspec.Struct, frozen=True):
+class StopRequested(msgspec.Struct, frozen=True, tag="StopRequested"):
     """Stop gracefully; a second request stops immediately."""
 
 
-class Observation(msgspec.Struct, frozen=True, tag=True):
+class Observation(msgspec.Struct, frozen=True, tag="Observation"):
     """The present value of a tracker: a script, file, process or the like. Repeating a value has no effect."""
 
     kind: TrackerKind
@@ -130,19 +130,19 @@ class Observation(msgspec.Struct, frozen=True, tag=True):
     name: str
 
 
-class PlaneReady(msgspec.Struct, frozen=True, tag=True):
+class PlaneReady(msgspec.Struct, frozen=True, tag="PlaneReady"):
     """Whether the data plane has received its first complete table, and so can serve the virtual addresses."""
 
     ready: bool = True
 
 
-class Synced(msgspec.Struct, frozen=True, tag=True):
+class Synced(msgspec.Struct, frozen=True, tag="Synced"):
     """Whether this node has every connection of the masters on other directors."""
 
     synced: bool
 
 
-class StoodStill(msgspec.Struct, frozen=True):
+class StoodStill(msgspec.Struct, frozen=True, tag="StoodStill"):
     """The driver woke up much later than it had asked for: it may have missed what came in the last ``seconds``."""
 
     seconds: float
@@ -151,13 +151,13 @@ class StoodStill(msgspec.Struct, frozen=True):
 # -- events of the network ---------------------------------------------------------------------------------------------
 
 
-class NetworkObserved(msgspec.Struct, frozen=True):
+class NetworkObserved(msgspec.Struct, frozen=True, tag="NetworkObserved"):
     """Interfaces or addresses have changed; ``world`` is the new state."""
 
     world: World
 
 
-class PacketReceived(msgspec.Struct, frozen=True):
+class PacketReceived(msgspec.Struct, frozen=True, tag="PacketReceived"):
     """A VRRP packet has arrived."""
 
     routers: frozenset[str]
@@ -167,7 +167,7 @@ class PacketReceived(msgspec.Struct, frozen=True):
     """The fields of its IP header; ``None`` if the header is malformed."""
 
 
-class AddressClaimed(msgspec.Struct, frozen=True):
+class AddressClaimed(msgspec.Struct, frozen=True, tag="AddressClaimed"):
     """Another host, with this ``hardware_address``, has used ``address`` on ``interface``."""
 
     address: str
@@ -179,7 +179,7 @@ class AddressClaimed(msgspec.Struct, frozen=True):
     """Whether it has used it to ask for another one, rather than to answer."""
 
 
-class BfdReceived(msgspec.Struct, frozen=True):
+class BfdReceived(msgspec.Struct, frozen=True, tag="BfdReceived"):
     """A BFD packet has arrived from ``source``, with this ``ttl`` in its IP header."""
 
     source: str
@@ -191,13 +191,13 @@ class BfdReceived(msgspec.Struct, frozen=True):
 # -- results of the director's effects ---------------------------------------------------------------------------------
 
 
-class PortOpened(msgspec.Struct, frozen=True):
+class PortOpened(msgspec.Struct, frozen=True, tag="PortOpened"):
     """The socket that ``OpenPort`` asked for is open."""
 
     router: str
 
 
-class PortFailed(msgspec.Struct, frozen=True):
+class PortFailed(msgspec.Struct, frozen=True, tag="PortFailed"):
     """The socket that ``OpenPort`` asked for cannot be opened."""
 
     router: str
@@ -205,7 +205,7 @@ class PortFailed(msgspec.Struct, frozen=True):
     hint: str = ""
 
 
-class SendFailed(msgspec.Struct, frozen=True):
+class SendFailed(msgspec.Struct, frozen=True, tag="SendFailed"):
     """An advert could not be sent to ``destination``."""
 
     router: str
@@ -213,11 +213,11 @@ class SendFailed(msgspec.Struct, frozen=True):
     reason: str
 
 
-class Confirmed(msgspec.Struct, frozen=True):
+class Confirmed(msgspec.Struct, frozen=True, tag="Confirmed"):
     """The reply to ``Confirm``: all earlier effects have been executed, and their failures have been reported."""
 
 
-class NeighboursListed(msgspec.Struct, frozen=True):
+class NeighboursListed(msgspec.Struct, frozen=True, tag="NeighboursListed"):
     """The reply to ``ListNeighbours``: the default gateway if it is on ``interface``, and some hosts there."""
 
     interface: str
@@ -225,14 +225,14 @@ class NeighboursListed(msgspec.Struct, frozen=True):
     hosts: tuple[str, ...]
 
 
-class Fenced(msgspec.Struct, frozen=True, tag=True):
+class Fenced(msgspec.Struct, frozen=True, tag="Fenced"):
     """The reply to ``Fence``; ``failure`` is empty if the script has succeeded."""
 
     address: str
     failure: str = ""
 
 
-class AnnouncementFailed(msgspec.Struct, frozen=True):
+class AnnouncementFailed(msgspec.Struct, frozen=True, tag="AnnouncementFailed"):
     """The gratuitous ARP or neighbour advertisement for an address could not be sent."""
 
     address: str
@@ -240,13 +240,13 @@ class AnnouncementFailed(msgspec.Struct, frozen=True):
     reason: str
 
 
-class PeersMissed(msgspec.Struct, frozen=True):
+class PeersMissed(msgspec.Struct, frozen=True, tag="PeersMissed"):
     """Adverts did not reach some unicast peers. ``reasons`` has the cause for each peer's address."""
 
     reasons: dict[str, Reason]
 
 
-class OperationFailed(msgspec.Struct, frozen=True):
+class OperationFailed(msgspec.Struct, frozen=True, tag="OperationFailed"):
     """The kernel refused to add or remove an address."""
 
     address: SetAddress
@@ -254,7 +254,7 @@ class OperationFailed(msgspec.Struct, frozen=True):
     reason: str
 
 
-class LinkFailed(msgspec.Struct, frozen=True):
+class LinkFailed(msgspec.Struct, frozen=True, tag="LinkFailed"):
     """The kernel refused to create, change or remove the interface ``name``, or, with ``raising``, to set it up."""
 
     name: str
@@ -262,7 +262,7 @@ class LinkFailed(msgspec.Struct, frozen=True):
     raising: bool = False
 
 
-class RouteFailed(msgspec.Struct, frozen=True):
+class RouteFailed(msgspec.Struct, frozen=True, tag="RouteFailed"):
     """The kernel refused to add or remove a route or rule."""
 
     entry: Route | Rule
@@ -270,7 +270,7 @@ class RouteFailed(msgspec.Struct, frozen=True):
     reason: str
 
 
-class BfdFailed(msgspec.Struct, frozen=True):
+class BfdFailed(msgspec.Struct, frozen=True, tag="BfdFailed"):
     """Packets of BFD sessions cannot be sent or received."""
 
     reason: str

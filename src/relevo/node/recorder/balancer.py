@@ -35,7 +35,7 @@ from relevo.node.recorder.tape import Memory
 Decision = ServerChanged | QuorumChanged | RouteChanged | DirectorChanged | Operation
 
 
-class TableRead(msgspec.Struct, frozen=True):
+class TableRead(msgspec.Struct, frozen=True, tag="TableRead"):
     """A reconciliation has read the plane's table. Applying ``deviation`` to the desired table gives the observed one."""
 
     deviation: tuple[Operation, ...]
@@ -51,7 +51,7 @@ class Checked(msgspec.Struct, frozen=True):
     last: Result | None = None
 
 
-class BalancerStart(msgspec.Struct, frozen=True, kw_only=True):
+class BalancerStart(msgspec.Struct, frozen=True, kw_only=True, tag="BalancerStart"):
     """The snapshot at the beginning of a segment. For a balancer that has just started, only the first three fields count.
 
     For one that has been running (``resumed``), the other fields bring a fresh balancer to the same verdicts: the last input of

@@ -21,7 +21,7 @@ from relevo.node.recorder.notes import Called, Decided, Gap, Input, Note, Value
 
 Decision = director.Decision | balancer.Decision
 INPUTS: Final = {
-    kind.__name__: kind
+    kind.__struct_config__.tag: kind
     for kind in (
         *get_args(DirectorInput),
         *get_args(BalancerInput),
@@ -30,7 +30,7 @@ INPUTS: Final = {
         balancer.TableRead,
     )
 }
-"""The types of inputs, by ``Input.kind``."""
+"""The input types by their tag, which is ``Input.kind``. Tags and field names are the recording format and must not change."""
 
 
 class Unreadable(ValueError):
@@ -98,7 +98,7 @@ def _add_outcome(call: Call, outcome: Decided) -> None:
 def _observed(note: Input, values: Mapping[int, Any]) -> Any:
     """Return an input as a value of its type."""
     fields = note.fields | {name: values[number] for name, number in note.shared.items()}
-    if note.kind == RouteFailed.__name__:  # msgspec cannot decode a union of two structs without tags
+    if INPUTS[note.kind] is RouteFailed:  # msgspec cannot decode a union of two structs without tags
         entry = fields["entry"]
         fields["entry"] = msgspec.convert(entry, Route if "next_hops" in entry else Rule)
         return RouteFailed(**fields)

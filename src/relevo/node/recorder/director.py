@@ -34,7 +34,7 @@ class Session(msgspec.Struct, frozen=True):
     up: bool
 
 
-class DirectorStart(msgspec.Struct, frozen=True, kw_only=True):
+class DirectorStart(msgspec.Struct, frozen=True, kw_only=True, tag="DirectorStart"):
     """The snapshot at the beginning of a segment: the arguments of a ``Director``.
 
     For a running director (``resumed``) they are those with which a worker would replace it after a crash. BFD needs its

@@ -28,19 +28,19 @@ LENGTH_BYTES: Final = 4
 """The size of a long note's length."""
 
 
-class Note(msgspec.Struct, frozen=True, tag_field="note", tag=str.lower, omit_defaults=True):
-    """The base of all notes. In JSON, the field ``note`` has the name of the class."""
+class Note(msgspec.Struct, frozen=True, tag_field="note", omit_defaults=True):
+    """The base of all notes. In JSON, the field ``note`` has the tag of the class."""
 
 
-class Value(Note, frozen=True):
+class Value(Note, frozen=True, tag="value"):
     """A part that several inputs have."""
 
     number: int
     value: Any
 
 
-class Input(Note, frozen=True):
-    """An input of the node, by the name of its type. Its ``shared`` fields are the values with these numbers."""
+class Input(Note, frozen=True, tag="input"):
+    """An input of the node, identified by the tag of its type. Its ``shared`` fields are the values with these numbers."""
 
     number: int
     kind: str
@@ -48,14 +48,14 @@ class Input(Note, frozen=True):
     shared: dict[str, int] = {}
 
 
-class Called(Note, frozen=True):
+class Called(Note, frozen=True, tag="called"):
     """A call of the node at the monotonic time ``at``: with the inputs of these numbers, or without any for its timers."""
 
     at: float
     inputs: tuple[int, ...] = ()
 
 
-class Decided(Note, frozen=True):
+class Decided(Note, frozen=True, tag="decided"):
     """What became of the last call, at ``clock`` (seconds since 1970).
 
     ``taken`` are the random numbers and times that the node asked for during the call, in their order.
@@ -66,7 +66,7 @@ class Decided(Note, frozen=True):
     taken: list[float] = []
 
 
-class Gap(Note, frozen=True):
+class Gap(Note, frozen=True, tag="gap"):
     """A period whose inputs were only counted. It is noted at its beginning, with ``until`` 0, and again at its end."""
 
     reason: str
@@ -145,7 +145,7 @@ class Noter:
             else:
                 fields[name] = part
         self._last += 1
-        self.write(Input(self._last, type(observed).__name__, fields, shared))
+        self.write(Input(self._last, observed.__struct_config__.tag, fields, shared))
         return self._last
 
     def _number_by_content(self, observed: Any) -> int:
