@@ -23,7 +23,7 @@ from relevo.cli.quick.events import line_of
 from relevo.config import STATUS_UNREADABLE
 from relevo.errors import RecordingError
 from relevo.host.files.regular_file import NotRegular, open_regular
-from relevo.node.recorder.file import MAX_SIZE, read
+from relevo.node.recorder.file import MAX_SIZE, header, read
 from relevo.node.recorder.replay import Outcome
 from relevo.node.recorder.replay import replay as make_again
 from relevo.observe.history import Event
@@ -62,7 +62,9 @@ def replay(file: str, as_json: bool) -> None:
     """
     _limit_resources()
     try:
-        outcome = make_again(read(_content(file), __version__))
+        content = _content(file)
+        release = header(content).release
+        outcome = make_again(read(content), ignore_wording=release != __version__)
     except RecordingError as error:
         _refuse(file, str(error), error.hint)
     except MemoryError:
@@ -71,6 +73,8 @@ def replay(file: str, as_json: bool) -> None:
         _refuse(file, f"its replay takes more than {MAX_S} s", "")
     signal.alarm(0)  # a pager keeps the output waiting for as long as somebody reads
     _show(outcome, as_json)
+    if outcome.difference is not None and release != __version__:
+        echo(f"  hint: Relevo {release} wrote this recording, and Relevo {__version__} may decide differently", err=True)
     sys.exit(STATUS_DIFFERENT if outcome.difference is not None else 0)
 
 

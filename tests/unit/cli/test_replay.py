@@ -56,6 +56,27 @@ def test_decisions_are_shown_with_their_reasons_and_compared(tmp_path: Path) -> 
     assert (answer["compared"], "recorded" in answer) == (2, False)
 
 
+@pytest.mark.parametrize(
+    ("release", "old", "new", "status"),
+    [
+        ("0.1.9", b"", b"", 0),
+        ("0.1.9", b'"3.61 s"', b'"3.61 seconds"', 0),
+        (__version__, b'"3.61 s"', b'"3.61 seconds"', 1),
+        ("0.1.9", b'"no_advert"', b'"owner"', 1),
+    ],
+)
+def test_recording_of_another_release_is_replayed_and_only_its_wording_may_differ(
+    release: str, old: bytes, new: bytes, status: int, tmp_path: Path
+) -> None:
+    lines = recording().replace(__version__.encode(), release.encode()).replace(old, new).splitlines(keepends=True)[:-1]
+    end = {"note": "end", "notes": len(lines), "sha256": hashlib.sha256(b"".join(lines)).hexdigest()}
+    file = tmp_path / "lb1.recording"
+    file.write_bytes(b"".join(lines) + json.dumps(end).encode() + b"\n")
+    done = run("replay", str(file))
+    assert done.returncode == status, done.stderr
+    assert ("Relevo 0.1.9 wrote this recording" in done.stderr) == (status == 1 and release == "0.1.9")
+
+
 def test_the_first_other_decision_is_shown_and_fails(tmp_path: Path) -> None:
     file = tmp_path / "lb1.recording"
     file.write_bytes(recording())

@@ -29,7 +29,7 @@ from relevo.node.recorder.notes import Called, Decided, Gap, Input, Note, Noter,
 from relevo.node.recorder.stand_ins import StandIns
 
 FORMAT: Final = 1
-"""The version of the kinds of lines. The fields of inputs depend on the release, which the first line names too."""
+"""The version of the file format. A new field of an input needs a default, so that older recordings remain readable."""
 MAX_SIZE: Final = 64 << 20
 """Bytes of a file. The memory of a recorder has room for a fifth of that."""
 
@@ -109,21 +109,24 @@ def _date(clock: float) -> str:
 # -- reading ------------------------------------------------------------------------------------------------------------
 
 
-def read(content: bytes, release: str = "") -> list[Segment]:
-    """Return the calls of a recording; ``RecordingError`` if it is none, is damaged, or is of another ``release`` than this."""
+def header(content: bytes) -> Recording:
+    """Return the first line of a recording. Raise ``RecordingError`` if it is invalid or has an unsupported format."""
     if not content:
         raise RecordingError("it is empty", hint="relevo record writes one")
-    *lines, last = content.splitlines(keepends=True)
-    head, end = _note(lines[0] if lines else last), _note(last)
+    head = _note(content.partition(b"\n")[0])
     if not isinstance(head, Recording):
         raise RecordingError("it is no recording", hint="relevo record writes one")
-    hint = f"replay it with Relevo {head.release}"
     if head.format != FORMAT:
-        raise RecordingError("it has another format", hint=hint)
-    if release not in ("", head.release):
-        reason = f"it is of Relevo {head.release}, and this is {release}: another release may decide otherwise"
-        raise RecordingError(reason, hint=hint)
-    if not isinstance(end, End):  # after the head: another format may end otherwise
+        raise RecordingError("it has another format", hint=f"replay it with Relevo {head.release}")
+    return head
+
+
+def read(content: bytes) -> list[Segment]:
+    """Return the calls of a recording. Raise ``RecordingError`` if the file is invalid or damaged."""
+    header(content)  # first, because another format may have a different last line
+    *lines, last = content.splitlines(keepends=True)
+    end = _note(last)
+    if not isinstance(end, End):
         raise RecordingError("its end is missing", hint="copy it once more")
     if (end.notes, end.sha256) != (len(lines), hashlib.sha256(b"".join(lines)).hexdigest()):
         raise RecordingError("it is not as it was written", hint="ask for the file itself, and not for a part or a corrected one")

@@ -16,7 +16,12 @@ from itertools import groupby, zip_longest
 from typing import Any, Final, get_args
 
 import msgspec
+from msgspec.structs import replace
 
+from relevo.machines.events import ServerChanged
+from relevo.model.reason import Reason
+from relevo.node.balancer.bgp import RouteChanged
+from relevo.node.director.effects import InstanceChanged
 from relevo.node.recorder.balancer import BalancerStart
 from relevo.node.recorder.calls import Call, Decision, Segment
 from relevo.node.recorder.director import DirectorStart
@@ -59,16 +64,19 @@ class Outcome(msgspec.Struct):
     difference: Difference | None = None
 
 
-def replay(segments: Iterable[Segment]) -> Outcome:
-    """Replay the segments of a recording, one process after the other."""
+def replay(segments: Iterable[Segment], *, ignore_wording: bool = False) -> Outcome:
+    """Replay the segments of a recording, one process after the other.
+
+    Use ``ignore_wording`` for a recording of another release, which may explain the same decision with a different text.
+    """
     outcome = Outcome()
     for process, of_process in groupby(segments, lambda segment: segment.process):
-        _replay(process, list(_joined_calls(of_process)), outcome)
+        _replay(process, list(_joined_calls(of_process)), outcome, ignore_wording)
     outcome.moments.sort(key=lambda moment: moment.clock)
     return outcome
 
 
-def _replay(process: str, calls: Sequence[Call], outcome: Outcome) -> None:
+def _replay(process: str, calls: Sequence[Call], outcome: Outcome, ignore_wording: bool) -> None:
     player = _Player()
     for call, following in zip_longest(calls, calls[1:]):
         clock, decisions = player.clock(call), player.make(call)
@@ -81,10 +89,24 @@ def _replay(process: str, calls: Sequence[Call], outcome: Outcome) -> None:
         outcome.moments += replayed
         # The last call of a process may lack its decisions: it was still running, or the process died in it.
         is_unfinished = not recorded and (following is None or _start(following) is not None)
-        if replayed == recorded:
+        if replayed == recorded or (ignore_wording and _without_wording(replayed) == _without_wording(recorded)):
             outcome.compared += len(recorded)
         elif outcome.difference is None and not is_unfinished:
             outcome.difference = Difference(recorded, replayed)
+
+
+def _without_wording(moments: Iterable[Moment]) -> list[What]:
+    """Return the decisions without their explanatory text. Of a reason, only the kind remains."""
+    decisions: list[What] = []
+    for moment in moments:
+        match moment.what:
+            case RouteChanged() as changed:
+                decisions.append(replace(changed, text=""))
+            case InstanceChanged(reason=Reason(kind=kind)) | ServerChanged(reason=Reason(kind=kind)):
+                decisions.append(replace(moment.what, reason=Reason(kind)))
+            case other:
+                decisions.append(other)
+    return decisions
 
 
 def _joined_calls(segments: Iterable[Segment]) -> Iterator[Call]:

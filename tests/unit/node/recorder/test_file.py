@@ -42,11 +42,6 @@ CASES: dict[str, tuple[Callable[[bytes], bytes], str, str]] = {
     "cut off between lines": (lambda content: b"".join(content.splitlines(True)[:-1]), "its end is missing", "copy it once more"),
     "edited": (lambda content: content.replace(b'"at":5.0', b'"at":6.0'), "it is not as it was written", "the file itself"),
     "a line less": (lambda c: c.replace(SEGMENT + b"\n", b""), "it is not as it was written", "the file itself"),
-    "another release": (
-        lambda c: c.replace(b'"release":"1.0"', b'"release":"0.9"'),
-        "it is of Relevo 0.9, and this is 1.0",
-        "0.9",
-    ),
     "another format": (lambda c: c.replace(b'"format":1', b'"format":2'), "another format", "1.0"),
     "an input of no type": (
         lambda _: closed(HEAD, SEGMENT, b'{"note":"input","number":1,"kind":"Popen"}'),
@@ -68,12 +63,11 @@ CASES: dict[str, tuple[Callable[[bytes], bytes], str, str]] = {
 def test_what_cannot_be_replayed_is_said_with_what_to_do(case: str) -> None:
     damage, reason, hint = CASES[case]
     with pytest.raises(RecordingError) as refused:
-        read(damage(recording()), "1.0")
+        read(damage(recording()))
     assert reason in str(refused.value)
     assert hint in refused.value.hint
 
 
 def test_a_recording_is_read_as_it_was_written() -> None:
-    assert replay(read(recording(), "1.0")).difference is None
+    assert replay(read(recording())).difference is None
     assert b'"since":"2025-10-09T08:53:20+00:00"' in HEAD
-    assert read(recording()), "of whatever release"
