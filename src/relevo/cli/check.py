@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Any
+import sys
+from collections import Counter
+from typing import Final
 
 import click
 import msgspec
@@ -10,12 +12,17 @@ import msgspec
 from relevo.cli.files import compiled_or_exit
 from relevo.cli.options import PATH, config_id_option
 from relevo.cli.output import echo, json_of
-from relevo.cli.quick.check import check as print_findings
-from relevo.config import render
+from relevo.config import Compiled, Finding, Places, Severity, exit_status, render
+from relevo.config.files.pitfalls import pitfalls, plain_sorry_servers, unlike_keepalived, unsynchronised
 from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION
 from relevo.model import Configuration
 from relevo.observe.configuration import without_secrets
 from relevo.observe.former_names import with_former_names
+
+STATUS_FINDINGS: Final = 5
+"""The exit status for warnings and errors, as keepalived has it under ``-t``."""
+NOUNS: Final = (Severity.NOTE, Severity.WARNING, Severity.ERROR)
+"""Severities that have a plural; there are no fatals."""
 
 
 @click.command()
@@ -28,13 +35,53 @@ from relevo.observe.former_names import with_former_names
 @click.option("--offline", is_flag=True, help="Skip what depends on this machine: interfaces, addresses, files, the data plane.")
 @click.option("-q", "--quiet", is_flag=True, help="Print nothing; only return the exit status.")
 @config_id_option
-def check(file: str, **options: Any) -> None:
+def check(
+    file: str,
+    *,
+    as_json: bool,
+    as_sarif: bool,
+    strict: bool,
+    offline: bool,
+    quiet: bool,
+    config_id: str | None,
+) -> None:
     """Check FILE. Exit 0 without warnings, 5 with warnings or errors, 2, 4 or 6 with more severe ones.
 
     Findings concern the file and, unless --offline is given, this machine, its data plane, and how a keepalived that runs
     with the file is started.
     """
-    print_findings(file, **options)
+    places = Places()  # the positions that findings about the model point at: it has none
+    compiled = compiled_or_exit(file, config_id, places)
+    plane = compiled.configuration.global_defs.plane
+    of_keepalived = []
+    if not offline:
+        from relevo.compat.keepalived.changeover import changeover
+        from relevo.daemon.files.preflight import Preflight  # it loads sockets and netlink, which --offline does without
+
+        preflight = Preflight(compiled, places, file)
+        preflight.look()
+        plane = preflight.plane
+        of_keepalived = list(changeover(compiled.configuration, file, config_id))
+    obstacles = [remark for remark in of_keepalived if remark.severity is not Severity.NOTE]
+    notices = [remark for remark in of_keepalived if remark.severity is Severity.NOTE]
+    for remark in *pitfalls(compiled.configuration, places, plane), *obstacles:
+        remark.add_to(compiled.findings, places, file)
+    findings = compiled.findings.in_order()
+    status = exit_status(findings) or (STATUS_FINDINGS if strict and findings else 0)  # without --strict, notes are no failure
+    notices += [*unsynchronised(compiled.configuration, plane), *unlike_keepalived(compiled.configuration)]
+    notices += plain_sorry_servers(compiled.configuration)
+    for remark in notices:  # after the status: not even --strict fails for them
+        remark.add_to(compiled.findings, places, file)
+    findings = compiled.findings.in_order()
+    if as_json or as_sarif:
+        from relevo.config.files.export import plain_finding, sarif
+
+        echo(json_of(sarif(findings) if as_sarif and not as_json else list(map(plain_finding, findings))))
+    elif not quiet:
+        for finding in findings:
+            echo(render(finding, compiled.sources) + "\n", err=True)  # each has several lines, and a blank one after it
+        echo(_summary(compiled, findings))
+    sys.exit(status)
 
 
 @click.command()
@@ -53,3 +100,24 @@ def config(file: str, as_json: bool, schema: bool, config_id: str | None) -> Non
         echo(render(finding, compiled.sources) + "\n", err=True)
     text = json_of(with_former_names(without_secrets(compiled.configuration)))
     echo(text if as_json else msgspec.json.format(text))
+
+
+def _summary(compiled: Compiled, findings: list[Finding]) -> str:
+    model = compiled.configuration
+    servers = sum(len(service.real_servers) for service in model.virtual_servers)
+    contents = (
+        _counted(len(model.vrrp_instances), "VRRP instance"),
+        _counted(len(model.virtual_servers), "virtual server"),
+        _counted(servers, "real server"),
+    )
+    severities = Counter(finding.severity for finding in findings)
+    counts = [
+        _counted(severities[severity], severity.value) if severity in NOUNS else f"{severities[severity]} {severity.value}"
+        for severity in Severity
+        if severities[severity]
+    ]
+    return f"{', '.join(contents)}: {', '.join(counts) or 'no findings'}"
+
+
+def _counted(number: int, noun: str) -> str:
+    return f"{number} {noun}{'' if number == 1 else 's'}"

@@ -103,7 +103,7 @@ def run(words: list[str]) -> None:
         relevo(words, standalone_mode=False)  # standalone, click ends the process itself, after ^C with 1 instead of 130
     except click.ClickException as error:
         if words[:1] == ["status"] and "--plugin" in words:  # the status of a wrong command, 2, would be read as critical
-            from relevo.cli.quick.plugin import unknown
+            from relevo.cli.nagios_plugin import unknown
 
             unknown(error.format_message())
         error.show()

@@ -1,7 +1,7 @@
 """The ``relevo`` program: from the words of a command line to an exit status.
 
 Monitoring calls it every few seconds, and ``relevo status`` spends more time on its imports than on its work. So each command
-imports what it alone needs; ``tests/unit/cli/test_quick.py`` names the modules that a frequent one must not load.
+imports what it alone needs; ``tests/unit/cli/test_imports.py`` names the modules that a frequent one must not load.
 """
 
 from __future__ import annotations
@@ -9,8 +9,6 @@ from __future__ import annotations
 import gc
 import os
 import sys
-
-from relevo import import_msgspec
 
 TYPE_CHECKING = False  # typing is slow to import, and until ``main`` runs a signal ends a daemon that starts
 if TYPE_CHECKING:
@@ -22,21 +20,14 @@ def main() -> None:
     if sys.argv[1:2] == ["run"]:
         _fork_for_daemon(sys.argv[2:])
     gc.disable()  # a command ends before it has garbage worth looking for; the lab, which lasts, enables it
-    import_msgspec(parts_on_demand=True)
-    from relevo.cli import quick
+    from relevo.cli.commands import run
     from relevo.cli.output import echo, use_any_encoding
     from relevo.errors import RelevoError
 
     use_any_encoding()
     words = [_as_in_files(word) for word in sys.argv[1:]]
     try:
-        command = quick.called(words)
-        if command is None:
-            from relevo.cli.commands import run
-
-            run(words)
-        else:
-            command()
+        run(words)
     except KeyboardInterrupt:
         echo(err=True)  # the terminal has written ^C
         sys.exit(130)
@@ -67,7 +58,6 @@ def _fork_for_daemon(words: list[str]) -> None:
 
     early_signals.remember()
     _take_run_folder(words)
-    import_msgspec()
     from relevo.daemon.launch import split
 
     split("relevo")

@@ -17,9 +17,9 @@ import msgspec
 
 from relevo import __version__
 from relevo.cli.decisions import events_of
+from relevo.cli.events import line_of
 from relevo.cli.options import PATH
 from relevo.cli.output import echo, json_of
-from relevo.cli.quick.events import line_of
 from relevo.config import STATUS_UNREADABLE
 from relevo.errors import RecordingError
 from relevo.host.files.regular_file import NotRegular, open_regular

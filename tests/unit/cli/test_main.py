@@ -10,14 +10,14 @@ import msgspec
 import pytest
 
 from relevo import __version__
-from relevo.cli import quick
+from relevo.cli import commands
 from relevo.cli.output import echo, json_of
 from relevo.errors import HostError
 from tests.unit.running import relevo
 
 
 def called(monkeypatch: pytest.MonkeyPatch, command: Callable[..., object], *words: str) -> tuple[int, str, str]:
-    monkeypatch.setattr(quick, "called", lambda given: lambda: command(*given))
+    monkeypatch.setattr(commands, "run", lambda given: command(*given))
     return relevo(*words)
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from relevo.cli.quick.plugin import report
+from relevo.cli.nagios_plugin import report
 from relevo.observe.snapshot import Snapshot, WorkerSnapshot
 from tests.unit.observe.test_verdict import DOWN, NOW, REFUSED, node, server, service
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
-from relevo.cli.quick import status
+from relevo.cli import status
 from relevo.cli.status import status as command
 from relevo.model.table import ShieldState
 from relevo.observe.snapshot import (
@@ -55,7 +55,7 @@ def test_the_verdict_does_not_leave_the_terminal(
     monkeypatch.setenv("LINES", str(height))
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
     with pytest.raises(SystemExit):
-        status.status()
+        status.status([], standalone_mode=False)
     printed = capsys.readouterr().out
     assert printed.count("\n") < height  # the prompt has a line too
     assert (height >= 14) == ("10.0.0.1:80" in printed)  # all of it, where there is room

@@ -19,7 +19,7 @@ NOT_IN_THE_SUPERVISOR = (
     "relevo.alerts.outbox relevo.alerts.spool relevo.machines.mail_queue",
     "relevo.compat relevo.config relevo.lab relevo.sim relevo.web",
     # Easily imported for one function, at 100 kB and more each.
-    "argparse difflib json pickle pkgutil shutil statistics tempfile typing_extensions",
+    "argparse difflib json pickle pkgutil shutil statistics tempfile",
 )
 
 
@@ -28,7 +28,7 @@ def printed_by(script: str) -> list[str]:
 
 
 def test_the_supervisor_loads_nothing_that_only_others_need():
-    imports = "import sys, relevo; relevo.import_msgspec(); import relevo.daemon.supervisor, relevo.planes.ebpf.plane"
+    imports = "import sys, relevo.daemon.supervisor, relevo.planes.ebpf.plane"
     loaded = printed_by(f"{imports}; print(*sys.modules)")
     assert sorted(set(loaded) & set(" ".join(NOT_IN_THE_SUPERVISOR).split())) == []
 

@@ -1,13 +1,11 @@
 """Where ``relevo-keepalived`` begins. ``command`` has what it does, and takes long to import."""
 
-from relevo import import_msgspec
 from relevo.host.processes import early_signals
 
 
 def main() -> None:
     """Run keepalived's command line."""
     early_signals.remember()
-    import_msgspec()
     from relevo.compat.keepalived import command
 
     command.main()

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from relevo.cli.quick.check import check
+from relevo.cli.check import check
 from relevo.compat.keepalived import changeover
 from tests.unit.compat.keepalived.test_program import SERVICE
 
@@ -46,7 +46,7 @@ def checked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.Captu
         for name, text in {"pid": f"0\n{started.pid}\n", file: "global_defs {\ndata_plane proxy\n}\n" + SERVICE, **files}.items():
             Path(name).write_text(text)
         with pytest.raises(SystemExit) as end:
-            check(file, strict=True)
+            check([file, "--strict"], standalone_mode=False)
         return end.value.code, capfd.readouterr().err
 
     with contextlib.ExitStack() as stack:
