@@ -16,8 +16,8 @@ from functools import cache
 from pathlib import Path
 
 from relevo.planes.ebpf import syscall
+from relevo.planes.ebpf.attach import add_filter
 from relevo.planes.ebpf.build import FLAGS, compiler
-from relevo.planes.ebpf.clsact import add_filter
 from relevo.planes.ebpf.libbpf import Object
 from relevo.planes.ebpf.objects import SOURCES
 from relevo.planes.ebpf.syscall import Map

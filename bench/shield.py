@@ -29,7 +29,7 @@ from relevo.host.processes.privileges import raise_descriptor_limit
 from relevo.lab.namespaces import index_of, netlink
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, Shield
 from relevo.model.table import AddServer, AddService, ConnectionFilter, DeleteService, EditService, ServerEntry, ServiceEntry
-from relevo.planes.ebpf.clsact import add_filter
+from relevo.planes.ebpf.attach import add_filter
 from relevo.planes.ebpf.libbpf import Object
 from relevo.planes.ebpf.sizes import Sizes
 

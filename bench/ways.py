@@ -13,7 +13,7 @@ from bench.live import Generator
 from bench.rig import VIP, Rig, program
 from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.table import AddServer, AddService, Operation, ServerEntry, ServiceEntry
-from relevo.planes.ebpf.clsact import remove_filter
+from relevo.planes.ebpf.attach import remove_filter
 from relevo.planes.ebpf.pins import ROOT
 from relevo.planes.ebpf.plane import EbpfPlane
 from relevo.planes.ebpf.sizes import Sizes

@@ -17,7 +17,7 @@ import pytest
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, Shield
 from relevo.model.access import AccessChange
 from relevo.model.table import AddServer, AddService, ConnectionFilter, DeleteService, ServerEntry, ServiceEntry
-from relevo.planes.ebpf.late import LatePackets
+from relevo.planes.ebpf.filters import LatePackets
 from relevo.planes.ebpf.pins import ROOT, remove_pins
 from relevo.planes.ebpf.system import why_unfiltered
 from tests.conformance.hosts import BAN_OF_CLIENT, PATIENCE_S, SECOND_CLIENT, SOME_RULE, TUN, Host

@@ -32,6 +32,7 @@ from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.table import AddServer, AddService, DeleteService, Operation, ServerEntry, ServiceEntry
 from relevo.planes.ebpf import syscall
 from relevo.planes.ebpf.attach import XDP, XDP_FLAGS_DRV_MODE
+from relevo.planes.ebpf.drops import Reason
 from relevo.planes.ebpf.layout import (
     BUCKET_SLOTS,
     LAST_SYNC_RETRIES,
@@ -47,7 +48,6 @@ from relevo.planes.ebpf.layout import (
 )
 from relevo.planes.ebpf.pins import ROOT
 from relevo.planes.ebpf.plane import EbpfPlane
-from relevo.planes.ebpf.reasons import Reason
 from relevo.planes.ebpf.sizes import Sizes
 
 PASS, SHOT, REDIRECT = 0xFFFFFFFF, 2, 7  # TC_ACT_UNSPEC: on to the next program

@@ -12,10 +12,10 @@ from relevo.errors import PlaneError
 from relevo.model import Endpoint, Protocol, Shield
 from relevo.model.access import Access, AccessChange, AccessPart, Ended, Listing, Listings, ListRead
 from relevo.model.table import Flow, Traced
+from relevo.planes.ebpf.drops import Reason
 from relevo.planes.ebpf.layout import SettingFlag, packed
 from relevo.planes.ebpf.listings import AccessLists
 from relevo.planes.ebpf.prefixes import key_of, text_of
-from relevo.planes.ebpf.reasons import Reason
 from tests.ebpf.packets import (
     CLIENT,
     CLIENT_PORT,

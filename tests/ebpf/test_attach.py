@@ -15,7 +15,8 @@ from relevo.lab.namespaces import bring_up, index_of, netlink
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.table import AddServer, AddService, ServerEntry, ServiceEntry
 from relevo.planes import catalogue
-from relevo.planes.ebpf import attach, clsact
+from relevo.planes.ebpf import attach
+from relevo.planes.ebpf import attach as clsact
 from relevo.planes.ebpf.devices import Device, devices
 from tests.ebpf.rig import PORT, VIRTUAL, Network, Plane, running
 from tests.unit.running import until

@@ -23,7 +23,7 @@ from scapy.layers.inet6 import (
 from relevo.lab.namespaces import index_of, netlink
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.table import AddServer, AddService, ServerEntry, ServiceEntry
-from relevo.planes.ebpf.reasons import Reason
+from relevo.planes.ebpf.drops import Reason
 from relevo.planes.refusals import Kind
 from tests.ebpf import packets as p
 from tests.ebpf.packets import CLIENT, CLIENT_PORT, LOCAL, PORT, SERVER, SERVER_PORT, VIRTUAL, from_client, from_server

@@ -12,7 +12,7 @@ from scapy.packet import Packet, Raw
 
 from relevo.model import Forwarding, Protocol, Tunnel, TunnelKind
 from relevo.model.table import AddServer, DeleteServer
-from relevo.planes.ebpf.reasons import Reason
+from relevo.planes.ebpf.drops import Reason
 from tests.ebpf.packets import (
     BIG,
     CLIENT,

@@ -11,8 +11,8 @@ from scapy.packet import Packet
 from relevo.model import Protocol, ServiceKey, Shield
 from relevo.model.access import AccessChange
 from relevo.model.table import EditService, Offender, ServiceEntry, ShieldState
+from relevo.planes.ebpf.drops import Reason
 from relevo.planes.ebpf.layout import SettingFlag, packed
-from relevo.planes.ebpf.reasons import Reason
 from tests.ebpf.packets import CLIENT, FAMILIES, REDIRECT, SHOT, XDP_DROP, XDP_PASS, Director, datagram, syn
 
 families = pytest.mark.parametrize("family", FAMILIES, ids=lambda family: f"IPv{family}")

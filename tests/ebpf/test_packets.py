@@ -11,8 +11,8 @@ from scapy.layers.l2 import Ether
 from scapy.packet import Packet, Raw
 
 from relevo.model import Forwarding, Protocol, ServiceKey, Tunnel, TunnelKind
+from relevo.planes.ebpf.drops import Reason
 from relevo.planes.ebpf.layout import ConnectionFlag, SettingFlag, TcpState, packed
-from relevo.planes.ebpf.reasons import Reason
 from tests.ebpf.packets import (
     CLIENT,
     CLIENT_PORT,

@@ -6,8 +6,8 @@ import pytest
 from scapy.layers.inet import IP, UDP
 
 from relevo.model import Forwarding, Protocol, Shield
+from relevo.planes.ebpf.drops import Reason
 from relevo.planes.ebpf.layout import port_from
-from relevo.planes.ebpf.reasons import Reason
 from tests.ebpf.packets import CLIENT, ETHERNET, PORT, REDIRECT, SERVER, VIRTUAL, Director, from_client, from_server, server
 
 DNS = 53

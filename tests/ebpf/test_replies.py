@@ -12,8 +12,8 @@ from scapy.packet import Packet, Raw
 
 from relevo.model import Forwarding, Protocol, ServiceKey, Tunnel, TunnelKind
 from relevo.model.table import AddServer, DeleteServer, DeleteService
+from relevo.planes.ebpf.drops import Reason
 from relevo.planes.ebpf.layout import PathMtu, TcpState, packed, port_to
-from relevo.planes.ebpf.reasons import Reason
 from tests.ebpf.packets import (
     CLIENT,
     CLIENT_PORT,

@@ -8,8 +8,8 @@ from scapy.layers.inet6 import IPv6
 from scapy.packet import Packet
 
 from relevo.model import Forwarding, Protocol
+from relevo.planes.ebpf.drops import Reason
 from relevo.planes.ebpf.layout import ConnectionFlag, TcpState, port_from
-from relevo.planes.ebpf.reasons import Reason
 from tests.ebpf.packets import (
     CLIENT,
     CLIENT_PORT,

@@ -12,8 +12,8 @@ from scapy.packet import Packet, Raw
 
 from relevo.model import Forwarding, Protocol, ServiceKey, Shield
 from relevo.model.table import EditService, ServiceEntry, ShieldState
+from relevo.planes.ebpf.drops import Reason
 from relevo.planes.ebpf.layout import SettingFlag
-from relevo.planes.ebpf.reasons import Reason
 from relevo.planes.ebpf.shield import KEY_LIFE_S
 from tests.ebpf.packets import (
     CLIENT,

@@ -10,8 +10,8 @@ import pytest
 
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.table import AddServer, AddService, ServerEntry, ServiceEntry
+from relevo.planes.ebpf.drops import Reason
 from relevo.planes.ebpf.layout import ConnectionFlag, SettingFlag, TcpState, port_from
-from relevo.planes.ebpf.reasons import Reason
 from relevo.planes.ebpf.requests import SyncExport
 from relevo.planes.ebpf.ring import Ring
 from relevo.wire import ipvs_sync

@@ -9,7 +9,7 @@ from scapy.layers.inet import TCP, UDP
 from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.table import DeleteService, Flow, Traced
 from relevo.planes.ebpf.entries import NUMBERS
-from relevo.planes.ebpf.trace import trace
+from relevo.planes.ebpf.plane import trace
 from tests.ebpf.packets import CLIENT, FAMILIES, SERVER, VIRTUAL, Director, from_client, ip, server
 from tests.ebpf.test_opening import picked
 from tests.size import sized

@@ -23,8 +23,8 @@ from scapy.packet import Packet, Raw
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, Shield
 from relevo.model.access import AccessChange
 from relevo.model.table import AddServer, AddService, DeleteServer, ServiceEntry
+from relevo.planes.ebpf.drops import Reason
 from relevo.planes.ebpf.layout import BUCKET_SLOTS, SettingFlag, TcpState, packed, port_from
-from relevo.planes.ebpf.reasons import Reason
 from tests.ebpf.packets import (
     BIG,
     CLIENT,

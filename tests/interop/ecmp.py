@@ -12,10 +12,9 @@ import pytest
 
 from relevo.config import compile_text
 from relevo.errors import LabError
-from relevo.lab import routing
+from relevo.lab import cluster
 from relevo.lab.client import Client, still_alive
-from relevo.lab.cluster import Cluster
-from relevo.lab.routing import OWN_AS, ROUTER_AS
+from relevo.lab.cluster import OWN_AS, ROUTER_AS, Cluster
 from relevo.lab.stages import Namespaces
 from relevo.lab.topology import Host, Topology, plan
 from relevo.model import Endpoint
@@ -121,7 +120,7 @@ class Rack:
 
     def __init__(self, *, sync: bool, engine: str = "bird", router: str = "bird") -> None:
         try:
-            routing.bird()
+            cluster.bird()
         except LabError as error:
             pytest.skip(str(error))
         self._folder = Path(tempfile.mkdtemp(prefix="relevo-ecmp-"))
@@ -151,7 +150,7 @@ class Rack:
         """What the router's BIRD has been told by a director."""
         assert self.cluster.topology.router is not None
         control = str(self.cluster.control(self.cluster.topology.router))
-        argv = ["/usr/sbin/birdc", "-s", control, "show", "route", "protocol", routing.name_of(director), "all"]
+        argv = ["/usr/sbin/birdc", "-s", control, "show", "route", "protocol", cluster.name_of(director), "all"]
         shown = subprocess.run(argv, capture_output=True, text=True, check=True).stdout
         return shown if PREFIX in shown else ""
 

@@ -10,8 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from relevo.lab.cluster import Cluster
-from relevo.lab.routing import EXPORT_FILTER, HIGH_PRIORITY, OWN_AS, ROUTER_AS
+from relevo.lab.cluster import EXPORT_FILTER, HIGH_PRIORITY, OWN_AS, ROUTER_AS, Cluster
 from relevo.lab.topology import Host
 from tests.netns.conftest import wait_until
 

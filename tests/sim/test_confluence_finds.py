@@ -7,7 +7,7 @@ import pytest
 from relevo.machines.check import CheckMachine
 from relevo.machines.pool import PoolMachine
 from relevo.node.balancer import checks
-from relevo.node.director import addresses
+from relevo.node.director import situation
 from relevo.node.director.effects import AddAddress, RemoveAddress
 from relevo.node.director.groups import Groups
 from relevo.node.director.virtual_routers import VirtualRouters
@@ -49,7 +49,7 @@ def addresses_are_compared_as_text(monkeypatch):
         missing = [AddAddress(address) for address in wanted.values() if address.address not in present]
         return [*missing, *map(RemoveAddress, gone)]
 
-    monkeypatch.setattr(addresses, "reconcile", by_text)
+    monkeypatch.setattr(situation, "reconcile", by_text)
 
 
 def a_changed_pool_is_a_new_pool(monkeypatch):

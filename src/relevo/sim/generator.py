@@ -198,7 +198,7 @@ def _instance(design: _Design, node: int, index: int) -> str:
 
 
 def _address(link: int, host: int, ipv6: bool) -> str:
-    """Return an address in the network that ``relevo.sim.wiring`` makes up for a link."""
+    """Return an address in the network that ``relevo.sim.assembly`` makes up for a link."""
     return f"2001:db8:{link + 1}::{host}" if ipv6 else f"198.18.{link}.{host}"
 
 

@@ -13,8 +13,10 @@ from __future__ import annotations
 
 import asyncio
 import secrets
+from functools import partial
+from hashlib import blake2b
 from http import HTTPStatus
-from typing import Final
+from typing import Any, Final
 from urllib.parse import parse_qs, urlencode
 
 import msgspec
@@ -23,15 +25,18 @@ from starlette.responses import RedirectResponse, Response
 from starlette.routing import BaseRoute, Route
 
 from relevo.api import schema
+from relevo.api.schema import ReloadPlan
 from relevo.errors import ControlError
+from relevo.model.plan import Certainty
+from relevo.observe.explain import Sentence
+from relevo.observe.plan import HEADINGS, MORE, line_of, subjects_of
 from relevo.web.access import Right
 from relevo.web.body import body_of
 from relevo.web.frame import Frame, language_of, local, to_login, word
 from relevo.web.guard import may, who
 from relevo.web.orders import Form, Remains, order, what_remains
-from relevo.web.plan import agreed_to, shown
 from relevo.web.port import Daemon, Feed, ask
-from relevo.web.words import say
+from relevo.web.words import say, translate
 
 REMEMBERED: Final = 256
 """How many idempotency keys are kept, each with the result of its change."""
@@ -132,3 +137,34 @@ def _field(form: Form, name: str, default: str = "") -> str:
 def _way_back(request: Request, form: Form) -> str:
     """Return the page on which the button was. It is always one of this dashboard, whatever the request names."""
     return local(_field(form, "back", request.headers.get("referer", "")))
+
+
+# The plan of a reload on the page that asks whether it is meant: findings first, then what it means, then what it does.
+
+
+MOST: Final = 50
+"""Lines of each list: ``relevo plan`` has all."""
+
+
+def agreed_to(plan: ReloadPlan) -> Remains:
+    """Return what somebody agrees to: the file as it is now. If it is edited before he says yes, he is asked again."""
+    sentences = []
+    if plan.refused:
+        sentences.append(Sentence("The reload would be refused: {reason}", reason=plan.refused))
+    elif not plan.changes:
+        sentences.append(Sentence("The file says what is in use."))
+    return Remains(
+        sentences, blake2b(msgspec.json.encode((plan.refused, plan.changes, plan.findings)), digest_size=8).hexdigest()
+    )
+
+
+def shown(plan: ReloadPlan, language: str) -> dict[str, Any]:
+    """Return the values of the template."""
+    lines: dict[Certainty, list[str]] = {certainty: [] for certainty in Certainty}
+    lines[Certainty.HAPPENS] += [line_of(step) for step in plan.steps if step.breaks]
+    lines[Certainty.NOT_KNOWN] += plan.problems
+    for consequence in plan.consequences or ():
+        subjects = subjects_of(consequence, partial(translate, language=language))
+        lines[consequence.certainty].append(f"{subjects}: {say(consequence.why, language)}")
+    meanings = [(HEADINGS[kind], lines[kind], "" if kind is Certainty.HARMLESS else "problems") for kind in Certainty]
+    return {"plan": plan, "meanings": meanings, "operations": list(map(line_of, plan.steps)), "most": MOST, "more": MORE}

@@ -28,7 +28,7 @@ from relevo.host.network.addresses import AddressTable
 from relevo.lab.namespaces import NetworkNamespaces
 from relevo.sim.events import OF_DAEMON, Event, Trouble
 from relevo.sim.generator import random_cluster, random_files
-from relevo.sim.limits import limits_of
+from relevo.sim.judge import limits_of
 from relevo.wire import arp, ndp
 from tests.conftest import program
 from tests.interop.histories.switch import VRRP, Port, Switch

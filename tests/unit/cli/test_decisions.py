@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from relevo.cli.decisions import events_of
+from relevo.cli.replay import events_of
 from relevo.machines.events import QuorumChanged, ServerChanged
 from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.bgp import BgpRoute

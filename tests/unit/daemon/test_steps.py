@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from relevo.daemon.files.candidate import being_read
-from relevo.daemon.steps import own_steps, unlogged
+from relevo.daemon.supervisor import own_steps, unlogged
 from relevo.model import Configuration
 from relevo.model.plan import Do, Step
 

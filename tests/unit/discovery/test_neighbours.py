@@ -11,9 +11,8 @@ import dns.resolver
 import pytest
 
 from relevo.discovery import consul, etcd, http, kubernetes, names, streams
+from relevo.discovery.dns import KEPT_S, LOOKED_AT, Questions, Rotation
 from relevo.discovery.port import checked
-from relevo.discovery.questions import KEPT_S, Questions
-from relevo.discovery.rotation import LOOKED_AT, Rotation
 from relevo.model import Protocol
 from relevo.model.discovery import FoundServer, PartialAnswer, Source, SourceKind
 

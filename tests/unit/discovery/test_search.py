@@ -7,7 +7,7 @@ import dns.resolver
 import pytest
 
 from relevo.discovery import dns as names
-from relevo.discovery import resolv_conf
+from relevo.discovery import dns as resolv_conf
 from relevo.model import Endpoint
 from relevo.model.discovery import FoundServer, Source, SourceKind
 

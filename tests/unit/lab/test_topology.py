@@ -11,7 +11,7 @@ import pytest
 from relevo.config import compile_text
 from relevo.daemon.files.configuration import compile_file
 from relevo.errors import LabError
-from relevo.lab import routing
+from relevo.lab import cluster
 from relevo.lab.stages import Loopback, Namespaces
 from relevo.lab.topology import Topology, plan, prepare_for_packets
 from relevo.planes import catalogue
@@ -77,7 +77,7 @@ def test_directors_that_announce_routes_have_a_router_and_bird_takes_the_files_o
     assert topology.router is not None and topology.announced()
     assert [director.address for director in topology.directors] == list(topology.model.directors.addresses)
     director, routes = topology.directors[1], tmp_path / "routes/relevo.conf"
-    of_router, of_director = routing.of_router(topology), routing.of_director(topology, director, routes)
+    of_router, of_director = cluster.of_router(topology), cluster.of_director(topology, director, routes)
     assert f"local {topology.router.address} as 64501; neighbor {director.address} as 64500;" in of_router
     assert f"local {director.address} as 64500; neighbor {topology.router.address} as 64501;" in of_director
     for text in (of_router, of_director):  # before the daemon has written its routes

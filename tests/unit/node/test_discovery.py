@@ -8,8 +8,7 @@ from relevo.model import Endpoint
 from relevo.model.discovery import FoundServer, PartialAnswer
 from relevo.node.discovery.discovered import Discovered
 from relevo.node.discovery.found_servers import MAX_FOUND
-from relevo.node.discovery.guard import PEAK_S
-from relevo.node.discovery.service import LEAVING_S
+from relevo.node.discovery.service import LEAVING_S, PEAK_S
 
 CONF = """
 virtual_server 192.0.2.1 80 {

@@ -1,7 +1,7 @@
 """Whoever meets a counter of the plane reads what it means."""
 
 from relevo.observe.packets import MEANINGS
-from relevo.planes.ebpf.reasons import Reason
+from relevo.planes.ebpf.drops import Reason
 
 
 def test_every_counter_has_a_meaning():

@@ -211,7 +211,7 @@ def test_what_somebody_writes_into_our_file_does_not_stay(play):
 
 
 def test_another_configuration_is_noticed(play, monkeypatch):
-    monkeypatch.setattr("relevo.speakers.bird_control.GLANCE_S", 0.001)
+    monkeypatch.setattr("relevo.speakers.bird.GLANCE_S", 0.001)
 
     async def story(speaker, fake):
         changed = asyncio.create_task(speaker.changed())

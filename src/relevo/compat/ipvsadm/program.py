@@ -8,26 +8,33 @@ The ``Table`` is the kernel's or that of a running daemon. Both refuse with the 
 
 from __future__ import annotations
 
+import errno
 import os
 import select
+import socket
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import cache
 from io import StringIO, TextIOWrapper
 from pathlib import Path
-from typing import TextIO
+from typing import Final, TextIO
 
 import msgspec
 
-from relevo.compat.ipvsadm import grammar, listing, notices, resolver, saving
+from relevo.api import schema
+from relevo.api.client import ask
+from relevo.compat.ipvsadm import grammar, listing, saving
 from relevo.compat.ipvsadm.daemon_table import BATCH, Change, DaemonTable
 from relevo.compat.ipvsadm.grammar import Names, Request
-from relevo.compat.ipvsadm.messages import message
 from relevo.compat.ipvsadm.options import FAILED, REFUSED, USAGE, Usage
 from relevo.compat.ipvsadm.tables import Table, table_in_charge
-from relevo.errors import ControlError, PlaneError
+from relevo.errors import ControlError, HostError, PlaneError
+from relevo.host.files.folders import directory_of_daemon
 from relevo.host.files.written_text import NoText, text_lines
-from relevo.planes.ipvs.convert import FULLNAT
+from relevo.model import ServiceKey
+from relevo.observe.names import title
+from relevo.observe.snapshot import ServiceSnapshot
+from relevo.planes.ipvs.convert import FULLNAT, key_of
 from relevo.wire.ipvs_netlink import Command, Identity, Service
 
 VERSION = "ipvsadm v1.31 2019/12/24 (compiled with popt and IPVS v1.2.1)"
@@ -69,7 +76,7 @@ def main(words: list[str] | None = None) -> int:
         status = program.run(words[1:] if as_json else words)
         if sys.stdout is not None:  # the caller may have closed it
             sys.stdout.flush()
-        notice = notices.of_changes(program.changed, flushed=program.flushed)
+        notice = of_changes(program.changed, flushed=program.flushed)
         if notice:
             sys.stderr.write(f"{notice}\n")
         return status
@@ -177,7 +184,7 @@ class Program:
     def _save(self, services: listing.Services, request: Request) -> None:
         self._out.write(saving.command_lines(services, request, _naming(request)))
         if any(server.method == FULLNAT for _, servers in services for server in servers):
-            self._report(notices.FULLNAT_SAVED)
+            self._report(FULLNAT_SAVED)
 
     def _restore(self) -> int:
         """Run every line of the input. A line that the kernel refuses is reported and skipped; a wrong line stops the run."""
@@ -195,7 +202,7 @@ class Program:
 
 
 def _parse(words: Sequence[str]) -> Request:
-    return grammar.parse(words, Names(resolver.find_host, resolver.find_port))
+    return grammar.parse(words, Names(find_host, find_port))
 
 
 def _batches(saved: TextIO) -> Iterator[list[Request]]:
@@ -287,4 +294,112 @@ def _all_services(table: Table) -> listing.Services:
 
 
 def _naming(request: Request) -> listing.Naming:
-    return listing.Naming() if request.has("numeric") else listing.Naming(resolver.host_name, resolver.port_name)
+    return listing.Naming() if request.has("numeric") else listing.Naming(host_name, port_name)
+
+
+# ipvsadm's messages for the error numbers of the kernel.
+#
+# The kernel answers with few numbers, so the meaning of a number depends on the command, as in ipvs_strerror() of libipvs.
+
+
+_SERVICE_ERRORS = {
+    errno.EEXIST: "Service already exists",
+    errno.ESRCH: "No such service",
+    errno.ENOENT: "Scheduler or persistence engine not found",
+}
+_SERVER_ERRORS = {
+    errno.EEXIST: "Destination already exists",
+    errno.ESRCH: "Service not defined",
+    errno.ENOENT: "No such destination",
+}
+_DAEMON_ERRORS = {errno.EEXIST: "Daemon has already run", errno.ESRCH: "No daemon is running"}
+_ERRORS = {
+    "add-server": _SERVER_ERRORS,
+    "edit-server": _SERVER_ERRORS,
+    "delete-server": _SERVER_ERRORS,
+    "start-daemon": _DAEMON_ERRORS,
+    "stop-daemon": _DAEMON_ERRORS,
+}
+
+
+def message(command: str, error_number: int) -> str:
+    """Return the message for a command that has failed with this number."""
+    if error_number == errno.EPERM:
+        return "Permission denied (you must be root)"
+    if error_number == errno.EINVAL:
+        return "Invalid operation.  Possibly wrong module version, address not unicast, ..."
+    return _ERRORS.get(command, _SERVICE_ERRORS).get(error_number) or os.strerror(error_number)
+
+
+# What ipvsadm has no words for. It goes to standard error after a command that has worked: output and status stay its own.
+
+
+FULLNAT_SAVED: Final = "relevo: ipvsadm has no option for FULLNAT: such servers are saved with -m, and would be restored as NAT"
+
+
+def of_changes(changed: Collection[Identity], *, flushed: bool) -> str:
+    """Return that the daemon undoes changes of these services, or of all, if its file declares one; else nothing."""
+    if not (changed or flushed):
+        return ""
+    try:
+        services = ask(directory_of_daemon(None), schema.Status()).balancer.services
+    except (HostError, ControlError, msgspec.MsgspecError):  # none runs, or it is another user's
+        return ""
+    names = {_name_of_key(key) for key in map(key_of, changed) if key is not None}
+    undone = [title(virtual) for virtual in services if flushed or _name(virtual) in names]
+    if not undone:
+        return ""
+    what = f"{undone[0]} is" if len(undone) == 1 else f"{undone[0]} and {len(undone) - 1} more are"
+    return (
+        f"relevo: {what} in the daemon's file: it undoes this within 5 s\n"
+        "  hint: relevo server SERVICE SERVER drain (or weight N) lasts; for the rest, edit the file and reload"
+    )
+
+
+def _name(virtual: ServiceSnapshot) -> tuple[str, str, int]:
+    return ("", virtual.address, virtual.mark) if virtual.mark else (virtual.protocol, virtual.address, virtual.port)
+
+
+def _name_of_key(key: ServiceKey) -> tuple[str, str, int]:
+    return ("", key.endpoint.address, key.mark) if key.mark else (key.protocol.value, key.endpoint.address, key.endpoint.port)
+
+
+# Names of hosts and ports, from the system's resolver: on the command line, and in a listing without ``-n``.
+
+
+def find_host(name: str) -> str | None:
+    """Return the IPv4 address of a host name, or of an address in any form that ``inet_aton`` takes."""
+    try:
+        return socket.inet_ntoa(socket.inet_aton(name)) if " " not in name else None
+    except OSError:
+        pass
+    try:
+        return socket.gethostbyname(name)
+    except (OSError, UnicodeError):
+        return None
+
+
+def find_port(name: str, protocol: str) -> int | None:
+    """Return the port of a named service; ``None`` when there is none."""
+    try:
+        return socket.getservbyname(name, protocol)
+    except OSError:
+        return None
+
+
+@cache
+def host_name(address: str) -> str:
+    """Return the name of a host, or its address if it has no name."""
+    try:
+        return socket.gethostbyaddr(address)[0]
+    except (OSError, UnicodeError):
+        return address
+
+
+@cache
+def port_name(port: int, protocol: str) -> str:
+    """Return the name of a port, or its number if it has no name."""
+    try:
+        return socket.getservbyport(port, protocol)
+    except OSError:
+        return str(port)

@@ -7,21 +7,29 @@ with a finding, and the others are still used.
 
 from __future__ import annotations
 
+import contextlib
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
+from typing import Final
 
 import msgspec
 
+from relevo.config.language.cursor import Cursor, Rejected
 from relevo.config.language.fields import Fields
 from relevo.config.language.inheritance import NO_BLOCKS, Outer
+from relevo.config.services.checkers.smtp import SMTP_CHECK
+from relevo.config.services.checks import CHECKS
 from relevo.config.services.discovery import DISCOVER
+from relevo.config.services.forwarding import Method
 from relevo.config.services.groups import Group, Member
 from relevo.config.services.keywords import (
     HA_SUSPEND,
     HYSTERESIS,
+    IP_FAMILY,
     KIND,
     LOCAL_GROUP,
     MAX_LEAVING,
+    METHOD,
     ONE_PACKET,
     PROTOCOL,
     QUORUM,
@@ -30,15 +38,14 @@ from relevo.config.services.keywords import (
     SORRY_SERVER,
     endpoint_of,
 )
-from relevo.config.services.members import keys_of, members_of
-from relevo.config.services.order import follow_the_order
 from relevo.config.services.persistence import persistence
 from relevo.config.services.servers import KEEPS_PORT, MIXING, discovered, inherited_port, may_mix, real_servers
 from relevo.config.services.shield import shield
-from relevo.config.text.diagnostics import Severity
+from relevo.config.text.diagnostics import Findings, Severity
 from relevo.config.text.place import Places, Position
-from relevo.model import Endpoint, Protocol, RealServer, ServiceKey, Tunnel, VirtualServer
-from relevo.model.discovery import Discovery, Source, SourceKind
+from relevo.config.text.tree import Statement
+from relevo.model import Endpoint, Forwarding, Protocol, RealServer, ServiceKey, Tunnel, VirtualServer
+from relevo.model.discovery import ANY, Discovery, Source, SourceKind
 
 
 def services(
@@ -281,3 +288,144 @@ def _quorum(fields: Fields, servers: tuple[RealServer, ...]) -> tuple[int, int]:
         message = f"quorum {quorum} with hysteresis {hysteresis} is gained at weight {needed}; all servers have {total}"
         fields.report(Severity.WARNING, HYSTERESIS.key, message, "lower one of the two: this quorum is never gained")
     return quorum, hysteresis
+
+
+# The *members* of a virtual server: the addresses and firewall marks by which packets reach it.
+#
+#     virtual_server 192.0.2.80 80 { … }     one address and port
+#     virtual_server fwmark 7 { … }          one firewall mark
+#     virtual_server group web { … }         all addresses and marks of a ``virtual_server_group``
+#
+# Most of this module is about IP versions. IPVS has a separate service for each version of a mark, so a mark needs one, although a
+# file rarely names it. And a group may have both versions only if its servers can be reached from both.
+
+
+def members_of(fields: Fields, groups: Mapping[str, Group]) -> tuple[Member, ...]:
+    """Return the members of a ``virtual_server`` block; none, after a finding, if its group is missing or empty."""
+    if "endpoint" in fields:
+        return (Member(endpoint_of(fields)),)
+    if "mark" in fields:
+        return (_mark(int(fields["mark"]), ipv6=_marks_are_ipv6(fields)),)
+    group = groups.get(fields["group"])
+    if group is None or not group.members:
+        message = f"virtual_server_group '{fields['group']}' does not exist or lists nothing: the virtual server is left out"
+        fields.report(Severity.ERROR, "", message, "declare it in a block of its own")
+        return ()
+    return _group_members(fields, group)
+
+
+def _group_members(fields: Fields, group: Group) -> tuple[Member, ...]:
+    # The first member with an IP version decides that of the marks without one, and which members stay if they cannot mix.
+    first = next((member for member in group.members if not member.any_version), None)
+    ipv6 = ":" in first.endpoint.address if first else _marks_are_ipv6(fields)
+    members = tuple(dict.fromkeys(_mark(member.mark, ipv6=ipv6) if member.any_version else member for member in group.members))
+    fitting = tuple(member for member in members if (":" in member.endpoint.address) == ipv6)
+    if len(fitting) == len(members) or _all_may_mix(fields):
+        return members
+    message = f"group '{group.name}' mixes IP versions: only IPv{6 if ipv6 else 4} is used, as of its first member"
+    fields.report(Severity.ERROR, "", message, f"make a group for each; {MIXING}")
+    return fitting
+
+
+def _mark(number: int, *, ipv6: bool) -> Member:
+    return Member(ServiceKey.of_mark(number, ipv6=ipv6).endpoint, number)
+
+
+def _marks_are_ipv6(fields: Fields) -> bool:
+    """Whether the marks of a service are IPv6: ``ip_family`` says so, or else the addresses of the servers.
+
+    As in keepalived, the first server without a tunnel decides. If all have one, the mark is IPv6 only if all of them are.
+    """
+    if family := fields.given(IP_FAMILY):
+        return bool(family == "inet6")
+    servers = [(address, forwarding) for address, forwarding in _destinations(fields) if address != ANY.address]
+    for address, forwarding in servers:
+        if forwarding is not Forwarding.TUN:
+            return ":" in address
+    return bool(servers) and all(":" in address for address, _ in servers)
+
+
+def _all_may_mix(fields: Fields) -> bool:
+    """Whether every server of a service, and its sorry server, may have another IP version than its clients."""
+    methods = {forwarding for _, forwarding in _destinations(fields)} or {fields.effective(KIND).forwarding}
+    return all(may_mix(fields, method) for method in methods)
+
+
+def _destinations(fields: Fields) -> Iterator[tuple[str, Forwarding]]:
+    """Yield the address and the forwarding method of each real server, and then of the sorry server."""
+    default = fields.effective(KIND)
+    for server in fields.given(REAL_SERVERS, []):
+        yield endpoint_of(server).address, server.given(METHOD, default).forwarding
+    if sorry := fields.given(SORRY_SERVER):
+        yield sorry.address, fields.given(SORRY_METHOD, default).forwarding
+
+
+def keys_of(members: Sequence[Member], protocol: Protocol) -> tuple[ServiceKey, ...]:
+    """Return the keys in the data plane. A mark has no protocol: its key always says TCP, so that equal marks compare equal."""
+    return tuple(ServiceKey(Protocol.TCP if member.mark else protocol, member.endpoint, member.mark) for member in members)
+
+
+# The two places where the order of the lines in a ``virtual_server`` block matters.
+#
+# Elsewhere a server inherits a setting wherever it stands in the service. But keepalived gives a server the ``lb_kind`` that it has
+# read so far, and so does Relevo:
+#
+# ::
+#
+#     virtual_server 192.0.2.80 80 {
+#         protocol TCP
+#         lb_kind NAT
+#         real_server 10.0.0.1 80 { }      # NAT
+#         lb_kind DR
+#         real_server 10.0.0.2 80 { }      # DR
+#     }
+#
+# keepalived's ``SMTP_CHECK`` also misses a ``connect_timeout`` that is written below it. Relevo's inherits it, and a note says so.
+
+
+_TIMEOUT: Final = "connect_timeout"
+
+
+def follow_the_order(service: Fields) -> None:
+    """Set the method of the servers that stand between two ``lb_kind`` lines, and note late time limits of ``SMTP_CHECK``."""
+    servers: list[Fields] = service.given(REAL_SERVERS, [])
+    if KIND.key in service:
+        _hand_down_methods(service, servers)
+    for server in servers:
+        if _TIMEOUT in server or _TIMEOUT in service:
+            _note_late_timeouts(service, server)
+
+
+def _hand_down_methods(service: Fields, servers: list[Fields]) -> None:
+    """Handle the servers above the last ``lb_kind``. Those below it, or above the first, simply inherit the last."""
+    method = None
+    methods: dict[Statement, Method] = {}  # the method that is in force at each line
+    for line in _lines_above(service, KIND.key):
+        if line.keyword in (KIND.name, METHOD.name):
+            with contextlib.suppress(Rejected):
+                method = KIND.argument.read(Cursor(line, Findings()))  # its findings were made when it was first read
+        elif method is not None and line is service.origin.get(SORRY_SERVER.key):
+            service.setdefault(SORRY_METHOD.key, method)
+        elif method is not None:
+            methods[line] = method
+    if not methods:  # as in most files, which may have ten thousand servers
+        return
+    for server in servers:
+        if server.cursor.statement in methods:
+            server.setdefault(METHOD.key, methods[server.cursor.statement])
+
+
+def _note_late_timeouts(service: Fields, server: Fields) -> None:
+    for check in server.get(CHECKS, ()):
+        if check.block.name != SMTP_CHECK.name or _TIMEOUT in check:
+            continue
+        giver, heir = (server, check) if _TIMEOUT in server else (service, server)
+        if heir.cursor.statement in _lines_above(giver, _TIMEOUT):
+            message = "SMTP_CHECK has the connect_timeout that is written below it; keepalived's does not"
+            check.report(Severity.NOTE, "", message, "write connect_timeout into the check")
+
+
+def _lines_above(fields: Fields, key: str) -> list[Statement]:
+    """Return the lines of a block above the one that has set ``key``."""
+    lines = fields.cursor.statement.block or []
+    return lines[: lines.index(fields.origin[key])]

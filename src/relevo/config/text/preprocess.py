@@ -21,15 +21,15 @@ from typing import Any, Final
 
 import msgspec
 
-from relevo.config.text import characters
 from relevo.config.text.definitions import NOWHERE, Definitions, Surroundings
 from relevo.config.text.diagnostics import Findings, Severity
 from relevo.config.text.expanded import Copied, ExpandedLine
 from relevo.config.text.includes import INCLUDES, Includer, Reader
 from relevo.config.text.macros import SPECIAL, Expander
 from relevo.config.text.place import How, Place, Step
-from relevo.config.text.source import MAX_LINE_LENGTH, Line, Words, open_quote
-from relevo.octets import MARK
+from relevo.config.text.secrets import secret_start
+from relevo.config.text.source import MAX_LINE_LENGTH, Line, Words, control_characters, located_words, odd_blanks, open_quote
+from relevo.octets import MARK, has_foreign
 
 MAX_LINES: Final = 4_000_000
 """Lines in all files, counted before they are parsed: enough for 400 000 real servers, in less than 2 GB of memory."""
@@ -95,7 +95,7 @@ class Preprocessor:
         lines = text.split("\n")  # not ``splitlines``, which also splits at form feeds and at characters of Unicode
         self._findings.sources[file] = lines
         if MARK in text:
-            lines = characters.without_marks(lines, file, chain, self._findings)
+            lines = without_marks(lines, file, chain, self._findings)
         self._definitions.look_for_seed(text)
         self._expander.forget_lines()  # a file that is included again has another chain
 
@@ -127,7 +127,7 @@ class Preprocessor:
         if len(line.text) > MAX_LINE_LENGTH or "\0" in line.text:
             self._refuse_line(line)
         elif self._definitions.collecting or SPECIAL.search(line.text):
-            line = characters.checked(line, self._findings)
+            line = checked(line, self._findings)
             # Included files come with absolute paths; the first file is named as on the command line.
             folder = line.file.rpartition("/")[0] if line.file.startswith("/") else self._main_folder
             for expanded in self._expander.expand(line, folder):
@@ -139,7 +139,7 @@ class Preprocessor:
         else:
             words = Words.of(line.text)
             if words.all:  # a comment may have any characters
-                cleaned = characters.checked(line, self._findings)
+                cleaned = checked(line, self._findings)
                 yield from self._line_or_included(cleaned, words if cleaned is line else Words.of(cleaned.text), outer)
 
     def _line_or_included(self, line: Line, words: Words, outer: tuple[str, ...]) -> Iterator[Run | SplitLine]:
@@ -187,3 +187,82 @@ def _is_plain(text: str) -> bool:
 def flatten(text: str, file: str, reader: Reader, surroundings: Surroundings = NOWHERE) -> str:
     """Return ``text`` as the parser sees it: with includes and macros expanded, and without the lines of other nodes."""
     return "".join(f"{line.text}\n" for line, _ in Preprocessor(reader, Findings(), surroundings).read(text, file))
+
+
+# Reports characters that make a line mean something else than it seems to: editors and web pages leave them in files.
+#
+# These are byte-order marks, no-break spaces, curly quotes, bytes of another encoding, control characters, and a quote without its
+# partner. Where a character is replaced, one other takes its place, so that findings still point at the columns of the file.
+
+
+_CURLY_QUOTES: Final = frozenset("\u201c\u201d\u201e\u2018\u2019\u201a")
+_REPLACEMENT: Final = "\N{REPLACEMENT CHARACTER}"
+
+
+def without_marks(lines: list[str], file: str, chain: tuple[Step, ...], findings: Findings) -> list[str]:
+    """Return a copy of ``lines`` with a blank for each byte-order mark. Concatenated files have such marks in the middle."""
+    cleaned = list(lines)
+    for number, line in enumerate(lines, 1):
+        if line.startswith(MARK):
+            cleaned[number - 1] = f" {line[1:]}"
+            message = "the file has a byte-order mark here: keepalived misreads what is behind it"
+            findings.add(Severity.NOTE, Place(file, number, chain=chain), message, "save it as UTF-8 without a mark")
+    return cleaned
+
+
+def checked(line: Line, findings: Findings) -> Line:
+    """Report the suspicious characters of a line. Return the line itself, or a new one if it has control characters."""
+    if not line.text.isascii():
+        _check_blanks(line, findings)
+        _check_encoding(line, findings)
+        _check_curly_quotes(line, findings)
+    # Control characters could steer a terminal, or end a line of a protocol. A secret keeps them, as it is never shown.
+    columns = control_characters(line.text)
+    if columns and secret_start(line.text) == len(line.text):
+        line = _with_replacements(line, columns, findings)
+    if '"' in line.text and (column := open_quote(line.text)):
+        findings.add(Severity.WARNING, _at(line, column), "quote is never closed", 'add the closing "')
+    return line
+
+
+def _check_blanks(line: Line, findings: Findings) -> None:
+    blanks = odd_blanks(line.text)
+    if blanks:
+        import unicodedata  # imported late: few files have such a blank
+
+        column, character = blanks[0]
+        name = unicodedata.name(character, "an odd blank").lower()
+        message = f"U+{ord(character):04X} ({name}) is taken for a blank; keepalived takes it for part of a word"
+        findings.add(Severity.WARNING, _at(line, column), message, "write an ordinary blank")
+
+
+def _check_encoding(line: Line, findings: Findings) -> None:
+    if not has_foreign(line.text):
+        return
+    words = [word for word, _, _ in located_words(line.text)]
+    index = next((index for index, word in enumerate(words) if has_foreign(word)), None)
+    if index is not None:  # otherwise the bytes are in a comment
+        message = f"'{words[0]}' has a byte that is no UTF-8: it is used as it is written, as by keepalived"
+        hint = "keep the files of all nodes in one encoding: in another one the same letter is another byte"
+        findings.add(Severity.NOTE, line.place(index), message, hint)
+
+
+def _check_curly_quotes(line: Line, findings: Findings) -> None:
+    for word, column, _ in located_words(line.text):
+        if word[:1] in _CURLY_QUOTES:
+            message = f'{word[0]} is a part of the word, in keepalived too: only " groups words'
+            findings.add(Severity.NOTE, _at(line, column), message, 'write "')
+            return
+
+
+def _with_replacements(line: Line, columns: list[int], findings: Findings) -> Line:
+    characters = list(line.text)
+    message = f"control character \\x{ord(characters[columns[0] - 1]):02x} in a word: {_REPLACEMENT} is used"
+    findings.add(Severity.WARNING, _at(line, columns[0]), message, "remove it")
+    for column in columns:
+        characters[column - 1] = _REPLACEMENT
+    return Line(line.file, line.number, "".join(characters), line.chain)
+
+
+def _at(line: Line, column: int) -> Place:
+    return Place(line.file, line.number, column, chain=line.chain)

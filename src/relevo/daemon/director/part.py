@@ -18,7 +18,6 @@ from typing import Any, Final
 from relevo.daemon.control.kept_events import Recovered
 from relevo.daemon.director import ENTRY, worker
 from relevo.daemon.director.causes import Causes
-from relevo.daemon.director.fencing import fence
 from relevo.daemon.director.keys import key_files
 from relevo.daemon.director.messages import FromWorker, HelloHeard, LinkMade, Start, ToWorker
 from relevo.daemon.messages import Rehearse, Reload
@@ -30,12 +29,14 @@ from relevo.host.files.keys import keys_in
 from relevo.host.network.addresses import AddressTable
 from relevo.host.network.kernel_setting import KernelSetting
 from relevo.host.processes import systemd
+from relevo.host.processes.run_command import run_command
+from relevo.host.processes.scripts import prepare
 from relevo.machines.said import Symptom
 from relevo.model import Configuration
 from relevo.model.problems import Kind
 from relevo.node.balancer.cluster import HelloTaken
 from relevo.node.director.effects import DirectorChanged, Fence, InstanceChanged, LocalAddresses, SessionChanged
-from relevo.node.director.observation import HandOverRequested, Observation, PlaneReady, Synced
+from relevo.node.director.observation import Fenced, HandOverRequested, Observation, PlaneReady, Synced
 from relevo.node.recorder.tape import SIZE
 from relevo.observe.history import EventKind
 from relevo.severity import Severity
@@ -203,3 +204,19 @@ class DirectorPart(WorkerPart[ToWorker]):
         """Allow an instance to take over by its priority again."""
         self.handed_over.discard(instance)
         self.send(HandOverRequested(instance, back=True))
+
+
+# Runs ``fence_script`` in the supervisor: the director may not start programs.
+
+
+async def fence(configuration: Configuration, address: str) -> Fenced:
+    """Run the script with the address of the lost director as its last argument."""
+    script, settings = configuration.directors.fence, configuration.global_defs
+    if script is None:
+        return Fenced(address, "a reload has removed the script")
+    try:
+        command = prepare(script, settings)
+    except HostError as error:
+        return Fenced(address, str(error))
+    result = await run_command((*command.argv, address), limit_s=settings.script_timeout_s, identity=command.identity)
+    return Fenced(address, "" if result.succeeded else f"{command.argv[0]}: {result.reason}")

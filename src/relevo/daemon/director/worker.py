@@ -25,7 +25,6 @@ from relevo.daemon.clock import Clock
 from relevo.daemon.director import ROLE
 from relevo.daemon.director.beating import Beating
 from relevo.daemon.director.keys import advert_keys, key_files
-from relevo.daemon.director.leasing import Leasing
 from relevo.daemon.director.listeners import Listeners
 from relevo.daemon.director.messages import HelloHeard, Report, Start, ToWorker
 from relevo.daemon.director.network import Network
@@ -34,6 +33,7 @@ from relevo.daemon.messages import Ready, Rehearse, Reload, StepsTaken, Stop, Ta
 from relevo.errors import HostError
 from relevo.host import libc
 from relevo.host.files.keys import Key, keys_in
+from relevo.host.network.addresses import AddressTable
 from relevo.host.network.interfaces import drain
 from relevo.host.network.neighbours import Neighbours
 from relevo.host.processes import privileges
@@ -41,13 +41,14 @@ from relevo.host.sockets.bfd_port import BfdPort
 from relevo.host.sockets.neighbour_sender import NeighbourSender
 from relevo.host.sockets.vrrp_port import Arrived
 from relevo.machines.machine import earliest
-from relevo.machines.said import limited
+from relevo.machines.said import Hold, Said, limited
 from relevo.model import Configuration
+from relevo.model.problems import Kind
 from relevo.model.process import DEFAULT_REALTIME_PRIORITY
 from relevo.node.director import effects as do
 from relevo.node.director import observation
-from relevo.node.director.director import startup_hold_s
-from relevo.node.director.observation import World
+from relevo.node.director.director import Director, startup_hold_s
+from relevo.node.director.observation import SetAddress, World
 from relevo.node.plan.director import DirectorBefore, director_steps, rehearse_director
 from relevo.node.recorder.director import DirectorRecorder, DirectorStart
 from relevo.node.recorder.tape import Memory
@@ -320,3 +321,33 @@ class DirectorWorker:
         except HostError as error:
             return observation.BfdFailed(str(error))
         return None
+
+
+# Renews the lifetimes of virtual addresses. ``relevo.node.director.director`` says which have one, and why.
+
+
+class Leasing:
+    """Keeps the kernel's lifetimes as the director wants them. What fails goes to ``say``."""
+
+    def __init__(self, table: AddressTable, say: Callable[[Said], None]) -> None:
+        self.deadline: float | None = None
+        """When ``follow`` must be called at the latest."""
+        self._table = table
+        self._say = say
+        self._given: dict[SetAddress, int] = {}
+
+    def follow(self, director: Director, now: float) -> None:
+        """Renew what is due. The kernel tells of each renewal as of a change, which must not lead to the next one."""
+        lifetimes = director.lifetimes
+        if lifetimes == self._given and (self.deadline is None or now < self.deadline):
+            return
+        # Only those that are still there: to renew a missing address is to add it.
+        lasting = (self._given.keys() - lifetimes.keys()) & {observed.set for observed in director.world.addresses}
+        for address in (*lifetimes, *lasting):
+            try:
+                self._table.renew(address, lifetimes.get(address))
+            except HostError as error:
+                subject = f"lifetime of {address.address}"
+                self._say(Hold(Kind.KERNEL_REFUSES, subject, str(error), lasts_s=lifetimes.get(address) or self._given[address]))
+        self._given = lifetimes
+        self.deadline = now + min(lifetimes.values()) / 2 if lifetimes else None

@@ -13,18 +13,20 @@ than one router it settles: it compares what the routers need with what there is
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from typing import Final
 
 from relevo.machines.machine import earliest
 from relevo.machines.vrrp import State
 from relevo.model import Configuration
-from relevo.node.director import leases, observation
+from relevo.node.director import observation
 from relevo.node.director.announcements import Announcements
 from relevo.node.director.bfd import Sessions
 from relevo.node.director.buffer import EffectBuffer
 from relevo.node.director.effects import Confirm, Effect, OpenPort
 from relevo.node.director.hearing import Hearing
 from relevo.node.director.interfaces import Interfaces
-from relevo.node.director.observation import AddressKey, Input, SetAddress, World
+from relevo.node.director.network import removal, wanted_addresses
+from relevo.node.director.observation import AddressKey, Input, ObservedAddress, SetAddress, World
 from relevo.node.director.peers import Peers
 from relevo.node.director.router import Router
 from relevo.node.director.second_way import SecondWay
@@ -33,6 +35,7 @@ from relevo.node.director.sources import SourceKey, Sources
 from relevo.node.director.standings import Standings
 from relevo.node.director.virtual_routers import VirtualRouters
 from relevo.node.part import Part
+from relevo.wire import rtnetlink
 
 _FREQUENT = (
     observation.PacketReceived,
@@ -135,7 +138,7 @@ class Director:
     @property
     def lifetimes(self) -> dict[SetAddress, int]:
         """The addresses that are to lapse unless they are renewed, with their seconds."""
-        return leases.lifetimes(self.situation) if self.second_way.proof.yields and not self.finished else {}
+        return lifetimes(self.situation) if self.second_way.proof.yields and not self.finished else {}
 
     # -- interface of every machine ----------------------------------------------------------------------------
 
@@ -233,3 +236,39 @@ def startup_hold_s(configuration: Configuration, uptime_s: float) -> float:
     """Return the seconds that a starting daemon waits before it takes over; ``uptime_s`` is the machine's age."""
     settings = configuration.global_defs
     return max(settings.vrrp_startup_delay_s, settings.vrrp_delay_after_boot_s - uptime_s, 0.0)
+
+
+# Which virtual addresses lapse unless the director renews them: how a master yields whose daemon stands still.
+#
+# Swapped out or under a debugger it can prove nothing and remove nothing, while its kernel goes on answering for the addresses.
+# So with ``without_proof yield`` they have a lifetime (``valid_lft``, ip-address(8)), and the kernel removes them before a backup
+# takes over. It is not the default: a late director loses its service, and each renewal wakes every program that watches
+# addresses.
+
+
+INTERVALS: Final = 2
+"""Advert intervals of a lifetime. A backup waits for three from the last advert, which may be one before the last renewal."""
+SHORTEST_S: Final = 2
+"""The kernel counts whole seconds, and looks once a second at most (``check_lifetime`` in net/ipv4/devinet.c)."""
+
+
+def lifetimes(situation: Situation) -> dict[SetAddress, int]:
+    """Return the seconds of the virtual addresses that this node has set, but for those that would take others with them."""
+    world, seconds = situation.world, {}
+    for instance in situation.configuration.vrrp_instances:
+        for key in wanted_addresses((instance,), world).keys() & situation.addresses.placed:
+            seconds[key] = max(SHORTEST_S, int(INTERVALS * instance.advert_interval_s))
+    lasting = [observed for observed in world.addresses if observed.set.key not in seconds]
+    return {
+        observed.set: seconds[observed.set.key]
+        for observed in world.addresses
+        if observed.set.key in seconds and _lapses_alone(observed, lasting)
+    }
+
+
+def _lapses_alone(observed: ObservedAddress, lasting: list[ObservedAddress]) -> bool:
+    address = observed.set
+    if ":" in address.address:
+        # The route of its prefix would get the lifetime too (``modify_prefix_route``), though it is the host's as well.
+        return address.prefix_length == 128 or bool(address.flags & rtnetlink.NO_PREFIX_ROUTE)
+    return not removal(observed, lasting).survivors

@@ -20,11 +20,12 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from relevo.host.network.netlink import NetlinkError
-from relevo.planes.ebpf import clsact, syscall
+from relevo.host.network.netlink import ROUTE, NetlinkError, ask_once
+from relevo.planes.ebpf import syscall
 from relevo.planes.ebpf.devices import Device, devices, is_card, no_xdp, sends_redirected
 from relevo.planes.ebpf.instance import LINKS, Instance
 from relevo.planes.port import PlaneEvent
+from relevo.wire import traffic_control
 
 # From linux/bpf.h and linux/if_link.h.
 TCX_INGRESS: Final = 46
@@ -123,7 +124,7 @@ class Attacher:
     def _forget(self, index: int) -> None:
         """Clean up after a removed interface, whose index may be reused."""
         if Hook.TC in self._attachments.pop(index).hooks:  # it may still be there, as a port of a bridge or bond
-            clsact.remove_filter(index)
+            remove_filter(index)
         for file in self._links.glob(f"*-{index}"):
             file.unlink(missing_ok=True)
         self._exits.delete(_u32(index))
@@ -155,7 +156,7 @@ class Attacher:
                 if first == self._id_of(device.program):
                     return ""
                 return f"another program, number {first} in 'bpftool prog', is before it and may keep packets from it"
-            if Hook.TC in attachment.hooks and any(priority < clsact.PRIORITY for priority in clsact.filters(device.index)):
+            if Hook.TC in attachment.hooks and any(priority < PRIORITY for priority in filters(device.index)):
                 return "other filters are before it and may keep packets from it: tc filter show"
         except (OSError, ValueError):  # the interface has just gone
             pass
@@ -187,7 +188,7 @@ class Attacher:
         file = self._links / f"{device.program}-{device.index}"
         program = self._programs[f"relevo_{device.program}"]
         if behind_filters:
-            clsact.add_filter(device.index, program)
+            add_filter(device.index, program)
             file.unlink(missing_ok=True)  # only now that the filter is there, so that no packet passes without a program
             return Hook.TC
         if self._has_tcx(device):
@@ -197,7 +198,7 @@ class Attacher:
         except OSError as error:
             if error.errno not in (errno.EINVAL, errno.EOPNOTSUPP, errno.ENOTSUP):
                 raise
-            clsact.add_filter(device.index, program)  # the kernel has no TCX
+            add_filter(device.index, program)  # the kernel has no TCX
             return Hook.TC
         syscall.pin_in_place(link, str(file))
         return Hook.TCX
@@ -233,7 +234,7 @@ class Attacher:
         """Detach the programs from every interface."""
         for attachment in self._attachments.values():
             if Hook.TC in attachment.hooks:
-                clsact.remove_filter(attachment.index)
+                remove_filter(attachment.index)
             self._detach_xdp(attachment)
         for file in self._links.glob("*"):
             if not file.name.startswith("xdp-"):
@@ -260,13 +261,50 @@ def remove_filters(pins: Path) -> None:
         return
     for device in devices():
         with contextlib.suppress(OSError):  # the interface has just gone
-            if program_ids & clsact.programs(device.index):
-                clsact.remove_filter(device.index)
+            if program_ids & programs(device.index):
+                remove_filter(device.index)
 
 
 def _has_filter(device: Device) -> bool:
-    return clsact.PRIORITY in clsact.filters(device.index)
+    return PRIORITY in filters(device.index)
 
 
 def _u32(value: int) -> bytes:
     return value.to_bytes(4, "little")
+
+
+# Programs as filters of traffic control, where the kernel has no TCX links (before 6.6), or where other filters go first.
+#
+# Such a filter belongs to nobody: it outlives the daemon without a pin, and every tool can delete it.
+
+
+PRIORITY: Final = traffic_control.PRIORITY
+
+
+def filters(index: int) -> set[int]:
+    """Return the priorities of an interface's filters for incoming packets."""
+    return {traffic_control.priority_of(answer) for answer in ask_once(ROUTE, traffic_control.list_filters, index)}
+
+
+def programs(index: int) -> set[int]:
+    """Return the numbers of the programs that these filters run."""
+    return {traffic_control.program_of(answer) for answer in ask_once(ROUTE, traffic_control.list_filters, index)} - {0}
+
+
+def remove_filter(index: int) -> None:
+    """Delete our filter from ``clsact``; the qdisc stays, because other tools may use it."""
+    with contextlib.suppress(OSError):
+        ask_once(ROUTE, traffic_control.delete_filters, index, PRIORITY)
+
+
+def add_filter(index: int, program: int) -> None:
+    """Attach ``program`` as a ``clsact`` filter; the qdisc is added if it is missing. ``OSError`` with the kernel's reason."""
+    try:
+        ask_once(ROUTE, traffic_control.add_clsact, index)
+    except NetlinkError as error:
+        if error.errno != errno.EEXIST:  # another tool has added it, or we have
+            raise OSError(error.errno, f"clsact: {error.strerror}") from error
+    try:
+        ask_once(ROUTE, traffic_control.put_filter, index, PRIORITY, program, "relevo")
+    except NetlinkError as error:
+        raise OSError(error.errno, f"filter: {error.strerror}") from error

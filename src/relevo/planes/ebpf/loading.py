@@ -18,14 +18,14 @@ import hashlib
 import os
 import secrets
 import time
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
 from relevo.errors import PlaneError
-from relevo.planes.ebpf import filters, former, local_ports, syscall
+from relevo.planes.ebpf import filters, local_ports, syscall
 from relevo.planes.ebpf.instance import LINKS, Instance
 from relevo.planes.ebpf.layout import LAYOUT_VERSION, Settings
 from relevo.planes.ebpf.libbpf import Object, require_programs
@@ -50,7 +50,7 @@ def open_instance(path: Path, sizes: Sizes) -> Instance:
     maps = _pinned_maps(path / "maps")
     adopted = bool(maps)
     # Loading takes more than a second, so programs of the same build are used as they are. But a converted layout lacks maps.
-    programs = _pinned_programs(path / build) if adopted and not former.lacks_maps(maps) else {}
+    programs = _pinned_programs(path / build) if adopted and not lacks_maps(maps) else {}
     if not programs:
         if adopted:  # new maps of services go with the former ones: each has a value for every service
             sizes = msgspec.structs.replace(sizes, services=maps["services"].max_entries)
@@ -93,7 +93,7 @@ def fingerprint() -> str:
 def _pinned_maps(folder: Path) -> dict[str, Map]:
     """Open the pinned maps if they have this layout or can be converted to it; remove them if not."""
     try:
-        if former.convert(folder, _layout_version(folder)):
+        if convert(folder, _layout_version(folder)):
             return _opened_maps(folder)
     except OSError:
         pass  # none are there, or some are missing or another's
@@ -191,3 +191,62 @@ def _renew_links(links: Path, programs: Mapping[str, int]) -> None:
             continue  # behind netfilter's filters, where a program cannot be replaced: filters.py adds the new one first
         with contextlib.suppress(OSError), syscall.opened(file) as link:  # its interface may be gone
             syscall.link_update(link, program)
+
+
+# Pinned maps of former releases, so that an upgrade keeps every connection.
+#
+# The maps that hold services and connections have the same values in each layout of ``RENAMED``, some under other names. The rest
+# is made anew: it is of use for some minutes at most, or only counts.
+#
+# Who changes the layout adds the version that it had to ``RENAMED``, as long as the maps in ``KEPT`` have the same values. A
+# change of one of these needs more: somebody has to convert what is in it, or every upgrade ends all connections.
+
+
+KEPT: Final = frozenset(
+    (
+        "buckets",
+        "exits",
+        "guards",
+        "listings",
+        "server_lists",
+        "servers",
+        "service_index",
+        "services",
+        "settings",
+        "snat_addresses",
+        "traffic",
+        "translations",
+    )
+)
+"""Maps whose values are the same in every layout of ``RENAMED``."""
+RENAMED: Final[dict[int, dict[str, str]]] = {
+    4: {"rosters": "server_lists", "locals": "snat_addresses"},
+    6: {},
+    7: {},
+    8: {},
+    9: {},
+    10: {},
+    11: {},
+}
+"""Former names of kept maps, by the layout version that had them."""
+
+
+def lacks_maps(pinned: Collection[str]) -> bool:
+    """Whether a layout was converted just now: the maps that are not kept are made when the programs are loaded."""
+    return KEPT.issuperset(pinned)
+
+
+def convert(folder: Path, version: int) -> bool:
+    """Keep what this layout can use of the pinned maps in ``folder``; return whether it can. A second run does no harm.
+
+    There is one if the daemon is killed before it has loaded its programs: until then the maps have their former version.
+    """
+    if version not in RENAMED:
+        return version == LAYOUT_VERSION
+    for former, name in RENAMED[version].items():
+        if (folder / former).exists():
+            (folder / former).rename(folder / name)
+    for file in folder.iterdir():
+        if file.name not in KEPT:
+            file.unlink()
+    return True

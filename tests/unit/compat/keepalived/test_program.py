@@ -13,9 +13,10 @@ from typing import Any, NamedTuple
 import pytest
 from msgspec.structs import asdict
 
-from relevo.compat.keepalived import command, places
+from relevo.compat.keepalived import command
+from relevo.compat.keepalived import command as places
+from relevo.compat.keepalived.command import pid_files_of, run_folder
 from relevo.compat.keepalived.options import read
-from relevo.compat.keepalived.places import pid_files_of, run_folder
 from relevo.daemon.launch import Start
 from relevo.daemon.options import Scope
 from relevo.host.files import folders

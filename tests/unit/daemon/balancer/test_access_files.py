@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from relevo.daemon.balancer import access_files
+from relevo.daemon.balancer import part as access_files
 from relevo.daemon.balancer.messages import PlaneAnswer, ReadAccess
 from relevo.errors import NoAnswer
 from relevo.host.files import prefix_lists

@@ -8,7 +8,7 @@ from base64 import b64encode
 import pytest
 
 from relevo.host.sockets import http_client
-from relevo.host.sockets.web_proxy import proxy_for
+from relevo.host.sockets.http_client import proxy_for
 from tests.unit.probes.certificates import self_signed
 
 NAME = "chat.example"

@@ -40,7 +40,7 @@ from relevo.model.link import Link
 from relevo.model.routes import NextHop, Route, Rule
 from relevo.node.director.director import Director, startup_hold_s
 from relevo.node.director.effects import GroupChanged, InstanceChanged, InstanceNoticed, RemoveAddress, RemoveRoute
-from relevo.node.director.link_delays import LinkDelays
+from relevo.node.director.interfaces import LinkDelays
 from relevo.node.director.observation import (
     AddressClaimed,
     AnnouncementFailed,

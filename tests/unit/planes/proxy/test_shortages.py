@@ -11,8 +11,8 @@ import pytest
 
 from relevo.model import Endpoint, ServiceKey
 from relevo.model.table import DeleteService, EditService, ServerEntry, ServiceEntry
+from relevo.planes.proxy.engine import COMES_BACK_S, RETRY_S
 from relevo.planes.proxy.listener import QUEUED_S
-from relevo.planes.proxy.ports import COMES_BACK_S, RETRY_S
 from tests.unit.planes.proxy.rig import CLIENT, SERVERS, Backend, echo, reset
 from tests.unit.planes.proxy.test_engine import Bench
 
