@@ -25,7 +25,7 @@ $(VENV)/.%: pyproject.toml scripts/setup
 setup: $(DEV) ## install Python's packages in .venv, and nothing else: no root needed
 
 quick: bpf ## test what you have changed, in ten seconds
-	@$(BIN)/python -m tests.quick
+	@$(BIN)/python -m tests.run_changed
 
 check: $(DEV) ## lint, types and the import contract, without tests
 	@$(BIN)/ruff format --check src tests bench packaging
@@ -44,7 +44,7 @@ proof: $(ALL) bpf ## run every test at full size, and half an hour of faults
 	@RELEVO_FULL=1 scripts/test "$(BIN)"
 	@$(BIN)/python -m tests.soak --seeds 1-3 --minutes 10
 
-CLUSTER := examples/article/master.conf examples/article/backup.conf
+CLUSTER := examples/two-node-nat/master.conf examples/two-node-nat/backup.conf
 
 demo: $(LAB) ## run and check the article's cluster
 	@$(BUILD_BPF)
@@ -61,7 +61,7 @@ fuzz: $(DEV) ## feed every parser corrupt input: make fuzz FUZZ=1000000
 	@RELEVO_FUZZ=$(FUZZ) $(BIN)/python -m pytest -q -s tests/unit/config/test_fuzz.py tests/unit/wire/test_fuzz.py tests/unit/probes/test_fuzz.py
 
 coverage: $(DEV) ## measure how the unit tests cover the core packages
-	@$(BIN)/coverage run -m pytest -q tests/unit && $(BIN)/coverage report --include 'src/relevo/model/*,src/relevo/config/*,src/relevo/wire/*,src/relevo/machines/*,src/relevo/schedulers/*'
+	@$(BIN)/coverage run -m pytest -q tests/unit && $(BIN)/coverage report --include 'src/relevo/model/*,src/relevo/config/*,src/relevo/wire/*,src/relevo/fsm/*,src/relevo/schedulers/*'
 
 BUILD_BPF = $(BIN)/python -m relevo.planes.ebpf.build || echo "setup: without them the ebpf plane is left out" >&2; \
 	$(BIN)/python -m relevo.planes.proxy.build || echo "setup: without it the proxy plane relays in Python" >&2

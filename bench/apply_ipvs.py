@@ -26,9 +26,9 @@ from bench.compile import configuration
 from bench.measure import in_turn
 from bench.rig import program
 from relevo.config import compile_text
-from relevo.machines.pool import PoolMachine
-from relevo.model.table import EditServer
-from relevo.node.balancer.table import reconcile
+from relevo.fsm.pool import PoolMachine
+from relevo.model.service_table import EditServer
+from relevo.node.balancer.reconcile_table import reconcile
 from relevo.planes.ipvs.convert import identity_of
 from relevo.planes.ipvs.kernel import Kernel
 from relevo.planes.ipvs.plane import IpvsPlane

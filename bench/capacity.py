@@ -18,14 +18,14 @@ from ipaddress import ip_address
 from multiprocessing.connection import Connection
 from pathlib import Path
 
-from bench.live import native
+from bench.mass_server_failure import wait
 from bench.measure import cpu_s, pids_of, show
-from bench.rack import wait
 from bench.rig import SERVERS, VIP, Rig
+from bench.xdp_live_frames import native
 from relevo.host.processes.privileges import raise_descriptor_limit
 from relevo.lab.namespaces import netlink
-from relevo.planes.catalogue import pin_folder
 from relevo.planes.ebpf.pins import remove_pins
+from relevo.planes.registry import pin_folder
 
 WAYS = ("NAT", "FULLNAT", "proxy")
 CLIENTS = "10.64.0.0"

@@ -11,10 +11,10 @@ import sys
 
 from bench import datagrams
 from bench.forwarding import allow_forwarding
-from bench.live import native
+from bench.forwarding_paths import WAYS, Service, has_ipvs
 from bench.measure import HEADER, Comparison, in_turn, save, show
 from bench.rig import SERVERS, VIP, Rig
-from bench.ways import WAYS, Service, has_ipvs
+from bench.xdp_live_frames import native
 from relevo.lab.namespaces import bring_up, index_of, netlink
 from relevo.model import Protocol
 

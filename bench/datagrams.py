@@ -7,10 +7,10 @@ import socket
 import sys
 import time
 
-from bench.live import Generator
+from bench.forwarding_paths import WAYS, Service, counting, taking_frames, through_relevo
 from bench.measure import in_turn
 from bench.rig import SERVERS, VIP, Rig
-from bench.ways import WAYS, Service, counting, taking_frames, through_relevo
+from bench.xdp_live_frames import Generator
 from relevo.lab.namespaces import index_of, netlink
 from relevo.model import Protocol
 

@@ -30,17 +30,17 @@ import msgspec
 from tests.netns.conftest import state_of, wait_for_state, wait_until
 from tests.netns.test_forged_sync import SYNC_ID, forged_entry
 
+from bench.advert_flood import SECONDS, director_cpu_s, frames
 from bench.failover import ping_gap
-from bench.flood import SECONDS, director_cpu_s, frames
 from bench.measure import pids_of, show
 from relevo.api import schema
 from relevo.api.client import SOCKET_NAME
-from relevo.daemon.files.configuration import compile_file
+from relevo.daemon.config.configuration import compile_file
 from relevo.host import libc
+from relevo.lab.backends import Namespaces
 from relevo.lab.client import Client
 from relevo.lab.cluster import Cluster
 from relevo.lab.namespaces import bring_up, index_of, netlink
-from relevo.lab.stages import Namespaces
 from relevo.lab.topology import plan
 from relevo.model import Endpoint
 from relevo.wire import ipvs_sync

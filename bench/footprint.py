@@ -10,15 +10,15 @@ from pathlib import Path
 
 from bench.measure import Comparison, pids_of, processor_time, pss, save, show
 from bench.rig import program
-from relevo.daemon.files.configuration import compile_file
+from relevo.daemon.config.configuration import compile_file
+from relevo.lab.backends import choose_stage
 from relevo.lab.cluster import Cluster
-from relevo.lab.stages import choose_stage
 from relevo.lab.topology import Host, plan
 from relevo.observe.snapshot import Snapshot
 
 LIMIT_S = 60
 RELEVO = str(Path(sys.executable).with_name("relevo"))
-ARTICLE = Path(__file__).parents[1] / "examples" / "article" / "master.conf"
+ARTICLE = Path(__file__).parents[1] / "examples" / "two-node-nat" / "master.conf"
 
 
 def rss(pid: int) -> int:

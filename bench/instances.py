@@ -12,7 +12,7 @@ from pathlib import Path
 
 from tests.interop.pair import Node, Pair
 
-from bench.flood import director_cpu_s
+from bench.advert_flood import director_cpu_s
 from bench.measure import HEADER, Comparison, save, show
 from bench.rig import program
 from relevo.config import compile_text

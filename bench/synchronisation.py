@@ -18,15 +18,15 @@ from pathlib import Path
 
 from relevo.api import schema
 from relevo.api.client import ask
-from relevo.daemon.files.configuration import compile_file
+from relevo.daemon.config.configuration import compile_file
+from relevo.lab.backends import Namespaces
 from relevo.lab.client import Client, Prober, still_alive
 from relevo.lab.cluster import Cluster
-from relevo.lab.stages import Namespaces
 from relevo.lab.topology import Host, plan
 from relevo.model import Endpoint
-from relevo.model.table import SyncState
+from relevo.model.service_table import SyncState
 
-ARTICLE = Path(__file__).parents[1] / "examples" / "article"
+ARTICLE = Path(__file__).parents[1] / "examples" / "two-node-nat"
 WEB = Endpoint("192.168.6.240", 80)
 DATAGRAMS = Endpoint("192.168.6.240", 5353)
 UDP_SERVICE = """

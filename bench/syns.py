@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any
 
-from bench.live import native
+from bench.xdp_live_frames import native
 from relevo.lab.namespaces import index_of, netlink
 from relevo.model import Endpoint
 

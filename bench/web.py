@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.interop.pair import Pair
-from tests.netns.browsing import browser
+from tests.netns.browser import browser
 
 from bench.checks import BASE, configuration, serve
 from bench.failover import _after_an_advert, ping_gap

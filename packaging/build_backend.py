@@ -126,7 +126,7 @@ def write_manual(library: Path) -> Iterator[tuple[str, list[str]]]:
     """Have a built package write its manual; yield the files for each folder in which man(1) looks."""
     folder = library.parent / "man"
     shutil.rmtree(folder, ignore_errors=True)  # of an earlier build, which may have had other commands
-    run_built(library, "scripts/manual.py", str(folder)).check_returncode()
+    run_built(library, "scripts/man_pages.py", str(folder)).check_returncode()
     for section in sorted(folder.iterdir()):
         yield f"share/man/{section.name}", sorted(map(str, section.iterdir()))
 

@@ -1,7 +1,7 @@
 """What a host may have, and whether each data plane works beside it. The measure is IPVS.
 
-``docs/reference/hosts.md`` is generated from this table, and ``tests/conformance/hosts.py`` builds each of these hosts and holds
-every plane to its entry. Where a plane lacks something, ``relevo.planes.hosts`` tells the administrator.
+``docs/reference/host-compatibility.md`` is generated from this table, and ``tests/conformance/host_setups.py`` builds each of these hosts and holds
+every plane to its entry. Where a plane lacks something, ``relevo.planes.host_compatibility`` tells the administrator.
 """
 
 from __future__ import annotations

@@ -4,21 +4,26 @@ from typing import Final
 
 from relevo.alerts import notify
 from relevo.config.services import groups
-from relevo.config.text import diagnostics, macros, preprocess, source, tree
+from relevo.config.text import diagnostics
+from relevo.config.text import macros
+from relevo.config.text import preprocess
+from relevo.config.text import tokenizer
+from relevo.config.text import tree
 from relevo.config.text.includes import MAX_INCLUDE_DEPTH, MAX_INCLUDED
 from relevo.daemon.control import event_files
-from relevo.daemon.files import compiler, reading
+from relevo.daemon.config import compiler
+from relevo.daemon.config import load_protocol
 from relevo.discovery import file as files
 from relevo.discovery import streams
 from relevo.host.files import configuration_file, includes, prefix_lists
 from relevo.host.processes import run_command
-from relevo.machines import mail_queue
-from relevo.node import ledger
+from relevo.fsm import mail_queue
+from relevo.node import problem_registry
 from relevo.node.discovery import found_servers
-from relevo.observe import history
+from relevo.observe import event_history
 from relevo.planes import persistence
 from relevo.planes.ebpf import layout
-from relevo.web import serving
+from relevo.web import server
 
 Row = tuple[str, float, str, str]
 """What is limited, how much there may be, the unit, and what happens beyond it."""
@@ -29,14 +34,14 @@ LEFT_OUT: Final = "the include is left out, with a finding"
 SECTIONS: Final[dict[str, tuple[Row, ...]]] = {
     "Configuration files": (
         ("a file", configuration_file.MAX_CONFIGURATION, "bytes", REFUSED),
-        ("a line", source.MAX_LINE_LENGTH, "characters", "the line is left out, with a finding"),
+        ("a line", tokenizer.MAX_LINE_LENGTH, "characters", "the line is left out, with a finding"),
         ("lines in all files", preprocess.MAX_LINES, "", REFUSED),
         ("statements in all files", tree.MAX_STATEMENTS, "", REFUSED),
         ("blocks in one another", tree.MAX_BLOCK_DEPTH, "", "an error"),
         ("members of a `virtual_server_group` or `local_address_group`", groups.MAX_MEMBERS, "", "the group is left out, with a finding"),
         ("findings of one severity that are listed", diagnostics.MAX_FINDINGS, "", "the others are counted"),
         ("memory of the process that reads them", compiler.MAX_MEMORY, "bytes", "a daemon goes on with what it has"),
-        ("time of a reading", reading.READ_S, "s", "the same"),
+        ("time of a reading", load_protocol.READ_S, "s", "the same"),
     ),
     "Includes": (
         ("included files", MAX_INCLUDED, "", "further includes are left out, with a finding"),
@@ -61,14 +66,14 @@ SECTIONS: Final[dict[str, tuple[Row, ...]]] = {
     ),
     "Alerts, events and clients": (
         ("mails that wait, and as many webhooks", mail_queue.MAX_QUEUED, "", "further ones are dropped, counted and logged"),
-        ("problems of one kind that a process holds", ledger.MAX_HELD, "", "one more stands for the others"),
+        ("problems of one kind that a process holds", problem_registry.MAX_HELD, "", "one more stands for the others"),
         ("notify scripts that wait", notify.MAX_WAITING, "", "further ones are dropped, counted and logged"),
         ("notify scripts at the same time", notify.MAX_RUNNING, "", "the others wait"),
         ("output of a command", run_command.MAX_OUTPUT, "bytes", "it counts as failed"),
-        ("events of servers that are kept", history.MAX_SERVER_EVENTS, "", "the oldest is forgotten"),
-        ("other events that are kept", history.MAX_OTHER_EVENTS, "", "the oldest is forgotten"),
+        ("events of servers that are kept", event_history.MAX_SERVER_EVENTS, "", "the oldest is forgotten"),
+        ("other events that are kept", event_history.MAX_OTHER_EVENTS, "", "the oldest is forgotten"),
         ("each file of events in the state folder", event_files.MAX_FILE, "bytes", "it takes the place of the one before"),
-        ("clients of the dashboard, API and metrics", serving.MAX_CLIENTS, "", "others get status 503"),
+        ("clients of the dashboard, API and metrics", server.MAX_CLIENTS, "", "others get status 503"),
     ),
 }
 

@@ -23,14 +23,14 @@ from relevo.compat.keepalived.options import SIGNALS
 from relevo.config import compile_text
 from relevo.config.language.reference import blocks
 from relevo.model import Configuration
-from relevo.node.recorder import calls
-from relevo.observe.configuration import without_secrets
-from relevo.observe.former_names import with_former_names
-from relevo.sim.survey import Survey
+from relevo.node.recorder import decode_calls
+from relevo.observe.legacy_json_keys import with_former_names
+from relevo.observe.redacted_config import without_secrets
+from relevo.sim.worst_case import Survey
+from relevo.web.api_routes import BASE, OPERATIONS
 from relevo.web.metrics import exposition
 from relevo.web.openapi import document
-from relevo.web.operations import BASE, OPERATIONS
-from tests.unit.web.asking import snapshot
+from tests.unit.web.fake_client import snapshot
 
 
 def commands(command: click.Command, words: str) -> Iterator[str]:
@@ -94,7 +94,7 @@ def former_names() -> Iterator[str]:
 
 def recording_format() -> Iterator[str]:
     """Yield the tag and the fields of every input and decision that a recording can contain."""
-    for kind in (*calls.INPUTS.values(), *get_args(calls.Decision)):
+    for kind in (*decode_calls.INPUTS.values(), *get_args(decode_calls.Decision)):
         tag = kind.__struct_config__.tag
         yield f"recording {tag}"
         for field in msgspec.structs.fields(kind):

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from relevo.node.recorder.calls import Segment
+from relevo.node.recorder.decode_calls import Segment
 from relevo.node.recorder.file import read, written
 from relevo.node.recorder.replay import replay
-from relevo.node.recorder.tape import Memory
+from relevo.node.recorder.ring_buffer import Memory
 
 
 def segments(**memories: Memory) -> list[Segment]:

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from bench.live import compiled
 from bench.rig import SERVERS, Rig
+from bench.xdp_live_frames import compiled
 
 
 def test_the_rig_joins_client_director_and_servers(namespaces: None) -> None:
@@ -15,6 +15,6 @@ def test_the_rig_joins_client_director_and_servers(namespaces: None) -> None:
         rig.close()
 
 
-@pytest.mark.parametrize("program", ["cost", "traffic"])
+@pytest.mark.parametrize("program", ["xdp_packet_cost", "traffic"])
 def test_the_programs_are_compiled(ebpf: None, program: str) -> None:
     compiled(program).unlink()

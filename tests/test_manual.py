@@ -8,15 +8,15 @@ from pathlib import Path
 
 import pytest
 
-from relevo.web.operations import BASE, OPERATIONS
+from relevo.web.api_routes import BASE, OPERATIONS
 from tests.conftest import program
 
 ROOT = Path(__file__).parents[1]
 sys.path.insert(0, str(ROOT / "scripts"))
 
-import manual  # noqa: E402 - the scripts are no package
+import man_pages  # noqa: E402 - the scripts are no package
 
-MANUALS = manual.manuals()
+MANUALS = man_pages.manuals()
 
 
 @pytest.mark.parametrize("name", MANUALS)
@@ -29,10 +29,13 @@ def test_a_page_of_the_manual_has_no_fault(name: str) -> None:
 
 def test_every_command_and_every_option_says_what_it_does() -> None:
     silent = [
-        f"{name} {option}" for name, command in manual.commands() for option, says in manual.options(name, command) if not says
+        f"{name} {option}"
+        for name, command in man_pages.commands()
+        for option, says in man_pages.options(name, command)
+        if not says
     ]
     assert silent == []
-    assert [name for name, command in manual.commands() if not command.help] == []
+    assert [name for name, command in man_pages.commands() if not command.help] == []
 
 
 def test_every_path_of_the_api_is_on_its_page() -> None:

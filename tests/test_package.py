@@ -14,7 +14,7 @@ import pytest
 
 from relevo.planes.ebpf.objects import PROGRAMS
 from relevo.planes.proxy.objects import MACHINES
-from tests.size import sized
+from tests.scale import sized
 
 pytestmark = pytest.mark.slow
 

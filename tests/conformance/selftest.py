@@ -19,8 +19,8 @@ from scapy.layers.inet import IP
 
 from relevo.lab.namespaces import NetworkNamespaces, await_carrier, bring_up, index_of, netlink
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
-from relevo.model.table import AddServer, AddService, Operation, ServerEntry, ServiceEntry
-from relevo.planes.port import Refused
+from relevo.model.service_table import AddServer, AddService, Operation, ServerEntry, ServiceEntry
+from relevo.planes.interface import Refused
 
 PORT = 8080
 DATA = bytes(range(32))

@@ -16,8 +16,7 @@ import pytest
 
 from relevo.model import Endpoint, ServiceKey, Sysctl
 from relevo.model import Protocol as Transport
-from relevo.model.sysctls import DRAINS
-from relevo.model.table import (
+from relevo.model.service_table import (
     AddServer,
     AddService,
     Connection,
@@ -36,8 +35,9 @@ from relevo.model.table import (
     Trace,
     Traced,
 )
-from relevo.node.balancer.table import reconcile
-from relevo.planes.port import Refused
+from relevo.model.sysctls import DRAINS
+from relevo.node.balancer.reconcile_table import reconcile
+from relevo.planes.interface import Refused
 
 TCP, UDP = Transport.TCP, Transport.UDP
 REFUSED = "refused"

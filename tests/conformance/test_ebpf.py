@@ -14,12 +14,12 @@ from typing import Any, TypeVar
 import pytest
 
 from relevo.model import Endpoint, Forwarding, Sysctl
-from relevo.model.table import Connection, ConnectionFilter, DeleteService, Flow, Operation, ServiceState, Spared, Trace
-from relevo.planes.ebpf import forwarding
+from relevo.model.service_table import Connection, ConnectionFilter, DeleteService, Flow, Operation, ServiceState, Spared, Trace
+from relevo.planes.ebpf import loopback_sysctls as forwarding
 from relevo.planes.ebpf.pins import ROOT, remove_pins
 from relevo.planes.ebpf.plane import EbpfPlane
-from relevo.planes.port import Refused
-from tests.conformance.hosts import Host, HostSuite
+from relevo.planes.interface import Refused
+from tests.conformance.host_setups import Host, HostSuite
 from tests.conformance.packet_links import PacketAdapter
 from tests.conformance.selftest import DATA, SelftestSuite, Stage
 from tests.conformance.suite import PlaneSuite

@@ -14,14 +14,14 @@ import pytest
 
 from relevo.errors import PlaneError
 from relevo.model import Endpoint, PlaneTimeouts, Sysctl
-from relevo.model.table import Connection, ConnectionFilter, DeleteService, Flow, Operation, ServiceState, Spared, Trace
+from relevo.model.service_table import Connection, ConnectionFilter, DeleteService, Flow, Operation, ServiceState, Spared, Trace
+from relevo.planes.interface import Refused
 from relevo.planes.ipvs import unavailable_reason
 from relevo.planes.ipvs.convert import METHODS, PROTOCOLS
 from relevo.planes.ipvs.plane import IpvsPlane
-from relevo.planes.port import Refused
 from relevo.wire import ipvs_sync
 from relevo.wire.ipvs_netlink import Daemon, DaemonState
-from tests.conformance.hosts import Host, HostSuite
+from tests.conformance.host_setups import Host, HostSuite
 from tests.conformance.packet_links import PacketAdapter
 from tests.conformance.selftest import SelftestSuite, Stage
 from tests.conformance.suite import Lack, PlaneSuite

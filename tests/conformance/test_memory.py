@@ -9,9 +9,9 @@ import pytest
 
 from relevo.model import Endpoint, ServiceKey, Sysctl
 from relevo.model import Protocol as Transport
-from relevo.model.table import Connection, Flow, Operation, ServiceState, Spared, Trace
+from relevo.model.service_table import Connection, Flow, Operation, ServiceState, Spared, Trace
+from relevo.planes.interface import PickRefusal, Refused
 from relevo.planes.memory import MemoryPlane
-from relevo.planes.port import PickRefusal, Refused
 from tests.conformance.suite import REFUSED, RESET, TCP, Lack, Link, PlaneSuite, source_hash
 
 

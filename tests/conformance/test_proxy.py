@@ -12,9 +12,9 @@ import pytest
 
 from relevo.model import Endpoint, ServiceKey, Sysctl
 from relevo.model import Protocol as Transport
-from relevo.model.table import Connection, Flow, Operation, ServiceState, Spared, Trace
-from relevo.planes.port import Refused
-from tests.conformance.hosts import Host, HostSuite
+from relevo.model.service_table import Connection, Flow, Operation, ServiceState, Spared, Trace
+from relevo.planes.interface import Refused
+from tests.conformance.host_setups import Host, HostSuite
 from tests.conformance.selftest import Stage
 from tests.conformance.suite import REFUSED, RESET, TCP, UDP, Lack, Link, PlaneSuite
 from tests.unit.planes.proxy.rig import (

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from relevo.model.table import ConnectionFilter, DeleteService
+from relevo.model.service_table import ConnectionFilter, DeleteService
 from tests.ebpf.packets import Director
 from tests.ebpf.rig import Network, Plane, running
 

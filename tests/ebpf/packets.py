@@ -29,10 +29,10 @@ from scapy.packet import Packet, Raw
 
 from relevo.lab.namespaces import NetworkNamespaces, bring_up, index_of, netlink
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
-from relevo.model.table import AddServer, AddService, DeleteService, Operation, ServerEntry, ServiceEntry
+from relevo.model.service_table import AddServer, AddService, DeleteService, Operation, ServerEntry, ServiceEntry
 from relevo.planes.ebpf import syscall
 from relevo.planes.ebpf.attach import XDP, XDP_FLAGS_DRV_MODE
-from relevo.planes.ebpf.drops import Reason
+from relevo.planes.ebpf.drop_counters import Reason
 from relevo.planes.ebpf.layout import (
     BUCKET_SLOTS,
     LAST_SYNC_RETRIES,
@@ -46,9 +46,9 @@ from relevo.planes.ebpf.layout import (
     port_from,
     port_to,
 )
+from relevo.planes.ebpf.map_sizes import Sizes
 from relevo.planes.ebpf.pins import ROOT
 from relevo.planes.ebpf.plane import EbpfPlane
-from relevo.planes.ebpf.sizes import Sizes
 
 PASS, SHOT, REDIRECT = 0xFFFFFFFF, 2, 7  # TC_ACT_UNSPEC: on to the next program
 XDP_DROP, XDP_PASS, XDP_TX, XDP_REDIRECT = 1, 2, 3, 4

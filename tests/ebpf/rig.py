@@ -15,12 +15,12 @@ from typing import Any
 
 from relevo.lab.namespaces import NetworkNamespaces, await_carrier, bring_up, index_of, netlink
 from relevo.model import Endpoint, Protocol, Sysctl
-from relevo.model.table import Connection, ConnectionFilter, Flow, Operation, ServiceState, Spared, Trace
+from relevo.model.service_table import Connection, ConnectionFilter, Flow, Operation, ServiceState, Spared, Trace
 from relevo.planes.ebpf import syscall
+from relevo.planes.ebpf.map_sizes import Sizes
 from relevo.planes.ebpf.pins import ROOT
 from relevo.planes.ebpf.plane import EbpfPlane
-from relevo.planes.ebpf.sizes import Sizes
-from relevo.planes.port import Refused
+from relevo.planes.interface import Refused
 
 VIRTUAL = "10.1.0.240"
 VIRTUAL_6 = "fd00:1::240"

@@ -10,11 +10,11 @@ import pytest
 
 from relevo.errors import PlaneError
 from relevo.model import Endpoint, Protocol, Shield
-from relevo.model.access import Access, AccessChange, AccessPart, Ended, Listing, Listings, ListRead
-from relevo.model.table import Flow, Traced
-from relevo.planes.ebpf.drops import Reason
+from relevo.model.access_lists import Access, AccessChange, AccessPart, Ended, Listing, Listings, ListRead
+from relevo.model.service_table import Flow, Traced
+from relevo.planes.ebpf.access_lists import AccessLists
+from relevo.planes.ebpf.drop_counters import Reason
 from relevo.planes.ebpf.layout import SettingFlag, packed
-from relevo.planes.ebpf.listings import AccessLists
 from relevo.planes.ebpf.prefixes import key_of, text_of
 from tests.ebpf.packets import (
     CLIENT,

@@ -13,13 +13,13 @@ from relevo.cli import stop
 from relevo.host.network.netlink import NetlinkError
 from relevo.lab.namespaces import bring_up, index_of, netlink
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
-from relevo.model.table import AddServer, AddService, ServerEntry, ServiceEntry
-from relevo.planes import catalogue
+from relevo.model.service_table import AddServer, AddService, ServerEntry, ServiceEntry
+from relevo.planes import registry
 from relevo.planes.ebpf import attach
 from relevo.planes.ebpf import attach as clsact
 from relevo.planes.ebpf.devices import Device, devices
 from tests.ebpf.rig import PORT, VIRTUAL, Network, Plane, running
-from tests.unit.running import until
+from tests.unit.in_process_daemon import until
 
 pytestmark = pytest.mark.usefixtures("ebpf")
 
@@ -205,7 +205,7 @@ def test_an_interface_that_becomes_a_port_loses_its_filter(network: Network) -> 
 def test_a_stop_without_a_daemon_removes_its_filters_and_no_others(network: Network, monkeypatch: pytest.MonkeyPatch) -> None:
     def stop_without_daemon(plane: Plane) -> None:
         plane._run(plane.plane.close)
-        monkeypatch.setattr(catalogue, "pin_folder", lambda _: plane.path)
+        monkeypatch.setattr(registry, "pin_folder", lambda _: plane.path)
         with network.inside("director"):
             assert stop._remove_kept_connections(plane.path)
 

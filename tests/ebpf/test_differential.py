@@ -34,7 +34,7 @@ from tests.ebpf.packets import (
     ip,
     server,
 )
-from tests.size import sized
+from tests.scale import sized
 
 TCP_NUMBER, UDP_NUMBER, GRE = 6, 17, 47
 SYN = 0x02

@@ -8,7 +8,7 @@ import pytest
 from scapy.layers.inet import UDP
 
 from relevo.model import Forwarding, Protocol, ServiceKey
-from relevo.model.table import EditServer
+from relevo.model.service_table import EditServer
 from relevo.planes.ebpf.layout import SettingFlag
 from tests.ebpf.packets import (
     CLIENT,

@@ -11,8 +11,8 @@ from scapy.layers.inet6 import ICMPv6EchoRequest, IPv6, IPv6ExtHdrDestOpt, IPv6E
 from scapy.packet import Packet, Raw
 
 from relevo.model import Forwarding, Protocol, Tunnel, TunnelKind
-from relevo.model.table import AddServer, DeleteServer
-from relevo.planes.ebpf.drops import Reason
+from relevo.model.service_table import AddServer, DeleteServer
+from relevo.planes.ebpf.drop_counters import Reason
 from tests.ebpf.packets import (
     BIG,
     CLIENT,

@@ -20,7 +20,7 @@ from scapy.packet import Packet
 
 from relevo.lab.namespaces import index_of, netlink
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
-from relevo.model.table import AddServer, AddService, ServerEntry, ServiceEntry
+from relevo.model.service_table import AddServer, AddService, ServerEntry, ServiceEntry
 from tests.ebpf.packets import ETH_P_ALL, FAMILIES
 from tests.ebpf.rig import VIRTUAL, VIRTUAL_6, Network, Plane
 from tests.unit.planes.proxy.rig import wait_until

@@ -11,7 +11,7 @@ from scapy.layers.l2 import Ether
 from scapy.packet import Packet, Raw
 
 from relevo.model import Forwarding, Protocol, ServiceKey, Tunnel, TunnelKind
-from relevo.planes.ebpf.drops import Reason
+from relevo.planes.ebpf.drop_counters import Reason
 from relevo.planes.ebpf.layout import ConnectionFlag, SettingFlag, TcpState, packed
 from tests.ebpf.packets import (
     CLIENT,

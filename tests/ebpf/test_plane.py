@@ -20,8 +20,8 @@ import pytest
 from relevo.errors import PlaneError
 from relevo.lab.namespaces import index_of, netlink
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
-from relevo.model.table import AddServer, AddService, EditServer, ServerEntry, ServiceEntry
-from relevo.planes.ebpf import filters
+from relevo.model.service_table import AddServer, AddService, EditServer, ServerEntry, ServiceEntry
+from relevo.planes.ebpf import netfilter
 from relevo.planes.ebpf.plane import EbpfPlane
 from relevo.wire.traffic_control import INGRESS
 from tests.ebpf.packets import Director
@@ -200,7 +200,7 @@ def test_pins_that_cannot_be_given_away_are_a_failure_of_the_plane(tmp_path: Pat
 
 def test_a_mark_that_a_filter_set_finds_its_service(network: Network, servers: Servers, monkeypatch: pytest.MonkeyPatch) -> None:
     """Where no program is behind the firewall, the TC program runs after other filters, whatever was attached before."""
-    monkeypatch.setattr(filters, "PROGRAM", "none")
+    monkeypatch.setattr(netfilter, "PROGRAM", "none")
     program = marker(5)
     try:
         with running(network, "marks") as plane:

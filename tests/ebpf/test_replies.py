@@ -11,8 +11,8 @@ from scapy.layers.l2 import Ether
 from scapy.packet import Packet, Raw
 
 from relevo.model import Forwarding, Protocol, ServiceKey, Tunnel, TunnelKind
-from relevo.model.table import AddServer, DeleteServer, DeleteService
-from relevo.planes.ebpf.drops import Reason
+from relevo.model.service_table import AddServer, DeleteServer, DeleteService
+from relevo.planes.ebpf.drop_counters import Reason
 from relevo.planes.ebpf.layout import PathMtu, TcpState, packed, port_to
 from tests.ebpf.packets import (
     CLIENT,

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from relevo.model import PlaneTimeouts, Sysctl
-from relevo.model.table import PlaneSettings
+from relevo.model.service_table import PlaneSettings
 from relevo.planes.ebpf.layout import SettingFlag, TcpState
 from tests.ebpf.packets import PASS, REDIRECT, Director, syn
 

@@ -10,7 +10,7 @@ from scapy.layers.inet import IP, TCP
 from scapy.packet import Packet, Raw
 
 from relevo.model import Forwarding, Protocol, ServiceKey
-from relevo.model.table import AddServer, EditServer
+from relevo.model.service_table import AddServer, EditServer
 from relevo.planes.ebpf.layout import Connection, ConnectionFlag, SettingFlag, TcpState
 from tests.ebpf.packets import (
     ACTIVE,

@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
-from relevo.model.table import AddServer, AddService, ServerEntry, ServiceEntry
-from relevo.planes.ebpf.drops import Reason
+from relevo.model.service_table import AddServer, AddService, ServerEntry, ServiceEntry
+from relevo.planes.ebpf.control_calls import SyncExport
+from relevo.planes.ebpf.drop_counters import Reason
 from relevo.planes.ebpf.layout import ConnectionFlag, SettingFlag, TcpState, port_from
-from relevo.planes.ebpf.requests import SyncExport
-from relevo.planes.ebpf.ring import Ring
+from relevo.planes.ebpf.ring_buffer import Ring
 from relevo.wire import ipvs_sync
 from relevo.wire.ipvs_sync import INACTIVE, NO_OUTPUT, TEMPLATE, Entry
 from tests.ebpf.packets import CLIENT, CLIENT_PORT, PORT, SERVER, SERVER_PORT, VIRTUAL, Director, datagram, server, syn

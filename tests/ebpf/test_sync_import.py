@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
-from relevo.model.table import AddServer, AddService, DeleteServer, ServerEntry, ServiceEntry
+from relevo.model.service_table import AddServer, AddService, DeleteServer, ServerEntry, ServiceEntry
 from relevo.planes.ebpf import sync_import
 from relevo.planes.ebpf.layout import ConnectionFlag, SettingFlag, TcpState, port_from
-from relevo.planes.ebpf.ring import Ring
+from relevo.planes.ebpf.ring_buffer import Ring
 from relevo.planes.ebpf.sync_import import NO_ROOM, NO_SERVER, SUPERSEDED, UNSUITABLE, SyncImport
 from relevo.wire import ipvs_sync
 from relevo.wire.ipvs_sync import INACTIVE, TEMPLATE, Entry
@@ -32,7 +32,7 @@ from tests.ebpf.packets import (
     server,
     syn,
 )
-from tests.ebpf.test_opening import flow, random_clients
+from tests.ebpf.test_new_connections import flow, random_clients
 from tests.unit.wire.test_fuzz import COUNT, corrupted
 
 families = pytest.mark.parametrize("family", [4, 6])

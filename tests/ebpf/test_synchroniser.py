@@ -10,12 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from relevo.machines.sync_states import StartSync
-from relevo.model.table import SyncRole, SyncTask
-from relevo.planes.ebpf import exporter
+from relevo.fsm.sync_states import StartSync
+from relevo.model.service_table import SyncRole, SyncTask
+from relevo.planes.ebpf import sync_export
+from relevo.planes.ebpf.control_calls import SyncExport
 from relevo.planes.ebpf.layout import SettingFlag
-from relevo.planes.ebpf.requests import SyncExport
-from relevo.planes.ebpf.synchroniser import Synchroniser
+from relevo.planes.ebpf.sync_daemon import Synchroniser
 from relevo.wire import ipvs_sync
 from relevo.wire.sync_messages import Message, ResyncEnd, verify
 from tests.ebpf.packets import Director, syn
@@ -28,7 +28,7 @@ READ, MANY = 50, 600
 @pytest.fixture(autouse=True)
 def small_read_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     """The tests' ring has hardly more room than the default limit."""
-    monkeypatch.setattr(exporter, "READ_LIMIT", READ)
+    monkeypatch.setattr(sync_export, "READ_LIMIT", READ)
 
 
 @pytest.fixture

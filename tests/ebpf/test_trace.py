@@ -7,12 +7,12 @@ import random
 from scapy.layers.inet import TCP, UDP
 
 from relevo.model import Endpoint, Protocol, ServiceKey
-from relevo.model.table import DeleteService, Flow, Traced
-from relevo.planes.ebpf.entries import NUMBERS
+from relevo.model.service_table import DeleteService, Flow, Traced
+from relevo.planes.ebpf.map_entries import NUMBERS
 from relevo.planes.ebpf.plane import trace
 from tests.ebpf.packets import CLIENT, FAMILIES, SERVER, VIRTUAL, Director, from_client, ip, server
-from tests.ebpf.test_opening import picked
-from tests.size import sized
+from tests.ebpf.test_new_connections import picked
+from tests.scale import sized
 
 CASES = sized(2000, 10_000)
 PER_SERVICE = 100

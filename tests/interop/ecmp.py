@@ -13,12 +13,12 @@ import pytest
 from relevo.config import compile_text
 from relevo.errors import LabError
 from relevo.lab import cluster
+from relevo.lab.backends import Namespaces
 from relevo.lab.client import Client, still_alive
 from relevo.lab.cluster import OWN_AS, ROUTER_AS, Cluster
-from relevo.lab.stages import Namespaces
 from relevo.lab.topology import Host, Topology, plan
 from relevo.model import Endpoint
-from tests.interop.engines import Engine, run_frr
+from tests.interop.routing_daemons import Engine, run_frr
 from tests.netns.conftest import wait_until
 from tests.netns.load import Load
 

@@ -11,8 +11,8 @@ from pathlib import Path
 from relevo.config import compile_text
 from relevo.errors import ControlError
 from relevo.host.network.addresses import AddressTable
+from relevo.lab.backends import Namespaces
 from relevo.lab.cluster import Cluster
-from relevo.lab.stages import Namespaces
 from relevo.lab.topology import Host, Topology
 
 VIP = "192.168.6.240"

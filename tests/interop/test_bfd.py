@@ -16,8 +16,8 @@ from pathlib import Path
 import pytest
 
 from relevo.config import compile_text
+from relevo.lab.backends import Namespaces
 from relevo.lab.cluster import Cluster
-from relevo.lab.stages import Namespaces
 from relevo.lab.topology import Host, Topology
 from tests.netns.conftest import state_of, wait_for_state, wait_until
 

@@ -16,11 +16,11 @@ from pathlib import Path
 import pytest
 
 from relevo.config import compile_text
+from relevo.lab.backends import Namespaces
 from relevo.lab.cluster import Cluster
-from relevo.lab.stages import Namespaces
 from relevo.lab.topology import Host, Service, Topology
 from relevo.observe.snapshot import BgpRouteSnapshot
-from tests.interop.engines import Engine, program
+from tests.interop.routing_daemons import Engine, program
 from tests.netns.conftest import wait_for_log, wait_until
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]

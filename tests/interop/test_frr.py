@@ -13,9 +13,9 @@ from pathlib import Path
 import pytest
 
 from relevo.config import compile_text
+from relevo.lab.backends import Namespaces
 from relevo.lab.cluster import Cluster
 from relevo.lab.namespaces import bring_up, index_of, netlink
-from relevo.lab.stages import Namespaces
 from relevo.lab.topology import Host, Topology
 from tests.netns.conftest import state_of, wait_for_state, wait_until
 

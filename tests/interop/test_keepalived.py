@@ -10,7 +10,7 @@ import pytest
 
 from tests.conftest import program
 from tests.interop.pair import AH, HMAC, PASS, Pair
-from tests.size import cell
+from tests.scale import cell
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 

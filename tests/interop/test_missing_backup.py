@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from relevo.model.problems import Kind
-from relevo.observe.verdict import verdict
+from relevo.observe.health import verdict
 from tests.conftest import program
 from tests.interop.pair import Node, Pair
 from tests.netns.conftest import wait_until

@@ -20,7 +20,7 @@ from aiosmtpd.controller import Controller
 from msgspec.structs import replace
 
 from relevo.config import compile_text
-from relevo.machines.check import Failure, Result
+from relevo.fsm.check import Failure, Result
 from relevo.model.checks import NetworkCheck
 from relevo.probes import run_probe
 from relevo.wire import dns

@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from relevo.daemon.files.configuration import compile_file
+from relevo.daemon.config.configuration import compile_file
 from relevo.lab.cluster import Cluster
 from relevo.lab.topology import Host
-from relevo.planes import catalogue
-from tests.netns.standing import FILES, Standing, build
+from relevo.planes import registry
+from tests.netns.shared_clusters import FILES, Standing, build
 
 __all__ = ["FILES", "Article", "build"]
 
@@ -96,7 +96,7 @@ def standing() -> Iterator[Clusters]:
 @contextlib.contextmanager
 def borrowed(standing: Clusters, stage: str, files: tuple[str, ...], speed_up: float) -> Iterator[Cluster]:
     """Lend a standing cluster to a test. One that cannot be put back is given up."""
-    key = stage, catalogue.choose(compile_file(files[0]).configuration).name
+    key = stage, registry.choose(compile_file(files[0]).configuration).name
     if key not in standing:
         standing[key] = Standing(stage)
     try:

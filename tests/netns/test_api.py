@@ -20,11 +20,11 @@ from relevo.api.client import ask
 from relevo.lab.cluster import Cluster
 from relevo.lab.topology import Host
 from relevo.observe.snapshot import Snapshot
-from relevo.web.operations import BASE, STREAM
+from relevo.web.api_routes import BASE, STREAM
 from tests.conftest import program
 from tests.netns.conftest import Article, state_of, wait_until
 from tests.netns.test_dashboard import HERE, with_web
-from tests.size import sized
+from tests.scale import sized
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from relevo.lab.stages import Namespaces
+from relevo.lab.backends import Namespaces
 from relevo.lab.topology import Host
 from tests.interop.pair import PASS, VIP, Pair
 from tests.netns.conftest import build, on_proxy, state_of, wait_for_log, wait_until

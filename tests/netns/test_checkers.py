@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from relevo.host.network.echo_range import SETTING
+from relevo.host.network.ping_group_range import SETTING
 from relevo.lab.namespaces import NetworkNamespaces, bring_up, netlink
 from tests.conftest import program
 from tests.netns.conftest import wait_until

@@ -15,13 +15,13 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
+from relevo.lab.backends import Namespaces
 from relevo.lab.client import Client
 from relevo.lab.cluster import Cluster
-from relevo.lab.stages import Namespaces
 from relevo.model import Endpoint
-from tests.netns.browsing import browser
+from tests.netns.browser import browser
 from tests.netns.conftest import FILES, build, run_all, wait_until
-from tests.size import sized
+from tests.scale import sized
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 

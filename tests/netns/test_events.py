@@ -14,7 +14,7 @@ import pytest
 from relevo.api import schema
 from relevo.api.client import ask
 from relevo.lab.cluster import Cluster
-from relevo.observe.history import Event
+from relevo.observe.event_history import Event
 from tests.netns.conftest import on, wait_for_state, wait_until
 
 pytestmark = [pytest.mark.slow]

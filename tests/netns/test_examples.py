@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from relevo.config import compile_text
+from relevo.lab.backends import Loopback, Namespaces
 from relevo.lab.client import Client
 from relevo.lab.cluster import Cluster
-from relevo.lab.stages import Loopback, Namespaces
 from relevo.lab.topology import Host
 from relevo.model import Endpoint
 from tests.netns.conftest import build, on, wait_until

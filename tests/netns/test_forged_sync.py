@@ -12,14 +12,14 @@ from pathlib import Path
 
 import pytest
 
+from relevo.lab.backends import Namespaces
 from relevo.lab.client import Client, still_alive
 from relevo.lab.cluster import Cluster
-from relevo.lab.stages import Namespaces
 from relevo.planes import ebpf
 from relevo.planes.ebpf.layout import TcpState
 from relevo.wire import ipvs_sync
 from tests.netns.conftest import FILES, build, run_all, state_of, wait_for_state, wait_until
-from tests.netns.test_synced import WEB, sync
+from tests.netns.test_authenticated_sync import WEB, sync
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from relevo.config import compile_text
+from relevo.lab.backends import Loopback
 from relevo.lab.cluster import Cluster
-from relevo.lab.stages import Loopback
 from relevo.lab.topology import Host, Topology
 from tests.netns.conftest import wait_for_log, wait_until
 

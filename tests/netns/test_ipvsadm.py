@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
+from relevo.lab.backends import Namespaces
 from relevo.lab.client import Client
 from relevo.lab.cluster import Cluster
-from relevo.lab.stages import Namespaces
 from relevo.model import Endpoint
 from relevo.planes import ebpf, ipvs
 from tests.netns.conftest import FILES, build, on_proxy, run_all, wait_until

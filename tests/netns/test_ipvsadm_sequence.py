@@ -21,13 +21,13 @@ import pytest
 
 from relevo.compat.ipvsadm.program import Program
 from relevo.compat.ipvsadm.tables import table_in_charge
+from relevo.lab.backends import Namespaces
 from relevo.lab.cluster import Cluster
-from relevo.lab.stages import Namespaces
 from relevo.model import Forwarding
-from relevo.planes import catalogue, ebpf
-from relevo.planes.port import Capabilities
+from relevo.planes import ebpf, registry
+from relevo.planes.interface import Capabilities
 from tests.netns.conftest import build, run_all, wait_until
-from tests.size import sized
+from tests.scale import sized
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
@@ -372,7 +372,7 @@ def ipvsadm(plane: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ip
 def sequence(plane: str, ipvsadm: Ipvsadm) -> Sequence:
     """A sequence, on the table that the file declares."""
     clear(ipvsadm)
-    return Sequence(catalogue.capabilities(plane), SEED)
+    return Sequence(registry.capabilities(plane), SEED)
 
 
 def clear(ipvsadm: Ipvsadm) -> None:

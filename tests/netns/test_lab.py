@@ -21,7 +21,7 @@ import pytest
 
 from tests.conftest import program
 from tests.netns.conftest import FILES, Article, on, wait_until
-from tests.size import cell
+from tests.scale import cell
 
 pytestmark = pytest.mark.slow
 ONE_MAIL_SERVER = """
@@ -130,7 +130,7 @@ def test_the_drill_passes_where_the_directors_are_the_real_servers() -> None:
 @pytest.mark.namespaces
 @pytest.mark.usefixtures("namespaces")
 def test_the_drill_passes_where_every_director_works_at_the_same_time() -> None:
-    files = sorted(map(str, (Path(__file__).parents[2] / "examples" / "many-directors").glob("*.conf")))
+    files = sorted(map(str, (Path(__file__).parents[2] / "examples" / "bgp-ecmp").glob("*.conf")))
     program("bird")
     process = lab("drill", "-j", *files)
     out, errors = process.communicate(timeout=240)

@@ -24,7 +24,7 @@ from relevo.model import Endpoint
 from relevo.model.plan import Do
 from tests.netns.conftest import build, run_all, wait_until
 from tests.netns.load import Load
-from tests.size import sized
+from tests.scale import sized
 
 pytestmark = pytest.mark.slow
 
@@ -106,7 +106,7 @@ def version(draw: random.Random, plane: str) -> str:
 
 @pytest.fixture(params=["", "data_plane proxy"], ids=["packets", "proxy"])
 def pair(request: pytest.FixtureRequest, tmp_path: Path, namespaces: None) -> Iterator[Cluster]:
-    from relevo.lab.stages import Namespaces
+    from relevo.lab.backends import Namespaces
 
     files = []
     for name, state, priority in (("master", "MASTER", 150), ("backup", "BACKUP", 100)):

@@ -22,8 +22,8 @@ import pytest
 
 from relevo.model import Endpoint, ServiceKey
 from relevo.model import Protocol as Transport
-from relevo.model.table import AddServer, AddService, Operation, ServerEntry, ServiceEntry
-from relevo.planes.port import Refused
+from relevo.model.service_table import AddServer, AddService, Operation, ServerEntry, ServiceEntry
+from relevo.planes.interface import Refused
 from tests.conftest import program
 from tests.ebpf.rig import VIRTUAL, VIRTUAL_6, Network, running
 from tests.netns.conftest import wait_until

@@ -8,9 +8,9 @@ import time
 
 import pytest
 
+from relevo.lab.backends import Namespaces
 from relevo.lab.client import Client, Prober
 from relevo.lab.cluster import Cluster
-from relevo.lab.stages import Namespaces
 from relevo.model import Endpoint
 from tests.netns.conftest import state_of, wait_until
 

@@ -3,9 +3,9 @@
 import pytest
 
 from relevo.config import compile_text
-from relevo.machines.vrrp import State
+from relevo.fsm.vrrp import State
 from relevo.model import TrackerKind
-from relevo.node.director.observation import Observation, SetAddress
+from relevo.node.vrrp.inputs import Observation, SetAddress
 from relevo.sim.host import Host
 from relevo.sim.lan import Simulation
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from relevo.sim.flows import Event, Fabric, run
+from relevo.sim.ecmp_flows import Event, Fabric, run
 
 FLOWS, LASTS_S = 20_000, 90.0
 EVERYBODY = tuple(range(8))

@@ -11,16 +11,16 @@ from collections.abc import Callable
 import msgspec
 import pytest
 
-from relevo.machines.events import QuorumChanged, ServerChanged
-from relevo.node.director.effects import GroupChanged, InstanceChanged
+from relevo.fsm.events import QuorumChanged, ServerChanged
 from relevo.node.recorder import balancer
 from relevo.node.recorder.recorder import Recorder
+from relevo.node.vrrp.effects import GroupChanged, InstanceChanged
 from relevo.sim.services import ServiceHost
 from tests.recordings import decisions, segments
-from tests.sim import test_balancer_confluence as services
+from tests.scale import seeds, sized
+from tests.sim import test_balancer_reload_equals_restart as services
 from tests.sim.random_configurations import configuration
-from tests.sim.worlds import SETTLED_S, Run, step
-from tests.size import seeds, sized
+from tests.sim.scenario_model import SETTLED_S, Run, step
 
 LATER = range(sized(20, 1500))
 """Always the same ones: one in some thousands differs, by a timer that has kept its rhythm for longer than the recording."""
@@ -118,7 +118,7 @@ def without_second_failures(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def without_sockets(monkeypatch: pytest.MonkeyPatch) -> None:
     """A successor gets no answer when it asks for a socket."""
-    monkeypatch.setattr("relevo.node.recorder.replayed_director.assume_success", lambda director, effects, now: effects)
+    monkeypatch.setattr("relevo.node.recorder.replay_vrrp.assume_success", lambda director, effects, now: effects)
 
 
 def without_quorums(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -4,10 +4,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from relevo.machines.vrrp import State
+from relevo.fsm.vrrp import State
 from relevo.model import Authentication, AuthenticationType, Configuration, VirtualAddress, VrrpInstance
-from relevo.node.director.effects import InstanceContested
-from relevo.node.director.observation import SetAddress
+from relevo.node.vrrp.effects import InstanceContested
+from relevo.node.vrrp.inputs import SetAddress
 from relevo.sim.host import Host
 from relevo.sim.lan import LATENCY_S, Simulation
 

@@ -26,7 +26,7 @@ from tests.soak.faults import Doing
 from tests.soak.plan import Round, rounds
 from tests.soak.rig import SERVICES, Process, Rig
 
-BREAKAGES = Path(__file__).parent / "breakages"
+BREAKAGES = Path(__file__).parent / "injected_bugs"
 PROBE_S = 0.05
 
 
@@ -194,7 +194,7 @@ def main() -> int:
     parser.add_argument(
         "--settle", type=float, default=invariants.SETTLE_S, help="seconds after which everything must be as usual"
     )
-    parser.add_argument("--break", dest="breakage", default="", help="put a fault into the program; see tests/soak/breakages")
+    parser.add_argument("--break", dest="breakage", default="", help="put a fault into the program; see tests/soak/injected_bugs")
     options = parser.parse_args()
     reason = unavailable_reason() or ("" if os.geteuid() == 0 else "only root can")
     if reason:

@@ -10,9 +10,9 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from relevo.lab.topology import Service
+from tests.soak.lossy_link import GOOD, Quality
 from tests.soak.plan import Fault
 from tests.soak.rig import ROUTERS, SERVERS, Rig
-from tests.soak.wire import GOOD, Quality
 
 WEB: Final = Service("http", 80)
 

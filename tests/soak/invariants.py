@@ -7,10 +7,10 @@ from typing import Final
 
 from relevo.errors import ControlError
 from relevo.model.problems import Kind
-from relevo.model.table import SyncRole
-from relevo.observe.history import Event
+from relevo.model.service_table import SyncRole
+from relevo.observe.event_history import Event
+from relevo.observe.health import verdict
 from relevo.observe.snapshot import Snapshot
-from relevo.observe.verdict import verdict
 from tests.soak.plan import Round
 from tests.soak.rig import HELD, PRIORITIES, ROUTERS, SERVERS, SYNCED, Process, Rig
 

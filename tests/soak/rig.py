@@ -15,18 +15,18 @@ from typing import Any, Final
 
 from relevo.api import schema
 from relevo.api.client import ask
-from relevo.daemon.files.configuration import compile_file
+from relevo.daemon.config.configuration import compile_file
 from relevo.errors import ControlError
 from relevo.lab.client import Client, greet, still_alive
 from relevo.lab.cluster import Cluster
 from relevo.lab.namespaces import index_of, netlink
 from relevo.lab.topology import CLIENTS, Host, Topology, plan
 from relevo.model import Endpoint
-from relevo.observe.history import Event, EventKind
+from relevo.observe.event_history import Event, EventKind
 from relevo.observe.snapshot import Snapshot
-from relevo.planes import catalogue
+from relevo.planes import registry
 from relevo.planes.ebpf.pins import remove_pins
-from tests.soak.wire import WiredNamespaces
+from tests.soak.lossy_link import WiredNamespaces
 
 ROUTERS: Final = {"VI_1": "192.168.6.240", "VI_2": "192.168.6.241"}
 DIRECTORS: Final = ("192.168.6.250", "192.168.6.251")
@@ -215,7 +215,7 @@ class Rig:
         """Cut a director's power: nothing in its memory or its kernel is left."""
         host = self.directors[number]
         self.cluster.crash_director(host)
-        remove_pins(catalogue.pin_folder(self.cluster.run_dir(host)))
+        remove_pins(registry.pin_folder(self.cluster.run_dir(host)))
         with self.link(number) as (ip, index):
             ip.flush_addr(index=index)
             with contextlib.suppress(Exception):  # there is none on the proxy plane

@@ -102,7 +102,7 @@ def test_systemd_finds_it_well_protected(booted: Booted) -> None:
 
 
 def test_the_package_has_what_the_lab_needs(booted: Booted) -> None:
-    said = booted.run("relevo lab drill --speed-up 20 /usr/share/doc/relevo/examples/article/*.conf")
+    said = booted.run("relevo lab drill --speed-up 20 /usr/share/doc/relevo/examples/two-node-nat/*.conf")
     assert re.search(r"^(\d+) of \1 steps passed", said, re.MULTILINE)
 
 

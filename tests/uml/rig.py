@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Final
 
 from tests.conftest import PATH
-from tests.size import FRESH, FULL
+from tests.scale import FRESH, FULL
 
 BOOT: Final = """#!/bin/sh
 export PATH={path} HOME=/root TMPDIR=/run/tmp {size}

@@ -10,7 +10,7 @@ from tests.uml.test_ipvs import PYTEST
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("modprobe")]
 
 
-@pytest.mark.uml(*PYTEST, "tests/interop/test_checks_beside_keepalived.py")
+@pytest.mark.uml(*PYTEST, "tests/interop/test_checks_vs_keepalived.py")
 def test_odd_servers_are_judged_as_keepalived_judges_them_but_where_we_say_why(ran: Ran) -> None:
     assert ran.status == 0, ran.output[-12_000:]
     assert " passed" in ran.output
@@ -21,14 +21,14 @@ def test_odd_servers_are_judged_as_keepalived_judges_them_but_where_we_say_why(r
 @pytest.mark.uml(
     *PYTEST,
     "tests/interop/test_real_servers.py::test_keepalived_passes_and_fails_the_same_checks",
-    "tests/interop/test_scripts_beside_keepalived.py::test_scripts_of_virtual_servers",
+    "tests/interop/test_scripts_vs_keepalived.py::test_scripts_of_virtual_servers",
 )
 def test_real_servers_and_scripts_meet_the_same_as_with_keepalived(ran: Ran) -> None:
     assert ran.status == 0, ran.output[-12_000:]
     assert "2 passed" in ran.output, ran.output[-6000:]
 
 
-@pytest.mark.uml(*PYTEST, "tests/interop/test_pools_beside_keepalived.py")
+@pytest.mark.uml(*PYTEST, "tests/interop/test_pools_vs_keepalived.py")
 def test_pools_have_keepalived_s_tables_after_every_event_of_many_histories(ran: Ran) -> None:
     assert ran.status == 0, ran.output[-12_000:]
     assert " passed" in ran.output

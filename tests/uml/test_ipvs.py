@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from tests.size import sized
+from tests.scale import sized
 from tests.uml.rig import Ran
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("modprobe")]
@@ -14,10 +14,10 @@ pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("modprobe")]
 PYTEST = (sys.executable, "-m", "pytest", "-q", "-rs", "--color=no", "-p", "no:cacheprovider")
 RELEVO = (sys.executable, "-m", "relevo")
 PLANE = "tests/conformance/test_ipvs.py"
-FILES = ("examples/article/master.conf", "examples/article/backup.conf")
+FILES = ("examples/two-node-nat/master.conf", "examples/two-node-nat/backup.conf")
 
 
-@pytest.mark.uml(*PYTEST, *sized(("tests/compat/test_ipvsadm.py",), ("tests/compat", "tests/netns/test_questions.py")), PLANE)
+@pytest.mark.uml(*PYTEST, *sized(("tests/compat/test_ipvsadm.py",), ("tests/compat", "tests/netns/test_faq_scenarios.py")), PLANE)
 def test_the_plane_conforms_answers_questions_and_relevo_ipvsadm_equals_the_real_one(ran: Ran) -> None:
     assert ran.status == 0, ran.output[-6000:]
     assert " passed" in ran.output
@@ -25,7 +25,7 @@ def test_the_plane_conforms_answers_questions_and_relevo_ipvsadm_equals_the_real
 
 
 @pytest.mark.full
-@pytest.mark.uml("sh", "tests/uml/said.sh", sys.executable)
+@pytest.mark.uml("sh", "tests/uml/host_warnings.sh", sys.executable)
 def test_what_ipvs_does_not_on_a_host_is_said_in_four_places(ran: Ran) -> None:
     places = dict(part.split("\n", 1) for part in ran.output.split("== ")[1:])
     assert sorted(places) == ["check", "doctor", "log", "status"], ran.output[-6000:]
@@ -33,7 +33,7 @@ def test_what_ipvs_does_not_on_a_host_is_said_in_four_places(ran: Ran) -> None:
 
 
 @pytest.mark.full
-@pytest.mark.uml(*PYTEST, "tests/netns/test_transfer.py")
+@pytest.mark.uml(*PYTEST, "tests/netns/test_connection_survival.py")
 def test_transfers_survive_their_director_between_planes_and_beside_keepalived(ran: Ran) -> None:
     assert ran.status == 0, ran.output[-6000:]
     assert " passed" in ran.output

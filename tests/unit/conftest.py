@@ -11,13 +11,13 @@ import pytest
 from tests.conftest import free_ports
 
 if TYPE_CHECKING:
-    from tests.unit.running import Running
+    from tests.unit.in_process_daemon import Running
 
 
 @pytest.fixture
 def served_port() -> Iterator[int]:
     """A port at which the first real server listens, and the second does not."""
-    from tests.unit.running import FIRST, real_server
+    from tests.unit.in_process_daemon import FIRST, real_server
 
     (number,) = free_ports(1)
     with real_server(FIRST, number):
@@ -27,7 +27,7 @@ def served_port() -> Iterator[int]:
 @pytest.fixture
 def running(tmp_path: Path, served_port: int) -> Iterator[Running]:
     """A daemon that has both real servers in service, as it checks none."""
-    from tests.unit.running import FIRST, SECOND, Running, servers, service
+    from tests.unit.in_process_daemon import FIRST, SECOND, Running, servers, service
 
     with Running(tmp_path, service(served_port, FIRST, SECOND, check="")) as daemon:
         daemon.shows(lambda snapshot: servers(snapshot) == {FIRST: True, SECOND: True})

@@ -23,13 +23,13 @@ from relevo.alerts.message import (
     vrrp_alert,
 )
 from relevo.alerts.notify import Notifier
-from relevo.machines.events import QuorumChanged, ServerChanged
+from relevo.fsm.events import QuorumChanged, ServerChanged
 from relevo.model import Configuration, Mail, VrrpNotify
 from relevo.model.reason import Reason, Why, in_words
 from relevo.node.balancer.effects import ServerFound
-from relevo.node.director.effects import DirectorChanged, GroupChanged, InstanceChanged, InstanceContested, InstanceNoticed
-from relevo.observe.history import EventKind
-from relevo.observe.names import spelled
+from relevo.node.vrrp.effects import DirectorChanged, GroupChanged, InstanceChanged, InstanceContested, InstanceNoticed
+from relevo.observe.event_history import EventKind
+from relevo.observe.service_names import spelled
 
 
 class Outbox(Protocol):

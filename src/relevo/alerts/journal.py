@@ -24,7 +24,7 @@ from typing import Final
 import msgspec
 
 from relevo.model.process import Processes
-from relevo.octets import written_out
+from relevo.non_utf8 import written_out
 from relevo.severity import Severity
 
 _SOCKET: Final = "/dev/log"

@@ -21,7 +21,7 @@ _BODIES: Final = {
     "DELETED": "was removed by a reload",
 }
 _DECIDERS: Final = {"relevo server": "An administrator (relevo server)", "reload": "A reload"}
-"""What stands in the place of a check where somebody has decided (``machines.pool``)."""
+"""What stands in the place of a check where somebody has decided (``fsm.pool``)."""
 
 
 class Alert(msgspec.Struct, frozen=True):

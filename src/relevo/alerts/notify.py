@@ -17,9 +17,9 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from relevo.errors import HostError
+from relevo.fsm.reporting import Hold, Incident, Release, Say, Symptom
 from relevo.host.processes.run_command import failure_of, not_started
 from relevo.host.processes.scripts import prepare
-from relevo.machines.said import Hold, Incident, Release, Say, Symptom
 from relevo.model import GlobalDefs, Script
 from relevo.model.problems import Kind, Mishap
 

@@ -22,8 +22,8 @@ import msgspec
 from relevo.alerts.credentials import Credentials
 from relevo.alerts.message import Alert, StoredAlert
 from relevo.alerts.spool import Spool
-from relevo.machines.events import Log
-from relevo.machines.mail_queue import (
+from relevo.fsm.events import Log
+from relevo.fsm.mail_queue import (
     Deliver,
     Effect,
     Failed,
@@ -35,7 +35,7 @@ from relevo.machines.mail_queue import (
     Queued,
     State,
 )
-from relevo.machines.said import Hold, Incident, Release, Say, Symptom
+from relevo.fsm.reporting import Hold, Incident, Release, Say, Symptom
 from relevo.model import Mail
 from relevo.model.problems import Kind, Mishap
 

@@ -12,8 +12,8 @@ import msgspec
 
 from relevo.alerts.credentials import Credentials
 from relevo.errors import ConfigurationError
-from relevo.host.sockets.outgoing import connect, try_last, verifying_context
-from relevo.machines.mail_queue import Failed, Sent
+from relevo.fsm.mail_queue import Failed, Sent
+from relevo.host.sockets.tcp_connect import connect, try_last, verifying_context
 from relevo.model import Mail
 
 NEEDS_ACCOUNT: Final = 530

@@ -15,15 +15,15 @@ from urllib.parse import urlsplit
 
 import h11
 
-from relevo.alerts.chats import Receiver, receiver_of, request_body
 from relevo.alerts.credentials import Credentials, Secret
 from relevo.alerts.message import StoredAlert
 from relevo.alerts.outbox import Outbox
 from relevo.alerts.spool import Spool
+from relevo.alerts.webhook_formats import Receiver, receiver_of, request_body
 from relevo.errors import ConfigurationError
+from relevo.fsm.mail_queue import Failed, Input, Sent
+from relevo.fsm.reporting import Say
 from relevo.host.sockets.http_client import request
-from relevo.machines.mail_queue import Failed, Input, Sent
-from relevo.machines.said import Say
 from relevo.model.problems import WEBHOOK_ALERTS
 
 LIMIT_S: Final = 10.0

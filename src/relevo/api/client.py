@@ -15,7 +15,7 @@ import msgspec
 
 from relevo.api.schema import ANSWERS, RequestRefusal, _Request, changes, limit_s
 from relevo.errors import ControlError, NoAnswer
-from relevo.host.files.folders import SOCKET_NAME, directory_of_daemon, is_taken
+from relevo.host.files.run_dir import SOCKET_NAME, directory_of_daemon, is_taken
 
 A = TypeVar("A")
 AGAIN_S: Final = 0.05
@@ -47,7 +47,7 @@ def ask(run_dir: Path, request: _Request[A], timeout_s: float | None = None) -> 
 def ask_raw(path: Path, request: _Request[A], timeout_s: float | None = None) -> bytes:
     """Return the line with which the daemon at ``path`` answers."""
     if changes(request) and not request.by:  # the daemon sees the user alone, who is root behind sudo
-        from relevo.host.processes.caller import caller
+        from relevo.host.processes.calling_user import caller
 
         request = msgspec.structs.replace(request, by=caller().encode(errors="replace").decode())  # a name may be no UTF-8
     limit = max(SHORTEST_S, limit_s(request) if timeout_s is None else timeout_s)

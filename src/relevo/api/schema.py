@@ -8,7 +8,7 @@ the ``tag`` of its class. Answers that the HTTP API returns keep their
 class names too, because the OpenAPI document has them.
 
 A new command needs a class, a place in ``Request``, and a handler in ``daemon.control.requests``. Add it to ``changes`` if it
-changes something, to ``_LONG`` if it is slow, and to ``daemon.web.part`` if the web worker may send it.
+changes something, to ``_LONG`` if it is slow, and to ``daemon.web.component`` if the web worker may send it.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ import msgspec
 
 from relevo.errors import ControlError, DaemonFault, NoAnswer, RelevoError, UnknownName
 from relevo.model import PlaneTimeouts, ServerMode, ServerOrder, ServiceKey
-from relevo.model.access import Listings
+from relevo.model.access_lists import Listings
 from relevo.model.plan import Consequence, Step
 from relevo.model.process import PlaneAtStop
-from relevo.model.table import Connection, ConnectionFilter, Flow, Operation, PlaneSettings, ServiceState, SyncState
-from relevo.model.table import Trace as PlaneTrace
-from relevo.observe.difference import Difference
-from relevo.observe.history import Event
+from relevo.model.service_table import Connection, ConnectionFilter, Flow, Operation, PlaneSettings, ServiceState, SyncState
+from relevo.model.service_table import Trace as PlaneTrace
+from relevo.observe.config_diff import Difference
+from relevo.observe.event_history import Event
 from relevo.observe.rates import Sample
 from relevo.observe.snapshot import Snapshot
 

@@ -18,8 +18,8 @@ from relevo.api.client import ask_daemon
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo, json_of
 from relevo.errors import ControlError
-from relevo.model.access import Listings
-from relevo.model.table import ConnectionFilter
+from relevo.model.access_lists import Listings
+from relevo.model.service_table import ConnectionFilter
 
 ACTIONS: Final = ("deny", "allow", "forget")
 SHOWN: Final = 20

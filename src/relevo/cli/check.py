@@ -9,15 +9,15 @@ from typing import Final
 import click
 import msgspec
 
-from relevo.cli.files import compiled_or_exit
+from relevo.cli.load_config import compiled_or_exit
 from relevo.cli.options import PATH, config_id_option
 from relevo.cli.output import echo, json_of
 from relevo.config import Compiled, Finding, Places, Severity, exit_status, render
-from relevo.config.files.pitfalls import pitfalls, plain_sorry_servers, unlike_keepalived, unsynchronised
+from relevo.config.tools.lint import pitfalls, plain_sorry_servers, unlike_keepalived, unsynchronised
 from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION
 from relevo.model import Configuration
-from relevo.observe.configuration import without_secrets
-from relevo.observe.former_names import with_former_names
+from relevo.observe.legacy_json_keys import with_former_names
+from relevo.observe.redacted_config import without_secrets
 
 STATUS_FINDINGS: Final = 5
 """The exit status for warnings and errors, as keepalived has it under ``-t``."""
@@ -55,8 +55,8 @@ def check(
     plane = compiled.configuration.global_defs.plane
     of_keepalived = []
     if not offline:
-        from relevo.compat.keepalived.changeover import changeover
-        from relevo.daemon.files.preflight import Preflight  # it loads sockets and netlink, which --offline does without
+        from relevo.compat.keepalived.migration_checks import changeover
+        from relevo.daemon.config.preflight import Preflight  # it loads sockets and netlink, which --offline does without
 
         preflight = Preflight(compiled, places, file)
         preflight.look()
@@ -74,7 +74,7 @@ def check(
         remark.add_to(compiled.findings, places, file)
     findings = compiled.findings.in_order()
     if as_json or as_sarif:
-        from relevo.config.files.export import plain_finding, sarif
+        from relevo.config.tools.diagnostics_export import plain_finding, sarif
 
         echo(json_of(sarif(findings) if as_sarif and not as_json else list(map(plain_finding, findings))))
     elif not quiet:

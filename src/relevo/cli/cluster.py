@@ -23,9 +23,9 @@ from relevo.cli.colours import state_text
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo, json_of
 from relevo.errors import ControlError
+from relevo.non_utf8 import visible
 from relevo.observe.explain import span
 from relevo.observe.snapshot import DirectorPeerSnapshot
-from relevo.octets import visible
 
 EXIT_DIFFERENT = 1
 """Exit status if the directors have not all the same virtual servers and the same table."""

@@ -3,7 +3,7 @@
 The module is imported when its command is called. That is why the row repeats the first sentence of the command's help: ``relevo
 --help`` lists the commands without importing their modules, which would take a second.
 
-``STATUSES`` in ``scripts/manual.py`` has the exit statuses of all commands.
+``STATUSES`` in ``scripts/man_pages.py`` has the exit statuses of all commands.
 """
 
 from __future__ import annotations
@@ -57,9 +57,9 @@ class LazyGroup(click.Group):
     def main(self, *arguments: Any, **options: Any) -> Any:
         """Run a command, or answer a shell that completes one."""
         if "_RELEVO_COMPLETE" in os.environ:
-            from relevo.cli import shells
+            from relevo.cli import shell_completion
 
-            shells.register()
+            shell_completion.register()
         return super().main(*arguments, **options)
 
     def list_commands(self, ctx: click.Context) -> list[str]:

@@ -15,8 +15,8 @@ from click.shell_completion import CompletionItem
 from relevo.api import schema
 from relevo.api.client import ask
 from relevo.errors import RelevoError
-from relevo.host.files.folders import directory_of_daemon
-from relevo.observe.names import is_same
+from relevo.host.files.run_dir import directory_of_daemon
+from relevo.observe.service_names import is_same
 from relevo.observe.snapshot import ServiceSnapshot, Snapshot
 
 WAIT_S: Final = 2.0

@@ -10,11 +10,11 @@ import click
 
 from relevo.api import schema
 from relevo.api.client import ask_daemon
-from relevo.cli.ends import End, EndType, virtual_ends
+from relevo.cli.endpoint_args import End, EndType, virtual_ends
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo, json_of
 from relevo.model import Protocol
-from relevo.model.table import Connection, ConnectionFilter
+from relevo.model.service_table import Connection, ConnectionFilter
 
 _TITLES = ("Pro", "Expires", "State", "Client", "Virtual", "Server")
 

@@ -6,10 +6,10 @@ import sys
 
 import click
 
-from relevo.cli.files import compiled_or_exit
+from relevo.cli.load_config import compiled_or_exit
 from relevo.cli.options import PATH, config_id_option
 from relevo.cli.output import echo, json_of
-from relevo.observe.difference import differences
+from relevo.observe.config_diff import differences
 
 STATUS_DIFFERENT, STATUS_TROUBLE = 1, 2
 """As those of diff(1)."""

@@ -15,16 +15,16 @@ import click
 import msgspec
 
 from relevo.cli.output import echo, json_of
-from relevo.daemon import confinement
-from relevo.daemon.parts import ROLES
+from relevo.daemon import sandbox
+from relevo.daemon.components import ROLES
 from relevo.errors import PlaneError
 from relevo.lab.namespaces import unavailable_reason as namespaces_unavailable
 from relevo.planes import ebpf, ipvs
-from relevo.planes.catalogue import lacking_here
 from relevo.planes.ebpf.devices import survey
 from relevo.planes.ebpf.loading import try_load
-from relevo.planes.proxy import compiled
+from relevo.planes.proxy import native_relay
 from relevo.planes.proxy.engine import room
+from relevo.planes.registry import lacking_here
 
 WITHOUT_FORWARDING = "ipvs needs it for NAT, not for DR and TUN; ebpf does without"
 
@@ -88,7 +88,7 @@ def _proxy() -> Finding:
     # "From here": the limit of open files is that of this shell, and the unit of systemd has another one.
     text = f"needs nothing; started from here, it holds {room()} connections"
     try:
-        compiled.load()
+        native_relay.load()
     except OSError as error:
         text += f"; it relays in Python, at a lower rate, without its compiled relay: {error}"
     return Finding("plane proxy", ok=True, found=text)
@@ -106,7 +106,7 @@ def _namespaces() -> Finding:
 
 
 def _isolation() -> Finding:
-    lacking = confinement.shortcomings(ROLES)
+    lacking = sandbox.shortcomings(ROLES)
     return Finding("isolation", not lacking, "; ".join(lacking) or "each process has its own user, files and system calls")
 
 

@@ -21,9 +21,9 @@ from relevo.cli.colours import state_text
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo, json_of
 from relevo.errors import ControlError
-from relevo.observe.history import Event, EventKind, concerns
-from relevo.observe.names import spelled
-from relevo.observe.times import period
+from relevo.observe.event_history import Event, EventKind, concerns
+from relevo.observe.parse_time import period
+from relevo.observe.service_names import spelled
 
 LINES: Final = 100
 """Events that are printed unless a number or a period is given."""
@@ -93,7 +93,7 @@ def _other_names(names: Collection[str], run_dir: str | None) -> list[str]:
     """Return what events call the things that have these names now: a member of a group goes by its group."""
     if not names:
         return []
-    from relevo.observe.selection import names_in_events  # most calls name nothing, and need not load it
+    from relevo.observe.snapshot_filter import names_in_events  # most calls name nothing, and need not load it
 
     try:
         snapshot = ask_daemon(run_dir, schema.Status())

@@ -8,7 +8,7 @@ import click
 
 from relevo.cli.options import PATH
 from relevo.model.bgp import CONTROLS, RoutingDaemon
-from relevo.speakers.relay import relay
+from relevo.speakers.exabgp_process import relay
 
 
 @click.command()

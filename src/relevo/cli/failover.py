@@ -13,7 +13,7 @@ from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo
 from relevo.errors import ControlError
 from relevo.observe.explain import MAX_NAMED
-from relevo.observe.verdict import ORDERED_OUT
+from relevo.observe.health import ORDERED_OUT
 
 
 @click.command()

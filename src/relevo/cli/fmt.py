@@ -11,16 +11,16 @@ import sys
 import click
 from msgspec.structs import replace
 
-from relevo.cli.files import exit_unreadable
+from relevo.cli.load_config import exit_unreadable
 from relevo.cli.options import PATH, config_id_option
 from relevo.cli.output import echo
 from relevo.config import Surroundings, compile_text
-from relevo.config.files.formatting import formatted
+from relevo.config.tools.formatting import formatted
 from relevo.errors import ConfigurationError
 from relevo.host.files.atomic_write import replace_configuration
 from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION, read_written_configuration
+from relevo.host.files.host_facts import surroundings
 from relevo.host.files.includes import read_included
-from relevo.host.files.surroundings import surroundings
 from relevo.model import Configuration
 
 

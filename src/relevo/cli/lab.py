@@ -28,14 +28,14 @@ import msgspec
 from click.shell_completion import CompletionItem
 
 from relevo.config import Severity, compile_text, render
-from relevo.daemon.files.configuration import compile_file, flat_text
+from relevo.daemon.config.configuration import compile_file, flat_text
 from relevo.errors import LabError
+from relevo.lab.backends import choose_stage
 from relevo.lab.cluster import Cluster
 from relevo.lab.dashboards import Dashboards
 from relevo.lab.drill import Drill, Outcome
-from relevo.lab.sealing import seal
+from relevo.lab.sanitise_config import seal
 from relevo.lab.servers import nginx
-from relevo.lab.stages import choose_stage
 from relevo.lab.topology import plan
 
 if TYPE_CHECKING:

@@ -66,7 +66,7 @@ def _fork_for_daemon(words: list[str]) -> None:
 def _take_run_folder(words: list[str]) -> None:
     """Claim the daemon's folder at once. Its start takes seconds, and meanwhile other commands then wait instead of failing."""
     from relevo.errors import HostError
-    from relevo.host.files.folders import runtime_directory, take
+    from relevo.host.files.run_dir import runtime_directory, take
 
     if "--help" in words or "-h" in words:
         return
@@ -85,7 +85,7 @@ def _as_in_files(word: str) -> str:
     # Python has such bytes as halves of surrogates: those are not printable, and a request in JSON cannot have them.
     if word.isprintable() or os.path.exists(word):
         return word
-    from relevo.octets import text_of
+    from relevo.non_utf8 import text_of
 
     return text_of(os.fsencode(word))
 

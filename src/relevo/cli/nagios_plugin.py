@@ -15,12 +15,12 @@ from collections.abc import Callable
 from typing import Final, NoReturn
 
 from relevo.cli.output import echo
-from relevo.cli.overview import all_is_well
+from relevo.cli.status_summary import all_is_well
 from relevo.errors import RelevoError
 from relevo.model.problems import Level
-from relevo.observe.alike import foremost
+from relevo.observe.health import Verdict, verdict
+from relevo.observe.problem_grouping import foremost
 from relevo.observe.snapshot import Snapshot
-from relevo.observe.verdict import Verdict, verdict
 
 STATUS: Final = {Level.OK: 0, Level.WARNING: 1, Level.CRITICAL: 2}
 UNKNOWN: Final = 3

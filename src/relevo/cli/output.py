@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import msgspec
 
-from relevo.octets import bytes_of, text_of, visible
+from relevo.non_utf8 import bytes_of, text_of, visible
 
 _IN_ASCII: Final = {"→": "->", "…": "...", "\N{REPLACEMENT CHARACTER}": "?"}
 """What stands for our own signs where an encoding lacks them."""

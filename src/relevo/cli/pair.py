@@ -7,18 +7,18 @@ from typing import NoReturn
 
 import click
 
-from relevo.cli.files import compiled_or_exit, exit_unreadable
+from relevo.cli.load_config import compiled_or_exit, exit_unreadable
 from relevo.cli.options import PATH, config_id_option
 from relevo.cli.output import echo, json_of
 from relevo.config import Places, exit_status, render
-from relevo.config.files.agreement import look_at_pair
-from relevo.config.files.export import plain_finding
-from relevo.config.files.node import Node
-from relevo.config.files.pair import peer_of
+from relevo.config.tools.diagnostics_export import plain_finding
+from relevo.config.tools.pair import peer_of
+from relevo.config.tools.pair_check import look_at_pair
+from relevo.config.tools.pair_node import Node
 from relevo.errors import ConfigurationError
 from relevo.host.files.configuration_file import read_written_configuration
+from relevo.host.files.host_facts import surroundings
 from relevo.host.files.includes import read_included
-from relevo.host.files.surroundings import surroundings
 
 
 @click.command()

@@ -13,7 +13,7 @@ from relevo.cli.options import PATH, run_dir_option
 from relevo.cli.output import echo, json_of
 from relevo.errors import ControlError
 from relevo.model.plan import Certainty
-from relevo.observe.plan import HEADINGS, counted, line_of, subjects_of
+from relevo.observe.plan_text import HEADINGS, counted, line_of, subjects_of
 
 
 @click.command()

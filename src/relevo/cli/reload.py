@@ -12,7 +12,7 @@ from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo, json_of
 from relevo.cli.plan import keeps_no_former
 from relevo.errors import ControlError
-from relevo.observe.plan import line_of
+from relevo.observe.plan_text import line_of
 
 
 @click.command()

@@ -23,19 +23,19 @@ from relevo.cli.options import PATH
 from relevo.cli.output import echo, json_of
 from relevo.config import STATUS_UNREADABLE
 from relevo.errors import RecordingError
+from relevo.fsm.events import QuorumChanged, ServerChanged
 from relevo.host.files.regular_file import NotRegular, open_regular
-from relevo.machines.events import QuorumChanged, ServerChanged
 from relevo.model.plan import Do
 from relevo.model.reason import Reason, Why
-from relevo.model.table import AddServer, AddService, DeleteServer, DeleteService, EditServer, EditService, Operation
+from relevo.model.service_table import AddServer, AddService, DeleteServer, DeleteService, EditServer, EditService, Operation
 from relevo.node.balancer.bgp import RouteChanged
-from relevo.node.director.effects import DirectorChanged, GroupChanged, InstanceChanged, SessionChanged
-from relevo.node.recorder.calls import Decision
+from relevo.node.recorder.decode_calls import Decision
 from relevo.node.recorder.file import MAX_SIZE, header, read
-from relevo.node.recorder.notes import Gap
+from relevo.node.recorder.records import Gap
 from relevo.node.recorder.replay import Ended, Moment, Outcome
 from relevo.node.recorder.replay import replay as make_again
-from relevo.observe.history import Event, EventKind
+from relevo.node.vrrp.effects import DirectorChanged, GroupChanged, InstanceChanged, SessionChanged
+from relevo.observe.event_history import Event, EventKind
 
 STATUS_DIFFERENT: Final = 1
 MAX_S: Final = 60

@@ -13,12 +13,12 @@ import click
 
 from relevo.cli.options import PATH, config_id_option, run_dir_option
 from relevo.cli.output import echo
-from relevo.daemon.files.reader import read_apart
+from relevo.daemon.config.reader import read_apart
 from relevo.daemon.launch import Start, hand_over
 from relevo.daemon.options import Options
 from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION
-from relevo.host.files.folders import runtime_directory
-from relevo.host.files.state_folder import passed_over, state_directory
+from relevo.host.files.run_dir import runtime_directory
+from relevo.host.files.state_dir import passed_over, state_directory
 
 EXIT_NO_CONFIGURATION: Final = 6
 """keepalived's exit status for a file that cannot be read (lib/scheduler.h)."""

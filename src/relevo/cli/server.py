@@ -16,9 +16,9 @@ from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo
 from relevo.errors import ControlError
 from relevo.model import ServerMode, ServerOrder
-from relevo.model.table import ConnectionFilter
-from relevo.observe.plan import counted
-from relevo.observe.remaining import ordered, remaining
+from relevo.model.service_table import ConnectionFilter
+from relevo.observe.plan_text import counted
+from relevo.observe.remaining_capacity import ordered, remaining
 from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot
 
 POLL_S: Final = 0.5

@@ -14,20 +14,20 @@ from typing import Final
 
 import click
 
-from relevo.cli.files import compiled_or_exit
+from relevo.cli.load_config import compiled_or_exit
 from relevo.cli.options import PATH
 from relevo.cli.output import echo, json_of
 from relevo.config import STATUS_UNREADABLE, Severity
-from relevo.daemon.files.configuration import blocking_problem
+from relevo.daemon.config.configuration import blocking_problem
 from relevo.errors import ConfigurationError, RelevoError
 from relevo.model import Configuration
-from relevo.sim.assembly import cluster_of
+from relevo.sim.build_cluster import cluster_of
 from relevo.sim.cluster import Cluster
 from relevo.sim.events import WORDS
 from relevo.sim.generator import HISTORY_S
-from relevo.sim.history import Moment
-from relevo.sim.spells import Masters
-from relevo.sim.survey import SEVERAL, Cost, Survey, not_known
+from relevo.sim.outages import Masters
+from relevo.sim.scenario import Moment
+from relevo.sim.worst_case import SEVERAL, Cost, Survey, not_known
 
 TIMELINE: Final = 12
 """Lines of a timeline that are shown; ``--seed`` shows all."""

@@ -32,14 +32,14 @@ from relevo.cli.colours import state_text
 from relevo.cli.nagios_plugin import report, unknown
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo, json_of
-from relevo.cli.overview import MAX_PROBLEMS, STATUS, summary_lines, verdict_lines
+from relevo.cli.status_summary import MAX_PROBLEMS, STATUS, summary_lines, verdict_lines
 from relevo.errors import ControlError
-from relevo.host.files.folders import directory_of_daemon
-from relevo.model.table import ShieldState
+from relevo.host.files.run_dir import directory_of_daemon
+from relevo.model.service_table import ShieldState
+from relevo.observe.drop_reasons import MEANINGS
 from relevo.observe.explain import MAX_NAMED, explain, remarks, span, state_of_server
-from relevo.observe.names import all_names, similar, title
-from relevo.observe.packets import MEANINGS
-from relevo.observe.selection import select
+from relevo.observe.health import verdict
+from relevo.observe.service_names import all_names, similar, title
 from relevo.observe.snapshot import (
     BalancerSnapshot,
     BgpSnapshot,
@@ -51,7 +51,7 @@ from relevo.observe.snapshot import (
     SourceSnapshot,
     TrackerSnapshot,
 )
-from relevo.observe.verdict import verdict
+from relevo.observe.snapshot_filter import select
 
 LATE_S: Final = 0.1
 """Lateness of checks that is worth a line."""

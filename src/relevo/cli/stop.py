@@ -12,8 +12,8 @@ from relevo.api.client import ask
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo
 from relevo.errors import ControlError
-from relevo.host.files.folders import directory_of_daemon, is_taken
-from relevo.host.processes.ending import RunningDaemon
+from relevo.host.files.run_dir import directory_of_daemon, is_taken
+from relevo.host.processes.wait_for_exit import RunningDaemon
 from relevo.model.process import PlaneAtStop
 
 QUIET_S: Final = 3.0
@@ -65,9 +65,9 @@ def _wait(daemon: RunningDaemon, timeout_s: float) -> None:
 
 def _remove_kept_connections(folder: Path) -> bool:
     """Remove what the kernel keeps of the ebpf plane when its process has ended; return whether there was anything."""
-    from relevo.planes.catalogue import pin_folder  # the planes take longer to load than this command needs
     from relevo.planes.ebpf.attach import remove_filters
     from relevo.planes.ebpf.pins import remove_pins
+    from relevo.planes.registry import pin_folder  # the planes take longer to load than this command needs
 
     pins = pin_folder(folder)
     if not pins.exists():

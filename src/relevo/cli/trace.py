@@ -25,13 +25,13 @@ from msgspec.structs import replace
 from relevo.api import schema
 from relevo.api.client import ask_daemon
 from relevo.api.schema import TraceReport
-from relevo.cli.ends import End, EndType, mark_of, virtual_ends
+from relevo.cli.endpoint_args import End, EndType, mark_of, virtual_ends
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo, json_of
 from relevo.model import Endpoint, Protocol
-from relevo.model.table import Connection, ConnectionFilter, Flow, ServiceState, Trace, Traced
+from relevo.model.service_table import Connection, ConnectionFilter, Flow, ServiceState, Trace, Traced
 from relevo.observe import explain
-from relevo.observe.names import is_same, title
+from relevo.observe.service_names import is_same, title
 from relevo.observe.snapshot import ServiceSnapshot, Snapshot
 
 EVERY_S: Final = 1.0

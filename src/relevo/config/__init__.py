@@ -4,10 +4,10 @@
 """
 
 from relevo.config.compile import Compiled, compile_text
-from relevo.config.text.definitions import Surroundings
 from relevo.config.text.diagnostics import STATUS_UNREADABLE, Finding, Findings, Severity, exit_status, render
 from relevo.config.text.includes import Included, Reader
-from relevo.config.text.place import How, Place, Places, Step
+from relevo.config.text.macro_definitions import Surroundings
+from relevo.config.text.position import How, Place, Places, Step
 from relevo.config.text.preprocess import flatten
 
 __all__ = [

@@ -16,16 +16,16 @@ from contextlib import contextmanager
 
 import msgspec
 
-from relevo.config.assembly import configuration
+from relevo.config.build_model import configuration
 from relevo.config.language.cursor import Cursor
+from relevo.config.language.evaluate import evaluate, grammar_of
 from relevo.config.language.fields import Fields
-from relevo.config.language.reading import evaluate, grammar_of
 from relevo.config.root import ROOT
-from relevo.config.text.definitions import NOWHERE, Surroundings
 from relevo.config.text.diagnostics import Findings
 from relevo.config.text.includes import Reader
-from relevo.config.text.place import Places
-from relevo.config.text.source import Line
+from relevo.config.text.macro_definitions import NOWHERE, Surroundings
+from relevo.config.text.position import Places
+from relevo.config.text.tokenizer import Line
 from relevo.config.text.tree import Statement, parse
 from relevo.model import Configuration
 

@@ -10,8 +10,8 @@ from typing import Final
 from relevo.config.bgp.keywords import BGP
 from relevo.config.global_defs.keywords import GLOBALS
 from relevo.config.global_defs.process import ROOT_ROWS as PROCESS_ROWS
+from relevo.config.language.no_effect_keywords import ROOT_ROWS
 from relevo.config.language.registry import Block
-from relevo.config.language.standing import ROOT_ROWS
 from relevo.config.routes.keywords import STATIC_ROUTES, STATIC_RULES
 from relevo.config.services.groups import LOCAL_GROUPS, SERVICE_GROUPS
 from relevo.config.services.keywords import SERVICES
@@ -19,7 +19,7 @@ from relevo.config.services.tls import SSL
 from relevo.config.trackers.bfd import BFD_INSTANCES
 from relevo.config.trackers.keywords import OLD_TRACKED_FILES, SCRIPTS, TRACKED_FILES, TRACKED_PROCESSES
 from relevo.config.vrrp.addresses import STATIC_ADDRESSES
-from relevo.config.vrrp.announcements import GARP_GROUPS
+from relevo.config.vrrp.garp import GARP_GROUPS
 from relevo.config.vrrp.keywords import INSTANCES
 from relevo.config.vrrp.link_delays import LINK_DELAYS
 from relevo.config.vrrp.sync_groups import SYNC_GROUPS

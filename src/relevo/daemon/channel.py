@@ -17,8 +17,8 @@ from typing import Any, Final, Generic, TypeVar
 
 import msgspec
 
-from relevo.machines.events import Log
-from relevo.machines.said import own_fault
+from relevo.fsm.events import Log
+from relevo.fsm.reporting import own_fault
 from relevo.wire.framing import Deframer, Unreadable, decoder, frame
 
 MAX_UNSENT: Final = 16 << 20

@@ -22,11 +22,11 @@ from typing import Any, NoReturn
 
 import msgspec
 
-from relevo.daemon.files.reader import to_end
-from relevo.daemon.files.reading import Texts
+from relevo.daemon.config.load_protocol import Texts
+from relevo.daemon.config.reader import to_end
 from relevo.daemon.options import EXIT_FAILED, Options, with_own_folders
 from relevo.errors import RelevoError
-from relevo.host.processes import process_one
+from relevo.host.processes import pid1
 from relevo.model import Configuration
 
 
@@ -60,7 +60,7 @@ def split(program: str) -> None:
     ``program`` precedes messages.
     """
     global _daemon  # noqa: PLW0603 - the one place where the two processes part
-    process_one.guard(program)
+    pid1.guard(program)
     parent_end, child_end = socket.socketpair()
     pid = os.fork()
     if pid:

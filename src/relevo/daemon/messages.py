@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import msgspec
 
-from relevo.host.files.keys import Key
+from relevo.host.files.key_files import Key
 from relevo.model import Configuration
 from relevo.model.plan import Step
 from relevo.model.process import PlaneAtStop

@@ -11,8 +11,8 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from relevo.host.files import state_mark
-from relevo.host.files.folders import private_directory, take
+from relevo.host.files import state_format
+from relevo.host.files.run_dir import private_directory, take
 from relevo.model import Configuration, Trackers
 from relevo.model.configuration import StaticNetwork
 from relevo.model.process import PlaneAtStop
@@ -81,14 +81,14 @@ def with_own_folders(options: Options) -> Options:
     if not take(state) and options.apart:
         state = private_directory(state / options.apart)
         take(state)
-    mark = state_mark.mark_of(state)
+    mark = state_format.mark_of(state)
     notes = options.notes
-    if mark is not None and mark.format > state_mark.FORMAT:
+    if mark is not None and mark.format > state_format.FORMAT:
         notes += (f"{state} is left as it is: a later release has written it. What this one keeps is gone after a restart",)
         state = private_directory(runtime / "state")
     else:
         with contextlib.suppress(OSError):  # every snapshot says so, as long as the folder takes nothing
-            state_mark.mark(state, options.apart)
+            state_format.mark(state, options.apart)
     return replace(options, runtime=runtime, state=state, notes=notes)
 
 

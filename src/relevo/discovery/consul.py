@@ -17,8 +17,8 @@ from collections.abc import AsyncIterator, Mapping
 from typing import Any, Final
 from urllib.parse import quote
 
-from relevo.discovery.listing import Findings
-from relevo.discovery.port import FAILURES, LIMIT_S, Patience, Token, pause_of, reason_of, refusal, weighted
+from relevo.discovery.base import FAILURES, LIMIT_S, Patience, Token, pause_of, reason_of, refusal, weighted
+from relevo.discovery.server_list import Findings
 from relevo.host.sockets.http_client import request
 from relevo.model.discovery import Answer, FoundServer, PartialAnswer, Source, partly
 

@@ -21,8 +21,8 @@ from typing import Any, Final
 
 import msgspec
 
-from relevo.discovery.listing import NAMED, Findings, read_listing
-from relevo.discovery.port import ANONYMOUS, FAILURES, LIMIT_S, Forbidden, Patience, Refused, Token, reason_of, refusal
+from relevo.discovery.base import ANONYMOUS, FAILURES, LIMIT_S, Forbidden, Patience, Refused, Token, reason_of, refusal
+from relevo.discovery.server_list import NAMED, Findings, read_listing
 from relevo.discovery.streams import PAUSE_S, changes, gathered
 from relevo.host.sockets.http_client import request
 from relevo.model.discovery import Answer, PartialAnswer, Source, partly, remarked

@@ -7,8 +7,8 @@ import os
 from collections.abc import AsyncIterator
 from typing import Final
 
-from relevo.discovery.listing import read_listing
-from relevo.discovery.port import Token, reason_of
+from relevo.discovery.base import Token, reason_of
+from relevo.discovery.server_list import read_listing
 from relevo.host.files.regular_file import open_regular
 from relevo.model.discovery import Answer, Source
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import AsyncIterator
 
-from relevo.discovery.listing import read_listing
-from relevo.discovery.port import Token, every, refusal
+from relevo.discovery.base import Token, every, refusal
+from relevo.discovery.server_list import read_listing
 from relevo.host.sockets.http_client import request
 from relevo.model.discovery import Answer, PartialAnswer, Source, partly
 

@@ -16,8 +16,8 @@ from http import HTTPStatus
 from typing import Any
 from urllib.parse import urlencode
 
+from relevo.discovery.base import FAILURES, LIMIT_S, Patience, Token, reason_of, refusal
 from relevo.discovery.http import bearer
-from relevo.discovery.port import FAILURES, LIMIT_S, Patience, Token, reason_of, refusal
 from relevo.discovery.streams import PAUSE_S, changes, gathered
 from relevo.host.sockets.http_client import request
 from relevo.model.discovery import Answer, FoundServer, PartialAnswer, Source, partly

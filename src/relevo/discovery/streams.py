@@ -15,7 +15,7 @@ from collections.abc import AsyncIterator, Mapping
 from http import HTTPStatus
 from typing import Any, Final, TypeVar
 
-from relevo.discovery.port import LIMIT_S, refusal
+from relevo.discovery.base import LIMIT_S, refusal
 from relevo.host.sockets.http_client import Response, request
 
 MAX_LINE: Final = 4 << 20

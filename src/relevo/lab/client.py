@@ -14,7 +14,7 @@ from itertools import pairwise
 
 import msgspec
 
-from relevo.lab.stages import Stage
+from relevo.lab.backends import Stage
 from relevo.lab.topology import Host, kind_of
 from relevo.model import Endpoint, Protocol
 

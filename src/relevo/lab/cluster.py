@@ -26,19 +26,19 @@ from msgspec.structs import replace
 
 from relevo.api import schema
 from relevo.api.client import ask
-from relevo.daemon.files.configuration import flat_text
+from relevo.daemon.config.configuration import flat_text
 from relevo.errors import ControlError, LabError
 from relevo.host import libc
 from relevo.lab import servers
+from relevo.lab.adapt_config import Changes, rewrite, switch_name
+from relevo.lab.backends import LOCALHOST, Stage
 from relevo.lab.dashboards import block
 from relevo.lab.namespaces import netlink
 from relevo.lab.processes import Processes, log_to
-from relevo.lab.rewrite import Changes, rewrite, switch_name
-from relevo.lab.stages import LOCALHOST, Stage
 from relevo.lab.topology import Host, Service, Topology
+from relevo.non_utf8 import bytes_of
 from relevo.observe.snapshot import Snapshot
-from relevo.octets import bytes_of
-from relevo.planes import catalogue
+from relevo.planes import registry
 from relevo.planes.ebpf.pins import remove_pins
 
 START_S = 120.0
@@ -74,7 +74,7 @@ class Cluster(Processes):
         """Kill every process; remove the machines and the files."""
         self.end_all()
         for director in self.topology.directors:  # an eBPF data plane outlives its daemon
-            remove_pins(catalogue.pin_folder(self.run_dir(director)))
+            remove_pins(registry.pin_folder(self.run_dir(director)))
         self.stage.close()
         shutil.rmtree(self.folder, ignore_errors=True)
         shutil.rmtree(self.shared, ignore_errors=True)

@@ -9,7 +9,7 @@ import time
 from functools import partial
 from typing import Final
 
-from relevo.lab.stages import LOCALHOST, Stage
+from relevo.lab.backends import LOCALHOST, Stage
 from relevo.lab.topology import Host
 from relevo.model.web import DEFAULT_PORT
 

@@ -18,11 +18,11 @@ from relevo.errors import ControlError
 from relevo.lab.cluster import Cluster
 from relevo.lab.steps.balance import BalanceSteps
 from relevo.lab.steps.context import Context, Detailed, Step, StepFailed
+from relevo.lab.steps.ecmp import SpreadSteps
 from relevo.lab.steps.failover import FailoverSteps
-from relevo.lab.steps.outages import OutageSteps
-from relevo.lab.steps.records import RecordSteps
-from relevo.lab.steps.spread import SpreadSteps
+from relevo.lab.steps.server_failures import OutageSteps
 from relevo.lab.steps.start import StartSteps
+from relevo.lab.steps.verify_mail_and_logs import RecordSteps
 
 
 class Outcome(msgspec.Struct, frozen=True):

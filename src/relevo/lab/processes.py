@@ -12,7 +12,7 @@ from typing import Final, NoReturn
 
 from relevo.errors import LabError
 from relevo.host import libc
-from relevo.lab.stages import Stage
+from relevo.lab.backends import Stage
 from relevo.lab.topology import Host
 
 END_S: Final = 8.0

@@ -8,8 +8,8 @@
 Critical is what clients feel, and nothing else: exit statuses, alerts and the status of ``/health`` follow from the level, and
 wake somebody at night.
 
-A condition has one of two origins. What the state of the node shows, ``observe.verdict`` reads from the snapshot. All the rest is
-held by whoever finds it out (``machines.said.Hold``), and kept in the supervisor's ``node.ledger``.
+A condition has one of two origins. What the state of the node shows, ``observe.health`` reads from the snapshot. All the rest is
+held by whoever finds it out (``fsm.reporting.Hold``), and kept in the supervisor's ``node.problem_registry``.
 """
 
 from __future__ import annotations

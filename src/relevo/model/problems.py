@@ -1,7 +1,7 @@
 """All that can be wrong, by name. Programs rely on these names: none goes, and none gets another meaning.
 
 A ``Kind`` lasts, and is a condition as long as it does (``model.condition``). A ``Mishap`` is over when it is told. A warning is
-one or the other: ``python -m tests.warning_places`` lists every place that warns, and a test finds one that is neither.
+one or the other: ``python -m tests.list_warning_sites`` lists every place that warns, and a test finds one that is neither.
 
 A new kind needs a row here, and its Spanish in ``web.spanish``. Every face then shows it, and an alert rule has it.
 """

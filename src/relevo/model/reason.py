@@ -45,7 +45,7 @@ class Why(enum.StrEnum):
     NO_ADVERT = "no_advert", "no advert received for {}"
     MASTER_SILENT = "master_silent", "master {} was silent for {}: {}"
     MASTER_GAVE_UP = "master_gave_up", "master {} gave it up: {}"
-    """The last value of these two is the cause, as far as it is known (``observe.takeovers``)."""
+    """The last value of these two is the cause, as far as it is known (``observe.failover_cause``)."""
     MASTER_LOWER = "master_lower", "{} has only priority {}"
     MASTER_HIGHER = "master_higher", "{} has priority {}"
     REACHES_MORE = "reaches_more", "{} reaches more of the clients' side"
@@ -83,7 +83,7 @@ class Why(enum.StrEnum):
     BEATS_MISSING = "beats_missing", "none arrive here"
     BEATS_NOT_TAKEN = "beats_not_taken", "it gets none from this node"
     BEATS_LATE = "beats_late", "they take more than {} there and back, or those of this node do not arrive"
-    # -- of a change of the file (``observe.consequences``)
+    # -- of a change of the file (``observe.reload_impact``)
     NOT_FORESEEN = "not_foreseen", "whether clients notice it is not known"
     UNNOTICED = "unnoticed", "clients notice nothing of it"
     WEB_RESTARTS = "web_restarts", "only clients of the dashboard, the API and the metrics may notice it"
@@ -191,7 +191,7 @@ SENTENCES: Final[dict[str, str]] = {
     **{why: why.sentence for why in Why},
     **{kind: kind.sentence for kind in Kind},
     # The other kinds are enumerations of packages above this one, which can be named here only by their values.
-    # Faults of a virtual router (``machines.faults.FaultKind``):
+    # Faults of a virtual router (``fsm.faults.FaultKind``):
     "interface_down": "interface {} is down",
     "interface_up": "interface {} is up",
     "interface_missing": "interface {} does not exist",
@@ -213,7 +213,7 @@ SENTENCES: Final[dict[str, str]] = {
     "sending": "adverts cannot be sent: {}",
     "no_proof": "it hears neither most directors nor a witness",
     "sync_group": "another member of the sync group is in FAULT",
-    # Failures of checks (``machines.check.Failure``) are not here: their names are their sentences.
+    # Failures of checks (``fsm.check.Failure``) are not here: their names are their sentences.
 }
 _FORMER_SENTENCES: Final[dict[tuple[str, int], str]] = {(Why.MASTER_SILENT, 1): "no more adverts from master {}"}
 """By kind and number of values: what a daemon that was not restarted says with fewer, and its recordings."""

@@ -15,15 +15,15 @@ from typing import Final
 
 import msgspec
 
-from relevo.machines.events import Log
-from relevo.machines.machine import earliest
-from relevo.machines.said import Hold, Incident, Release, Said, Symptom
-from relevo.machines.track_process import ProcessMachine
-from relevo.machines.track_script import ScriptMachine
+from relevo.fsm.base import earliest
+from relevo.fsm.events import Log
+from relevo.fsm.reporting import Hold, Incident, Release, Said, Symptom
+from relevo.fsm.track_process import ProcessMachine
+from relevo.fsm.track_script import ScriptMachine
 from relevo.model import Configuration, Script, TrackerKind, TrackFile, TrackProcess, VrrpScript
 from relevo.model.problems import Kind, Mishap
-from relevo.node.director.observation import Observation
-from relevo.node.director.sources import SourceKey, declared_sources, tracked_services
+from relevo.node.vrrp.inputs import Observation
+from relevo.node.vrrp.tracker_values import SourceKey, declared_sources, tracked_services
 
 MIN_NUMBER: Final = -(2**31)
 MAX_NUMBER: Final = 2**31

@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from relevo.observe.names import title
+from relevo.observe.service_names import title
 from relevo.observe.snapshot import ServiceSnapshot, Snapshot
 
 EVERY_S: Final = 10.0

@@ -20,9 +20,9 @@ from relevo.model.certificate import Certificate
 from relevo.model.condition import Condition
 from relevo.model.endpoint import Endpoint
 from relevo.model.reason import Reason, Why
-from relevo.model.table import ShieldState, SyncState
+from relevo.model.service_table import ShieldState, SyncState
 
-# -- VRRP and BFD (``observe.director``) ------------------------------------------------------------------------------
+# -- VRRP and BFD (``observe.vrrp_snapshot``) ------------------------------------------------------------------------------
 
 
 class TrackerSnapshot(msgspec.Struct, frozen=True, kw_only=True):
@@ -196,7 +196,8 @@ class DirectorSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """How the system schedules the worker: ``real-time scheduling``, or why not."""
 
 
-# -- virtual servers (``observe.balancer``) and other directors (``observe.cluster``) ---------------------------------
+# -- virtual servers (``observe.balancer_snapshot``) and other directors (``observe.cluster_snapshot``)
+# ---------------------------------
 
 # ``gc=False``: there may be ten thousand servers, and Python's collector would walk through all of them again and again to find
 # cycles, of which plain values have none.

@@ -13,7 +13,7 @@ from typing import Final
 import msgspec
 
 from relevo.model import Endpoint
-from relevo.model.table import Connection, ServiceEntry
+from relevo.model.service_table import Connection, ServiceEntry
 from relevo.planes.servers import Server, client_address
 
 MAX_TEMPLATES: Final = 1_000_000

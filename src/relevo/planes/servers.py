@@ -6,7 +6,7 @@ import math
 import socket
 
 from relevo.model import ServiceKey
-from relevo.model.table import ServerEntry
+from relevo.model.service_table import ServerEntry
 from relevo.schedulers.base import fold
 
 

@@ -19,7 +19,7 @@ from copy import copy
 import msgspec
 
 from relevo.model import Endpoint, Protocol, ServiceKey
-from relevo.model.table import (
+from relevo.model.service_table import (
     AddServer,
     AddService,
     Connection,
@@ -38,9 +38,9 @@ from relevo.model.table import (
     Traced,
     Traffic,
 )
+from relevo.planes.errors import Kind, Refusal
+from relevo.planes.interface import PickRefusal, Refused
 from relevo.planes.persistence import Template, Templates, network_of, to_connection
-from relevo.planes.port import PickRefusal, Refused
-from relevo.planes.refusals import Kind, Refusal
 from relevo.planes.servers import Server, address_number
 from relevo.schedulers import SCHEDULERS, Scheduler
 from relevo.schedulers.base import Candidate, fold

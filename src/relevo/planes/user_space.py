@@ -6,9 +6,9 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from relevo.model import Forwarding, PlaneTimeouts, Protocol, Sysctl
-from relevo.model.table import PlaneSettings, SyncState, SyncTask
-from relevo.planes.no_lists import NoLists
-from relevo.planes.port import Capabilities
+from relevo.model.service_table import PlaneSettings, SyncState, SyncTask
+from relevo.planes.interface import Capabilities
+from relevo.planes.no_access_lists import NoLists
 from relevo.schedulers import SCHEDULERS
 
 IDLE: Final = PlaneTimeouts(tcp_s=900, tcp_fin_s=900, udp_s=300)

@@ -8,6 +8,6 @@ from __future__ import annotations
 
 from relevo.probes import agent, dns, http, ping, smtp, tcp, udp  # noqa: F401 - they register their exchanges
 from relevo.probes.engine import Engine, run_probe
-from relevo.probes.exchange import kinds
+from relevo.probes.probe_protocol import kinds
 
 __all__ = ["Engine", "kinds", "run_probe"]

@@ -13,9 +13,9 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from relevo.machines.check import Failure, Result, Weight
+from relevo.fsm.check import Failure, Result, Weight
 from relevo.model.checks import AgentCheck
-from relevo.probes.exchange import Exchange, Opening, Step, exchange_for
+from relevo.probes.probe_protocol import Exchange, Opening, Step, exchange_for
 
 MAX_LINE: Final = 1024
 """Longest line in bytes. HAProxy's buffer takes 16 KiB, of which it uses a few words."""

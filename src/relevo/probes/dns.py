@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import secrets
 
-from relevo.machines.check import Failure, Result
+from relevo.fsm.check import Failure, Result
 from relevo.model.checks import DnsCheck
-from relevo.probes.exchange import Exchange, Opening, Step, Transport, exchange_for
+from relevo.probes.probe_protocol import Exchange, Opening, Step, Transport, exchange_for
 from relevo.wire import dns
 
 

@@ -18,11 +18,11 @@ from typing import Any, Final, Generic, TypeVar
 
 from msgspec.structs import replace
 
-from relevo.machines.check import Failure, Result
+from relevo.fsm.check import Failure, Result
 from relevo.model.certificate import Certificate
 from relevo.model.checks import NetworkCheck
-from relevo.probes.conversation import Conversation, Outcome, cannot_ask, failed
-from relevo.probes.exchange import Exchange, begin
+from relevo.probes.probe_protocol import Exchange, begin
+from relevo.probes.probe_socket import Conversation, Outcome, cannot_ask, failed
 from relevo.probes.tls import TlsContexts
 
 MAX_PROBES: Final = 512

@@ -24,12 +24,12 @@ import msgspec
 
 from relevo import __version__
 from relevo.errors import HostError
+from relevo.fsm.check import Failure, Result
 from relevo.host import pcre
-from relevo.machines.check import Failure, Result
 from relevo.model import Endpoint, HttpCheck, Url
 from relevo.model.checks import SUCCESS
-from relevo.octets import bytes_of
-from relevo.probes.exchange import READ_SIZE, Exchange, Opening, Step, exchange_for
+from relevo.non_utf8 import bytes_of
+from relevo.probes.probe_protocol import READ_SIZE, Exchange, Opening, Step, exchange_for
 
 MAX_HEADERS: Final = 65_536
 """The longest status line and headers in bytes: eight times the limit of Apache."""

@@ -6,9 +6,9 @@ import secrets
 import struct
 from typing import Final
 
-from relevo.machines.check import Result
+from relevo.fsm.check import Result
 from relevo.model.checks import PingCheck
-from relevo.probes.exchange import Exchange, Opening, Step, Transport, exchange_for
+from relevo.probes.probe_protocol import Exchange, Opening, Step, Transport, exchange_for
 
 _HEADER: Final = struct.Struct("!BBHHH")
 """Type, code, checksum and identifier, which the kernel sets, and sequence number."""

@@ -5,9 +5,9 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from relevo.machines.check import Failure, Result
+from relevo.fsm.check import Failure, Result
 from relevo.model.checks import SmtpCheck
-from relevo.probes.exchange import Exchange, Opening, Step, exchange_for
+from relevo.probes.probe_protocol import Exchange, Opening, Step, exchange_for
 
 MAX_ANSWER: Final = 8192
 """Longest answer in bytes: sixteen lines of the greatest length (RFC 5321 §4.5.3.1.5). Some servers greet at length."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from relevo.model import TcpCheck
 from relevo.model.checks import BANNING
-from relevo.probes.exchange import Exchange, Opening, exchange_for
+from relevo.probes.probe_protocol import Exchange, Opening, exchange_for
 
 _UNSEEN = Opening(unseen=True)
 

@@ -15,7 +15,7 @@ from weakref import WeakValueDictionary
 from relevo.host.files.tls_files import TlsFiles
 from relevo.host.sockets.openssl import policy_of_checks
 from relevo.model.certificate import Certificate
-from relevo.probes.exchange import READ_SIZE
+from relevo.probes.probe_protocol import READ_SIZE
 from relevo.wire.certificate import decode
 
 MAX_PIPED: Final = 65_536

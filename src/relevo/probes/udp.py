@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from relevo.machines.check import Failure, Result
+from relevo.fsm.check import Failure, Result
 from relevo.model.checks import UdpCheck
-from relevo.probes.exchange import Exchange, Opening, Step, Transport, exchange_for
+from relevo.probes.probe_protocol import Exchange, Opening, Step, Transport, exchange_for
 
 MAX_QUOTED = 32
 """Bytes of a wrong answer in the reason."""

@@ -9,7 +9,7 @@ from relevo.schedulers.least_connection import least_loaded
 
 
 def delay(server: Candidate) -> int:
-    """Return the active connections, the new one included. UDP connections are never active (see ``differences.md``)."""
+    """Return the active connections, the new one included. UDP flows are never active (``keepalived-differences.md``)."""
     return server.active + 1
 
 

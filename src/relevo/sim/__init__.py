@@ -16,8 +16,9 @@ decoded and checked as on a real network. Ten seconds of a cluster take some mil
 
 **A seed replays.** Time is ``Simulation.now``, chance is ``Simulation.random``, and events of the same moment have an order. So
 the same calls with the same seed have the same outcome, on any machine, and a failure is reported by its seed alone:
-``RELEVO_SEED=n pytest tests/sim/test_confluence.py`` runs one history again and prints it. Whoever adds something here takes time
-and chance from there too, and lets no order of a set of strings reach an effect: their hashes differ between processes.
+``RELEVO_SEED=n pytest tests/sim/test_reload_equals_restart.py`` runs one history again and prints it. Whoever adds something here
+takes time and chance from there too, and lets no order of a set of strings reach an effect: their hashes differ between
+processes.
 
 ========== ==================================================================
 lan        the clock, and segments that lose packets or are cut

@@ -12,7 +12,7 @@ from __future__ import annotations
 import msgspec
 
 from relevo.model import Configuration, TrackerKind, VrrpInstance
-from relevo.node.director.sources import SourceKey, declared_sources
+from relevo.node.vrrp.tracker_values import SourceKey, declared_sources
 
 
 class Cluster(msgspec.Struct, frozen=True):

@@ -19,7 +19,7 @@ import msgspec
 from relevo.config import compile_text
 from relevo.model.auth_hmac import MIN_KEY
 from relevo.model.vrrp import PRIORITY_OWNER
-from relevo.sim.assembly import cluster_of
+from relevo.sim.build_cluster import cluster_of
 from relevo.sim.cluster import Cluster
 from relevo.sim.events import OF_DAEMON, OF_PACKETS, Event, Trouble
 
@@ -198,7 +198,7 @@ def _instance(design: _Design, node: int, index: int) -> str:
 
 
 def _address(link: int, host: int, ipv6: bool) -> str:
-    """Return an address in the network that ``relevo.sim.assembly`` makes up for a link."""
+    """Return an address in the network that ``relevo.sim.build_cluster`` makes up for a link."""
     return f"2001:db8:{link + 1}::{host}" if ipv6 else f"198.18.{link}.{host}"
 
 

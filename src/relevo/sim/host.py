@@ -8,7 +8,7 @@
     simulation.run(5.0)
     assert host.events[-1].state == "MASTER"
 
-This class takes the place of ``relevo.daemon.director.worker``. Both must execute each effect alike and answer it with the same
+This class takes the place of ``relevo.daemon.vrrp.worker``. Both must execute each effect alike and answer it with the same
 input: the director is tested with this driver, and runs with that one. So a new effect needs a case in ``_carry_out``; one that
 has none is passed over in silence, as those of BFD are.
 """
@@ -20,36 +20,36 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from relevo.daemon.director.worker import STALL_S, wake_time
-from relevo.machines.events import Log
-from relevo.machines.machine import earliest
-from relevo.machines.said import Hold, Release
+from relevo.daemon.vrrp.worker import STALL_S, wake_time
+from relevo.fsm.base import earliest
+from relevo.fsm.events import Log
+from relevo.fsm.reporting import Hold, Release
 from relevo.model import Configuration
 from relevo.model.condition import Condition
 from relevo.model.plan import Step
-from relevo.node.director import effects as do
-from relevo.node.director import observation
-from relevo.node.director.director import Director
-from relevo.node.director.links import links_to_observe
-from relevo.node.director.observation import AddressKey, Input, Observation, World
-from relevo.node.director.sources import SourceKey
-from relevo.node.ledger import Ledger
-from relevo.node.plan.director import DirectorBefore, director_steps, rehearse_director
-from relevo.node.recorder.director import DirectorRecorder, DirectorStart
-from relevo.node.recorder.tape import SIZE
-from relevo.sim.beats import Beats
+from relevo.node.plan.vrrp import DirectorBefore, director_steps, rehearse_director
+from relevo.node.problem_registry import Ledger
+from relevo.node.recorder.ring_buffer import SIZE
+from relevo.node.recorder.vrrp import DirectorRecorder, DirectorStart
+from relevo.node.vrrp import effects as do
+from relevo.node.vrrp import inputs
+from relevo.node.vrrp.engine import Director
+from relevo.node.vrrp.inputs import AddressKey, Input, Observation, World
+from relevo.node.vrrp.links import links_to_observe
+from relevo.node.vrrp.tracker_values import SourceKey
+from relevo.sim.heartbeats import Beats
+from relevo.sim.host_network import Station
 from relevo.sim.lan import Simulation
-from relevo.sim.station import Station
 
 DONE: Final = ("", "File exists")
 """The results of an addition after which the kernel has the address or route."""
 
 _REFUSALS: Final = (
-    observation.PortFailed,
-    observation.SendFailed,
-    observation.OperationFailed,
-    observation.RouteFailed,
-    observation.LinkFailed,
+    inputs.PortFailed,
+    inputs.SendFailed,
+    inputs.OperationFailed,
+    inputs.RouteFailed,
+    inputs.LinkFailed,
 )
 
 
@@ -73,7 +73,7 @@ class Host(Station):
 
         # What a test sets.
         self.sources: dict[SourceKey, int | None] = {}  # the present values of trackers; `observe_source` changes them
-        self.neighbours: dict[str, observation.NeighboursListed] = {}  # whom its kernel knows, by link
+        self.neighbours: dict[str, inputs.NeighboursListed] = {}  # whom its kernel knows, by link
         self.fence: Callable[[str], str] = lambda address: ""  # its `fence_script`; returns the failure
         self.clock_s = 0.0  # what its wall clock is ahead of the simulation's
         self.listener: Callable[[do.Effect], None] = lambda effect: None  # is told of each effect, after it was executed
@@ -125,9 +125,7 @@ class Host(Station):
         """Return what a reload would do."""
         if self.director is None:
             return []
-        return rehearse_director(
-            self.director, observation.Configure(configuration, self.look(configuration)), self.simulation.now
-        )
+        return rehearse_director(self.director, inputs.Configure(configuration, self.look(configuration)), self.simulation.now)
 
     def reload(self, configuration: Configuration) -> list[Step] | None:
         """Reload the configuration; return the steps taken, or ``None`` if the kernel refused one of them."""
@@ -136,7 +134,7 @@ class Host(Station):
         self._match_beats(configuration)
         before = DirectorBefore(self.director)
         self._executed, self._refused = [], False
-        self._give(observation.Configure(configuration, self.look(configuration)))
+        self._give(inputs.Configure(configuration, self.look(configuration)))
         executed, self._executed = self._executed, None
         steps = None if self._refused else director_steps(before, executed, self.director)
         self.observe()  # the kernel's notification arrives after the reload
@@ -157,11 +155,9 @@ class Host(Station):
         """Tell the director of the network's state, as a netlink notification would. Call it after changing ``kernel``."""
         self.kernel.drop_routes()
         if self.director is not None:
-            self._give(observation.NetworkObserved(self.look(self.director.configuration)))
+            self._give(inputs.NetworkObserved(self.look(self.director.configuration)))
 
-    def observe_source(
-        self, observed: Observation | observation.PlaneReady | observation.Synced | observation.HandOverRequested
-    ) -> None:
+    def observe_source(self, observed: Observation | inputs.PlaneReady | inputs.Synced | inputs.HandOverRequested) -> None:
         """Give the director a message of the supervisor: a tracker's value, the state of the plane, or an order."""
         if isinstance(observed, Observation):
             self.sources[observed.kind, observed.name] = observed.value
@@ -169,7 +165,7 @@ class Host(Station):
 
     def stop(self) -> None:
         """Stop gracefully."""
-        self._give(observation.StopRequested())
+        self._give(inputs.StopRequested())
 
     def crash(self) -> None:
         """Kill the director: its sockets close, its addresses stay on the links, and no peer is told."""
@@ -191,7 +187,7 @@ class Host(Station):
         while woke_at < wake_time(woke_at, due) < paused_at:
             woke_at = wake_time(woke_at, due)
         if now - wake_time(woke_at, due) > STALL_S:
-            self._give(observation.StoodStill(now - woke_at))
+            self._give(inputs.StoodStill(now - woke_at))
 
     def conditions(self) -> list[Condition]:
         """Return the conditions that the director reports now."""
@@ -228,7 +224,7 @@ class Host(Station):
         hardware_address = sender.encode().ljust(6, b"\0")[:6]  # any will do that differs between hosts
         for link in self.kernel.links.values():
             if link.up and self._segment(link) == segment:
-                self._give(observation.AddressClaimed(address, link.name, hardware_address, announced))
+                self._give(inputs.AddressClaimed(address, link.name, hardware_address, announced))
 
     # -- executing effects --------------------------------------------------------------------------------------
 
@@ -266,11 +262,11 @@ class Host(Station):
             case do.AddLink() | do.RaiseLink() | do.LowerLink() | do.RemoveLink():
                 return self._change_link(effect)
             case do.Confirm():
-                return observation.Confirmed()
+                return inputs.Confirmed()
             case do.ListNeighbours(link=link):
-                return self.neighbours.get(link.name) or observation.NeighboursListed(link.name, (), ())
+                return self.neighbours.get(link.name) or inputs.NeighboursListed(link.name, (), ())
             case do.Fence(address=address):
-                return observation.Fenced(address, self.fence(address))
+                return inputs.Fenced(address, self.fence(address))
             case do.Announce() | do.AskWhoHas() | do.HearClaims():
                 self._speak_arp(effect)
             case do.SayStances(stances=stances):
@@ -289,7 +285,7 @@ class Host(Station):
                 self._senders[router] = senders
             case do.SendPacket(router=router, destination=destination):
                 if error := self._send(effect):
-                    return observation.SendFailed(router, destination, error)
+                    return inputs.SendFailed(router, destination, error)
         return None
 
     def _change_network(
@@ -299,17 +295,17 @@ class Host(Station):
             case do.TryAddress(address=address):
                 error = self.kernel.add(address)
                 self.kernel.remove(address)
-                return observation.OperationFailed(address, adding=True, reason=error) if error else None
+                return inputs.OperationFailed(address, adding=True, reason=error) if error else None
             case do.AddAddress(address=address):
                 self.operations.append((self.simulation.now, effect))
                 error = self.kernel.add(address, marked=True)
-                return None if error in DONE else observation.OperationFailed(address, adding=True, reason=error)
+                return None if error in DONE else inputs.OperationFailed(address, adding=True, reason=error)
             case do.RemoveAddress(address=address, survivors=survivors):
                 self.operations.append((self.simulation.now, effect))
                 self.kernel.remove(address, survivors)  # one that is gone already is no error
             case do.AddRoute(entry=entry):
                 error = self.kernel.add_route(entry)
-                return None if error in DONE else observation.RouteFailed(entry, adding=True, reason=error)
+                return None if error in DONE else inputs.RouteFailed(entry, adding=True, reason=error)
             case do.RemoveRoute(entry=entry):
                 self.kernel.remove_route(entry)
         return None
@@ -323,7 +319,7 @@ class Host(Station):
                 error = ""
             case do.RaiseLink(name=name) | do.LowerLink(name=name):
                 error = self.kernel.raise_link(name, up=isinstance(effect, do.RaiseLink))
-        return observation.LinkFailed(name, error, raising=isinstance(effect, do.RaiseLink)) if error else None
+        return inputs.LinkFailed(name, error, raising=isinstance(effect, do.RaiseLink)) if error else None
 
     def _speak_arp(self, effect: do.Announce | do.AskWhoHas | do.HearClaims) -> None:
         match effect:

@@ -12,12 +12,12 @@ from itertools import permutations
 
 import msgspec
 
-from relevo.machines.vrrp import State
+from relevo.fsm.vrrp import State
 from relevo.model.vrrp import PRIORITY_LAST_RESORT
 from relevo.sim.cluster import VirtualRouter
 from relevo.sim.events import Trouble
-from relevo.sim.stage import Stage
-from relevo.wire.beats import MAX_STANCES
+from relevo.sim.fault_injection import Stage
+from relevo.wire.heartbeat import MAX_STANCES
 
 
 class Invariant(enum.StrEnum):
@@ -63,7 +63,9 @@ def two_masters(stage: Stage, router: VirtualRouter) -> Iterator[str]:
 def _are_joined_by_beats(stage: Stage, one: str, other: str, router: VirtualRouter) -> bool:
     if not (_beats_tell_of(stage, one, router) and _beats_tell_of(stage, other, router)):
         return False
-    if not stage.has_clients(one, router):  # where neither master reaches the clients, both may serve (``machines.precedence``)
+    if not stage.has_clients(
+        one, router
+    ):  # where neither master reaches the clients, both may serve (``fsm.split_brain_arbitration``)
         return False
     if stage.simulation.segment(router.segment).losses.get(one):  # it asks by ARP whether it does, and the answer is unsure
         return False

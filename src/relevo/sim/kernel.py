@@ -23,8 +23,8 @@ from msgspec.structs import replace
 from relevo.model import LinkKind, VirtualLink
 from relevo.model.link import Link
 from relevo.model.routes import Route, Rule
-from relevo.node.director.observation import ObservedAddress, SetAddress, World
-from relevo.node.director.routes import is_possible, is_same
+from relevo.node.vrrp.inputs import ObservedAddress, SetAddress, World
+from relevo.node.vrrp.routes import is_possible, is_same
 from relevo.wire import rtnetlink
 
 

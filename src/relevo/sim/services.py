@@ -10,10 +10,10 @@ from collections.abc import Callable
 from itertools import count
 from typing import Final
 
-from relevo.machines.check import Failure, Result
+from relevo.fsm.check import Failure, Result
 from relevo.model import Check, Configuration
 from relevo.model.plan import Step
-from relevo.model.table import (
+from relevo.model.service_table import (
     AddServer,
     AddService,
     DeleteServer,
@@ -29,7 +29,7 @@ from relevo.node.balancer.effects import AbandonProbe, Effect, MatchTable, Start
 from relevo.node.balancer.inputs import ProbeFinished, TableMatched, UseConfiguration
 from relevo.node.plan.balancer import BalancerBefore, balancer_steps, rehearse_balancer
 from relevo.node.recorder.balancer import BalancerRecorder, BalancerStart
-from relevo.node.recorder.tape import SIZE
+from relevo.node.recorder.ring_buffer import SIZE
 
 PROBE_S: Final = 0.02
 """Duration of a probe."""

@@ -23,22 +23,22 @@ from starlette.routing import BaseRoute, Route
 
 from relevo.api import schema
 from relevo.errors import ControlError
-from relevo.model.table import ConnectionFilter
+from relevo.model.service_table import ConnectionFilter
 from relevo.observe.rates import EVERY_S as RATES_S
 from relevo.observe.rates import Sample
-from relevo.web.access import COOKIE, Access, Right
-from relevo.web.body import body_of
-from relevo.web.changing import Changing
+from relevo.web.access_control import COOKIE, Access, Right
+from relevo.web.actions import Changing
+from relevo.web.compression import packed
+from relevo.web.daemon_client import Daemon, Feed, ask
+from relevo.web.event_cache import News
 from relevo.web.events import NO_BUFFER
-from relevo.web.frame import LANGUAGE, Frame, local, path_and_query, to_login, view_of, word
-from relevo.web.guard import failure, may
-from relevo.web.live import Live
-from relevo.web.news import News
-from relevo.web.packed import packed
+from relevo.web.i18n import LANGUAGES
+from relevo.web.layout import LANGUAGE, Frame, local, path_and_query, to_login, view_of, word
+from relevo.web.live_updates import Live
+from relevo.web.middleware import failure, may
 from relevo.web.pages import KINDS, Missing, State, View
-from relevo.web.port import Daemon, Feed, ask
 from relevo.web.rendering import load_templates
-from relevo.web.words import LANGUAGES
+from relevo.web.request_body import body_of
 
 LISTED: Final = 200
 """Connections on their page."""

@@ -24,12 +24,12 @@ from starlette.responses import Response, StreamingResponse
 
 from relevo.api import schema
 from relevo.errors import ControlError
-from relevo.observe.history import Event
-from relevo.observe.selection import names_in_events
-from relevo.web.arguments import MAX_EVENTS, After, SomeEvents
-from relevo.web.guard import failure
-from relevo.web.news import News
-from relevo.web.port import Daemon, Feed, ask
+from relevo.observe.event_history import Event
+from relevo.observe.snapshot_filter import names_in_events
+from relevo.web.api_arguments import MAX_EVENTS, After, SomeEvents
+from relevo.web.daemon_client import Daemon, Feed, ask
+from relevo.web.event_cache import News
+from relevo.web.middleware import failure
 
 NO_BUFFER: Final = {"Cache-Control": "no-store", "X-Accel-Buffering": "no"}
 """Headers of a stream, which keep reverse proxies from buffering it."""

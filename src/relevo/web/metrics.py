@@ -14,9 +14,9 @@ from typing import Final
 
 from relevo.model.problems import Kind, Level
 from relevo.observe.certificates import of_servers
-from relevo.observe.keepalived import NAMES, STATES, dropped
+from relevo.observe.health import Verdict, verdict
+from relevo.observe.keepalived_dumps import NAMES, STATES, dropped
 from relevo.observe.snapshot import BalancerSnapshot, InstanceSnapshot, ServiceSnapshot, Snapshot
-from relevo.observe.verdict import Verdict, verdict
 from relevo.web.prometheus import Subjects, Text, labels, unlabelled
 
 MOST_PROBLEMS: Final = 100

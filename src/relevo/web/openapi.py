@@ -12,11 +12,11 @@ from typing import Any, Final
 import msgspec
 
 from relevo import __version__
-from relevo.observe.history import Event, EventKind
-from relevo.observe.verdict import Verdict
-from relevo.web.arguments import Counted
+from relevo.observe.event_history import Event, EventKind
+from relevo.observe.health import Verdict
+from relevo.web.api_arguments import Counted
+from relevo.web.api_routes import BASE, OPERATIONS, STREAM, Operation
 from relevo.web.docstrings import Descriptions, descriptions
-from relevo.web.operations import BASE, OPERATIONS, STREAM, Operation
 
 _REF: Final = "#/components/schemas/{name}"
 

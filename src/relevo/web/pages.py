@@ -17,18 +17,18 @@ from typing import Any, Final, NamedTuple
 
 from relevo.model import Endpoint, Protocol
 from relevo.observe import explain
-from relevo.observe.alike import foremost
-from relevo.observe.history import Event, concerns
-from relevo.observe.names import is_same, title
+from relevo.observe.event_history import Event, concerns
+from relevo.observe.health import Verdict, verdict
+from relevo.observe.parse_time import period
+from relevo.observe.problem_grouping import foremost
 from relevo.observe.rates import Sample
-from relevo.observe.selection import names_in_events, select
+from relevo.observe.service_names import is_same, title
 from relevo.observe.snapshot import Snapshot
-from relevo.observe.times import period
-from relevo.observe.verdict import Verdict, verdict
+from relevo.observe.snapshot_filter import names_in_events, select
 from relevo.web import views
-from relevo.web.news import RECENT
-from relevo.web.wiring import wiring
-from relevo.web.words import translate
+from relevo.web.event_cache import RECENT
+from relevo.web.i18n import translate
+from relevo.web.topology_diagram import wiring
 
 LATEST_EVENTS: Final = 12
 """Events at the end of a page."""

@@ -17,10 +17,10 @@ from typing import Any
 from jinja2 import DictLoader, Environment, StrictUndefined
 from markupsafe import Markup
 
-from relevo.observe.names import spelled
 from relevo.observe.rates import scaled
+from relevo.observe.service_names import spelled
+from relevo.web.i18n import say, translate
 from relevo.web.pages import View
-from relevo.web.words import say, translate
 
 
 def _iso(at: float) -> str:

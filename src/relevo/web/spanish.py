@@ -3,7 +3,7 @@
 A key is the English text exactly as a template or the code has it. A translation has the same placeholders as its key: ``{name}``
 may move, while several ``{}`` are filled in their order. Keywords, commands and states such as FAULT are not translated.
 
-``tests/unit/web/test_words.py`` fails for a text without a translation, for a translation that is not used, and for placeholders
+``tests/unit/web/test_i18n.py`` fails for a text without a translation, for a translation that is not used, and for placeholders
 that differ.
 """
 

@@ -21,10 +21,10 @@ from relevo.model.problems import Kind
 from relevo.model.reason import Reason, Why
 from relevo.observe import explain
 from relevo.observe.explain import Sentence
-from relevo.observe.names import title
+from relevo.observe.health import Verdict
 from relevo.observe.rates import Sample
+from relevo.observe.service_names import title
 from relevo.observe.snapshot import InstanceSnapshot, ServerSnapshot, ServiceSnapshot, Snapshot
-from relevo.observe.verdict import Verdict
 
 PER_PAGE: Final = 100
 """Rows of a long table on one page."""

@@ -26,7 +26,7 @@ from hashlib import sha256
 from typing import Final, NamedTuple
 
 from relevo.model.certificate import Certificate
-from relevo.octets import visible
+from relevo.non_utf8 import visible
 
 MAX_NAME: Final = 253
 """Longest name in characters: that of a host."""

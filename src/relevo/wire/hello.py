@@ -70,7 +70,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     ending: Reason | None = None
     """Why the daemon ends, from the beginning of a stop on."""
     beats: bool = False
-    """Whether its director sends beats (``wire.beats``)."""
+    """Whether its director sends beats (``wire.heartbeat``)."""
 
 
 def shortened(text: str, length: int) -> str:

@@ -11,7 +11,7 @@
     |          virtual addresses …              |
 
 The address family is that of the packet's source. ``admit`` checks an advert against an instance (version, interval, peers,
-secret); ``machines.vrrp`` handles it after that, ``wire.ah`` the header of IPsec before it. Addresses are text, intervals are in
+secret); ``fsm.vrrp`` handles it after that, ``wire.ah`` the header of IPsec before it. Addresses are text, intervals are in
 seconds.
 
 Programs differ in whether the checksum of version 3 over IPv4 covers the addresses of the packet: keepalived's does, that of many
@@ -28,7 +28,7 @@ from typing import Final
 import msgspec
 
 from relevo.model import AuthenticationType, VrrpInstance
-from relevo.octets import bytes_of
+from relevo.non_utf8 import bytes_of
 from relevo.wire.checksum import internet_checksum
 from relevo.wire.ip import dotted, packed_ipv4
 

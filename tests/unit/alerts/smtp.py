@@ -19,7 +19,7 @@ from relevo.alerts.outbox import Outbox
 from relevo.alerts.spool import Spool
 from relevo.host.files.configuration_file import read_configuration
 from relevo.model import Endpoint, Mail
-from tests.unit.said import Heard
+from tests.unit.fake_reporter import Heard
 
 ADDRESS = "127.0.0.1"
 

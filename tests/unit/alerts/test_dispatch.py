@@ -9,7 +9,7 @@ import pytest
 
 from relevo.alerts.dispatch import Dispatcher
 from relevo.alerts.message import Alert
-from relevo.machines.events import QuorumChanged, ServerChanged
+from relevo.fsm.events import QuorumChanged, ServerChanged
 from relevo.model import (
     Configuration,
     Endpoint,
@@ -24,7 +24,7 @@ from relevo.model import (
     VrrpNotify,
 )
 from relevo.model.reason import in_words
-from relevo.node.director.effects import GroupChanged, InstanceChanged, InstanceContested, InstanceNoticed
+from relevo.node.vrrp.effects import GroupChanged, InstanceChanged, InstanceContested, InstanceNoticed
 from tests.unit.reasons import because
 
 SERVICE, A, B = "[192.0.2.10]:tcp:80", "[10.0.0.1]:tcp:80", "[10.0.0.2]:tcp:80"

@@ -16,7 +16,7 @@ from relevo.alerts import fifo
 from relevo.alerts.fifo import Fifos
 from relevo.model import GlobalDefs, Script
 from relevo.model.process import NotifyFifo, NotifyFifos
-from tests.unit.said import Heard
+from tests.unit.fake_reporter import Heard
 
 OWN = {"script_user": "root"} if os.geteuid() == 0 else {}
 

@@ -15,7 +15,7 @@ from relevo.alerts import notify
 from relevo.alerts.notify import Notifier
 from relevo.host.processes import run_command
 from relevo.model import GlobalDefs, Script
-from tests.unit.said import Heard
+from tests.unit.fake_reporter import Heard
 
 OWN = {"script_user": "root"} if os.geteuid() == 0 else {}
 """Scripts run as the user that runs the tests."""

@@ -18,7 +18,7 @@ from relevo.alerts import credentials
 from relevo.alerts.mail import MailOutbox
 from relevo.alerts.message import Alert, server_alert
 from relevo.alerts.spool import Spool
-from relevo.machines import mail_queue
+from relevo.fsm import mail_queue
 from relevo.model import Endpoint
 from tests.unit.alerts.smtp import (
     ADDRESS,

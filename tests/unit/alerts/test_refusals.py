@@ -14,8 +14,8 @@ from aiosmtpd.smtp import SMTP, AuthResult, Envelope, LoginPassword, Session
 from relevo.alerts import credentials
 from relevo.alerts.mail import MailOutbox
 from relevo.alerts.spool import Spool
-from relevo.host.sockets import outgoing
-from relevo.machines import mail_queue
+from relevo.fsm import mail_queue
+from relevo.host.sockets import tcp_connect
 from relevo.model import Endpoint
 from tests.unit.alerts.smtp import Inbox, Log, mail_server, no_password, outbox, settings, until
 from tests.unit.alerts.test_outbox import labelled, run, send
@@ -204,7 +204,7 @@ def dead_address(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 
 def test_a_dead_address_delays_a_connection_by_a_moment(dead_address: None, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(outgoing, "NEXT_ADDRESS_S", 0.01)
+    monkeypatch.setattr(tcp_connect, "NEXT_ADDRESS_S", 0.01)
 
     async def greet(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(b"220 at once")
@@ -213,7 +213,7 @@ def test_a_dead_address_delays_a_connection_by_a_moment(dead_address: None, monk
 
     async def test() -> None:
         async with await asyncio.start_server(greet, "127.0.0.1", 0) as server:
-            sock, address = await outgoing.connect("mail.example", server.sockets[0].getsockname()[1])
+            sock, address = await tcp_connect.connect("mail.example", server.sockets[0].getsockname()[1])
             with sock:
                 assert address[0] == sock.getpeername()[0] == "127.0.0.1"
                 assert await asyncio.get_running_loop().sock_recv(sock, 100) == b"220 at once"

@@ -14,7 +14,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from relevo.alerts.former import SUFFIX, as_stored
+from relevo.alerts.legacy_queue import SUFFIX, as_stored
 from relevo.alerts.message import StoredAlert
 from relevo.alerts.spool import Spool
 

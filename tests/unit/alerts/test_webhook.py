@@ -16,7 +16,7 @@ from relevo.alerts import webhook as webhooks
 from relevo.alerts.message import Alert
 from relevo.alerts.spool import Spool
 from relevo.alerts.webhook import WebhookOutbox
-from relevo.machines import mail_queue
+from relevo.fsm import mail_queue
 from relevo.model import Mail
 from tests.unit.alerts.smtp import Log, no_password, queue, until
 

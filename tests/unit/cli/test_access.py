@@ -9,7 +9,7 @@ from click.testing import CliRunner
 
 from relevo.api import schema
 from relevo.cli import access
-from relevo.model.access import Access, Ended, Listing, Listings
+from relevo.model.access_lists import Access, Ended, Listing, Listings
 
 FOUND = Listings(
     denied=2,

@@ -8,8 +8,8 @@ import pytest
 
 from relevo.cli.connections import listing
 from relevo.model import Endpoint, Protocol
-from relevo.model.table import Connection
-from tests.unit.running import FIRST, SECOND, VIRTUAL, Running, connection, real_server
+from relevo.model.service_table import Connection
+from tests.unit.in_process_daemon import FIRST, SECOND, VIRTUAL, Running, connection, real_server
 
 
 def test_connections_are_chosen_by_every_option_and_dropped_only_when_that_is_meant(running: Running, served_port: int) -> None:

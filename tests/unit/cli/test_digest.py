@@ -9,7 +9,7 @@ from click.testing import CliRunner, Result
 
 from relevo.cli.digest import digest
 from tests.conftest import program
-from tests.unit.probes.hostile import ADDRESS, answering, server
+from tests.unit.probes.misbehaving_servers import ADDRESS, answering, server
 
 PAGE = b"HTTP/1.0 200 OK\r\nContent-Type: text/plain\r\n\r\nhello\n"
 HELLO = "b1946ac92492d2347c6235b4d2611184"

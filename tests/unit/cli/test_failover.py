@@ -5,7 +5,7 @@ from click.testing import CliRunner
 
 from relevo.api import schema
 from relevo.cli import failover
-from tests.unit.observe.test_verdict import node, server, service
+from tests.unit.observe.test_health import node, server, service
 
 
 @pytest.mark.parametrize(("order", "said"), [("", ""), ("drain", "relevo: orders are of this node alone: 10.0.0.2:80 drain.")])

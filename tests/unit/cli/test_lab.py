@@ -18,7 +18,7 @@ from rich.console import Console
 from relevo.cli import lab
 from relevo.lab.drill import Outcome
 from tests.forked import errno_of
-from tests.unit.running import FIRST, following, relevo, service, until
+from tests.unit.in_process_daemon import FIRST, following, relevo, service, until
 
 STEP = "[fd00:6::100]:443: it returns"
 

@@ -13,7 +13,7 @@ from relevo import __version__
 from relevo.cli import commands
 from relevo.cli.output import echo, json_of
 from relevo.errors import HostError
-from tests.unit.running import relevo
+from tests.unit.in_process_daemon import relevo
 
 
 def called(monkeypatch: pytest.MonkeyPatch, command: Callable[..., object], *words: str) -> tuple[int, str, str]:

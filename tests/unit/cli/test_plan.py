@@ -10,7 +10,7 @@ from relevo.cli import plan, reload
 from relevo.errors import ControlError
 from relevo.model.plan import Certainty, Consequence, Do, Step
 from relevo.model.reason import Reason, Why
-from relevo.observe.difference import Difference
+from relevo.observe.config_diff import Difference
 
 CHANGE = Difference(("global_defs", "router_id"), "a", "b")
 

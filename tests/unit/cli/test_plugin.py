@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from relevo.cli.nagios_plugin import report
 from relevo.observe.snapshot import Snapshot, WorkerSnapshot
-from tests.unit.observe.test_verdict import DOWN, NOW, REFUSED, node, server, service
+from tests.unit.observe.test_health import DOWN, NOW, REFUSED, node, server, service
 
 FIGURE = r"[a-z_]+=\d+(c|;;;0(;\d+)?)"
 

@@ -10,8 +10,8 @@ import pytest
 from relevo.api import schema
 from relevo.cli import events, plan, reload, status
 from relevo.model.problems import Kind
-from relevo.web.words import say
-from tests.unit.running import FIRST, SECOND, Running, following, service, until
+from relevo.web.i18n import say
+from tests.unit.in_process_daemon import FIRST, SECOND, Running, following, service, until
 
 __all__ = ["events", "plan", "reload", "status"]  # they run in forks
 

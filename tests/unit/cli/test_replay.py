@@ -18,8 +18,8 @@ from relevo import __version__
 from relevo.api import schema
 from relevo.cli import record as module
 from relevo.model import Configuration, VirtualAddress, VrrpInstance
-from relevo.node.director.observation import SetAddress
 from relevo.node.recorder.file import MAX_SIZE, written
+from relevo.node.vrrp.inputs import SetAddress
 from relevo.sim.host import Host
 from relevo.sim.lan import Simulation
 
@@ -80,7 +80,7 @@ def test_recording_of_another_release_is_replayed_and_only_its_wording_may_diffe
 def test_the_first_other_decision_is_shown_and_fails(tmp_path: Path) -> None:
     file = tmp_path / "lb1.recording"
     file.write_bytes(recording())
-    patient = "from relevo.machines.vrrp.machine import VrrpMachine as M; M.master_down_s = lambda self: 9.0"
+    patient = "from relevo.fsm.vrrp.machine import VrrpMachine as M; M.master_down_s = lambda self: 9.0"
     done = run("replay", str(file), before=patient)
     assert done.returncode == 1
     first, recorded, replayed = done.stderr.splitlines()

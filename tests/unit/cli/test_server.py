@@ -14,13 +14,13 @@ from msgspec.structs import replace
 from relevo.api import schema
 from relevo.cli import server
 from relevo.errors import ControlError
-from relevo.host.processes import caller
+from relevo.host.processes import calling_user
 from relevo.model import ServerMode, ServerOrder
-from relevo.observe.remaining import Remaining
+from relevo.observe.remaining_capacity import Remaining
 from relevo.observe.snapshot import DirectorSnapshot, ServiceSnapshot, Snapshot, WorkerSnapshot
-from tests.unit.observe.test_verdict import node as in_a_pair
-from tests.unit.observe.test_verdict import server as real
-from tests.unit.observe.test_verdict import service
+from tests.unit.observe.test_health import node as in_a_pair
+from tests.unit.observe.test_health import server as real
+from tests.unit.observe.test_health import service
 
 SERVICE, SERVER = "192.0.2.80:80", "10.0.0.1:80"
 NAME = "[192.0.2.80]:tcp:80"
@@ -136,7 +136,7 @@ def test_sessions_of_udp_do_not_hold_up_the_tcp_service_at_their_port(changes, l
     assert done.stdout.splitlines()[-1] == f"{left} connections left"
 
 
-UNSET = str(caller.NOBODY)
+UNSET = str(calling_user.NOBODY)
 
 
 @pytest.mark.parametrize(
@@ -145,10 +145,10 @@ UNSET = str(caller.NOBODY)
 )
 def test_who_calls_is_who_logged_in(login: str, sudo: str, name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "loginuid").write_text(login)
-    monkeypatch.setattr(caller, "LOGIN", tmp_path / "loginuid")
-    monkeypatch.setattr(caller.os, "getuid", lambda: 0)
+    monkeypatch.setattr(calling_user, "LOGIN", tmp_path / "loginuid")
+    monkeypatch.setattr(calling_user.os, "getuid", lambda: 0)
     monkeypatch.setenv("SUDO_USER", sudo)
-    assert caller.caller() == name
+    assert calling_user.caller() == name
 
 
 def test_one_connection_is_singular() -> None:

@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from tests.unit.running import relevo
+from tests.unit.in_process_daemon import relevo
 
 NODE = "vrrp_instance V {{\ninterface eth0\nvirtual_router_id 51\npriority {}\n{}\nvirtual_ipaddress {{\n192.0.2.80\n}}\n}}\n"
 FIRST, SECOND = NODE.format(150, ""), NODE.format(100, "")

@@ -10,7 +10,7 @@ from click.testing import CliRunner
 
 from relevo.cli import status
 from relevo.cli.status import status as command
-from relevo.model.table import ShieldState
+from relevo.model.service_table import ShieldState
 from relevo.observe.snapshot import (
     BgpRouteSnapshot,
     BgpSnapshot,
@@ -22,7 +22,7 @@ from relevo.observe.snapshot import (
     TrackerSnapshot,
     WorkerSnapshot,
 )
-from tests.unit.observe.test_verdict import NOW, OFFENDER, instance, node, server, service
+from tests.unit.observe.test_health import NOW, OFFENDER, instance, node, server, service
 
 
 def test_who_drained_a_server_and_why_is_in_its_line(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -13,12 +13,12 @@ from click.testing import CliRunner
 
 from relevo.cli import stop
 from relevo.errors import ControlError, NoAnswer
-from relevo.host.processes.ending import RunningDaemon
+from relevo.host.processes.wait_for_exit import RunningDaemon
 
 DAEMON = """
 import socket, sys
 from pathlib import Path
-from relevo.host.files.folders import take
+from relevo.host.files.run_dir import take
 folder = Path(sys.argv[1])
 take(folder)
 listener = socket.socket(socket.AF_UNIX)

@@ -14,7 +14,7 @@ from relevo.api import schema
 from relevo.cli.top import command as top
 from relevo.cli.top.cells import Style
 from relevo.model import ServerMode
-from tests.unit.running import FIRST, SECOND, Running, begin, status_of, until
+from tests.unit.in_process_daemon import FIRST, SECOND, Running, begin, status_of, until
 
 
 def test_it_needs_a_terminal(running: Running) -> None:

@@ -11,10 +11,10 @@ from relevo.api.schema import TraceReport
 from relevo.cli.trace import lines, trace
 from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.reason import Reason, Why
-from relevo.model.table import Flow, ServerEntry, ServerState, ServiceEntry, ServiceState, Trace, Traced
-from tests.unit.observe.test_verdict import NOW, node, server, service
-from tests.unit.running import SECOND, VIRTUAL, Running, connection, following, real_server, until
-from tests.unit.web.asking import snapshot
+from relevo.model.service_table import Flow, ServerEntry, ServerState, ServiceEntry, ServiceState, Trace, Traced
+from tests.unit.in_process_daemon import SECOND, VIRTUAL, Running, connection, following, real_server, until
+from tests.unit.observe.test_health import NOW, node, server, service
+from tests.unit.web.fake_client import snapshot
 
 KEY = ServiceKey(Protocol.TCP, Endpoint("192.0.2.80", 80))
 SERVER = Endpoint("10.0.0.1", 80)

@@ -1,9 +1,11 @@
-"""Meanings that no manual gives, as keepalived's dump has them. tests/interop/files has the judge; these need no keepalived."""
+"""Meanings that no manual gives, as keepalived's dump has them. tests/interop/config_differential has the judge; these need no
+keepalived.
+"""
 
 import pytest
 
 from relevo.model import Endpoint, Forwarding, Script, Tunnel
-from tests.unit.config.compiling import compiled, instance, messages, server, service, with_server
+from tests.unit.config.compile_shortcuts import compiled, instance, messages, server, service, with_server
 
 GROUP = "vrrp_sync_group G {\ngroup {\nVI\n}\nnotify_priority_changes\n}\n"
 

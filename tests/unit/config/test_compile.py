@@ -8,10 +8,10 @@ from hypothesis import strategies as st
 
 from relevo.config import Compiled, Included, Severity, compile_text, exit_status, render
 from relevo.config.text.diagnostics import MAX_FINDINGS
-from relevo.config.text.source import words
+from relevo.config.text.tokenizer import words
 from relevo.config.text.tree import Statement
 from relevo.model import Configuration, Endpoint, Protocol, SyncDaemon
-from tests.unit.config.compiling import (
+from tests.unit.config.compile_shortcuts import (
     CORPUS,
     INSTANCE,
     SECURED,
@@ -25,7 +25,7 @@ from tests.unit.config.compiling import (
     with_service,
 )
 
-ARTICLE = corpus_text(CORPUS / "article-master.conf")
+ARTICLE = corpus_text(CORPUS / "two-node-nat-master.conf")
 TOKENS = re.findall(r"[{}]|\n|[^\s{}]+", ARTICLE)
 WORDS = sorted(
     {*TOKENS, '"', "#", "!", "\\", "-1", "99999", "0", "", "\0", "\r", "include x", "quorum", "version 3", "HTTP_GET", "url"}
@@ -47,7 +47,7 @@ def check_places(result: Compiled) -> None:
 
 
 def test_the_article_s_master_means_what_its_author_meant():
-    configuration = compile_corpus(CORPUS / "article-master.conf").configuration
+    configuration = compile_corpus(CORPUS / "two-node-nat-master.conf").configuration
     (instance,) = configuration.vrrp_instances
     web, mail = configuration.virtual_servers
     assert configuration.global_defs.router_id == "LVS_EXAMPLE_01"
@@ -62,7 +62,7 @@ def test_the_article_s_master_means_what_its_author_meant():
 
 
 def test_the_article_s_backup_differs_in_three_directives():
-    master, backup = (compile_corpus(CORPUS / f"article-{name}.conf").configuration for name in ("master", "backup"))
+    master, backup = (compile_corpus(CORPUS / f"two-node-nat-{name}.conf").configuration for name in ("master", "backup"))
     (instance,) = backup.vrrp_instances
     assert (instance.priority, instance.starts_as_master, backup.global_defs.router_id) == (100, False, "LVS_EXAMPLE_02")
     assert instance == msgspec.structs.replace(master.vrrp_instances[0], priority=100, starts_as_master=False)
@@ -272,7 +272,7 @@ def test_what_is_left_of_a_mutation_is_in_range(mutations):
 
 
 CLEAN = (
-    "article-master",
+    "two-node-nat-master",
     "cross-checks",
     "every-global-defs",
     "every-service",

@@ -12,8 +12,8 @@ import pytest
 import relevo.config
 from relevo.config import Findings, Severity
 from relevo.config.language.cursor import Cursor
+from relevo.config.language.evaluate import evaluate
 from relevo.config.language.fields import Fields
-from relevo.config.language.reading import evaluate
 from relevo.config.language.registry import Block
 from relevo.config.root import ROOT
 from relevo.config.text.tree import Statement, parse
@@ -27,7 +27,7 @@ ALL = {block.name: block for block in blocks(ROOT)}
 def examples() -> Iterator[tuple[str, str]]:
     """Yield the examples in comments and in docstrings of pages, with the name of their file."""
     files = [path for folder in CONCERNS for path in (SOURCE / folder).rglob("*.py")]
-    for file in sorted((*files, SOURCE / "language" / "standing.py")):
+    for file in sorted((*files, SOURCE / "language" / "no_effect_keywords.py")):
         text = file.read_text()
         in_docstring = re.findall(r"::\n\n((?:    .*\n|\n)+)", text.split('"""')[1])
         in_comments = re.findall(r"(?m)^#\n((?:#     .*\n)+)", text)

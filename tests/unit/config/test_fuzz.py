@@ -16,11 +16,12 @@ from typing import Final
 from relevo.config import Included, Surroundings, compile_text
 from relevo.config.language.registry import Block
 from relevo.config.root import ROOT
-from relevo.config.routes import route_lines, rule_lines, words
+from relevo.config.routes import common_options as words
+from relevo.config.routes import parse_route, parse_rule
 from relevo.model import Configuration
 from relevo.wire.policy_rules import add_rule
 from relevo.wire.routes import add_route
-from tests.size import sized
+from tests.scale import sized
 
 COUNT = int(os.environ.get("RELEVO_FUZZ", sized(4000, 100_000)))
 SEED = int(os.environ.get("RELEVO_SEED", "0"))
@@ -60,8 +61,8 @@ NETWORK: Final = (
 )  # fmt: skip
 """Blocks whose lines have a language of their own."""
 NETWORK_WORDS: Final = (
-    *route_lines._OPTIONS, *route_lines._HOP_OPTIONS, *route_lines._METRICS, *route_lines._KINDS, *rule_lines._OPTIONS,
-    *rule_lines._FLAGS, *words.NO_EFFECT, "lock", "nexthop", "or", "default", "peer", "brd", "key", "active_key",
+    *parse_route._OPTIONS, *parse_route._HOP_OPTIONS, *parse_route._METRICS, *parse_route._KINDS, *parse_rule._OPTIONS,
+    *parse_rule._FLAGS, *words.NO_EFFECT, "lock", "nexthop", "or", "default", "peer", "brd", "key", "active_key",
 )  # fmt: skip
 
 

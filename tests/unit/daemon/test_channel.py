@@ -14,13 +14,13 @@ from hypothesis import strategies as st
 from relevo.daemon.balancer import messages as balancer
 from relevo.daemon.balancer.messages import PlaneRestarted, ShutdownNotice
 from relevo.daemon.channel import AsyncChannel, DirectorChannel, Unpacker, pack
-from relevo.daemon.director import messages as director
 from relevo.daemon.messages import Ready, Reload, Stop, TakeSnapshot
-from relevo.machines.events import Log, QuorumChanged, ServerChanged
+from relevo.daemon.vrrp import messages as director
+from relevo.fsm.events import Log, QuorumChanged, ServerChanged
 from relevo.model import Configuration, GlobalDefs
 from relevo.model.reason import in_words
-from relevo.node.director.effects import GroupChanged, InstanceChanged, LocalAddresses
-from relevo.node.director.observation import Synced
+from relevo.node.vrrp.effects import GroupChanged, InstanceChanged, LocalAddresses
+from relevo.node.vrrp.inputs import Synced
 from relevo.severity import Severity
 from relevo.wire.framing import Unreadable, frame
 

@@ -7,16 +7,16 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from relevo.daemon import conditions
-from relevo.daemon.conditions import MAX_CHANGES, MAX_PUBLISHED, ConditionsPart
-from relevo.machines.said import Hold, Incident, Release
+from relevo.daemon import publish_problems
+from relevo.daemon.publish_problems import MAX_CHANGES, MAX_PUBLISHED, ConditionsPart
+from relevo.fsm.reporting import Hold, Incident, Release
 from relevo.model import Configuration, VrrpInstance
 from relevo.model.problems import MAILS, Kind, Mishap
 from relevo.model.reason import in_words
-from relevo.node import alarms
-from relevo.node.director.effects import InstanceChanged
-from tests.unit.daemon.house import House, until
-from tests.unit.observe.test_verdict import node
+from relevo.node import alert_debounce
+from relevo.node.vrrp.effects import InstanceChanged
+from tests.unit.daemon.fake_daemon import House, until
+from tests.unit.observe.test_health import node
 
 
 class Watched(House):
@@ -46,8 +46,8 @@ class Watched(House):
 @pytest.fixture
 def run(tmp_path, monkeypatch):
     for name, seconds in {"SOON_S": 0.01, "PASSING_S": 0.05, "GATHER_S": 0.01, "SHARE": 1.0}.items():
-        monkeypatch.setattr(conditions, name, seconds)
-    monkeypatch.setattr(alarms, "ALL_CLEAR_S", 0.01)
+        monkeypatch.setattr(publish_problems, name, seconds)
+    monkeypatch.setattr(alert_debounce, "ALL_CLEAR_S", 0.01)
 
     async def watched(story):
         await story(Watched(tmp_path))

@@ -16,7 +16,7 @@ from relevo.planes.ebpf import syscall
 NOT_IN_THE_SUPERVISOR = (
     # Of the command line, and of workers that load them after the fork.
     "aiosmtplib click dns email http jinja2 pyroute2 rich starlette uvicorn",
-    "relevo.alerts.outbox relevo.alerts.spool relevo.machines.mail_queue",
+    "relevo.alerts.outbox relevo.alerts.spool relevo.fsm.mail_queue",
     "relevo.compat relevo.config relevo.lab relevo.sim relevo.web",
     # Easily imported for one function, at 100 kB and more each.
     "argparse difflib json pickle pkgutil shutil statistics tempfile",

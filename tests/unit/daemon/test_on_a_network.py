@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.conftest import shell
-from tests.unit.running import FIRST, Running, servers, service, until
+from tests.unit.in_process_daemon import FIRST, Running, servers, service, until
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("lone_host")]
 

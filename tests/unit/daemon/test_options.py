@@ -8,7 +8,7 @@ import pytest
 
 from relevo.config import compile_text
 from relevo.daemon.options import Options, Scope, part_of, with_own_folders
-from relevo.host.files.folders import private_directory, take
+from relevo.host.files.run_dir import private_directory, take
 from tests.forked import in_child
 
 TEXT = """

@@ -6,10 +6,10 @@ import socket
 
 import pytest
 
-from relevo.daemon.proxy.part import PORT_REUSE, ProxyPart
+from relevo.daemon.proxy.component import PORT_REUSE, ProxyPart
 from relevo.model import Configuration, Endpoint, Protocol, RealServer, VirtualServer
 from relevo.planes.proxy.messages import Unserved
-from tests.unit.daemon.house import House
+from tests.unit.daemon.fake_daemon import House
 
 
 def test_the_log_says_once_that_python_relays_and_why(tmp_path, monkeypatch):

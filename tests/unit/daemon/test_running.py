@@ -23,7 +23,19 @@ from relevo.observe.snapshot import Snapshot
 from tests.conftest import free_ports
 from tests.forked import errno_of
 from tests.unit.alerts.smtp import Inbox
-from tests.unit.running import FIRST, SECOND, VIRTUAL, Running, connection, instance, real_server, relevo, servers, service, until
+from tests.unit.in_process_daemon import (
+    FIRST,
+    SECOND,
+    VIRTUAL,
+    Running,
+    connection,
+    instance,
+    real_server,
+    relevo,
+    servers,
+    service,
+    until,
+)
 
 
 @pytest.fixture

@@ -13,14 +13,14 @@ import pytest
 
 from relevo.api import schema
 from relevo.api.client import ask
-from relevo.daemon.plane import PlaneChooser
+from relevo.daemon.select_plane import PlaneChooser
 from relevo.errors import NoAnswer
-from relevo.host.files.folders import take
+from relevo.host.files.run_dir import take
 from relevo.model import Configuration
 from relevo.model.problems import Kind
-from relevo.planes.catalogue import Choice
+from relevo.planes.registry import Choice
 from tests.forked import in_child
-from tests.unit.running import FIRST, Running, following, instance, service, until
+from tests.unit.in_process_daemon import FIRST, Running, following, instance, service, until
 
 SERVED = "global_defs {\ndata_plane memory\n}\n" + service(4180, FIRST, check="")
 INTERRUPTED = """
@@ -47,7 +47,7 @@ def test_the_folder_is_taken_before_the_first_import(tmp_path: Path) -> None:
     script = f"""
 import os, pathlib, sys
 from relevo.cli.main import main
-from relevo.host.files.folders import is_taken
+from relevo.host.files.run_dir import is_taken
 look = lambda: os._exit(7 if is_taken(pathlib.Path("{tmp_path}")) else 0)
 sys.addaudithook(lambda event, about: event == "import" and about[0] == "msgspec" and look())
 main()
@@ -83,7 +83,7 @@ def test_a_request_waits_until_the_plane_is_chosen(tmp_path: Path, monkeypatch: 
         return await choose(chooser, configuration)
 
     monkeypatch.setattr(PlaneChooser, "choose", slowly)
-    monkeypatch.setattr("relevo.daemon.control.part.limit_s", lambda _: 0.02)
+    monkeypatch.setattr("relevo.daemon.control.component.limit_s", lambda _: 0.02)
     with Running(tmp_path, SERVED) as daemon:
         until((daemon.run_dir / "control.sock").exists, "the socket")
         try:

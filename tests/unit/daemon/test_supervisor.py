@@ -13,20 +13,20 @@ import msgspec
 import pytest
 
 from relevo.daemon import supervisor as supervisors
-from relevo.daemon.around import PidFiles
+from relevo.daemon.balancer.component import BalancerPart
 from relevo.daemon.balancer.messages import Orders
-from relevo.daemon.balancer.part import BalancerPart
 from relevo.daemon.child import Process
-from relevo.daemon.director.part import DirectorPart
-from relevo.daemon.files.reading import Reading
+from relevo.daemon.component import Part
+from relevo.daemon.config.load_protocol import Reading
+from relevo.daemon.host_setup import PidFiles
 from relevo.daemon.messages import Reload, StepsTaken
 from relevo.daemon.options import EXIT_FAILED, Options
-from relevo.daemon.part import Part
-from relevo.daemon.processes import Started
 from relevo.daemon.supervisor import Supervisor
-from relevo.daemon.trackers.part import TrackersPart
+from relevo.daemon.trackers.component import TrackersPart
+from relevo.daemon.vrrp.component import DirectorPart
+from relevo.daemon.worker_component import Started
 from relevo.model import Configuration, Endpoint, Protocol, RealServer, ServerMode, ServerOrder, VirtualServer
-from tests.unit.daemon.house import House, Told, until
+from tests.unit.daemon.fake_daemon import House, Told, until
 
 SERVER = RealServer(endpoint=Endpoint("10.0.0.1", 80))
 BURST = 600

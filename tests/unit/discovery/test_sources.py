@@ -18,7 +18,7 @@ import pytest
 
 from relevo.discovery import consul, etcd, file, kubernetes, streams
 from relevo.discovery import dns as names
-from relevo.discovery.port import USUAL_S
+from relevo.discovery.base import USUAL_S
 from relevo.model import Endpoint
 from relevo.model.discovery import FoundServer, Source, SourceKind
 

@@ -79,7 +79,7 @@ def test_every_command_has_help(command: str) -> None:
 
 def test_our_own_keywords_are_listed_as_differences() -> None:
     keywords = (ROOT / "docs" / "reference" / "keywords.md").read_text()
-    differences = (ROOT / "docs" / "reference" / "differences.md").read_text()
+    differences = (ROOT / "docs" / "reference" / "keepalived-differences.md").read_text()
     ours = set(re.findall(r"^\| `([a-z_]+)` \|.*\[Relevo\]", keywords, re.M))
     assert ours
     assert {word for word in ours if word not in differences} == set()

@@ -14,7 +14,7 @@ import pytest
 
 from relevo.cli.commands import relevo
 from relevo.config.text.diagnostics import Severity
-from relevo.daemon.files.configuration import compile_file
+from relevo.daemon.config.configuration import compile_file
 
 ROOT = Path(__file__).parents[3]
 ENGLISH = sorted((ROOT / "docs" / "guides").glob("*.md"))
@@ -44,7 +44,7 @@ def commands() -> list[tuple[str, str]]:
 
 def fault_of(line: str, *, complete: bool) -> str:
     """Return what the command line says against a command, if anything; arguments may be missing unless it is ``complete``."""
-    there = str(ROOT / "examples" / "article" / "master.conf")
+    there = str(ROOT / "examples" / "two-node-nat" / "master.conf")
     words = [
         there if word.endswith(".conf") else word for word in shlex.split(PLACEHOLDER.sub("192.0.2.1", line), comments=True)[1:]
     ]
@@ -96,7 +96,7 @@ def test_a_configuration_of_a_guide_is_accepted(page: Path, tmp_path: Path) -> N
 
 def test_the_first_file_has_all_that_an_upgrade_needs_to_keep_its_connections(tmp_path: Path) -> None:
     """``upgrading.md`` promises it. Without the key and the wait, those that came meanwhile break when the master returns."""
-    (text,) = filter(CONFIGURATION.match, blocks(ROOT / "docs" / "guides" / "first-steps.md"))
+    (text,) = filter(CONFIGURATION.match, blocks(ROOT / "docs" / "guides" / "getting-started.md"))
     (file := tmp_path / "first.conf").write_text(text, encoding="utf-8")
     model = compile_file(str(file)).configuration
     sync = model.global_defs.lvs_sync_daemon
@@ -136,5 +136,5 @@ def test_the_site_is_built_without_a_warning(tmp_path: Path) -> None:
         check=False,
     )
     assert (done.returncode, done.stderr) == (0, "")
-    page = (tmp_path / "es" / "first-steps.html").read_text(encoding="utf-8")
+    page = (tmp_path / "es" / "getting-started.html").read_text(encoding="utf-8")
     assert not re.findall(r'(?:src|href)="https?://(?!127\.0\.0\.1)[^"]*\.(?:js|css|woff2?)', page), "the site asks another host"

@@ -16,17 +16,17 @@ import pytest
 
 from relevo.api import schema
 from relevo.api.client import ask
-from relevo.daemon.files.configuration import compile_file
+from relevo.daemon.config.configuration import compile_file
 from relevo.lab import client, servers
+from relevo.lab.backends import Loopback
 from relevo.lab.cluster import Cluster
 from relevo.lab.drill import Drill
-from relevo.lab.stages import Loopback
-from relevo.lab.steps import balance, context, failover, outages, records
+from relevo.lab.steps import balance, context, failover, server_failures, verify_mail_and_logs
 from relevo.lab.steps.context import StepFailed
-from relevo.lab.steps.files import SLACK_S
+from relevo.lab.steps.expectations import SLACK_S
 from relevo.lab.topology import plan
 from relevo.model import ServerMode
-from tests.unit.running import main
+from tests.unit.in_process_daemon import main
 
 FILE = """
     global_defs {
@@ -88,7 +88,7 @@ def hurried(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(servers, "nginx", lambda: None)
     monkeypatch.setattr(context, "POLL_S", 0.02)
     monkeypatch.setattr(balance, "REQUESTS", 30)
-    for module in (outages, records):
+    for module in (server_failures, verify_mail_and_logs):
         monkeypatch.setattr(module, "time", SimpleNamespace(sleep=lambda seconds: time.sleep(seconds / 5)))
 
 

@@ -10,8 +10,8 @@ from functools import partial
 import pytest
 
 from relevo.errors import LabError
+from relevo.lab.backends import Loopback
 from relevo.lab.processes import Processes
-from relevo.lab.stages import Loopback
 from relevo.lab.topology import Host
 
 

@@ -9,13 +9,13 @@ import pytest
 
 from relevo.config import compile_text
 from relevo.errors import LabError
-from relevo.lab.rewrite import Changes, rewrite
-from relevo.lab.stages import Loopback
+from relevo.lab.adapt_config import Changes, rewrite
+from relevo.lab.backends import Loopback
 from relevo.lab.topology import plan
 from relevo.model import Configuration
 
 EXAMPLES = Path(__file__).parents[3] / "examples"
-MASTER = EXAMPLES / "article" / "master.conf"
+MASTER = EXAMPLES / "two-node-nat" / "master.conf"
 
 
 def model(text: str) -> Configuration:
@@ -68,7 +68,7 @@ def test_words_on_one_line_are_changed_and_comments_are_not() -> None:
 
 
 def test_the_article_needs_five_servers_and_a_client() -> None:
-    files = [(str(MASTER), model(MASTER.read_text())), ("backup", model((EXAMPLES / "article" / "backup.conf").read_text()))]
+    files = [(str(MASTER), model(MASTER.read_text())), ("backup", model((EXAMPLES / "two-node-nat" / "backup.conf").read_text()))]
     topology = plan(files)
     assert sorted(h.name for h in topology.servers) == ["mail-6", "mail-7", "sorry-2", "web-4", "web-5"]
     assert str(topology.lan) == "192.168.6.0/24"

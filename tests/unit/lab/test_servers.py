@@ -13,13 +13,13 @@ from urllib.parse import urlsplit
 import pytest
 
 from relevo.lab import dashboards, servers
+from relevo.lab.backends import Loopback
 from relevo.lab.client import Client, Prober, still_alive
 from relevo.lab.processes import Processes
-from relevo.lab.stages import Loopback
 from relevo.lab.topology import Host
 from relevo.model import Endpoint
 from tests.forked import in_child
-from tests.unit.running import until
+from tests.unit.in_process_daemon import until
 
 STAGE, HOST = Loopback(""), Host("server-4", "127.0.42.4")
 CLIENT = Client(STAGE, HOST)

@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 
 from relevo.config import compile_text
-from relevo.daemon.files.configuration import compile_file
+from relevo.daemon.config.configuration import compile_file
 from relevo.errors import LabError
 from relevo.lab import cluster
-from relevo.lab.stages import Loopback, Namespaces
+from relevo.lab.backends import Loopback, Namespaces
 from relevo.lab.topology import Topology, plan, prepare_for_packets
-from relevo.planes import catalogue
+from relevo.planes import registry
 from tests.conftest import shell
 from tests.forked import in_child
 
@@ -69,11 +69,11 @@ def test_on_loopback_addresses_machines_keep_their_last_number_where_it_is_free(
         ("127.0.6.2", 8080),
     ]
     with pytest.raises(LabError, match="namespaces"):
-        Loopback("").build(example("many-directors"))
+        Loopback("").build(example("bgp-ecmp"))
 
 
 def test_directors_that_announce_routes_have_a_router_and_bird_takes_the_files_of_all(tmp_path: Path) -> None:
-    topology = example("many-directors")
+    topology = example("bgp-ecmp")
     assert topology.router is not None and topology.announced()
     assert [director.address for director in topology.directors] == list(topology.model.directors.addresses)
     director, routes = topology.directors[1], tmp_path / "routes/relevo.conf"
@@ -111,7 +111,7 @@ def test_in_namespaces_machines_are_on_one_lan_until_a_link_is_cut(monkeypatch: 
                 assert (director.address in shown, "10.6.0.100" in shown, "LOWER_UP" in shown) == (True, False, False)
                 assert shell("sysctl -n net.ipv4.ip_forward") == "1\n"
 
-    monkeypatch.setattr(catalogue, "choose", lambda _: catalogue.Choice("ebpf", "one that forwards packets"))
+    monkeypatch.setattr(registry, "choose", lambda _: registry.Choice("ebpf", "one that forwards packets"))
     in_child(look)  # the stage gives its process mounts of its own for good
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from relevo.model import Endpoint, Protocol
-from relevo.model.table import Connection, ConnectionFilter
+from relevo.model.service_table import Connection, ConnectionFilter
 
 CONNECTION = Connection(
     protocol=Protocol.TCP,

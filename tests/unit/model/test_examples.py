@@ -11,7 +11,7 @@ import pytest
 
 import relevo.model
 from relevo.config import Severity, compile_text, render
-from tests.unit.config.compiling import INSTANCE
+from tests.unit.config.compile_shortcuts import INSTANCE
 
 
 def examples() -> Iterator[tuple[str, str]]:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
-from relevo.machines.check import Failure
-from relevo.machines.faults import FaultKind
+from relevo.fsm.check import Failure
+from relevo.fsm.faults import FaultKind
 from relevo.model.problems import Kind
 from relevo.model.reason import SENTENCES, Reason, Why, in_words, several
 

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
-from relevo.model.table import (
+from relevo.model.service_table import (
     AddServer,
     AddService,
     Connection,

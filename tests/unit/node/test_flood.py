@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from relevo.machines.said import Release
-from relevo.machines.vrrp import State
+from relevo.fsm.reporting import Release
+from relevo.fsm.vrrp import State
 from relevo.model import Configuration, VrrpTransport
 from relevo.model.problems import Kind
-from relevo.node.director.effects import LimitSenders
-from relevo.node.director.observation import Configure, PacketReceived, PortOpened
-from relevo.node.flood import KNOWN_S, MAX_SENDERS, QUIET_S, SENDER_PER_S, USELESS_PER_S, FloodGuard
+from relevo.node.flood_guard import KNOWN_S, MAX_SENDERS, QUIET_S, SENDER_PER_S, USELESS_PER_S, FloodGuard
+from relevo.node.vrrp.effects import LimitSenders
+from relevo.node.vrrp.inputs import Configure, PacketReceived, PortOpened
 from relevo.wire.vrrp import Envelope
-from tests.unit.node.director.test_director import PEER, file, instance, machine, receive_advert, started, texts, wait
+from tests.unit.node.vrrp.test_director import PEER, file, instance, machine, receive_advert, started, texts, wait
 
 MASTER, ROUTER = "10.0.0.2", "10.0.0.3"
 

@@ -21,13 +21,13 @@ from relevo.model import (
 )
 from relevo.model.checks import CheckTiming, HttpCheck, Url
 from relevo.model.plan import Do
-from relevo.model.table import ServerEntry
+from relevo.model.service_table import ServerEntry
 from relevo.node.plan.balancer import rehearse_balancer
 from relevo.node.plan.trackers import tracker_steps
-from relevo.observe.plan import line_of
-from relevo.schedulers.moves import moved_share
+from relevo.observe.plan_text import line_of
+from relevo.schedulers.remap_estimate import moved_share
 from relevo.sim.services import ServiceHost
-from tests.unit.node.director.test_director import file, instance, made, started, wait
+from tests.unit.node.vrrp.test_director import file, instance, made, started, wait
 
 TIMING = CheckTiming(delay_loop_s=5.0, retry=1, delay_before_retry_s=1.0, warmup_s=0.0, alpha=False)
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from relevo.machines.events import Log
-from relevo.machines.said import Hold, Release, Symptom
+from relevo.fsm.events import Log
+from relevo.fsm.reporting import Hold, Release, Symptom
 from relevo.model import (
     Configuration,
     Endpoint,
@@ -20,8 +20,8 @@ from relevo.model import (
 )
 from relevo.model.problems import Kind
 from relevo.node import trackers as node
-from relevo.node.director.observation import Observation
 from relevo.node.trackers import MAX_NUMBER, RunScript, StopScript, WatchFiles, WatchProcesses
+from relevo.node.vrrp.inputs import Observation
 
 COMMAND = Script(("/bin/check",))
 CHK = VrrpScript(name="chk", script=COMMAND, interval_s=2.0, timeout_s=1.0)

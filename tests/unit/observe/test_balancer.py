@@ -3,15 +3,15 @@
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from relevo.machines.check import Result
+from relevo.fsm.check import Result
 from relevo.model import Endpoint, Forwarding, Protocol, ServerMode, ServerOrder, ServiceKey
 from relevo.model.reason import Reason, Why
-from relevo.model.table import Traffic
+from relevo.model.service_table import Traffic
 from relevo.node.balancer.inputs import Orders, ProbeFinished
-from relevo.observe.balancer import ServiceView
-from relevo.observe.verdict import verdict
+from relevo.observe.balancer_snapshot import ServiceView
+from relevo.observe.health import verdict
 from tests.unit.node.balancer.test_balancer import Story, at, server, service
-from tests.unit.observe.test_verdict import node
+from tests.unit.observe.test_health import node
 
 
 def shown(story):

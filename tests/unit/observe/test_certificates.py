@@ -7,21 +7,21 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from relevo.machines.check import Result
+from relevo.fsm.check import Result
 from relevo.model.certificate import Certificate
 from relevo.model.condition import Condition
 from relevo.model.problems import Kind, Level
 from relevo.model.reason import Why
 from relevo.node.balancer.inputs import ProbeFinished
 from relevo.observe import explain
-from relevo.observe.balancer import ServiceView
+from relevo.observe.balancer_snapshot import ServiceView
 from relevo.observe.certificates import fault
+from relevo.observe.health import verdict
 from relevo.observe.snapshot import CheckSnapshot, ServerSnapshot, Snapshot
-from relevo.observe.verdict import verdict
 from tests.unit.node.balancer.test_balancer import Story
 from tests.unit.node.balancer.test_balancer import server as declared_server
 from tests.unit.node.balancer.test_balancer import service as declared_service
-from tests.unit.observe.test_verdict import NOW, node, server, service
+from tests.unit.observe.test_health import NOW, node, server, service
 
 HOUR, DAY = 3600.0, 86400.0
 

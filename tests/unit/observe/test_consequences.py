@@ -1,4 +1,4 @@
-"""What changes of a file mean. That clients then meet it is shown by ``tests/netns/test_promises.py``."""
+"""What changes of a file mean. That clients then meet it is shown by ``tests/netns/test_plan_predictions.py``."""
 
 from __future__ import annotations
 
@@ -7,16 +7,16 @@ import pytest
 from msgspec.structs import replace
 
 from relevo.config import compile_text
-from relevo.machines.check import Failure, Result
+from relevo.fsm.check import Failure, Result
 from relevo.model import Configuration
 from relevo.model.plan import Certainty, Do, Step
 from relevo.model.reason import Reason, Why
-from relevo.observe import consequences
-from relevo.observe.consequences import checks
-from relevo.observe.consequences.change import Situation
-from relevo.observe.consequences.rules import RULES
+from relevo.observe import reload_impact
+from relevo.observe.reload_impact import checks
+from relevo.observe.reload_impact.change import Situation
+from relevo.observe.reload_impact.rules import RULES
 from relevo.observe.snapshot import TrackerSnapshot
-from tests.unit.web.asking import snapshot
+from tests.unit.web.fake_client import snapshot
 
 HAPPENS, NOT_KNOWN, HARMLESS = Certainty
 FILE = """
@@ -54,8 +54,8 @@ def situation(former, new, running=MASTER, plane="ebpf", services=(SERVICE,)):
 
 def foreseen(old, new, file=FILE, steps=(), **known):
     assert old in file
-    judged = consequences.of_settings(situation(model(file), model(file.replace(old, new)), **known))
-    return consequences.together(judged, steps)
+    judged = reload_impact.of_settings(situation(model(file), model(file.replace(old, new)), **known))
+    return reload_impact.together(judged, steps)
 
 
 def only(old, new, **known):
@@ -88,7 +88,7 @@ def test_a_setting_that_is_added_to_any_declaration_is_not_known(monkeypatch):
     for value in tried:
         kind, off, on = grown(value)
         monkeypatch.setitem(RULES, kind, RULES[type(value)])
-        ((rule, change),) = consequences._changes(off, on, "", ())
+        ((rule, change),) = reload_impact._changes(off, on, "", ())
         assert [(told.certainty, told.subjects) for told in rule(change, situation(whole, whole))] == [(NOT_KNOWN, ("patience",))]
 
 
@@ -104,7 +104,7 @@ def test_a_keyword_without_a_rule_is_named():
 def test_another_content_of_a_file_is_judged_by_what_it_is_for():
     same = situation(Configuration(), Configuration())
     purposes = ("web", "access", "auth_hmac", "of next year")
-    certainties = [told.certainty for purpose in purposes for told in consequences.of_file(purpose, "/f", same)]
+    certainties = [told.certainty for purpose in purposes for told in reload_impact.of_file(purpose, "/f", same)]
     assert certainties == [HARMLESS, NOT_KNOWN, NOT_KNOWN, NOT_KNOWN]
 
 

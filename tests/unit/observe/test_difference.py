@@ -7,8 +7,8 @@ import pytest
 from relevo.config import compile_text
 from relevo.model.configuration import Configuration, GlobalDefs, Mail
 from relevo.model.secret import WithSecrets
-from relevo.observe.configuration import SECRETS, without_secrets
-from relevo.observe.difference import differences
+from relevo.observe.config_diff import differences
+from relevo.observe.redacted_config import SECRETS, without_secrets
 
 FILE = """
 global_defs {

@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from relevo.model.table import ShieldState
+from relevo.model.service_table import ShieldState
 from relevo.observe.explain import explain, ordered
 from relevo.observe.explain import server as explain_server
 from relevo.observe.explain import service as explain_service
@@ -15,8 +15,8 @@ from relevo.observe.snapshot import (
     DroppedSnapshot,
     TrackerSnapshot,
 )
-from tests.unit.observe.test_verdict import NOW, OFFENDER, REFUSED, instance, node, server, service
-from tests.unit.web.asking import snapshot
+from tests.unit.observe.test_health import NOW, OFFENDER, REFUSED, instance, node, server, service
+from tests.unit.web.fake_client import snapshot
 
 
 def test_a_port_at_an_ipv6_address_is_found_as_it_is_shown():

@@ -1,4 +1,4 @@
-from relevo.observe.history import MAX_OTHER_EVENTS, MAX_SERVER_EVENTS, EventKind, History
+from relevo.observe.event_history import MAX_OTHER_EVENTS, MAX_SERVER_EVENTS, EventKind, History
 
 
 def numbers(events):

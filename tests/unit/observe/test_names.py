@@ -8,8 +8,8 @@ from msgspec.structs import replace
 from relevo.model.condition import Condition
 from relevo.model.problems import Kind, Level
 from relevo.observe.explain import explain
-from relevo.observe.names import is_part, is_same, similar
-from relevo.observe.selection import select
+from relevo.observe.health import verdict
+from relevo.observe.service_names import is_part, is_same, similar
 from relevo.observe.snapshot import (
     BgpRouteSnapshot,
     BgpSnapshot,
@@ -20,8 +20,8 @@ from relevo.observe.snapshot import (
     TrackerSnapshot,
     WorkerSnapshot,
 )
-from relevo.observe.verdict import verdict
-from tests.unit.observe.test_verdict import ENDED, MISSING, NOW, STUCK, instance, node, server, service
+from relevo.observe.snapshot_filter import select
+from tests.unit.observe.test_health import ENDED, MISSING, NOW, STUCK, instance, node, server, service
 
 SILENT = SilentDirectorSnapshot(address="192.0.2.2", since_at=NOW)
 

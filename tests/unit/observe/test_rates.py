@@ -4,7 +4,7 @@ import msgspec
 
 from relevo.observe.rates import ALL, Rates
 from relevo.observe.snapshot import WorkerSnapshot
-from tests.unit.web.asking import NOW, snapshot
+from tests.unit.web.fake_client import NOW, snapshot
 
 
 def test_each_virtual_server_has_its_own_and_a_balancer_that_is_silent_erases_none():

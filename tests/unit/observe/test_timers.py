@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from relevo.config import compile_text
-from relevo.observe.timers import timers
+from relevo.observe.failover_timing import timers
 
 
 def reactions(text: str) -> list[tuple[float, str]]:

@@ -1,7 +1,7 @@
 """Services and servers for the tests of the tables of user space."""
 
 from relevo.model import Endpoint, Protocol, ServiceKey
-from relevo.model.table import (
+from relevo.model.service_table import (
     AddServer,
     AddService,
     DeleteServer,
@@ -11,7 +11,7 @@ from relevo.model.table import (
     ServerEntry,
     ServiceEntry,
 )
-from relevo.planes.port import PickRefusal
+from relevo.planes.interface import PickRefusal
 from relevo.planes.servers import address_number
 from relevo.planes.table import ServiceTable
 

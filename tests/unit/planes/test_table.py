@@ -3,9 +3,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from relevo.model import Endpoint, Protocol, ServiceKey
-from relevo.model.table import AddServer, AddService, DeleteServer, DeleteService, EditServer, EditService
+from relevo.model.service_table import AddServer, AddService, DeleteServer, DeleteService, EditServer, EditService
 from relevo.planes import persistence
-from relevo.planes.port import PickRefusal
+from relevo.planes.interface import PickRefusal
 from relevo.planes.servers import address_number
 from relevo.planes.table import ServiceTable
 from relevo.schedulers import SCHEDULERS

@@ -7,11 +7,11 @@ import random
 
 from relevo.model import Endpoint, ServiceKey
 from relevo.model import Protocol as Transport
-from relevo.model.table import AddServer, AddService, DeleteService, EditServer, Flow, ServerEntry, ServiceEntry, Traced
+from relevo.model.service_table import AddServer, AddService, DeleteService, EditServer, Flow, ServerEntry, ServiceEntry, Traced
+from relevo.planes.interface import PickRefusal
 from relevo.planes.memory import MemoryPlane
-from relevo.planes.port import PickRefusal
 from relevo.schedulers import SCHEDULERS
-from tests.size import sized
+from tests.scale import sized
 
 CASES = sized(2000, 10_000)
 PER_SERVICE = 100

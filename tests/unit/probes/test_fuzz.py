@@ -15,13 +15,13 @@ from typing import Final
 
 import pytest
 
-from relevo.machines.check import Result
+from relevo.fsm.check import Result
 from relevo.model import Endpoint, Url
 from relevo.model.checks import AgentCheck, DnsCheck, NetworkCheck, SmtpCheck, UdpCheck
-from relevo.probes.exchange import READ_SIZE, Exchange, Transport, begin
+from relevo.probes.probe_protocol import READ_SIZE, Exchange, Transport, begin
 from relevo.wire import dns
-from tests.size import sized
-from tests.unit.probes.hostile import TIMING, http
+from tests.scale import sized
+from tests.unit.probes.misbehaving_servers import TIMING, http
 from tests.unit.wire.test_fuzz import corrupted
 
 COUNT = int(os.environ.get("RELEVO_FUZZ", sized(1000, 50_000)))

@@ -16,13 +16,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from relevo.machines.check import Failure, Result
+from relevo.fsm.check import Failure, Result
 from relevo.model import Endpoint, HttpCheck, Url
 from relevo.probes import Engine, run_probe
-from relevo.probes.exchange import READ_SIZE
 from relevo.probes.http import MAX_BODY, Page, judge
+from relevo.probes.probe_protocol import READ_SIZE
 from tests.unit.probes.certificates import self_signed
-from tests.unit.probes.hostile import ADDRESS, answering, forever, http, read_request, server
+from tests.unit.probes.misbehaving_servers import ADDRESS, answering, forever, http, read_request, server
 from tests.unit.reasons import because
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello"
@@ -520,7 +520,7 @@ def test_every_failure_that_a_probe_can_name_is_produced_by_some_test() -> None:
     names = (
         "test_http.py",
         "test_tcp.py",
-        "test_others.py",
+        "test_smtp_dns_udp_ping.py",
         "../daemon/balancer/test_misc_checks.py",
         "../node/balancer/test_balancer.py",
     )

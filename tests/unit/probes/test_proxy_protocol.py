@@ -13,7 +13,7 @@ from relevo.model import Endpoint
 from relevo.model.checks import NetworkCheck, SmtpCheck, UdpCheck
 from relevo.probes import run_probe
 from relevo.wire.proxy_protocol import header
-from tests.unit.probes.hostile import ADDRESS, TIMING, http, server, tcp
+from tests.unit.probes.misbehaving_servers import ADDRESS, TIMING, http, server, tcp
 
 
 def smtp(target: Endpoint) -> SmtpCheck:

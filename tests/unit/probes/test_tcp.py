@@ -12,11 +12,11 @@ import time
 
 import pytest
 
-from relevo.machines.check import Failure, Result
+from relevo.fsm.check import Failure, Result
 from relevo.model import Endpoint
-from relevo.probes import Engine, conversation, engine, run_probe
-from relevo.probes.conversation import failed
-from tests.unit.probes.hostile import ADDRESS, http, server, tcp
+from relevo.probes import Engine, engine, probe_socket, run_probe
+from relevo.probes.probe_socket import failed
+from tests.unit.probes.misbehaving_servers import ADDRESS, http, server, tcp
 from tests.unit.reasons import because
 
 IP_LOCAL_PORT_RANGE = 51
@@ -133,7 +133,7 @@ def test_bindto_without_a_port_leaves_each_server_all_ports(monkeypatch: pytest.
             except OSError:
                 pytest.skip("the kernel is older than 6.3")
 
-    monkeypatch.setattr(conversation.socket, "SocketType", OnePort)
+    monkeypatch.setattr(probe_socket.socket, "SocketType", OnePort)
     with server(lambda sock: sock.recv(1)) as one, server(lambda sock: sock.recv(1)) as other:
         assert [probe(tcp(target, bind=Endpoint("127.0.44.6"))) for target in (one, other)] == [Result()] * 2
 
@@ -148,7 +148,7 @@ def test_a_node_without_room_for_a_socket_has_not_asked(monkeypatch: pytest.Monk
     def refuse(*arguments: object) -> None:
         raise OSError(number, os.strerror(number))
 
-    monkeypatch.setattr(conversation, "_socket", refuse)
+    monkeypatch.setattr(probe_socket, "_socket", refuse)
     assert not probe(tcp(Endpoint(ADDRESS, 1))).asked
 
 
@@ -193,7 +193,7 @@ def test_an_unreachable_network_differs_from_a_refusal(monkeypatch: pytest.Monke
         def connect_ex(self, _address: object) -> int:
             return errno.ENETUNREACH
 
-    monkeypatch.setattr(conversation.socket, "SocketType", Unreachable)
+    monkeypatch.setattr(probe_socket.socket, "SocketType", Unreachable)
     assert probe(tcp(Endpoint(ADDRESS, 1))) == Result(Failure.UNREACHABLE, "Network is unreachable", local=True)
 
 
@@ -231,7 +231,7 @@ def test_ten_thousand_checks_that_cannot_even_begin_all_have_their_result(monkey
         def connect_ex(self, _address: object) -> int:
             return errno.ENETUNREACH
 
-    monkeypatch.setattr(conversation.socket, "SocketType", Unreachable)
+    monkeypatch.setattr(probe_socket.socket, "SocketType", Unreachable)
 
     async def work() -> int:
         done: list[int] = []

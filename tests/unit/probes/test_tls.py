@@ -15,8 +15,8 @@ from typing import Final
 import pytest
 
 from relevo.daemon.web.worker import read_files
+from relevo.fsm.check import Failure, Result
 from relevo.host.files.tls_files import TlsFiles, read_tls_files
-from relevo.machines.check import Failure, Result
 from relevo.model import Configuration, Endpoint, HttpCheck, Protocol, RealServer, Url, VirtualServer
 from relevo.model.discovery import ANY
 from relevo.model.tls import TlsClient
@@ -26,7 +26,7 @@ from relevo.probes.tls import TlsContexts
 from relevo.wire.certificate import decode
 from tests.conftest import program
 from tests.unit.probes.certificates import DAY, self_signed
-from tests.unit.probes.hostile import ADDRESS, answering, http, server
+from tests.unit.probes.misbehaving_servers import ADDRESS, answering, http, server
 from tests.unit.probes.test_http import OK, secured
 
 OF_SERVERS: Final = {

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from relevo.schedulers import SCHEDULERS
 from relevo.schedulers.base import eligible
 from relevo.schedulers.maglev_hash import MaglevHash
-from tests.unit.schedulers.fleet import Backend, Fleet
+from tests.unit.schedulers.fake_servers import Backend, Fleet
 
 
 @pytest.fixture(autouse=True, scope="module")

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from relevo.schedulers.least_connection import overhead
-from tests.unit.schedulers.fleet import Backend, Fleet
+from tests.unit.schedulers.fake_servers import Backend, Fleet
 
 
 @pytest.mark.parametrize(("active", "inactive", "expected"), [(0, 0, 0), (1, 0, 256), (0, 1, 1), (2, 5, 517)])

@@ -5,7 +5,7 @@ from ipaddress import ip_address
 import pytest
 
 from relevo.schedulers import maglev
-from tests.unit.schedulers.fleet import Fleet
+from tests.unit.schedulers.fake_servers import Fleet
 
 NEWEST_FIRST = [(int(ip_address(a)), 80) for a in ("10.2.2.13", "10.2.2.12", "10.2.1.11")]
 """C, B and A, as a kernel had them."""

@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.unit.schedulers.fleet import Fleet
+from tests.unit.schedulers.fake_servers import Fleet
 
 
 def test_the_last_added_comes_first():

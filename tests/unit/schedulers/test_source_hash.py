@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from relevo.schedulers.source_hash import BITS, BUCKETS, hash32
-from tests.unit.schedulers.fleet import Fleet
+from tests.unit.schedulers.fake_servers import Fleet
 
 # reference kernel: A 10.2.1.11 w1, B 10.2.2.12 w2, C 10.2.2.13 w3; client, bucket and server, the same with port 40000
 VECTORS = [

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.unit.schedulers.fleet import Fleet
+from tests.unit.schedulers.fake_servers import Fleet
 
 
 @pytest.mark.parametrize(

@@ -6,10 +6,10 @@ import msgspec
 import pytest
 
 from relevo.api import schema
-from relevo.web.access import Access, shown_token
-from relevo.web.operations import BASE, OPERATIONS
+from relevo.web.access_control import Access, shown_token
+from relevo.web.api_routes import BASE, OPERATIONS
 from relevo.web.pages import KINDS
-from tests.unit.web.asking import Asker, FakeDaemon
+from tests.unit.web.fake_client import Asker, FakeDaemon
 
 NOTHING, READER, WRITER = "", "see", "change"
 BODIES = {

@@ -11,12 +11,12 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from relevo.model.problems import Kind
+from relevo.observe.health import verdict
 from relevo.observe.snapshot import Snapshot
-from relevo.observe.verdict import verdict
 from relevo.web.metrics import exposition
 from relevo.web.prometheus import labels
 from tests.conftest import program
-from tests.unit.observe.test_verdict import PROBLEMS, WELL, node, server, service
+from tests.unit.observe.test_health import PROBLEMS, WELL, node, server, service
 
 RULES = Path(__file__).parents[3] / "packaging" / "monitoring" / "alerts.yml"
 ASKED = set(re.findall(r"\brelevo_\w+", RULES.read_text()))

@@ -12,19 +12,19 @@ from prometheus_client.parser import text_string_to_metric_families
 from relevo.api import schema
 from relevo.errors import ControlError, DaemonFault, NoAnswer, UnknownName
 from relevo.model import ServerMode
-from relevo.observe.history import Event, EventKind
+from relevo.observe.event_history import Event, EventKind
+from relevo.observe.health import Verdict
 from relevo.observe.rates import Sample
 from relevo.observe.snapshot import Snapshot
-from relevo.observe.verdict import Verdict
-from relevo.web.access import Access
-from relevo.web.arguments import SomeEvents
-from relevo.web.body import MAX_BODY
+from relevo.web.access_control import Access
+from relevo.web.api_arguments import SomeEvents
+from relevo.web.api_routes import BASE
+from relevo.web.daemon_client import OTHERS_S
 from relevo.web.events import Events
-from relevo.web.operations import BASE
 from relevo.web.pages import KINDS
-from relevo.web.port import OTHERS_S
-from tests.unit.observe.test_verdict import DOWN, node, server, service
-from tests.unit.web.asking import EVIL, NOW, Asker, FakeDaemon, snapshot
+from relevo.web.request_body import MAX_BODY
+from tests.unit.observe.test_health import DOWN, node, server, service
+from tests.unit.web.fake_client import EVIL, NOW, Asker, FakeDaemon, snapshot
 
 ALL = Access(trusted=True)
 

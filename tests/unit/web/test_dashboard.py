@@ -9,9 +9,9 @@ from msgspec.structs import replace
 
 from relevo.api import schema
 from relevo.errors import ControlError
-from relevo.web.access import Access
-from relevo.web.orders import order
-from tests.unit.web.asking import Asker, FakeDaemon, snapshot
+from relevo.web.access_control import Access
+from relevo.web.action_forms import order
+from tests.unit.web.fake_client import Asker, FakeDaemon, snapshot
 
 LOCKED = Access("read-token-read-token", "write-token-write-token")
 

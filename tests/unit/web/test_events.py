@@ -11,13 +11,13 @@ import msgspec
 import pytest
 
 from relevo.api import schema
-from relevo.observe.history import EventKind, History
-from relevo.web.arguments import After, SomeEvents
+from relevo.observe.event_history import EventKind, History
+from relevo.web.api_arguments import After, SomeEvents
+from relevo.web.daemon_client import Feed
+from relevo.web.event_cache import News
 from relevo.web.events import Events
-from relevo.web.news import News
 from relevo.web.pages import KINDS, State, View
-from relevo.web.port import Feed
-from tests.unit.web.asking import NOW, Asker, FakeDaemon, snapshot
+from tests.unit.web.fake_client import NOW, Asker, FakeDaemon, snapshot
 from tests.unit.web.test_app import ALL
 
 

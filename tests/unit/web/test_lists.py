@@ -9,10 +9,10 @@ from urllib.parse import quote
 import msgspec
 import pytest
 
-from relevo.web.operations import BASE
-from relevo.web.seen import Seen, ServerStatus, ServiceStatus
-from tests.unit.observe.test_verdict import DOWN, node, server, service
-from tests.unit.web.asking import Asker, FakeDaemon, snapshot
+from relevo.web.api_routes import BASE
+from relevo.web.snapshot_cache import Seen, ServerStatus, ServiceStatus
+from tests.unit.observe.test_health import DOWN, node, server, service
+from tests.unit.web.fake_client import Asker, FakeDaemon, snapshot
 
 TWO = node(
     service(server(1), server(2, **DOWN), server(10)),

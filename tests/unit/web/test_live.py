@@ -9,8 +9,8 @@ from collections.abc import Mapping
 import pytest
 
 from relevo.errors import ControlError
-from relevo.web import live
-from relevo.web.live import KEPT, Changes, Live
+from relevo.web import live_updates
+from relevo.web.live_updates import KEPT, Changes, Live
 from relevo.web.pages import View
 
 VIEW = View("/", (), "en", False)
@@ -36,7 +36,7 @@ def some_text(random_: random.Random) -> str:
 
 
 def test_whatever_changes_every_browser_has_the_present_page(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(live, "EVERY_S", 0.0)
+    monkeypatch.setattr(live_updates, "EVERY_S", 0.0)
     random_ = random.Random(7)
     present = {"one": "", "two": ""}
 
@@ -56,7 +56,7 @@ def test_whatever_changes_every_browser_has_the_present_page(monkeypatch: pytest
 
 
 def test_only_what_changed_is_sent_and_to_who_was_away_everything(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(live, "EVERY_S", 0.0)
+    monkeypatch.setattr(live_updates, "EVERY_S", 0.0)
     number = 0
 
     async def render(_: View) -> Mapping[str, str]:
@@ -90,7 +90,7 @@ def test_those_who_look_at_the_same_page_share_it_and_a_failure_is_everybody_s(m
         pages = Live(render, "1")
         answers = await asyncio.gather(*(pages.changes(VIEW, "") for _ in range(9)))
         assert ({answer.parts["part"] for answer in answers}, made) == ({"1"}, 1)
-        monkeypatch.setattr(live, "EVERY_S", 0.0)
+        monkeypatch.setattr(live_updates, "EVERY_S", 0.0)
         failed = await asyncio.gather(*(pages.changes(VIEW, answers[0].at) for _ in range(2)), return_exceptions=True)
         assert list(map(str, failed)) == ["away"] * 2
 

@@ -8,10 +8,10 @@ from msgspec.structs import replace
 from prometheus_client.parser import text_string_to_metric_families
 
 from relevo.model.certificate import Certificate
+from relevo.observe.health import verdict
 from relevo.observe.snapshot import CheckSnapshot, Snapshot
-from relevo.observe.verdict import verdict
 from relevo.web.metrics import exposition
-from tests.unit.observe.test_verdict import ENDED, NOW, node, server, service
+from tests.unit.observe.test_health import ENDED, NOW, node, server, service
 
 
 def samples(snapshot: Snapshot, name: str) -> list[tuple[dict[str, str], float]]:

@@ -9,10 +9,10 @@ from typing import Any
 import msgspec
 import pytest
 
-from relevo.observe import history
+from relevo.observe import event_history
+from relevo.web.api_routes import BASE, STREAM
 from relevo.web.docstrings import descriptions
 from relevo.web.openapi import document
-from relevo.web.operations import BASE, STREAM
 
 SCHEMAS = document()["components"]["schemas"]
 PLAIN = {"Verdict.problems", "Problem.subject", "Problem.reason"}
@@ -57,8 +57,8 @@ def test_without_the_source_types_are_described_and_their_fields_are_not(source:
             raise source
         return source
 
-    monkeypatch.setattr(history, "__loader__", SimpleNamespace(get_source=get_source))
-    described = descriptions([history.Event])["Event"]
+    monkeypatch.setattr(event_history, "__loader__", SimpleNamespace(get_source=get_source))
+    described = descriptions([event_history.Event])["Event"]
     assert (described[""], described["number"]) == ("Something that changed.", "")
 
 

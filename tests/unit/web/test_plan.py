@@ -7,12 +7,12 @@ import re
 import msgspec
 
 from relevo.api import schema
-from relevo.daemon.web.part import refusal
+from relevo.daemon.web.component import refusal
 from relevo.model.plan import Certainty, Consequence
 from relevo.model.reason import Reason, Why
 from relevo.model.web import Web
-from relevo.web.access import Access
-from tests.unit.web.asking import EVIL, Asker, FakeDaemon
+from relevo.web.access_control import Access
+from tests.unit.web.fake_client import EVIL, Asker, FakeDaemon
 
 TOKEN = "t" * 32
 

@@ -19,12 +19,12 @@ import pytest
 
 from relevo.api import schema
 from relevo.daemon.channel import Unpacker, pack
-from relevo.daemon.director.messages import FromWorker
-from relevo.machines.events import Log
-from relevo.machines.sync_peers import MAX_PEERS, SyncPeers
-from relevo.machines.sync_states import MessageReceived, Refused, SetRoles
+from relevo.daemon.vrrp.messages import FromWorker
+from relevo.fsm.events import Log
+from relevo.fsm.sync_peers import MAX_PEERS, SyncPeers
+from relevo.fsm.sync_states import MessageReceived, Refused, SetRoles
 from relevo.model.routes import NextHop, Route, Rule
-from relevo.node.director.effects import InstanceChanged, LocalAddresses, SessionChanged
+from relevo.node.vrrp.effects import InstanceChanged, LocalAddresses, SessionChanged
 from relevo.wire import (
     ah,
     ipvs_netlink,
@@ -47,7 +47,7 @@ from relevo.wire.ip import decode_ipv4
 from relevo.wire.ipvs_netlink import Destination, Identity, Method, Service
 from relevo.wire.netlink import Malformed, attribute, attributes
 from relevo.wire.sync_messages import Entries, Hello, Message, Missing, ResyncEnd, ResyncRequest
-from tests.size import sized
+from tests.scale import sized
 from tests.unit.wire.test_certificate import certificate, der
 from tests.unit.wire.test_ipvs_sync import CAPTURED, ENTRIES
 from tests.unit.wire.test_vrrp import GOLDEN

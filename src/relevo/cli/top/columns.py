@@ -11,8 +11,8 @@ from typing import Any, Final, NamedTuple
 
 from relevo.cli.top.cells import fit
 from relevo.observe import explain
-from relevo.observe.names import title
 from relevo.observe.rates import scaled
+from relevo.observe.service_names import title
 from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
 
 MIN_REASON_WIDTH: Final = 30

@@ -24,7 +24,7 @@ from relevo.cli.options import run_dir_option
 from relevo.cli.top.cells import Piece, Style
 from relevo.cli.top.screen import Screen
 from relevo.errors import ControlError, HostError
-from relevo.host.files.folders import directory_of_daemon
+from relevo.host.files.run_dir import directory_of_daemon
 from relevo.observe.snapshot import Snapshot
 
 KEYS: Final = {

@@ -29,11 +29,11 @@ from relevo.cli.top.table import Table
 from relevo.model import ServerMode
 from relevo.model.problems import Level
 from relevo.observe import explain
-from relevo.observe.alike import foremost
 from relevo.observe.explain import Sentence, span
+from relevo.observe.health import verdict
+from relevo.observe.problem_grouping import foremost
 from relevo.observe.snapshot import Snapshot
-from relevo.observe.verdict import verdict
-from relevo.web.orders import QUESTIONS, Remains, remains_without
+from relevo.web.action_forms import QUESTIONS, Remains, remains_without
 
 LEVELS: Final = {Level.CRITICAL: Style.BAD, Level.WARNING: Style.WARN}
 MAX_PROBLEMS: Final = 3

@@ -4,5 +4,5 @@
     tables      ``tables`` has their interface and the kernel's table, ``daemon_table`` the table of a daemon's plane
     printing    ``listing`` is ``-L``, ``saving`` is ``-S``, ``messages`` words what the kernel refuses
 
-``program`` joins them. Intended differences are in docs/reference/differences.md.
+``program`` joins them. Intended differences are in docs/reference/keepalived-differences.md.
 """

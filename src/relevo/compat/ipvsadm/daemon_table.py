@@ -20,7 +20,7 @@ from relevo.api import schema
 from relevo.api.client import ask
 from relevo.errors import ControlError
 from relevo.model import Endpoint, PlaneTimeouts, ServiceKey
-from relevo.model.table import (
+from relevo.model.service_table import (
     AddServer,
     AddService,
     DeleteServer,
@@ -33,8 +33,8 @@ from relevo.model.table import (
     SyncRole,
     Traffic,
 )
+from relevo.planes.errors import Kind
 from relevo.planes.ipvs import convert
-from relevo.planes.refusals import Kind
 from relevo.wire.ipvs_netlink import Command, Counters, Daemon, DaemonState, Destination, Identity, Info, Service, Timeouts
 from relevo.wire.ipvs_proc import ConnectionLine
 

@@ -23,16 +23,16 @@ import msgspec
 
 from relevo.api import schema
 from relevo.api.client import ask
-from relevo.compat.ipvsadm import grammar, listing, saving
+from relevo.compat.ipvsadm import grammar, listing, save_format
 from relevo.compat.ipvsadm.daemon_table import BATCH, Change, DaemonTable
 from relevo.compat.ipvsadm.grammar import Names, Request
 from relevo.compat.ipvsadm.options import FAILED, REFUSED, USAGE, Usage
 from relevo.compat.ipvsadm.tables import Table, table_in_charge
 from relevo.errors import ControlError, HostError, PlaneError
-from relevo.host.files.folders import directory_of_daemon
-from relevo.host.files.written_text import NoText, text_lines
+from relevo.host.files.run_dir import directory_of_daemon
+from relevo.host.files.text_encoding import NoText, text_lines
 from relevo.model import ServiceKey
-from relevo.observe.names import title
+from relevo.observe.service_names import title
 from relevo.observe.snapshot import ServiceSnapshot
 from relevo.planes.ipvs.convert import FULLNAT, key_of
 from relevo.wire.ipvs_netlink import Command, Identity, Service
@@ -182,7 +182,7 @@ class Program:
         return REFUSED if errors[-1] else 0
 
     def _save(self, services: listing.Services, request: Request) -> None:
-        self._out.write(saving.command_lines(services, request, _naming(request)))
+        self._out.write(save_format.command_lines(services, request, _naming(request)))
         if any(server.method == FULLNAT for _, servers in services for server in servers):
             self._report(FULLNAT_SAVED)
 

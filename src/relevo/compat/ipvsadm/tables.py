@@ -18,9 +18,9 @@ from relevo.api.client import ask
 from relevo.api.schema import ANSWER_S
 from relevo.compat.ipvsadm.daemon_table import Change, DaemonTable
 from relevo.errors import ControlError, HostError, PlaneError
-from relevo.host.files.folders import SOCKET_NAME, directory_of_daemon
-from relevo.planes.catalogue import is_kernel_table
+from relevo.host.files.run_dir import SOCKET_NAME, directory_of_daemon
 from relevo.planes.ipvs.kernel import PROC, Kernel
+from relevo.planes.registry import is_kernel_table
 from relevo.wire import ipvs_netlink as wire
 from relevo.wire.ipvs_netlink import Command, Daemon, Destination, Identity, Info, Service, Timeouts
 from relevo.wire.ipvs_proc import ConnectionLine, read_connections

@@ -2,7 +2,7 @@
 
 Unit files, scripts, and roles of Ansible and Puppet that call ``keepalived`` work when this program is linked in its place. So
 texts and statuses that such a caller may look at are keepalived's, to the letter. ``tests/compat`` runs both programs with the
-same options; ``docs/reference/differences.md`` lists where they differ on purpose.
+same options; ``docs/reference/keepalived-differences.md`` lists where they differ on purpose.
 
 ``run`` answers a question such as ``--version``, tests a file (``-t``), or prepares the start of the daemon. ``options`` reads
 the command line, and ``places`` says where the daemon's files go.
@@ -23,17 +23,17 @@ import msgspec
 from relevo import __version__
 from relevo.alerts.journal import FACILITIES
 from relevo.compat.keepalived.options import HELP, SIGNALS, Arguments, BadOption, read
-from relevo.daemon.files.reader import read_apart
-from relevo.daemon.files.reading import Reading
+from relevo.daemon.config.load_protocol import Reading
+from relevo.daemon.config.reader import read_apart
 from relevo.daemon.launch import Start, hand_over, split
 from relevo.daemon.options import Options, Scope
 from relevo.errors import ConfigurationError, RelevoError
-from relevo.host.files import state_mark
+from relevo.host.files import state_format
 from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION
-from relevo.host.files.folders import private_directory, runtime_directory
-from relevo.host.files.state_folder import passed_over, state_directory
+from relevo.host.files.run_dir import private_directory, runtime_directory
+from relevo.host.files.state_dir import passed_over, state_directory
 from relevo.model.process import PlaneAtStop, Processes
-from relevo.observe.configuration import without_secrets
+from relevo.observe.redacted_config import without_secrets
 
 KEEPALIVED_VERSION: Final = "2.4.3"
 """Release of keepalived whose language this is; scripts look for it in the first line of ``--version``."""
@@ -97,8 +97,8 @@ def _test_configuration(file: str, config_id: str | None, out: TextIO) -> int:
     # Imported here because the daemon has this module in memory, and never the compiler: `read_apart` runs that elsewhere.
     from relevo.config import STATUS_UNREADABLE, Places, Severity, exit_status, render
     from relevo.config.text.includes import INCLUDES
-    from relevo.daemon.files.configuration import compile_file
-    from relevo.daemon.files.preflight import Preflight
+    from relevo.daemon.config.configuration import compile_file
+    from relevo.daemon.config.preflight import Preflight
 
     places = Places()
     try:
@@ -280,7 +280,7 @@ def make_folders(processes: Processes, name: str) -> tuple[Path, Path]:
     runtime = runtime_directory(run_dir)
     state = state_directory(state_dir, runtime)
     is_chosen = run_dir is not None or state_dir is not None
-    if name and not is_chosen and not state_mark.is_of(state, name):
+    if name and not is_chosen and not state_format.is_of(state, name):
         runtime = private_directory(runtime.with_name(f"{runtime.name}-{name}"))
         state = private_directory(state / name)
     return runtime, state

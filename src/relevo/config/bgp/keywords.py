@@ -28,7 +28,7 @@ from relevo.config.language.arguments import (
     text,
 )
 from relevo.config.language.cursor import Cursor, is_decimal
-from relevo.config.language.reading import in_braces
+from relevo.config.language.evaluate import in_braces
 from relevo.config.language.registry import OURS, Again, Block, Keyword
 from relevo.model.bgp import CONTROLS, FOLDER, Bgp, BgpRoute, Community, RoutingDaemon
 

@@ -21,12 +21,12 @@ from relevo.config.global_defs.data_plane import PLANE_ROWS
 from relevo.config.global_defs.mail import MAIL_ROWS
 from relevo.config.global_defs.process import KEYWORDS as PROCESS_ROWS
 from relevo.config.language.arguments import addresses, flag, interface, script, seconds, secret_file, text, user, words_for
-from relevo.config.language.reading import in_braces
+from relevo.config.language.evaluate import in_braces
+from relevo.config.language.no_effect_keywords import GLOBALS as STANDING_ROWS
 from relevo.config.language.registry import ASSEMBLED, OURS, Again, Block, Keyword
-from relevo.config.language.standing import GLOBALS as STANDING_ROWS
+from relevo.config.vrrp.advanced_keywords import DEFAULTS as BEHAVIOUR_ROWS
 from relevo.config.vrrp.advert_keywords import GLOBAL_ROWS as ADVERT_ROWS
-from relevo.config.vrrp.announcements import GLOBAL_ROWS as GARP_ROWS
-from relevo.config.vrrp.behaviour import DEFAULTS as BEHAVIOUR_ROWS
+from relevo.config.vrrp.garp import GLOBAL_ROWS as GARP_ROWS
 from relevo.config.vrrp.virtual_link_keywords import GLOBAL_ROWS as LINK_ROWS
 from relevo.model import GarpPolicy, GlobalDefs, Mail
 from relevo.model.configuration import DumpFiles, Firewall

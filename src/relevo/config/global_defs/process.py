@@ -25,8 +25,8 @@ import msgspec
 from relevo.config.language.arguments import MAX_UINT, Argument, boolean, flag, integer, script, seconds, text, whole_seconds
 from relevo.config.language.cursor import Cursor
 from relevo.config.language.fields import Fields
+from relevo.config.language.no_effect_keywords import unneeded
 from relevo.config.language.registry import Keyword
-from relevo.config.language.standing import unneeded
 from relevo.config.text.diagnostics import Severity
 from relevo.model.process import DEFAULT_REALTIME_PRIORITY, NotifyFifo, NotifyFifos, Processes, ProcessSettings
 

@@ -17,8 +17,8 @@ import msgspec
 
 from relevo.config.language.cursor import FALSE, TRUE, Cursor, Rejected, is_multicast
 from relevo.config.text.diagnostics import Severity
-from relevo.config.text.place import Place
-from relevo.config.text.source import Brace
+from relevo.config.text.position import Place
+from relevo.config.text.tokenizer import Brace
 from relevo.config.text.tree import Statement
 from relevo.model import Script
 

@@ -21,9 +21,9 @@ from typing import Final
 
 import msgspec
 
-from relevo.config.text.commands import command_words, script_words, unlike_keepalived
 from relevo.config.text.diagnostics import Findings, Severity
-from relevo.config.text.source import Quoted, columns
+from relevo.config.text.script_command import command_words, script_words, unlike_keepalived
+from relevo.config.text.tokenizer import Quoted, columns
 from relevo.config.text.tree import Statement
 from relevo.model import Endpoint, Script
 

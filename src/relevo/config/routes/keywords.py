@@ -31,18 +31,18 @@ from relevo.config.language.cursor import Cursor
 from relevo.config.language.registry import Again, Keyword
 
 if TYPE_CHECKING:
-    from relevo.config.routes.route_lines import RouteLine
-    from relevo.config.routes.rule_lines import RuleLine
+    from relevo.config.routes.parse_route import RouteLine
+    from relevo.config.routes.parse_rule import RuleLine
 
 
 def _routes(cursor: Cursor) -> tuple[Located[RouteLine], ...]:
-    from relevo.config.routes.route_lines import read_route
+    from relevo.config.routes.parse_route import read_route
 
     return usable_entries(cursor, read_route)
 
 
 def _rules(cursor: Cursor) -> tuple[Located[RuleLine], ...]:
-    from relevo.config.routes.rule_lines import read_rule
+    from relevo.config.routes.parse_rule import read_rule
 
     return usable_entries(cursor, read_rule)
 

@@ -23,17 +23,17 @@ from relevo.config.language.arguments import (
     words_for,
 )
 from relevo.config.language.cursor import Cursor, Rejected, is_decimal
+from relevo.config.language.evaluate import in_braces
 from relevo.config.language.fields import Fields
-from relevo.config.language.reading import in_braces
+from relevo.config.language.no_effect_keywords import SERVICE_ROWS, unneeded
 from relevo.config.language.registry import OURS, Again, Block, Keyword
-from relevo.config.language.standing import SERVICE_ROWS, unneeded
 from relevo.config.services.checkers import KINDS
 from relevo.config.services.checks import CHECKS, CONNECT_TIMEOUT, DELAY, DELAY_LOOP
 from relevo.config.services.discovery import DISCOVER
+from relevo.config.services.flood_protection import SHIELD_ROWS
 from relevo.config.services.forwarding import METHOD_ARGUMENT, Method
 from relevo.config.services.groups import PORT_RANGE, mark
 from relevo.config.services.persistence import GRANULARITY, PERSISTENCE
-from relevo.config.services.shield import SHIELD_ROWS
 from relevo.config.text.diagnostics import Severity
 from relevo.model import Endpoint, RealServer, Shield, VirtualServer
 from relevo.model.discovery import ANY, Discovery

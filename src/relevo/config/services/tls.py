@@ -15,8 +15,8 @@ from __future__ import annotations
 from typing import Any, Final
 
 from relevo.config.language.arguments import text
+from relevo.config.language.evaluate import in_braces
 from relevo.config.language.fields import Fields
-from relevo.config.language.reading import in_braces
 from relevo.config.language.registry import Again, Block, Keyword
 from relevo.config.services.checkers.http import URLS, VERIFY
 from relevo.config.services.checks import CHECKS

@@ -15,10 +15,10 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from relevo.config.text.place import Place
+from relevo.config.text.position import Place
 from relevo.config.text.secrets import MASK, KnownSecrets, masked_line, masked_message
-from relevo.config.text.source import MAX_LINE_LENGTH
-from relevo.octets import visible
+from relevo.config.text.tokenizer import MAX_LINE_LENGTH
+from relevo.non_utf8 import visible
 
 
 class Severity(enum.StrEnum):

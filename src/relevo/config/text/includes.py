@@ -11,7 +11,7 @@ from typing import Final
 import msgspec
 
 from relevo.config.text.diagnostics import Findings, Severity
-from relevo.config.text.source import Line, Quoted, without_comment
+from relevo.config.text.tokenizer import Line, Quoted, without_comment
 
 MAX_INCLUDE_DEPTH: Final = 32
 """Deeper nesting of includes is taken for a loop. keepalived has a similar limit."""

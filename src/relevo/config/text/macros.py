@@ -28,12 +28,12 @@ from typing import Final
 
 import msgspec
 
-from relevo.config.text.definitions import DEFINITION, Definition, Definitions, name_in, uses
 from relevo.config.text.diagnostics import Findings, Severity
-from relevo.config.text.expanded import Copied, ExpandedLine, Origin
-from relevo.config.text.place import Place, Step
+from relevo.config.text.expansion_map import Copied, ExpandedLine, Origin
+from relevo.config.text.macro_definitions import DEFINITION, Definition, Definitions, name_in, uses
+from relevo.config.text.position import Place, Step
 from relevo.config.text.secrets import secret_start
-from relevo.config.text.source import MAX_LINE_LENGTH, Line, without_comment, words
+from relevo.config.text.tokenizer import MAX_LINE_LENGTH, Line, without_comment, words
 
 MAX_REPLACED: Final = 1000
 """Substitutions in one line. More mean that a definition refers to itself."""
@@ -238,7 +238,7 @@ class Expander:
     # -- loops -------------------------------------------------------------------------------------------------
 
     def _repeat(self, text: str, origin: Origin) -> Iterator[Line | Copied]:
-        from relevo.config.text.repetitions import listed, sequence  # imported late: few files have loops
+        from relevo.config.text.loop_macros import listed, sequence  # imported late: few files have loops
 
         keyword = "~SEQ" if text.startswith("~SEQ") else "~LST"
         loop = sequence(text, lambda limits: self._resolve_limits(limits, origin.folder)) if keyword == "~SEQ" else listed(text)

@@ -21,15 +21,15 @@ from typing import Any, Final
 
 import msgspec
 
-from relevo.config.text.definitions import NOWHERE, Definitions, Surroundings
 from relevo.config.text.diagnostics import Findings, Severity
-from relevo.config.text.expanded import Copied, ExpandedLine
+from relevo.config.text.expansion_map import Copied, ExpandedLine
 from relevo.config.text.includes import INCLUDES, Includer, Reader
+from relevo.config.text.macro_definitions import NOWHERE, Definitions, Surroundings
 from relevo.config.text.macros import SPECIAL, Expander
-from relevo.config.text.place import How, Place, Step
+from relevo.config.text.position import How, Place, Step
 from relevo.config.text.secrets import secret_start
-from relevo.config.text.source import MAX_LINE_LENGTH, Line, Words, control_characters, located_words, odd_blanks, open_quote
-from relevo.octets import MARK, has_foreign
+from relevo.config.text.tokenizer import MAX_LINE_LENGTH, Line, Words, control_characters, located_words, odd_blanks, open_quote
+from relevo.non_utf8 import MARK, has_foreign
 
 MAX_LINES: Final = 4_000_000
 """Lines in all files, counted before they are parsed: enough for 400 000 real servers, in less than 2 GB of memory."""

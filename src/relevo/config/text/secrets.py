@@ -16,7 +16,7 @@ from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from typing import Final
 
-from relevo.config.text.source import words
+from relevo.config.text.tokenizer import words
 
 _NAME_BEFORE_VALUE: Final = r"""(?x)
     (?<![^\s{"])                      # at the start of a word

@@ -15,13 +15,13 @@ from typing import Final
 
 import msgspec
 
-from relevo.config.text.braces import MAX_BLOCK_DEPTH, Grammar, Repair, repairs
-from relevo.config.text.definitions import NOWHERE, Surroundings
 from relevo.config.text.diagnostics import Findings, Severity
 from relevo.config.text.includes import Reader
-from relevo.config.text.place import Place
+from relevo.config.text.macro_definitions import NOWHERE, Surroundings
+from relevo.config.text.position import Place
 from relevo.config.text.preprocess import Preprocessor, Run, SplitLine, lines_of
-from relevo.config.text.source import CLOSE, OPEN, Brace, Line, Words
+from relevo.config.text.tokenizer import CLOSE, OPEN, Brace, Line, Words
+from relevo.config.text.unbalanced_braces import MAX_BLOCK_DEPTH, Grammar, Repair, repairs
 
 MAX_STATEMENTS: Final = 4_000_000
 """Statements in all files: enough for 400 000 real servers, in less than 2 GB of memory."""

@@ -22,10 +22,10 @@ import msgspec
 
 from relevo.config.language.arguments import Argument, address, as_written, boolean, flag, integer
 from relevo.config.language.cursor import Cursor
+from relevo.config.language.evaluate import in_braces, read_name
 from relevo.config.language.fields import Fields
-from relevo.config.language.reading import in_braces, read_name
+from relevo.config.language.no_effect_keywords import unneeded
 from relevo.config.language.registry import Again, Block, Keyword
-from relevo.config.language.standing import unneeded
 from relevo.config.text.diagnostics import Severity
 from relevo.config.trackers.keywords import MAX_WEIGHT, Weight, weight
 from relevo.model.bfd import BfdSession

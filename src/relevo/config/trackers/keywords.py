@@ -27,7 +27,7 @@ import msgspec
 
 from relevo.config.language.arguments import Argument, flag, integer, script, seconds, text, user
 from relevo.config.language.cursor import Cursor
-from relevo.config.language.reading import in_braces, read_name
+from relevo.config.language.evaluate import in_braces, read_name
 from relevo.config.language.registry import Again, Block, Keyword
 from relevo.config.text.diagnostics import Severity
 from relevo.model import ParameterMatch, TrackFile, TrackProcess, VrrpScript

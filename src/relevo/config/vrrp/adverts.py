@@ -29,8 +29,8 @@ from relevo.config.language.arguments import Located
 from relevo.config.language.fields import Fields
 from relevo.config.language.registry import Keyword
 from relevo.config.text.diagnostics import Severity
+from relevo.config.vrrp.advanced_keywords import NATIVE_IPV6, NO_ADDRESSES
 from relevo.config.vrrp.advert_keywords import GROUP4, GROUP6, TRANSPORT, VERSION
-from relevo.config.vrrp.behaviour import NATIVE_IPV6, NO_ADDRESSES
 from relevo.config.vrrp.keywords import ADDRESSES, ADVERT_INT, DUAL_STACK, EXCLUDED, GROUP_ADDRESS, INTERFACE, PEERS, SOURCE
 from relevo.model import VirtualAddress, VrrpInstance
 from relevo.model.vrrp import PeerLimits, is_link_local

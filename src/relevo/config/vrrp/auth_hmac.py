@@ -21,12 +21,12 @@ from typing import Final
 from relevo.config.language.arguments import Argument, Located, choice, integer
 from relevo.config.language.cursor import Cursor
 from relevo.config.language.defaults import defaults_of
+from relevo.config.language.evaluate import in_braces
 from relevo.config.language.fields import Fields
-from relevo.config.language.reading import in_braces
 from relevo.config.language.registry import Again, Block, Keyword
 from relevo.config.text.diagnostics import Severity
 from relevo.model.auth_hmac import MAX_KEY, MIN_KEY, AuthHmac, HmacKey, HmacMode, hmac_secret
-from relevo.octets import bytes_of
+from relevo.non_utf8 import bytes_of
 
 WINDOW_ADVERTS: Final = 3
 """keepalived's default window is as long as three advert intervals, and five seconds at least."""

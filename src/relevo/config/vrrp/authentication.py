@@ -16,12 +16,12 @@ from __future__ import annotations
 from typing import Final
 
 from relevo.config.language.arguments import choice, text
+from relevo.config.language.evaluate import in_braces
 from relevo.config.language.fields import Fields
-from relevo.config.language.reading import in_braces
 from relevo.config.language.registry import Again, Block, Keyword
 from relevo.config.text.diagnostics import Severity
 from relevo.model import Authentication, AuthenticationType
-from relevo.octets import bytes_of
+from relevo.non_utf8 import bytes_of
 
 SECRET_LENGTH: Final = 8
 """Bytes of the secret in an advert (RFC 2338 §5.3.10)."""

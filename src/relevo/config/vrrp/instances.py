@@ -11,20 +11,20 @@ from collections.abc import Iterator, Sequence
 from relevo.config.global_defs.data_plane import SYNC_DAEMON
 from relevo.config.language.cursor import Rejected
 from relevo.config.language.defaults import default_of
+from relevo.config.language.evaluate import name_of
 from relevo.config.language.fields import Fields
 from relevo.config.language.inheritance import NO_BLOCKS
-from relevo.config.language.reading import name_of
-from relevo.config.routes.assembly import RouteNames
+from relevo.config.routes.build_model import RouteNames
 from relevo.config.routes.keywords import VIRTUAL_ROUTES, VIRTUAL_RULES
 from relevo.config.text.diagnostics import Severity
-from relevo.config.text.place import Places, Position
+from relevo.config.text.position import Places, Position
 from relevo.config.vrrp import adverts
-from relevo.config.vrrp.accept import accepts
+from relevo.config.vrrp.accept_mode import accepts
+from relevo.config.vrrp.advanced_keywords import VRF
 from relevo.config.vrrp.advert_keywords import TRANSPORT
-from relevo.config.vrrp.announcements import garp_policy, pauses_by_interface
 from relevo.config.vrrp.auth_hmac import auth_hmac
 from relevo.config.vrrp.authentication import AUTHENTICATION, authentication
-from relevo.config.vrrp.behaviour import VRF
+from relevo.config.vrrp.garp import garp_policy, pauses_by_interface
 from relevo.config.vrrp.keywords import (
     ADDRESSES,
     EXCLUDED,

@@ -27,18 +27,18 @@ from relevo.config.language.arguments import (
 )
 from relevo.config.language.cursor import Cursor, Rejected
 from relevo.config.language.defaults import defaults_of
-from relevo.config.language.reading import in_braces, read_lone_name
+from relevo.config.language.evaluate import in_braces, read_lone_name
+from relevo.config.language.no_effect_keywords import INSTANCE_ROWS
 from relevo.config.language.registry import OURS, Again, Block, Keyword
-from relevo.config.language.standing import INSTANCE_ROWS
 from relevo.config.routes.keywords import VIRTUAL_ROUTES, VIRTUAL_RULES
 from relevo.config.text.diagnostics import Severity
 from relevo.config.trackers.lists import TRACKS
 from relevo.config.vrrp.addresses import address_lines
+from relevo.config.vrrp.advanced_keywords import INSTANCE_ROWS as BEHAVIOUR_ROWS
 from relevo.config.vrrp.advert_keywords import INSTANCE_ROWS as ADVERT_ROWS
-from relevo.config.vrrp.announcements import INSTANCE_ROWS as GARP_ROWS
 from relevo.config.vrrp.auth_hmac import AUTH_HMAC
 from relevo.config.vrrp.authentication import AUTHENTICATION
-from relevo.config.vrrp.behaviour import INSTANCE_ROWS as BEHAVIOUR_ROWS
+from relevo.config.vrrp.garp import INSTANCE_ROWS as GARP_ROWS
 from relevo.config.vrrp.virtual_link_keywords import INSTANCE_ROWS as LINK_ROWS
 from relevo.model import GarpPolicy, Script, VrrpInstance, VrrpNotify
 from relevo.model.vrrp import PeerLimits

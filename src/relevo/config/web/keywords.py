@@ -19,7 +19,7 @@ from typing import Any, Final
 
 from relevo.config.language.arguments import Argument, flag, text
 from relevo.config.language.cursor import Cursor
-from relevo.config.language.reading import in_braces
+from relevo.config.language.evaluate import in_braces
 from relevo.config.language.registry import OURS, Again, Block, Keyword
 from relevo.model import Endpoint
 from relevo.model.web import DEFAULT_PORT, Web

@@ -8,8 +8,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from relevo.daemon.confinement import CHANGE, CONNECT, DESCRIPTORS, INET, LOOK, RUN, TLS, Role
-from relevo.daemon.part import Entry, later
+from relevo.daemon.component import Entry, later
+from relevo.daemon.sandbox import CHANGE, CONNECT, DESCRIPTORS, INET, LOOK, RUN, TLS, Role
 from relevo.host.processes import privileges
 from relevo.host.processes.landlock import OWN, READ, WRITE, Access
 
@@ -56,7 +56,7 @@ ROLES: Final = {
 
 ENTRY: Final = Entry(
     "balancer",
-    later("relevo.daemon.balancer.part:BalancerPart"),
+    later("relevo.daemon.balancer.component:BalancerPart"),
     needed=lambda configuration, _: bool(configuration.virtual_servers or configuration.directors.addresses),
     roles=tuple(dict.fromkeys(ROLES.values())),
     always=True,

@@ -9,22 +9,22 @@ import msgspec
 from relevo.api.schema import Access, ConnectionList, Connections, Sync, Table, TableAnswer, Trace, TraceReport
 from relevo.daemon.bgp.messages import SpeakerReport
 from relevo.daemon.messages import Answer, Ready, Rehearse, Reload, StepsTaken, Stop, TakeSnapshot
+from relevo.fsm.check import Result
+from relevo.fsm.events import QuorumChanged, ServerChanged
+from relevo.fsm.reporting import Said
 from relevo.host.files.tls_files import TlsFiles
-from relevo.machines.check import Result
-from relevo.machines.events import QuorumChanged, ServerChanged
-from relevo.machines.said import Said
 from relevo.model import Configuration, ServerOrder, ServiceKey
-from relevo.model.access import AccessPart, Listings
+from relevo.model.access_lists import AccessPart, Listings
 from relevo.model.checks import AskedCheck
-from relevo.model.table import SyncState
+from relevo.model.service_table import SyncState
 from relevo.node.balancer.bgp import Drained, RouteChanged
 from relevo.node.balancer.checks import CheckKey
-from relevo.node.balancer.cluster import HelloTaken, Parting, Standing
 from relevo.node.balancer.effects import ServerFound, ServiceFound
+from relevo.node.balancer.flood_protection import ShieldChanged
+from relevo.node.balancer.hello_exchange import HelloTaken, Parting, Standing
 from relevo.node.balancer.inputs import Input, Leave, Masters, Orders, Recalled, UseConfiguration
-from relevo.node.balancer.shields import ShieldChanged
-from relevo.node.director.effects import DirectorChanged, LocalAddresses
-from relevo.node.director.observation import Observation, PlaneReady, Synced
+from relevo.node.vrrp.effects import DirectorChanged, LocalAddresses
+from relevo.node.vrrp.inputs import Observation, PlaneReady, Synced
 from relevo.observe.snapshot import BalancerSnapshot
 
 

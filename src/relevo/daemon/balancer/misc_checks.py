@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Final
 
 from relevo.daemon.balancer.messages import CancelCheck, CheckEnded, RunCheck
-from relevo.machines.check import Failure, Result, Weight
+from relevo.fsm.check import Failure, Result, Weight
 from relevo.model.checks import MiscCheck
 from relevo.node.balancer.checks import CheckKey
 

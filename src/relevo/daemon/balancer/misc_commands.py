@@ -10,9 +10,9 @@ from typing import Final
 
 from relevo.daemon.balancer.messages import CancelCheck, CheckEnded, RunCheck
 from relevo.errors import HostError
+from relevo.fsm.reporting import Say, hold_if
 from relevo.host.processes.run_command import CommandResult, Outcome, run_command
 from relevo.host.processes.scripts import Command, prepare, problem_of
-from relevo.machines.said import Say, hold_if
 from relevo.model import Configuration, Script
 from relevo.model.checks import MiscCheck
 from relevo.model.diff import check_names

@@ -9,15 +9,15 @@ from __future__ import annotations
 from relevo.api.schema import Access, ConnectionList, Connections, Sync, Table, TableAnswer, TableView, Trace, TraceReport
 from relevo.daemon.balancer.messages import CompleteSync, PlaneAnswer, PlaneCall, ReadAccess
 from relevo.errors import PlaneError
-from relevo.machines.events import Log
-from relevo.machines.said import Say
+from relevo.fsm.events import Log
+from relevo.fsm.reporting import Say
 from relevo.model import PlaneTimeouts
-from relevo.model.access import AccessChange
-from relevo.model.table import Flow, Operation
-from relevo.node.balancer.manual import ManualChanges
-from relevo.planes.port import Plane
-from relevo.planes.refusals import Refusal
-from relevo.planes.shortcomings import refusal
+from relevo.model.access_lists import AccessChange
+from relevo.model.service_table import Flow, Operation
+from relevo.node.balancer.ipvsadm_changes import ManualChanges
+from relevo.planes.errors import Refusal
+from relevo.planes.interface import Plane
+from relevo.planes.unsupported_features import refusal
 
 
 async def answer(call: PlaneCall, plane: Plane, manual: ManualChanges, say: Say) -> PlaneAnswer:

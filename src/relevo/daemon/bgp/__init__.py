@@ -5,8 +5,8 @@ from __future__ import annotations
 import socket
 from typing import Final
 
-from relevo.daemon.confinement import CHANGE, CONNECT, DESCRIPTORS, LOOK, RUN, Role
-from relevo.daemon.part import Entry, later
+from relevo.daemon.component import Entry, later
+from relevo.daemon.sandbox import CHANGE, CONNECT, DESCRIPTORS, LOOK, RUN, Role
 
 ROLE: Final = Role(
     name="bgp",
@@ -18,5 +18,8 @@ ROLE: Final = Role(
 )
 
 ENTRY: Final = Entry(
-    "bgp", later("relevo.daemon.bgp.part:BgpPart"), needed=lambda configuration, _: configuration.bgp is not None, roles=(ROLE,)
+    "bgp",
+    later("relevo.daemon.bgp.component:BgpPart"),
+    needed=lambda configuration, _: configuration.bgp is not None,
+    roles=(ROLE,),
 )

@@ -5,9 +5,9 @@ from __future__ import annotations
 import msgspec
 
 from relevo.daemon.messages import Ready, Stop
-from relevo.machines.said import Said
+from relevo.fsm.reporting import Said
 from relevo.model.bgp import Bgp, BgpRoute
-from relevo.speakers.port import Present
+from relevo.speakers.base import Present
 
 
 class Start(msgspec.Struct, frozen=True):

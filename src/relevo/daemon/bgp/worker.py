@@ -17,19 +17,19 @@ from typing import Final
 
 import msgspec
 
-from relevo.daemon import confinement
+from relevo.daemon import sandbox
 from relevo.daemon.bgp import ROLE
 from relevo.daemon.bgp.messages import AnnounceRoutes, Cleared, ExpectRoutes, SpeakerReport, Start, ToWorker
 from relevo.daemon.channel import AsyncChannel
 from relevo.daemon.clock import is_set_within
 from relevo.daemon.messages import Ready, Stop
 from relevo.errors import SpeakerError, SpeakerRefusal
+from relevo.fsm.events import Log
+from relevo.fsm.reporting import Hold, Incident, Symptom, limited
 from relevo.host.processes.landlock import OWN
-from relevo.machines.events import Log
-from relevo.machines.said import Hold, Incident, Symptom, limited
 from relevo.model.bgp import Bgp, BgpRoute, RoutingDaemon
 from relevo.model.problems import Kind, Mishap
-from relevo.speakers.port import Present, Speaker
+from relevo.speakers.base import Present, Speaker
 
 LOOK_S: Final = 2.0
 """Seconds between two comparisons."""
@@ -217,7 +217,7 @@ def serve(start: Start, sock: socket.socket) -> None:
     try:
         folder.mkdir(parents=True)
         folder.chmod(0o755)  # whatever the umask is: BIRD has a user of its own
-        confinement.give(ROLE, folder)
+        sandbox.give(ROLE, folder)
     except FileExistsError:
         pass  # the administrator's folder keeps its owner
     except OSError as error:
@@ -225,7 +225,7 @@ def serve(start: Start, sock: socket.socket) -> None:
     speaker = speaker_of(declared, start.interface)  # before the confinement: the driver for ExaBGP creates a socket
     speaker.expect(declared.routes)
     files = [(folder, OWN)] if folder.exists() else []
-    channel.send(limited("bgp", [*problems, *confinement.confine(ROLE, files, group=_group_of(declared))]))
+    channel.send(limited("bgp", [*problems, *sandbox.confine(ROLE, files, group=_group_of(declared))]))
     asyncio.run(BgpWorker(speaker, channel, start.routes).run())
 
 

@@ -14,13 +14,13 @@ from typing import Final
 
 import msgspec
 
-from relevo.daemon.part import Part
+from relevo.daemon.component import Part
+from relevo.fsm.reporting import Incident
 from relevo.host.files.atomic_write import write_at_once
-from relevo.machines.said import Incident
 from relevo.model import Configuration
 from relevo.model.configuration import DumpFiles
 from relevo.model.problems import Mishap
-from relevo.observe import keepalived
+from relevo.observe import keepalived_dumps
 from relevo.observe.snapshot import Snapshot
 from relevo.severity import Severity
 
@@ -41,15 +41,15 @@ DUMPS: Final = {
         "relevo.data.json",
         "keepalived.data",
         lambda declared: declared.state,
-        lambda configuration, snapshot: keepalived.data(configuration, snapshot).encode(),
+        lambda configuration, snapshot: keepalived_dumps.data(configuration, snapshot).encode(),
     ),
     signal.SIGUSR2: Dump(
         "relevo.stats.json",
         "keepalived.stats",
         lambda declared: declared.stats,
-        lambda _, snapshot: keepalived.statistics(snapshot).encode(),
+        lambda _, snapshot: keepalived_dumps.statistics(snapshot).encode(),
     ),
-    signal.SIGRTMIN + 2: Dump("relevo.json", "keepalived.json", lambda declared: declared.json, keepalived.as_json),
+    signal.SIGRTMIN + 2: Dump("relevo.json", "keepalived.json", lambda declared: declared.json, keepalived_dumps.as_json),
 }
 """keepalived(8), "SIGNALS": data, statistics, JSON."""
 CLEAR: Final = signal.SIGRTMAX - 1

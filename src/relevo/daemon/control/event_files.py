@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from relevo.host.files.regular_file import without_waiting
 from relevo.model.reason import Reason, Why
-from relevo.observe.history import Event, EventKind
+from relevo.observe.event_history import Event, EventKind
 
 MAX_FILE: Final = 1 << 20
 """Bytes from which on a file is full: some three thousand events."""

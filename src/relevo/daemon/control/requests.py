@@ -19,20 +19,20 @@ from relevo.alerts.message import Alert
 from relevo.api import schema
 from relevo.api.schema import Request
 from relevo.api.server import person
-from relevo.daemon.balancer.part import BalancerPart
-from relevo.daemon.director.part import DirectorPart
-from relevo.daemon.mail.part import AlertsPart
-from relevo.daemon.part import Daemon
+from relevo.daemon.balancer.component import BalancerPart
+from relevo.daemon.component import Daemon
+from relevo.daemon.mail.component import AlertsPart
+from relevo.daemon.vrrp.component import DirectorPart
 from relevo.errors import ControlError, NoAnswer, RelevoError, UnknownName
-from relevo.model import Configuration, PlaneTimeouts, ServerMode, table
-from relevo.model.access import Listings
+from relevo.model import Configuration, PlaneTimeouts, ServerMode, service_table
+from relevo.model.access_lists import Listings
 from relevo.model.process import PlaneAtStop
 from relevo.model.reason import Reason, Why
 from relevo.node.recorder.file import written
-from relevo.observe.history import EventKind
-from relevo.observe.names import is_same
+from relevo.non_utf8 import in_one_line
+from relevo.observe.event_history import EventKind
+from relevo.observe.service_names import is_same
 from relevo.observe.snapshot import Snapshot
-from relevo.octets import in_one_line
 from relevo.severity import Severity
 
 MAX_NAMED: Final = 5
@@ -256,16 +256,17 @@ def _of_table(request: schema.Table) -> str:
     return in_one_line("; ".join(actions))
 
 
-def _operation(operation: table.Operation) -> str:
+def _operation(operation: service_table.Operation) -> str:
     match operation:
-        case table.AddService(service=service) | table.EditService(service=service):
-            return f"{'add' if isinstance(operation, table.AddService) else 'edit'} service {service.key}, {service.scheduler}"
-        case table.DeleteService(key=key):
+        case service_table.AddService(service=service) | service_table.EditService(service=service):
+            verb = "add" if isinstance(operation, service_table.AddService) else "edit"
+            return f"{verb} service {service.key}, {service.scheduler}"
+        case service_table.DeleteService(key=key):
             return f"delete service {key}"
-        case table.AddServer(key=key, server=server) | table.EditServer(key=key, server=server):
-            verb = "add" if isinstance(operation, table.AddServer) else "edit"
+        case service_table.AddServer(key=key, server=server) | service_table.EditServer(key=key, server=server):
+            verb = "add" if isinstance(operation, service_table.AddServer) else "edit"
             return f"{verb} server {server.endpoint} of {key}, {server.forwarding.value}, weight {server.weight}"
-        case table.DeleteServer(key=key, endpoint=endpoint):
+        case service_table.DeleteServer(key=key, endpoint=endpoint):
             return f"delete server {endpoint} of {key}"
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import socket
 from typing import Final
 
-from relevo.daemon.confinement import CONNECT, DESCRIPTORS, INET, LOOK, NAMES, RUN, TLS, Role
-from relevo.daemon.part import Entry, later
+from relevo.daemon.component import Entry, later
+from relevo.daemon.sandbox import CONNECT, DESCRIPTORS, INET, LOOK, NAMES, RUN, TLS, Role
 
 ROLE: Final = Role(
     name="discovery",
@@ -28,7 +28,7 @@ ROLE: Final = Role(
 
 ENTRY: Final = Entry(
     "discovery",
-    later("relevo.daemon.discovery.part:DiscoveryPart"),
+    later("relevo.daemon.discovery.component:DiscoveryPart"),
     needed=lambda configuration, _: any(service.discovery is not None for service in configuration.virtual_servers),
     roles=(ROLE,),
     completes=True,

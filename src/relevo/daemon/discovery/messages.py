@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from relevo.daemon.messages import Ready, Stop
-from relevo.machines.said import Said
+from relevo.fsm.reporting import Said
 from relevo.model.discovery import Answer, FoundServer, PartialAnswer, Source
 
 

@@ -16,15 +16,15 @@ from importlib import import_module
 from pathlib import Path
 from typing import Final
 
-from relevo.daemon import confinement
+from relevo.daemon import sandbox
 from relevo.daemon.channel import AsyncChannel
 from relevo.daemon.discovery import ROLE
 from relevo.daemon.discovery.messages import FolderReplaced, Forget, Names, SourceAnswer, Start, Tokens, ToWorker
 from relevo.daemon.messages import Ready, Stop
-from relevo.discovery.names import with_addresses
-from relevo.discovery.port import RETRY_S, Token, Watch, checked
+from relevo.discovery.base import RETRY_S, Token, Watch, checked
+from relevo.discovery.resolve_hosts import with_addresses
+from relevo.fsm.reporting import limited
 from relevo.host.processes.landlock import READ
-from relevo.machines.said import limited
 from relevo.model.discovery import Answer, Source, SourceKind
 
 PAUSE_S: Final = 0.2
@@ -40,7 +40,7 @@ def serve(start: Start, sock: socket.socket) -> None:
     files = {(folder, READ) for path in paths for folder in _folders(path)}
     if any(source.kind is SourceKind.DNS for source in sources):
         import_module("dns.rdata").load_all_types()  # the modules cannot be read later
-    channel.send(limited("discovery", confinement.confine(ROLE, (*files, *confinement.names_elsewhere()))))
+    channel.send(limited("discovery", sandbox.confine(ROLE, (*files, *sandbox.names_elsewhere()))))
     asyncio.run(DiscoveryWorker(watches, start.tokens, channel).run())
 
 

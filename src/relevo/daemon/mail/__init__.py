@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 from typing import Final
 
-from relevo.daemon.confinement import CHANGE, CONNECT, DESCRIPTORS, INET, LOOK, NAMES, RUN, TLS, Role
+from relevo.daemon.sandbox import CHANGE, CONNECT, DESCRIPTORS, INET, LOOK, NAMES, RUN, TLS, Role
 
 ROLE: Final = Role(
     name="mail",
@@ -16,5 +16,5 @@ ROLE: Final = Role(
     families=(*INET, socket.AF_UNIX, socket.AF_NETLINK),
     files=NAMES,
     threads=True,
-    modules=(*TLS, "relevo.alerts.former", "relevo.alerts.mail", "relevo.alerts.webhook"),
+    modules=(*TLS, "relevo.alerts.legacy_queue", "relevo.alerts.mail", "relevo.alerts.webhook"),
 )

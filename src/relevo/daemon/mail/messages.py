@@ -6,7 +6,7 @@ from typing import Literal
 
 import msgspec
 
-from relevo.machines.said import Said
+from relevo.fsm.reporting import Said
 from relevo.model import Mail
 from relevo.observe.snapshot import MailSnapshot
 

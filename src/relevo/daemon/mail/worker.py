@@ -16,13 +16,13 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from relevo.alerts.message import Alert
-from relevo.daemon import confinement
+from relevo.daemon import sandbox
 from relevo.daemon.channel import AsyncChannel
 from relevo.daemon.mail import ROLE
 from relevo.daemon.mail.messages import Count, Finish, Post, Secret, Secrets, Settings, Stored, ToWorker, WantSecret
 from relevo.errors import ConfigurationError
+from relevo.fsm.reporting import Incident, limited
 from relevo.host.processes.landlock import OWN
-from relevo.machines.said import Incident, limited
 from relevo.model.problems import Mishap
 from relevo.observe.snapshot import MailSnapshot
 
@@ -40,7 +40,7 @@ def serve(folder: Path, sock: socket.socket) -> None:
 
     origin = Origin()  # while this process has the daemon's user
     lacking = _enter(folder)
-    refused = confinement.confine(ROLE, ((folder, OWN), *confinement.names_elsewhere()))
+    refused = sandbox.confine(ROLE, ((folder, OWN), *sandbox.names_elsewhere()))
     channel: AsyncChannel[ToWorker] = AsyncChannel(sock, ToWorker, worker=True)
     channel.send(limited("mail", refused))
     for problem in lacking:
@@ -56,7 +56,7 @@ def _enter(folder: Path) -> list[str]:
     refused = []
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        confinement.give(ROLE, folder, *folder.iterdir())
+        sandbox.give(ROLE, folder, *folder.iterdir())
     except OSError as error:
         refused.append(f"mail queue: {folder}: {error.strerror}")
     try:
@@ -70,13 +70,13 @@ class Mailer:
     """Connects the channel and the queue."""
 
     def __init__(self, channel: AsyncChannel[ToWorker], origin: Origin) -> None:
-        from relevo.alerts import former
+        from relevo.alerts import legacy_queue
         from relevo.alerts.mail import MailOutbox
         from relevo.alerts.spool import Spool
         from relevo.alerts.webhook import WebhookOutbox
 
         self.channel = channel
-        spool = Spool(Path(), former=(former.SUFFIX, former.as_stored))
+        spool = Spool(Path(), former=(legacy_queue.SUFFIX, legacy_queue.as_stored))
         self.mail = MailOutbox(spool, channel.send, partial(self._secret, "password"), self._report, origin)
         self.webhook = WebhookOutbox(Spool(Path(), ".webhook"), channel.send, partial(self._secret, "webhook"), self._report)
         self._outboxes = (self.mail, self.webhook)

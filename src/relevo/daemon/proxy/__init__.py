@@ -6,11 +6,11 @@ import socket
 from pathlib import Path
 from typing import Final
 
-from relevo.daemon.confinement import CONNECT, DESCRIPTORS, INET, LOOK, RUN, SERVE, Role
-from relevo.daemon.part import Entry, later
+from relevo.daemon.component import Entry, later
+from relevo.daemon.sandbox import CONNECT, DESCRIPTORS, INET, LOOK, RUN, SERVE, Role
 from relevo.host.processes import privileges
 from relevo.host.processes.landlock import READ
-from relevo.planes import catalogue
+from relevo.planes import registry
 
 ROLE: Final = Role(
     name="proxy",
@@ -25,7 +25,7 @@ ROLE: Final = Role(
 
 ENTRY: Final = Entry(
     "proxy",
-    later("relevo.daemon.proxy.part:ProxyPart"),
-    needed=lambda configuration, plane: bool(configuration.virtual_servers) and catalogue.needs_process(plane),
+    later("relevo.daemon.proxy.component:ProxyPart"),
+    needed=lambda configuration, plane: bool(configuration.virtual_servers) and registry.needs_process(plane),
     roles=(ROLE,),
 )

@@ -5,8 +5,8 @@ from __future__ import annotations
 import socket
 from typing import Final
 
-from relevo.daemon.confinement import DESCRIPTORS, RUN, SERVE, Role
-from relevo.daemon.part import Entry, later
+from relevo.daemon.component import Entry, later
+from relevo.daemon.sandbox import DESCRIPTORS, RUN, SERVE, Role
 
 ROLE: Final = Role(
     name="web",
@@ -19,5 +19,8 @@ ROLE: Final = Role(
 )
 
 ENTRY: Final = Entry(
-    "web", later("relevo.daemon.web.part:WebPart"), needed=lambda configuration, _: configuration.web is not None, roles=(ROLE,)
+    "web",
+    later("relevo.daemon.web.component:WebPart"),
+    needed=lambda configuration, _: configuration.web is not None,
+    roles=(ROLE,),
 )

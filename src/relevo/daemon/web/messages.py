@@ -6,7 +6,7 @@ import msgspec
 
 from relevo.api.schema import Request, RequestRefusal
 from relevo.daemon.messages import Ready, Stop
-from relevo.machines.said import Said
+from relevo.fsm.reporting import Said
 from relevo.model.certificate import Certificate
 
 

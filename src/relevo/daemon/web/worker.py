@@ -19,25 +19,25 @@ import msgspec
 from msgspec.structs import replace
 
 from relevo.api.schema import Request, limit_s
-from relevo.daemon import confinement
+from relevo.daemon import sandbox
 from relevo.daemon.channel import AsyncChannel, Questions
 from relevo.daemon.messages import Ready, Stop
 from relevo.daemon.web import ROLE
 from relevo.daemon.web.messages import ApiAnswer, ApiCall, Shown, ToWorker
 from relevo.errors import HostError, NoAnswer
+from relevo.fsm.reporting import Incident, hold_if, limited
 from relevo.host import libc
 from relevo.host.files.secret_files import read_password
+from relevo.host.files.text_encoding import has_mark
 from relevo.host.files.tls_files import MAX_FILE, first_certificate
 from relevo.host.files.watched_files import read_beginning
-from relevo.host.files.written_text import has_mark
-from relevo.machines.said import Incident, hold_if, limited
 from relevo.model import Endpoint
 from relevo.model.certificate import Certificate
 from relevo.model.problems import Kind, Mishap
 from relevo.model.web import Web
 
 if TYPE_CHECKING:
-    from relevo.web.serving import Serving
+    from relevo.web.server import Serving
 
 NICENESS: Final = 10
 
@@ -45,9 +45,9 @@ NICENESS: Final = 10
 def serve(web: Web, sockets: Mapping[Endpoint | str, socket.socket], former: int, sock: socket.socket) -> None:
     """Run the worker; ``sockets`` are those at which it listens. ``former``: see ``with_former_certificate``."""
     os.nice(NICENESS)  # what is imported here takes half a second
-    from relevo.web.access import Access
+    from relevo.web.access_control import Access
     from relevo.web.app import Application
-    from relevo.web.serving import Serving
+    from relevo.web.server import Serving
 
     channel: AsyncChannel[ToWorker] = AsyncChannel(sock, ToWorker, worker=True)
     logging.getLogger().addHandler(_LogHandler(channel))
@@ -58,7 +58,7 @@ def serve(web: Web, sockets: Mapping[Endpoint | str, socket.socket], former: int
     unix = [listener for place, listener in sockets.items() if isinstance(place, str)]  # the mode of the file says who may
     serving = Serving([(tcp, application.guarded(by_token), files.context), (unix, application.guarded(trusted), None)])
     channel.send(hold_if(Kind.WEB_FAILS, "web block", "; ".join(files.problems), ask="relevo check"))
-    channel.send(limited("web", confinement.confine(ROLE)))  # nothing can be imported from here on
+    channel.send(limited("web", sandbox.confine(ROLE)))  # nothing can be imported from here on
     libc.settle_memory()
     gc.set_threshold(50_000)  # a snapshot of ten thousand servers is that many objects, and none of them is garbage yet
     channel.send(Shown(files.certificate))

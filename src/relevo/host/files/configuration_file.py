@@ -7,8 +7,8 @@ from typing import Final
 
 from relevo.errors import ConfigurationError
 from relevo.host.files.regular_file import NotRegular, open_regular
-from relevo.host.files.written_text import NoText, Written, read_written
-from relevo.octets import MARK
+from relevo.host.files.text_encoding import NoText, Written, read_written
+from relevo.non_utf8 import MARK
 
 DEFAULT_CONFIGURATION: Final = "/etc/keepalived/keepalived.conf"
 MAX_CONFIGURATION: Final = 256 << 20

@@ -15,7 +15,7 @@ from typing import Final
 from relevo.config import Included
 from relevo.errors import ConfigurationError
 from relevo.host.files.configuration_file import MAX_CONFIGURATION, read_configuration
-from relevo.octets import bytes_of
+from relevo.non_utf8 import bytes_of
 
 MAX_ALTERNATIVES: Final = 10_000
 """The most files, or alternatives in braces, that one include may name."""

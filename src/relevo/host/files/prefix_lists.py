@@ -18,8 +18,8 @@ import msgspec
 
 from relevo.host.files.prefix_notation import IPV4_OFFSET, Prefix, parse_line, without_ipv4
 from relevo.host.files.regular_file import open_regular
-from relevo.host.files.written_text import NoText, has_mark, read_written
-from relevo.octets import bytes_of
+from relevo.host.files.text_encoding import NoText, has_mark, read_written
+from relevo.non_utf8 import bytes_of
 
 PART: Final = 1 << 20
 """Bytes after which a part ends with the current line."""

@@ -8,7 +8,7 @@ from typing import Final
 
 from relevo.errors import HostError
 from relevo.host.files.regular_file import NotRegular, open_regular
-from relevo.host.files.written_text import NoText, as_utf_8, plain_text
+from relevo.host.files.text_encoding import NoText, as_utf_8, plain_text
 
 MIN_KEY: Final = 16
 """Shortest key in bytes: a shorter one can be found by trying."""

@@ -13,7 +13,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from relevo.host.files.regular_file import NotRegular, open_regular
-from relevo.host.files.written_text import as_utf_8
+from relevo.host.files.text_encoding import as_utf_8
 from relevo.model import Configuration, HttpCheck
 from relevo.model.certificate import Certificate
 from relevo.model.secret import WithSecrets

@@ -7,8 +7,8 @@ import stat
 from typing import Final
 
 from relevo.errors import HostError
+from relevo.host.files.text_encoding import as_utf_8
 from relevo.host.files.watched_files import read_beginning
-from relevo.host.files.written_text import as_utf_8
 from relevo.model import TrackFile
 from relevo.strtol import strtol
 

@@ -16,8 +16,8 @@ from typing import Final
 from relevo.errors import HostError
 from relevo.host.network.netlink import NetlinkError, route_socket
 from relevo.model.routes import PROTOCOL
-from relevo.node.director.network import removal
-from relevo.node.director.observation import ObservedAddress, SetAddress
+from relevo.node.vrrp.inputs import ObservedAddress, SetAddress
+from relevo.node.vrrp.reconcile_addresses import removal
 from relevo.wire import rtnetlink
 from relevo.wire.netlink import Malformed
 

@@ -11,7 +11,7 @@ import errno
 from typing import Final
 
 from relevo.host.network.netlink import ROUTE, NetlinkSocket
-from relevo.wire import neighbours, routes
+from relevo.wire import routes, rtnetlink_neighbours
 from relevo.wire.netlink import Malformed
 
 MAX_LISTED: Final = 16
@@ -28,15 +28,15 @@ class Neighbours:
         """Probe an address that the kernel has learnt, or that is ``on_link``. A static entry is left alone."""
         with contextlib.suppress(OSError, Malformed):
             state = self._state(link, address)
-            if state & neighbours.LEARNT:
-                self._netlink().ask(neighbours.probe, link, address)
-            elif on_link and state in (neighbours.NONE, neighbours.FAILED):
-                self._netlink().ask(neighbours.resolve, link, address)
+            if state & rtnetlink_neighbours.LEARNT:
+                self._netlink().ask(rtnetlink_neighbours.probe, link, address)
+            elif on_link and state in (rtnetlink_neighbours.NONE, rtnetlink_neighbours.FAILED):
+                self._netlink().ask(rtnetlink_neighbours.resolve, link, address)
 
     def has_answered(self, link: int, address: str) -> bool | None:
         """Return whether a neighbour has answered a probe; ``None`` while that is not known."""
         with contextlib.suppress(OSError, Malformed):
-            return {neighbours.REACHABLE: True, neighbours.FAILED: False}.get(self._state(link, address))
+            return {rtnetlink_neighbours.REACHABLE: True, rtnetlink_neighbours.FAILED: False}.get(self._state(link, address))
         return None
 
     def listed(self, link: int, *, ipv6: bool) -> tuple[tuple[str, ...], tuple[str, ...]]:
@@ -45,17 +45,19 @@ class Neighbours:
         with contextlib.suppress(OSError, Malformed):  # there may be no default route
             gateways = routes.gateways(self._netlink().ask(routes.get_default_route, ipv6=ipv6), link)
         with contextlib.suppress(OSError, Malformed):
-            hosts = neighbours.learnt_addresses(self._netlink().ask(neighbours.list_entries, link, ipv6=ipv6), MAX_LISTED)
+            hosts = rtnetlink_neighbours.learnt_addresses(
+                self._netlink().ask(rtnetlink_neighbours.list_entries, link, ipv6=ipv6), MAX_LISTED
+            )
         return tuple(gateways), tuple(hosts)
 
     def _state(self, link: int, address: str) -> int:
         try:
-            answers = self._netlink().ask(neighbours.get_entry, link, address)
+            answers = self._netlink().ask(rtnetlink_neighbours.get_entry, link, address)
         except OSError as error:
             if error.errno != errno.ENOENT:
                 raise
-            return neighbours.NONE
-        return neighbours.state_of(answers[0]) if answers else neighbours.NONE
+            return rtnetlink_neighbours.NONE
+        return rtnetlink_neighbours.state_of(answers[0]) if answers else rtnetlink_neighbours.NONE
 
     def _netlink(self) -> NetlinkSocket:
         if self._socket is None:

@@ -9,8 +9,8 @@ from collections.abc import Callable
 from relevo.errors import HostError
 from relevo.host.network.netlink import NetlinkError, describe, route_socket
 from relevo.model.routes import Route, Rule
-from relevo.node.director.effects import AddRoute, RemoveRoute
-from relevo.node.director.routes import is_same
+from relevo.node.vrrp.effects import AddRoute, RemoveRoute
+from relevo.node.vrrp.routes import is_same
 from relevo.wire import policy_rules, routes
 from relevo.wire.netlink import Malformed, Message
 

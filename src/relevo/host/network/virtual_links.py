@@ -15,7 +15,7 @@ from typing import Final, TypeVarTuple
 from relevo.errors import HostError
 from relevo.host.network.netlink import NetlinkError, describe, route_socket
 from relevo.model import LinkKind, VirtualLink
-from relevo.node.director.effects import AddLink, LowerLink, RaiseLink, RemoveLink
+from relevo.node.vrrp.effects import AddLink, LowerLink, RaiseLink, RemoveLink
 from relevo.wire import rtnetlink
 from relevo.wire.netlink import Malformed, Message
 from relevo.wire.rtnetlink import Ipv4Setting

@@ -1,4 +1,4 @@
-"""Users, capabilities, limits and scheduling priorities of processes. ``daemon.confinement`` says which process has which."""
+"""Users, capabilities, limits and scheduling priorities of processes. ``daemon.sandbox`` says which process has which."""
 
 from __future__ import annotations
 

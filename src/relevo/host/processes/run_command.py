@@ -28,7 +28,7 @@ from relevo.errors import HostError
 from relevo.host import libc
 from relevo.host.processes import privileges
 from relevo.host.processes.scripts import TO_CONNECT, TO_OPEN, Command, Identity, needs_shell
-from relevo.octets import bytes_of, in_one_line, text_of
+from relevo.non_utf8 import bytes_of, in_one_line, text_of
 
 KILL_AFTER_S: Final = 2.0
 """Seconds between TERM and KILL, as keepalived gives its scripts."""

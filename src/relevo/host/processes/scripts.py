@@ -23,7 +23,7 @@ from relevo.errors import HostError
 from relevo.host.files.watched_files import read_beginning
 from relevo.model import GlobalDefs, Script
 from relevo.model.script import DEFAULT_USER
-from relevo.octets import bytes_of, text_of
+from relevo.non_utf8 import bytes_of, text_of
 
 DEFAULT_PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 """Where programs without a path are looked for if the environment has no PATH."""

@@ -26,7 +26,7 @@ import h11
 import msgspec
 
 from relevo import __version__
-from relevo.host.sockets.outgoing import Address, connect, try_last, verifying_context
+from relevo.host.sockets.tcp_connect import Address, connect, try_last, verifying_context
 from relevo.model.endpoint import Endpoint
 
 MAX_BODY: Final = 16 << 20

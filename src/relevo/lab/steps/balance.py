@@ -13,12 +13,12 @@ from typing import Final
 
 from relevo.api import schema
 from relevo.api.client import ask
-from relevo.lab.rewrite import shortened_timeout
+from relevo.lab.adapt_config import shortened_timeout
 from relevo.lab.steps.context import NOBODY, Context, Step, StepFailed, Steps
-from relevo.lab.steps.files import SLACK_S
+from relevo.lab.steps.expectations import SLACK_S
 from relevo.model import VirtualServer
-from relevo.model.table import ConnectionFilter
-from relevo.planes import catalogue
+from relevo.model.service_table import ConnectionFilter
+from relevo.planes import registry
 
 REQUESTS = 300
 """Requests over which the weights are counted: a multiple of the sum of most small weights."""
@@ -95,7 +95,7 @@ class BalanceSteps(Steps):
         self.context.report(f"waiting for the persistence timeout of {timeout_s} s")
         plane = self.cluster.snapshot(self.context.require_master()).balancer.plane
         remaining_s = max(0.0, idle_since + timeout_s - time.monotonic())
-        bound_s = remaining_s + timeout_s + catalogue.capabilities(plane).template_lag_s + SLACK_S
+        bound_s = remaining_s + timeout_s + registry.capabilities(plane).template_lag_s + SLACK_S
         self.context.wait("persistence templates have expired", partial(self._have_expired, service), bound_s)
         idle_s = time.monotonic() - idle_since
         return f"no persistence template is left {idle_s:.0f} s after the last request (timeout {timeout_s} s)"

@@ -22,8 +22,8 @@ from typing import Final, NamedTuple
 from relevo.errors import ControlError
 from relevo.lab.client import Client
 from relevo.lab.cluster import Cluster
-from relevo.lab.steps.expected import Expected
-from relevo.lab.steps.files import SLACK_S, Files
+from relevo.lab.steps.expectations import SLACK_S, Files
+from relevo.lab.steps.expected_mail import Expected
 from relevo.lab.topology import Host
 from relevo.model import Endpoint, RealServer, VirtualServer
 from relevo.observe.snapshot import ServiceSnapshot, Snapshot

@@ -20,13 +20,13 @@ from typing import Final
 from relevo.api import schema
 from relevo.api.client import ask
 from relevo.errors import ControlError
+from relevo.fsm.tracker import evaluate
 from relevo.lab.client import PROBE_S, Prober, still_alive
 from relevo.lab.steps.context import Step, StepFailed, Steps
-from relevo.lab.steps.files import SLACK_S
+from relevo.lab.steps.expectations import SLACK_S
 from relevo.lab.topology import Host
-from relevo.machines.tracker import evaluate
 from relevo.model import Endpoint, VrrpInstance, VrrpScript
-from relevo.model.table import SyncRole
+from relevo.model.service_table import SyncRole
 
 HELD: Final = 20
 """Connections that each step holds open, to count how many are lost."""

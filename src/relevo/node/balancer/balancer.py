@@ -14,14 +14,14 @@ from collections.abc import Callable, Mapping, Sequence
 from copy import copy
 from typing import ClassVar, Final
 
-from relevo.machines.machine import earliest
-from relevo.machines.pool import PoolMachine
+from relevo.fsm.base import earliest
+from relevo.fsm.pool import PoolMachine
 from relevo.model import Configuration, ServiceKey, VirtualServer
 from relevo.model.address_index import AddressIndex
-from relevo.model.table import ServiceState
+from relevo.model.service_table import ServiceState
 from relevo.node.balancer.bgp import BgpRoutes, Serving
-from relevo.node.balancer.cluster import Cluster, Parting, Standing
 from relevo.node.balancer.effects import Effect, MatchTable
+from relevo.node.balancer.hello_exchange import Cluster, Parting, Standing
 from relevo.node.balancer.inputs import (
     HelloHeard,
     Input,
@@ -34,7 +34,7 @@ from relevo.node.balancer.inputs import (
 )
 from relevo.node.balancer.plane_table import PlaneTable
 from relevo.node.balancer.services import Services
-from relevo.node.part import Part
+from relevo.node.component import Part
 
 
 class Balancer:

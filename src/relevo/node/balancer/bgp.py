@@ -19,9 +19,9 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from relevo.machines.events import Log
-from relevo.machines.pool import PoolMachine, State
-from relevo.machines.said import Symptom
+from relevo.fsm.events import Log
+from relevo.fsm.pool import PoolMachine, State
+from relevo.fsm.reporting import Symptom
 from relevo.model.address_index import AddressIndex
 from relevo.model.bgp import Announcement, Bgp, BgpRoute
 from relevo.model.problems import Kind

@@ -27,8 +27,8 @@ from typing import Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from relevo.machines import check as checking
-from relevo.machines.check import CheckMachine, Failure, Result, Weight
+from relevo.fsm import check as checking
+from relevo.fsm.check import CheckMachine, Failure, Result, Weight
 from relevo.model import Check, Endpoint, RealServer, TrackerKind, VirtualServer
 from relevo.model.checks import FAULT_WEIGHT, AgentCheck, BfdCheck, MiscCheck, ObservedCheck
 from relevo.model.diff import CheckName, check_names

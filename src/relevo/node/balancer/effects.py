@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import msgspec
 
-from relevo.machines.events import QuorumChanged, ServerChanged
-from relevo.machines.said import Said
+from relevo.fsm.events import QuorumChanged, ServerChanged
+from relevo.fsm.reporting import Said
 from relevo.model import Check
 from relevo.node.balancer.bgp import Drained, RouteChanged
 from relevo.node.balancer.checks import CheckKey
-from relevo.node.balancer.cluster import SendHello
-from relevo.node.balancer.shields import ShieldChanged
-from relevo.node.director.effects import DirectorChanged
-from relevo.node.director.observation import PlaneReady
+from relevo.node.balancer.flood_protection import ShieldChanged
+from relevo.node.balancer.hello_exchange import SendHello
+from relevo.node.vrrp.effects import DirectorChanged
+from relevo.node.vrrp.inputs import PlaneReady
 
 
 class StartProbe(msgspec.Struct, frozen=True):

@@ -7,14 +7,14 @@ from __future__ import annotations
 
 import msgspec
 
-from relevo.machines.check import Result
+from relevo.fsm.check import Result
 from relevo.model import Configuration, ServerOrder
 from relevo.model.bgp import BgpRoute
-from relevo.model.table import Operation, ServiceState
+from relevo.model.service_table import Operation, ServiceState
 from relevo.node.balancer.checks import CheckKey
-from relevo.node.balancer.cluster import Parting, Standing
-from relevo.node.director.effects import LocalAddresses
-from relevo.node.director.observation import Observation
+from relevo.node.balancer.hello_exchange import Parting, Standing
+from relevo.node.vrrp.effects import LocalAddresses
+from relevo.node.vrrp.inputs import Observation
 from relevo.wire.hello import Hello
 
 

@@ -18,19 +18,19 @@ from typing import ClassVar, Final
 
 from msgspec.structs import replace
 
-from relevo.machines.events import Log
-from relevo.machines.said import Symptom, hold_if
+from relevo.fsm.events import Log
+from relevo.fsm.reporting import Symptom, hold_if
 from relevo.model import Configuration, PlaneTimeouts, ServiceKey, Sysctl
 from relevo.model.problems import Kind
+from relevo.model.service_table import Desired, Operation, ServiceState, Spared, SyncRole, SyncTask
 from relevo.model.sysctls import DRAINS
-from relevo.model.table import Desired, Operation, ServiceState, Spared, SyncRole, SyncTask
 from relevo.node.balancer.effects import Effect, MatchTable
+from relevo.node.balancer.flood_protection import ShieldWatch
 from relevo.node.balancer.inputs import Input, Masters, PlaneFailed, TableMatched
-from relevo.node.balancer.manual import ManualChanges
+from relevo.node.balancer.ipvsadm_changes import ManualChanges
+from relevo.node.balancer.reconcile_table import reconcile
 from relevo.node.balancer.services import Services
-from relevo.node.balancer.shields import ShieldWatch
-from relevo.node.balancer.table import reconcile
-from relevo.node.director.observation import PlaneReady
+from relevo.node.vrrp.inputs import PlaneReady
 
 MAX_NAMED: Final = 3
 """How many of the plane's refusals a condition lists."""

@@ -16,25 +16,25 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from copy import copy
 from typing import ClassVar
 
-from relevo.machines import check as checking
-from relevo.machines.check import Result, Weight
-from relevo.machines.events import Log
-from relevo.machines.machine import earliest
-from relevo.machines.pool import CheckVerdict, CheckWeight, Grown, PoolMachine, State
-from relevo.machines.pool import Effect as PoolEffect
-from relevo.machines.said import Symptom
+from relevo.fsm import check as checking
+from relevo.fsm.base import earliest
+from relevo.fsm.check import Result, Weight
+from relevo.fsm.events import Log
+from relevo.fsm.pool import CheckVerdict, CheckWeight, Grown, PoolMachine, State
+from relevo.fsm.pool import Effect as PoolEffect
+from relevo.fsm.reporting import Symptom
 from relevo.model import Configuration, Endpoint, ServerOrder, VirtualServer
 from relevo.model.checks import ObservedCheck
 from relevo.model.diff import CheckName, changes
 from relevo.model.problems import Kind
 from relevo.model.reason import Reason
 from relevo.node.balancer.checks import CheckKey, CheckRunner, Checks
+from relevo.node.balancer.connection_retention import Outages
 from relevo.node.balancer.effects import AbandonProbe, Effect, MatchTable, ServerFound, ServiceFound, StartProbe
 from relevo.node.balancer.inputs import Input, Orders, ProbeFinished, Recalled
-from relevo.node.balancer.outages import Outages
-from relevo.node.director.effects import LocalAddresses
-from relevo.node.director.observation import Observation
-from relevo.node.director.sources import tracked_services
+from relevo.node.vrrp.effects import LocalAddresses
+from relevo.node.vrrp.inputs import Observation
+from relevo.node.vrrp.tracker_values import tracked_services
 
 # By virtual server, real server and check:
 Failing = dict[str, dict[Endpoint, dict[CheckName, Reason]]]

@@ -17,8 +17,8 @@ from hashlib import sha256
 
 from msgspec.structs import replace
 
-from relevo.machines.events import Log
-from relevo.machines.machine import earliest
+from relevo.fsm.base import earliest
+from relevo.fsm.events import Log
 from relevo.model import Configuration, VirtualServer
 from relevo.model.discovery import Answer, FoundServer, Source
 from relevo.node.discovery.found_servers import validated

@@ -17,8 +17,8 @@ from typing import Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from relevo.machines.events import Log
-from relevo.machines.said import Symptom
+from relevo.fsm.events import Log
+from relevo.fsm.reporting import Symptom
 from relevo.model import VirtualServer
 from relevo.model.discovery import Answer, FoundServer, PartialAnswer, Source, SourceKind
 from relevo.model.problems import Kind

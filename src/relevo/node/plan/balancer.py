@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 
-from relevo.machines.events import QuorumChanged
+from relevo.fsm.events import QuorumChanged
 from relevo.model import Check, Configuration
 from relevo.model.plan import Do, Step
-from relevo.model.table import Operation, ServiceState
+from relevo.model.service_table import Operation, ServiceState
 from relevo.node.balancer.balancer import Balancer
 from relevo.node.balancer.checks import CheckKey
 from relevo.node.balancer.effects import Effect

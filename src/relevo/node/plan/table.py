@@ -11,7 +11,7 @@ from typing import Final
 
 from relevo.model import ServiceKey
 from relevo.model.plan import Do, Step
-from relevo.model.table import (
+from relevo.model.service_table import (
     AddServer,
     AddService,
     DeleteServer,
@@ -24,7 +24,7 @@ from relevo.model.table import (
     ServiceState,
 )
 from relevo.node.plan.settings import changed_settings
-from relevo.schedulers.moves import HASHING, moved_share
+from relevo.schedulers.remap_estimate import HASHING, moved_share
 
 LEAST_MOVE: Final = 0.0005
 """If a smaller share of a service's clients gets another server, the plan omits it: it would be shown as 0.0 %."""

@@ -12,25 +12,25 @@ from typing import get_args
 import msgspec
 from msgspec.structs import replace
 
-from relevo.machines import check
-from relevo.machines.check import CheckMachine, Result
-from relevo.machines.events import QuorumChanged, ServerChanged
-from relevo.machines.pool import State
+from relevo.fsm import check
+from relevo.fsm.check import CheckMachine, Result
+from relevo.fsm.events import QuorumChanged, ServerChanged
+from relevo.fsm.pool import State
 from relevo.model import Configuration, ServerOrder, ServiceKey
 from relevo.model.checks import ObservedCheck
-from relevo.model.table import Desired, Operation, ServerState, ServiceState, Traffic
+from relevo.model.service_table import Desired, Operation, ServerState, ServiceState, Traffic
 from relevo.node.balancer.balancer import Balancer
 from relevo.node.balancer.bgp import RouteChanged, RouteState
 from relevo.node.balancer.checks import CheckKey, CheckRunner
-from relevo.node.balancer.cluster import Parting
-from relevo.node.balancer.drift import key_of
 from relevo.node.balancer.effects import Effect
+from relevo.node.balancer.hello_exchange import Parting
 from relevo.node.balancer.inputs import HelloHeard, Input, Leave, ProbeFinished, TableMatched, UseConfiguration
-from relevo.node.balancer.table import reconcile
-from relevo.node.director.effects import DirectorChanged
-from relevo.node.director.observation import Observation
+from relevo.node.balancer.reconcile_table import reconcile
+from relevo.node.balancer.table_drift import key_of
 from relevo.node.recorder.recorder import Recorder
-from relevo.node.recorder.tape import Memory
+from relevo.node.recorder.ring_buffer import Memory
+from relevo.node.vrrp.effects import DirectorChanged
+from relevo.node.vrrp.inputs import Observation
 
 Decision = ServerChanged | QuorumChanged | RouteChanged | DirectorChanged | Operation
 

@@ -21,12 +21,12 @@ from typing import Any, Final
 import msgspec
 
 from relevo.errors import RecordingError
-from relevo.node.director.observation import Configure, PacketReceived
-from relevo.node.recorder import tape
-from relevo.node.recorder.calls import Segment, Unreadable, calls
-from relevo.node.recorder.director import DirectorStart
-from relevo.node.recorder.notes import Called, Decided, Gap, Input, Note, Noter, Value, unpacked
-from relevo.node.recorder.stand_ins import StandIns
+from relevo.node.recorder import ring_buffer
+from relevo.node.recorder.decode_calls import Segment, Unreadable, calls
+from relevo.node.recorder.records import Called, Decided, Gap, Input, Note, Noter, Value, unpacked
+from relevo.node.recorder.redaction import StandIns
+from relevo.node.recorder.vrrp import DirectorStart
+from relevo.node.vrrp.inputs import Configure, PacketReceived
 
 FORMAT: Final = 1
 """The version of the file format. A new field of an input needs a default, so that older recordings remain readable."""
@@ -64,7 +64,7 @@ _decode: Final = msgspec.json.Decoder(Recording | Begun | Value | Input | Called
 # -- writing ------------------------------------------------------------------------------------------------------------
 
 
-def written(memories: Mapping[str, tape.Memory], release: str, node: str, now: float) -> bytes:
+def written(memories: Mapping[str, ring_buffer.Memory], release: str, node: str, now: float) -> bytes:
     """Return what the recorders of some processes have in memory, without secrets. ``now`` is in seconds since 1970."""
     stand_ins, since, lines = StandIns(), now, list[bytes]()
     for process, memory in memories.items():
@@ -76,8 +76,8 @@ def written(memories: Mapping[str, tape.Memory], release: str, node: str, now: f
     return text + _line(End(len(lines) + 1, hashlib.sha256(text).hexdigest()))
 
 
-def _notes(process: str, memory: tape.Memory, stand_ins: StandIns) -> Iterator[Note]:
-    for segment in tape.segments(memory):
+def _notes(process: str, memory: ring_buffer.Memory, stand_ins: StandIns) -> Iterator[Note]:
+    for segment in ring_buffer.segments(memory):
         yield Begun(process, segment.number)
         inputs: list[Note] = []  # an input is written once, before the first call that names it by its number
         noter = Noter(inputs.append)

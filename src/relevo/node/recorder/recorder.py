@@ -19,8 +19,8 @@ from typing import Any, ClassVar, Final, TypeVar
 
 import msgspec
 
-from relevo.node.recorder.notes import Called, Decided, Gap, Note, Noter, packed, packed_call
-from relevo.node.recorder.tape import MAX_STATE, Memory, Tape
+from relevo.node.recorder.records import Called, Decided, Gap, Note, Noter, packed, packed_call
+from relevo.node.recorder.ring_buffer import MAX_STATE, Memory, Tape
 
 E = TypeVar("E")
 

@@ -18,16 +18,16 @@ from typing import Any, Final, get_args
 import msgspec
 from msgspec.structs import replace
 
-from relevo.machines.events import ServerChanged
+from relevo.fsm.events import ServerChanged
 from relevo.model.reason import Reason
 from relevo.node.balancer.bgp import RouteChanged
-from relevo.node.director.effects import InstanceChanged
 from relevo.node.recorder.balancer import BalancerStart
-from relevo.node.recorder.calls import Call, Decision, Segment
-from relevo.node.recorder.director import DirectorStart
-from relevo.node.recorder.notes import Gap
-from relevo.node.recorder.replayed_balancer import ReplayedBalancer
-from relevo.node.recorder.replayed_director import ReplayedDirector
+from relevo.node.recorder.decode_calls import Call, Decision, Segment
+from relevo.node.recorder.records import Gap
+from relevo.node.recorder.replay_balancer import ReplayedBalancer
+from relevo.node.recorder.replay_vrrp import ReplayedDirector
+from relevo.node.recorder.vrrp import DirectorStart
+from relevo.node.vrrp.effects import InstanceChanged
 
 _DECISIONS: Final = frozenset(get_args(Decision))
 

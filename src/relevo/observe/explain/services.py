@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from relevo.model.reason import Reason, Why, in_words, several
-from relevo.model.table import ShieldState
+from relevo.model.service_table import ShieldState
 from relevo.observe.explain.sentence import MENTIONED_S, Sentence, span
 from relevo.observe.explain.servers import why_idle
 from relevo.observe.snapshot import BalancerSnapshot, InstanceSnapshot, ServiceSnapshot, Snapshot

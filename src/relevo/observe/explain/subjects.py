@@ -9,12 +9,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from relevo.model.reason import Reason, Why
-from relevo.observe import names
+from relevo.observe import service_names
 from relevo.observe.explain.routers import instance, route
 from relevo.observe.explain.sentence import Sentence, span
 from relevo.observe.explain.servers import server
 from relevo.observe.explain.services import elsewhere, other_service, service
-from relevo.observe.names import Matcher, matcher, title
+from relevo.observe.service_names import Matcher, matcher, title
 from relevo.observe.snapshot import ServiceSnapshot, Snapshot
 
 Explanation = tuple[str, list[Sentence]]
@@ -23,13 +23,13 @@ Explanation = tuple[str, list[Sentence]]
 
 def explain(snapshot: Snapshot, subject: str) -> list[Explanation]:
     """Explain everything that ``subject`` names, in any spelling. ``SERVER of SERVICE`` names the server in that service only."""
-    subject, of_service = names.server_and_service(subject)
+    subject, of_service = service_names.server_and_service(subject)
     is_meant = matcher(subject)
     explained = [*_instances_and_routes(snapshot, is_meant)]
     if of_service:
         is_that_service = matcher(of_service)
         for virtual in snapshot.balancer.services:
-            if is_that_service(*names.names_of_service(virtual)):
+            if is_that_service(*service_names.names_of_service(virtual)):
                 explained += _servers(snapshot, virtual, is_meant)
     else:
         explained += _services(snapshot, is_meant)
@@ -42,24 +42,24 @@ def _instances_and_routes(snapshot: Snapshot, is_meant: Matcher) -> Iterator[Exp
         if router.name in members or is_meant(router.name):
             yield router.name, [*instance(router, snapshot.taken_at)]
     for announced in snapshot.bgp.routes:
-        if is_meant(*names.names_of_route(announced)):
+        if is_meant(*service_names.names_of_route(announced)):
             yield announced.prefix, [*route(announced, snapshot.taken_at)]
 
 
 def _services(snapshot: Snapshot, is_meant: Matcher) -> Iterator[Explanation]:
     balancer = snapshot.balancer
     for virtual in balancer.services:
-        if is_meant(*names.names_of_service(virtual)):
+        if is_meant(*service_names.names_of_service(virtual)):
             yield title(virtual), [*service(virtual, balancer, snapshot.taken_at), *elsewhere(snapshot, virtual)]
         yield from _servers(snapshot, virtual, is_meant)
     for name in balancer.other_services:
-        if is_meant(*names.names_of_other(name)):
+        if is_meant(*service_names.names_of_other(name)):
             yield name, [*other_service(balancer)]
 
 
 def _servers(snapshot: Snapshot, virtual: ServiceSnapshot, is_meant: Matcher) -> Iterator[Explanation]:
     for real in virtual.servers:
-        if is_meant(*names.names_of_server(real, virtual)):
+        if is_meant(*service_names.names_of_server(real, virtual)):
             yield f"{real.endpoint} of {title(virtual)}", [*server(real, snapshot.taken_at), *elsewhere(snapshot, virtual)]
 
 
@@ -67,10 +67,10 @@ def _by_secondary_names(snapshot: Snapshot, is_meant: Matcher) -> Iterator[Expla
     """Explain an instance by its address, interface or tracker; a sorry server; a BFD session."""
     now = snapshot.taken_at
     for router in snapshot.director.instances:
-        if is_meant(*names.names_in_router(router)):
+        if is_meant(*service_names.names_in_router(router)):
             yield router.name, [*instance(router, now)]
     for virtual in snapshot.balancer.services:
-        if is_meant(*names.names_of_sorry_server(virtual)):
+        if is_meant(*service_names.names_of_sorry_server(virtual)):
             sorry = Sentence("It is the sorry server: it answers while the quorum is missing.")
             unused = Sentence("It is not in the data plane, and gets no connections.")
             yield f"{virtual.sorry_server} of {title(virtual)}", [sorry, unused]
@@ -85,11 +85,11 @@ def _directors(snapshot: Snapshot, is_meant: Matcher) -> Iterator[Explanation]:
     now = snapshot.taken_at
     silent = {director.address: director for director in snapshot.balancer.silent_directors}
     for missed in silent.values():
-        if is_meant(*names.names_of_director(missed.name, missed.address)):
+        if is_meant(*service_names.names_of_director(missed.name, missed.address)):
             since = Sentence("{state} for {time}.", state="SILENT", time=span(now - missed.since_at))
             yield f"director {missed.name or missed.address}", [since]
     for director in snapshot.balancer.directors:
-        if director.address not in silent and is_meant(*names.names_of_director(director.name, director.address)):
+        if director.address not in silent and is_meant(*service_names.names_of_director(director.name, director.address)):
             state: Reason | str = director.level or "-"
             if director.worst:
                 state = Reason(Why.OF, (director.level, director.why or director.worst))

@@ -14,6 +14,6 @@ Packets only meet the programs in ``bpf``, where ``balance.h`` is their way. Pyt
 ``system`` says what the plane needs here, without loading any of this.
 """
 
-from relevo.planes.ebpf.system import unavailable_reason
+from relevo.planes.ebpf.requirements import unavailable_reason
 
 __all__ = ["unavailable_reason"]

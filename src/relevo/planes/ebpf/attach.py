@@ -24,7 +24,7 @@ from relevo.host.network.netlink import ROUTE, NetlinkError, ask_once
 from relevo.planes.ebpf import syscall
 from relevo.planes.ebpf.devices import Device, devices, is_card, no_xdp, sends_redirected
 from relevo.planes.ebpf.instance import LINKS, Instance
-from relevo.planes.port import PlaneEvent
+from relevo.planes.interface import PlaneEvent
 from relevo.wire import traffic_control
 
 # From linux/bpf.h and linux/if_link.h.

@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from relevo.planes.compiling import Target, build
+from relevo.planes.build_objects import Target, build
 from relevo.planes.ebpf.objects import PROGRAMS, SOURCES, object_file
 
 FLAGS: Final = (

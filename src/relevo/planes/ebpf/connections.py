@@ -7,11 +7,11 @@ from ipaddress import IPv4Address
 from typing import Final
 
 from relevo.model import Endpoint, Protocol
-from relevo.model.table import Connection, ConnectionFilter
-from relevo.planes.ebpf.entries import PROTOCOL_OF
+from relevo.model.service_table import Connection, ConnectionFilter
 from relevo.planes.ebpf.instance import Instance
 from relevo.planes.ebpf.layout import Connection as Entry
 from relevo.planes.ebpf.layout import ConnectionFlag, TcpState, address_text, port_from, signed
+from relevo.planes.ebpf.map_entries import PROTOCOL_OF
 from relevo.planes.ebpf.table import Table
 
 STATES: Final[dict[int, str]] = {state: state.name for state in TcpState}

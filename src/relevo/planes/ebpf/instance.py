@@ -19,6 +19,18 @@ from typing import Final
 
 from relevo.model import PlaneTimeouts
 from relevo.planes.ebpf import syscall
+from relevo.planes.ebpf.control_calls import (
+    INSERT_MAX,
+    ClockRequest,
+    DeleteRequest,
+    InsertItem,
+    InsertRequest,
+    Outcome,
+    SweepRequest,
+    SyncExport,
+    SyncExportRequest,
+    TraceRequest,
+)
 from relevo.planes.ebpf.layout import (
     BUCKET_SLOTS,
     TIMEOUT_S,
@@ -31,20 +43,8 @@ from relevo.planes.ebpf.layout import (
     jiffies_of,
 )
 from relevo.planes.ebpf.pins import remove_pins
-from relevo.planes.ebpf.requests import (
-    INSERT_MAX,
-    ClockRequest,
-    DeleteRequest,
-    InsertItem,
-    InsertRequest,
-    Outcome,
-    SweepRequest,
-    SyncExport,
-    SyncExportRequest,
-    TraceRequest,
-)
+from relevo.planes.ebpf.requirements import SYSCTL_FLAGS
 from relevo.planes.ebpf.syscall import Map
-from relevo.planes.ebpf.system import SYSCTL_FLAGS
 
 LINKS: Final = "links"
 """The folder of pinned links, in that of the instance."""

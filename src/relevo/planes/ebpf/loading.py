@@ -25,13 +25,13 @@ from typing import Final
 import msgspec
 
 from relevo.errors import PlaneError
-from relevo.planes.ebpf import filters, local_ports, syscall
+from relevo.planes.ebpf import local_ports, netfilter, syscall
 from relevo.planes.ebpf.instance import LINKS, Instance
 from relevo.planes.ebpf.layout import LAYOUT_VERSION, Settings
 from relevo.planes.ebpf.libbpf import Object, require_programs
+from relevo.planes.ebpf.map_sizes import Sizes
 from relevo.planes.ebpf.objects import NEEDED, PROGRAMS, object_file
 from relevo.planes.ebpf.pins import ROOT, ensure_bpf_fs, remove_pins
-from relevo.planes.ebpf.sizes import Sizes
 from relevo.planes.ebpf.syscall import Map
 
 HERTZ: Final = (100, 250, 300, 1000)
@@ -58,7 +58,7 @@ def open_instance(path: Path, sizes: Sizes) -> Instance:
         for pinned in maps.values():
             pinned.close()
         maps, programs = _opened_maps(path / "maps"), _pinned_programs(path / build)
-        filters.renew(path / LINKS, programs.get(filters.PROGRAM))  # before TC's: that shows packets to it
+        netfilter.renew(path / LINKS, programs.get(netfilter.PROGRAM))  # before TC's: that shows packets to it
     instance = Instance(path, maps, programs, adopted)
     if not adopted:
         _initialise(instance)

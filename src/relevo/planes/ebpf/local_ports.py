@@ -9,8 +9,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-from relevo.host.network.kernel_setting import KernelSetting
-from relevo.planes.port import PlaneEvent
+from relevo.host.network.sysctl import KernelSetting
+from relevo.planes.interface import PlaneEvent
 
 RANGE: Final = Path("/proc/sys/net/ipv4/ip_local_port_range")
 RESERVED: Final = Path("/proc/sys/net/ipv4/ip_local_reserved_ports")

@@ -19,8 +19,8 @@ from math import gcd
 from typing import Final
 
 from relevo.planes.ebpf.allocator import Allocator
-from relevo.planes.ebpf.entries import TABLED, Server, Service, known_scheduler
 from relevo.planes.ebpf.layout import SchedulerNumber
+from relevo.planes.ebpf.map_entries import TABLED, Server, Service, known_scheduler
 from relevo.planes.ebpf.syscall import Map
 from relevo.schedulers import destination_hash, maglev, source_hash
 from relevo.schedulers.base import fold

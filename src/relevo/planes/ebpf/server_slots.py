@@ -18,12 +18,12 @@ import ctypes
 from typing import Final
 
 from relevo.model import Endpoint, Forwarding, ServiceKey
-from relevo.model.table import ServerEntry
+from relevo.model.service_table import ServerEntry
 from relevo.planes.ebpf.allocator import Numbers
-from relevo.planes.ebpf.entries import FORWARDINGS, Server
 from relevo.planes.ebpf.instance import Instance
 from relevo.planes.ebpf.layout import BUCKET_SLOTS, NOWHERE, Bucket, ServerValue
-from relevo.planes.ebpf.slots import Slots
+from relevo.planes.ebpf.map_entries import FORWARDINGS, Server
+from relevo.planes.ebpf.mmap_array import Slots
 
 FIRST: Final = 1
 """Slot 0 means "no server" to the programs."""

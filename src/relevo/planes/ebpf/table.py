@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator, Sequence
 from ipaddress import IPv4Address, ip_address
 
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, TunnelChecksum
-from relevo.model.table import (
+from relevo.model.service_table import (
     AddServer,
     AddService,
     DeleteServer,
@@ -32,7 +32,23 @@ from relevo.model.table import (
     Traffic,
 )
 from relevo.planes.ebpf.allocator import Numbers
-from relevo.planes.ebpf.entries import (
+from relevo.planes.ebpf.flood_protection import Shields
+from relevo.planes.ebpf.instance import Instance
+from relevo.planes.ebpf.layout import (
+    MAX_SERVERS,
+    ConnectionFlag,
+    Counters,
+    SchedulerNumber,
+    ServerValue,
+    ServiceFlag,
+    ServiceValue,
+    SettingFlag,
+    address_text,
+    jiffies_of,
+    packed,
+    port_to,
+)
+from relevo.planes.ebpf.map_entries import (
     COUNTER_NAMES,
     FORWARDINGS,
     PROTOCOLS,
@@ -50,28 +66,12 @@ from relevo.planes.ebpf.entries import (
     service_entry,
     traffic_of,
 )
-from relevo.planes.ebpf.instance import Instance
-from relevo.planes.ebpf.layout import (
-    MAX_SERVERS,
-    ConnectionFlag,
-    Counters,
-    SchedulerNumber,
-    ServerValue,
-    ServiceFlag,
-    ServiceValue,
-    SettingFlag,
-    address_text,
-    jiffies_of,
-    packed,
-    port_to,
-)
+from relevo.planes.ebpf.mmap_array import Slots
 from relevo.planes.ebpf.server_lists import ServerLists, restart_wrr
 from relevo.planes.ebpf.server_slots import ServerSlots
-from relevo.planes.ebpf.shield import Shields
-from relevo.planes.ebpf.slots import Slots
 from relevo.planes.ebpf.snat_addresses import SnatAddresses
-from relevo.planes.port import Refused
-from relevo.planes.refusals import Kind, Refusal
+from relevo.planes.errors import Kind, Refusal
+from relevo.planes.interface import Refused
 from relevo.schedulers import maglev
 
 SourceTowards = Callable[[str], str]

@@ -10,7 +10,7 @@ from ipaddress import IPv4Network, ip_address
 from typing import Final
 
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, Tunnel, TunnelChecksum, TunnelKind
-from relevo.model.table import Connection, ServerEntry, ServerState, ServiceEntry, ServiceState, Traffic, flag_names
+from relevo.model.service_table import Connection, ServerEntry, ServerState, ServiceEntry, ServiceState, Traffic, flag_names
 from relevo.wire import ipvs_netlink as wire
 from relevo.wire.ipvs_netlink import Counters, Destination, Identity, Method, Service, TunnelType
 from relevo.wire.ipvs_proc import ConnectionLine

@@ -11,7 +11,7 @@ from typing import Final
 from relevo.errors import HostError, PlaneError
 from relevo.host.network import modules
 from relevo.host.network.generic_netlink import GenericNetlink
-from relevo.planes.refusals import Kind, Refusal
+from relevo.planes.errors import Kind, Refusal
 from relevo.wire import ipvs_netlink as wire
 from relevo.wire.ipvs_netlink import Command, Daemon, Destination, Identity, Info, Service, Timeouts
 from relevo.wire.netlink import Fault, Malformed

@@ -21,7 +21,7 @@ import msgspec
 
 from relevo.errors import PlaneError
 from relevo.model import Endpoint, Forwarding, PlaneTimeouts, Protocol, ServiceKey, Sysctl, TunnelChecksum, TunnelKind, sysctls
-from relevo.model.table import (
+from relevo.model.service_table import (
     AddServer,
     AddService,
     Connection,
@@ -42,12 +42,12 @@ from relevo.model.table import (
     SyncTask,
     Trace,
 )
+from relevo.planes.errors import Kind, Refusal
+from relevo.planes.interface import Capabilities, PlaneEvent, Refused
 from relevo.planes.ipvs import convert, sync
 from relevo.planes.ipvs.kernel import PROC, Kernel
 from relevo.planes.ipvs.trace import trace
-from relevo.planes.no_lists import NoLists
-from relevo.planes.port import Capabilities, PlaneEvent, Refused
-from relevo.planes.refusals import Kind, Refusal
+from relevo.planes.no_access_lists import NoLists
 from relevo.planes.threads import in_thread
 from relevo.wire import ipvs_netlink as wire
 from relevo.wire.ipvs_netlink import Command, Destination, Timeouts

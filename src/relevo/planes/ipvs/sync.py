@@ -10,8 +10,8 @@ from collections import Counter
 from ipaddress import ip_address
 from typing import Final
 
-from relevo.host.sockets.sync_port import SyncSender
-from relevo.model.table import SyncRole, SyncState, SyncTask
+from relevo.host.sockets.sync_socket import SyncSender
+from relevo.model.service_table import SyncRole, SyncState, SyncTask
 from relevo.planes.ipvs import convert
 from relevo.planes.ipvs.kernel import PROC, Kernel
 from relevo.wire import ipvs_netlink as wire

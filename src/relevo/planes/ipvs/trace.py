@@ -7,7 +7,7 @@ from ipaddress import ip_network
 from typing import Final
 
 from relevo.model import Endpoint, ServiceKey
-from relevo.model.table import Connection, Flow, ServerEntry, ServiceState, Trace, Traced
+from relevo.model.service_table import Connection, Flow, ServerEntry, ServiceState, Trace, Traced
 from relevo.planes.servers import Server, folded
 from relevo.planes.table import find_connection
 from relevo.schedulers import SCHEDULERS

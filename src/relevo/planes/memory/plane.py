@@ -13,8 +13,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from relevo.model import Endpoint, ServiceKey
-from relevo.model.table import Connection, ConnectionFilter, Flow, Operation, ServiceState, Spared, Trace
-from relevo.planes.port import Capabilities, PickRefusal, PlaneEvent, Refused
+from relevo.model.service_table import Connection, ConnectionFilter, Flow, Operation, ServiceState, Spared, Trace
+from relevo.planes.interface import Capabilities, PickRefusal, PlaneEvent, Refused
 from relevo.planes.servers import Server, address_number
 from relevo.planes.table import Assignment, ServiceTable
 from relevo.planes.user_space import UserSpace, capabilities_of_user_space

@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from relevo.planes.compiling import Target, build
+from relevo.planes.build_objects import Target, build
 from relevo.planes.proxy.objects import MACHINES, SOURCE, object_file
 
 COMPILE: Final = ("-c", "-O2", "-fPIC", "-Wall", "-Wextra", "-Werror")

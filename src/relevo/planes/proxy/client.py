@@ -13,8 +13,8 @@ from typing import Final
 
 from relevo.errors import PlaneError
 from relevo.model import PlaneTimeouts
-from relevo.model.table import Connection, ConnectionFilter, Flow, Operation, PlaneSettings, ServiceState, Spared, Trace
-from relevo.planes.port import Capabilities, PlaneEvent, Refused
+from relevo.model.service_table import Connection, ConnectionFilter, Flow, Operation, PlaneSettings, ServiceState, Spared, Trace
+from relevo.planes.interface import Capabilities, PlaneEvent, Refused
 from relevo.planes.proxy.messages import (
     Apply,
     DropConnections,

@@ -20,18 +20,18 @@ from typing import Final
 
 from relevo.host.processes.privileges import raise_descriptor_limit
 from relevo.model import Endpoint, PlaneTimeouts, Protocol, ServiceKey
-from relevo.model.table import Connection, ConnectionFilter, Flow, Operation, ServiceState, Spared, Trace
-from relevo.planes.port import PickRefusal, Refused
-from relevo.planes.proxy.compiled import CompiledMover
+from relevo.model.service_table import Connection, ConnectionFilter, Flow, Operation, ServiceState, Spared, Trace
+from relevo.planes.interface import PickRefusal, Refused
 from relevo.planes.proxy.keepalive import Keepalives
 from relevo.planes.proxy.listener import REBIND_S, TcpListener
 from relevo.planes.proxy.loop import Loop
-from relevo.planes.proxy.mover import MAX_TRIES, Mover, Relay
-from relevo.planes.proxy.pipes import PipePool
+from relevo.planes.proxy.native_relay import CompiledMover
 from relevo.planes.proxy.relay import PythonMover
-from relevo.planes.proxy.sessions import Address, Session, Sessions
-from relevo.planes.proxy.shortages import Shortages, reason_of
+from relevo.planes.proxy.relay_interface import MAX_TRIES, Mover, Relay
+from relevo.planes.proxy.resource_exhaustion import Shortages, reason_of
+from relevo.planes.proxy.splice_pipes import PipePool
 from relevo.planes.proxy.udp import UdpListener
+from relevo.planes.proxy.udp_sessions import Address, Session, Sessions
 from relevo.planes.servers import Server, client_address
 from relevo.planes.table import Assignment, Service, ServiceTable
 from relevo.planes.user_space import IDLE

@@ -18,7 +18,7 @@ from typing import Final
 import msgspec
 
 from relevo.model import PlaneTimeouts
-from relevo.planes.proxy.mover import Relay
+from relevo.planes.proxy.relay_interface import Relay
 
 PROBING: Final = ((socket.TCP_KEEPIDLE, 60), (socket.TCP_KEEPINTVL, 10), (socket.TCP_KEEPCNT, 6))
 """The proxy's probes find a dead peer within two minutes."""

@@ -10,11 +10,11 @@ from typing import Final, Protocol
 
 from relevo.model import Endpoint, ServiceKey
 from relevo.model import Protocol as Transport
-from relevo.planes.port import PickRefusal
+from relevo.planes.interface import PickRefusal
 from relevo.planes.proxy import keepalive
 from relevo.planes.proxy.loop import Loop
-from relevo.planes.proxy.mover import Mover, Relay
-from relevo.planes.proxy.shortages import Shortages, reason_of
+from relevo.planes.proxy.relay_interface import Mover, Relay
+from relevo.planes.proxy.resource_exhaustion import Shortages, reason_of
 from relevo.planes.table import Service
 
 ACCEPTS: Final = 64

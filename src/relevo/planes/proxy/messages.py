@@ -5,9 +5,9 @@ from __future__ import annotations
 import msgspec
 
 from relevo.model import Endpoint, PlaneTimeouts
-from relevo.model.table import Connection, ConnectionFilter, Flow, Operation, ServiceState, Spared, Trace
-from relevo.planes.port import PlaneEvent
-from relevo.planes.refusals import Refusal
+from relevo.model.service_table import Connection, ConnectionFilter, Flow, Operation, ServiceState, Spared, Trace
+from relevo.planes.errors import Refusal
+from relevo.planes.interface import PlaneEvent
 from relevo.wire.framing import decoder, frame
 
 

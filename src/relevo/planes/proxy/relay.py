@@ -20,9 +20,9 @@ from collections.abc import Callable, Iterable, Sequence
 from select import EPOLLERR, EPOLLHUP, EPOLLIN, EPOLLOUT, EPOLLPRI, EPOLLRDHUP
 from typing import Final, Protocol
 
-from relevo.planes.proxy import mover
+from relevo.planes.proxy import relay_interface
 from relevo.planes.proxy.loop import EDGES
-from relevo.planes.proxy.pipes import Pipe, PipePool
+from relevo.planes.proxy.splice_pipes import Pipe, PipePool
 from relevo.planes.servers import Server, address_number
 from relevo.planes.table import Assignment
 
@@ -45,7 +45,7 @@ _ALL_PORTS: Final = struct.pack("I", 65_535 << 16)
 _read, _write, _splice = os.read, os.write, os.splice  # one look-up less for each chunk
 
 
-class Owner(mover.Owner, Protocol):
+class Owner(relay_interface.Owner, Protocol):
     """What these relays need of the engine beyond ``mover.Owner``: its event loop and its pipes."""
 
     pipes: PipePool
@@ -368,7 +368,9 @@ class Relay:
 class PythonMover:
     """Relays whose bytes Python moves."""
 
-    def __init__(self, owner: Owner, relays: Iterable[mover.Relay], poll: Callable[[float], Sequence[tuple[int, int]]]) -> None:
+    def __init__(
+        self, owner: Owner, relays: Iterable[relay_interface.Relay], poll: Callable[[float], Sequence[tuple[int, int]]]
+    ) -> None:
         self._owner = owner
         self._relays = relays
         self.wait = poll

@@ -21,13 +21,13 @@ from typing import Final, Protocol
 
 from relevo.model import Endpoint
 from relevo.model import Protocol as Transport
-from relevo.model.table import Connection
-from relevo.planes.port import PickRefusal
+from relevo.model.service_table import Connection
+from relevo.planes.interface import PickRefusal
 from relevo.planes.proxy.listener import bound_socket
 from relevo.planes.proxy.loop import Loop
-from relevo.planes.proxy.mover import MAX_TRIES
-from relevo.planes.proxy.sessions import BRIEF, Address, Session, Sessions
-from relevo.planes.proxy.shortages import Shortages, reason_of
+from relevo.planes.proxy.relay_interface import MAX_TRIES
+from relevo.planes.proxy.resource_exhaustion import Shortages, reason_of
+from relevo.planes.proxy.udp_sessions import BRIEF, Address, Session, Sessions
 from relevo.planes.servers import Server, address_number
 from relevo.planes.table import Assignment, Service, ServiceTable
 from relevo.wire.proxy_protocol import header

@@ -30,7 +30,7 @@ from relevo.planes.proxy.messages import (
     decode_request,
     pack,
 )
-from relevo.planes.proxy.sessions import Address
+from relevo.planes.proxy.udp_sessions import Address
 from relevo.wire.framing import Deframer
 
 READ_SIZE: Final = 1 << 16

@@ -15,11 +15,11 @@ from relevo.compat.ipvsadm import daemon_table
 from relevo.compat.ipvsadm.daemon_table import DaemonTable
 from relevo.compat.ipvsadm.program import Program
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
-from relevo.model.table import ServerEntry, ServerState, ServiceEntry, ServiceState, Traffic
+from relevo.model.service_table import ServerEntry, ServerState, ServiceEntry, ServiceState, Traffic
 from relevo.wire.ipvs_netlink import Daemon, DaemonState, Timeouts
 from relevo.wire.ipvs_proc import ConnectionLine
-from tests.unit.growth import grows_evenly
-from tests.unit.running import FIRST, SECOND, VIRTUAL, Running, connection, relevo
+from tests.unit.complexity import grows_evenly
+from tests.unit.in_process_daemon import FIRST, SECOND, VIRTUAL, Running, connection, relevo
 
 RATES = """\
 Prot LocalAddress:Port                 CPS    InPPS   OutPPS    InBPS   OutBPS

@@ -11,7 +11,7 @@ import pytest
 from relevo.api.schema import TableAnswer
 from relevo.compat.ipvsadm import daemon_table
 from relevo.compat.ipvsadm.program import Program
-from relevo.planes.refusals import Kind, Refusal
+from relevo.planes.errors import Kind, Refusal
 
 SERVICE, SERVER = "-t 192.0.2.1:80", "-r 10.0.0.1:80"
 INVALID = "Invalid operation.  Possibly wrong module version, address not unicast, ..."

@@ -19,7 +19,7 @@ from relevo.compat.keepalived.command import pid_files_of, run_folder
 from relevo.compat.keepalived.options import read
 from relevo.daemon.launch import Start
 from relevo.daemon.options import Scope
-from relevo.host.files import folders
+from relevo.host.files import run_dir
 from relevo.model.process import PlaneAtStop, Processes
 
 SERVICE = "virtual_server 127.0.9.1 80 {\nprotocol TCP\nreal_server 127.0.0.1 80 {\nTCP_CHECK {\n}\n}\n}\n"
@@ -40,8 +40,8 @@ def keepalived(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.Ca
     """Runs a command line on a file with a service and a text, on a machine whose /run and /var/lib are in ``tmp_path``."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(places, "PID_FOLDER", str(tmp_path))
-    monkeypatch.setattr(folders, "_runtime_path", lambda given: Path(given or "run"))
-    monkeypatch.setattr(places, "state_directory", lambda given, _: folders.private_directory(Path(given or "state")))
+    monkeypatch.setattr(run_dir, "_runtime_path", lambda given: Path(given or "run"))
+    monkeypatch.setattr(places, "state_directory", lambda given, _: run_dir.private_directory(Path(given or "state")))
     monkeypatch.delenv("RELEVO_RUN_DIR", raising=False)
     monkeypatch.delenv("RELEVO_STATE_DIR", raising=False)
 

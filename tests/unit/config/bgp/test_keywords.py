@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.unit.config.compiling import messages, with_service
+from tests.unit.config.compile_shortcuts import messages, with_service
 
 
 @pytest.mark.parametrize(("key", "said"), [("", True), ("key file:/etc/key", False)])

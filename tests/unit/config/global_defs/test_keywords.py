@@ -4,7 +4,7 @@ import pytest
 from relevo.config import compile_text
 from relevo.config.global_defs.mail import looks_like_address
 from relevo.model import Endpoint, GlobalDefs, PlaneTimeouts, SyncDaemon, VrrpTransport
-from tests.unit.config.compiling import compiled, messages, out_of_range, rendered, with_globals
+from tests.unit.config.compile_shortcuts import compiled, messages, out_of_range, rendered, with_globals
 
 
 def declared(body: str) -> GlobalDefs:

@@ -5,7 +5,7 @@ import pytest
 from relevo.model import GlobalDefs, Script
 from relevo.model.configuration import Firewall
 from relevo.model.process import NotifyFifo, NotifyFifos, Processes, ProcessSettings
-from tests.unit.config.compiling import INSTANCE, compiled, messages, out_of_range, with_globals
+from tests.unit.config.compile_shortcuts import INSTANCE, compiled, messages, out_of_range, with_globals
 
 
 def declared(body: str, outside: str = "") -> GlobalDefs:

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from relevo.config import Findings, Severity
 from relevo.config.language.cursor import Cursor, Rejected, canonical_address
-from relevo.config.text.source import Line, words
+from relevo.config.text.tokenizer import Line, words
 from relevo.config.text.tree import Statement
 from relevo.model import Endpoint, Script
 

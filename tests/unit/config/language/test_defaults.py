@@ -21,8 +21,8 @@ from relevo.config.language.reference import HOLE, entry, explain
 from relevo.config.language.registry import Block, Keyword, Standing
 from relevo.config.root import ROOT
 from relevo.config.text.tree import parse
-from relevo.daemon import balancer, director
-from relevo.web import access
+from relevo.daemon import balancer, vrrp
+from relevo.web import access_control
 from tests.unit.config.test_corpus import blocks
 
 Row = tuple[Block, Keyword[Any]]
@@ -292,9 +292,9 @@ def test_a_text_without_the_default_in_it_is_about_a_missing_value():
 @pytest.mark.parametrize(
     ("keyword", "used"),
     [
-        ("vrrp_process_name", f"relevo-{director.ROLE.name}"),
+        ("vrrp_process_name", f"relevo-{vrrp.ROLE.name}"),
         ("checker_process_name", f"relevo-{balancer.ROLES['ipvs'].name}"),
-        ("host_name", " ".join(access.LOCAL)),
+        ("host_name", " ".join(access_control.LOCAL)),
     ],
 )
 def test_a_text_names_what_the_program_uses_where_the_file_says_nothing(keyword, used):

@@ -9,10 +9,10 @@ from itertools import product
 import pytest
 
 from relevo.config import Findings, compile_text
-from relevo.config.files.pair import peer_of
 from relevo.config.language.cursor import Cursor, Rejected
 from relevo.config.root import ROOT
 from relevo.config.text.tree import parse
+from relevo.config.tools.pair import peer_of
 from tests.unit.config.test_corpus import blocks
 
 NUMBERS = ("9" * 5000, "٣", "1_000", "0x1", "-1", "1e400")

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from relevo.config import compile_text
-from tests.unit.config.compiling import CORPUS, SECURED, corpus_text, messages, with_globals, with_instance
+from tests.unit.config.compile_shortcuts import CORPUS, SECURED, corpus_text, messages, with_globals, with_instance
 
 
 @pytest.mark.parametrize(

@@ -12,9 +12,9 @@ from relevo.cli.explain import explain
 from relevo.config import compile_text
 from relevo.config.language.keepalived_keywords import KEEPALIVED_KEYWORDS
 from relevo.config.language.reference import explain as entries_of
-from relevo.observe.timers import timers
+from relevo.observe.failover_timing import timers
 
-MASTER = Path(__file__).parents[4] / "examples" / "article" / "master.conf"
+MASTER = Path(__file__).parents[4] / "examples" / "two-node-nat" / "master.conf"
 
 
 def run(*options: str):

@@ -7,19 +7,19 @@ import pytest
 from relevo.config import Findings, Severity
 from relevo.config.language.arguments import Argument, entries, integer, text, word_list
 from relevo.config.language.cursor import Cursor
+from relevo.config.language.evaluate import evaluate, in_braces, read
 from relevo.config.language.fields import Fields
 from relevo.config.language.inheritance import NO_BLOCKS, Outer
 from relevo.config.language.keepalived_keywords import KEEPALIVED_KEYWORDS, REMOVED, known
-from relevo.config.language.reading import evaluate, in_braces, read
 from relevo.config.language.registry import OURS, Again, Block, Keyword
 from relevo.config.root import ROOT
 from relevo.config.services import checkers
 from relevo.config.services.checks import KINDS
 from relevo.config.services.keywords import REAL_SERVER
-from relevo.config.text.source import Line
+from relevo.config.text.tokenizer import Line
 from relevo.config.text.tree import Statement, parse
 from relevo.model import Check
-from tests.unit.config.compiling import INSTANCE, compiled, with_globals, with_server, with_service
+from tests.unit.config.compile_shortcuts import INSTANCE, compiled, with_globals, with_server, with_service
 from tests.unit.config.test_corpus import blocks
 
 ALL = blocks(ROOT)

@@ -4,7 +4,7 @@ import pytest
 
 from relevo.config import Surroundings, compile_text
 from relevo.model.routes import NextHop, Route, Rule
-from tests.unit.config.compiling import instance, messages, with_instance
+from tests.unit.config.compile_shortcuts import instance, messages, with_instance
 
 
 def routes(line):

@@ -4,7 +4,7 @@ from relevo.config import compile_text
 from relevo.model import Endpoint, HttpCheck, TcpCheck, Url
 from relevo.model.checks import CheckTiming
 from relevo.model.tls import TlsClient
-from tests.unit.config.compiling import compiled, messages, out_of_range, server, with_server
+from tests.unit.config.compile_shortcuts import compiled, messages, out_of_range, server, with_server
 
 KINDS = ["TCP_CHECK", "HTTP_GET", "SSL_GET"]
 

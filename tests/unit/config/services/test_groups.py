@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from relevo.config.services.groups import MAX_MEMBERS
-from relevo.machines.pool import PoolMachine
+from relevo.fsm.pool import PoolMachine
 from relevo.model import Endpoint, Forwarding, Protocol, RealServer, ServiceKey, VirtualServer
-from tests.unit.config.compiling import compiled, messages
+from tests.unit.config.compile_shortcuts import compiled, messages
 
 SERVER = "real_server 10.0.0.1 {\n}\n"
 

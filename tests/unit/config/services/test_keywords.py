@@ -3,7 +3,16 @@ import pytest
 from relevo.config.language.keepalived_keywords import REMOVED
 from relevo.config.services.keywords import SCHEDULERS
 from relevo.model import Endpoint, Forwarding, Protocol, Script, Tunnel
-from tests.unit.config.compiling import SECURED, compiled, messages, out_of_range, server, service, with_server, with_service
+from tests.unit.config.compile_shortcuts import (
+    SECURED,
+    compiled,
+    messages,
+    out_of_range,
+    server,
+    service,
+    with_server,
+    with_service,
+)
 
 
 @pytest.mark.parametrize(

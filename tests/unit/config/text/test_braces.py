@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.unit.config.compiling import compiled, messages
+from tests.unit.config.compile_shortcuts import compiled, messages
 
 SERVICE = "virtual_server 192.0.2.1 %d {\nprotocol TCP\n%s}\n"
 SERVER = "real_server 10.0.0.%d 80 {\nweight 2\nTCP_CHECK {\nretry 2\n}\n}\n"

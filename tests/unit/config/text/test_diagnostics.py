@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from relevo.config import Compiled, Finding, Findings, Place, Severity, exit_status, render
 from relevo.config.text.diagnostics import MAX_FINDINGS
 from relevo.config.text.secrets import KnownSecrets, masked_line, masked_message
-from tests.unit.config.compiling import INSTANCE, compiled, rendered, with_globals, with_instance
+from tests.unit.config.compile_shortcuts import INSTANCE, compiled, rendered, with_globals, with_instance
 
 HERE = Place("f.conf", 1)
 

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from relevo.config import Findings, Included, Severity, Surroundings, compile_text, render
 from relevo.config.text.macros import MAX_LINES
 from relevo.config.text.preprocess import Preprocessor
-from relevo.config.text.source import MAX_LINE_LENGTH, without_comment
+from relevo.config.text.tokenizer import MAX_LINE_LENGTH, without_comment
 
 HERE = Surroundings(
     config_id="me",

@@ -2,7 +2,7 @@ import pytest
 
 from relevo.config import Findings, How, Included, Place, Severity, Step
 from relevo.config.text.includes import INCLUDES, MAX_INCLUDE_DEPTH
-from relevo.config.text.source import MAX_LINE_LENGTH, Line
+from relevo.config.text.tokenizer import MAX_LINE_LENGTH, Line
 from relevo.config.text.tree import MAX_BLOCK_DEPTH, Statement, Tree, parse
 
 

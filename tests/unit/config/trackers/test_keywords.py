@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from relevo.model import ParameterMatch, Script, Tracked, TrackerKind, TrackFile, TrackProcess, VrrpScript
-from tests.unit.config.compiling import SECURED, compiled, messages
+from tests.unit.config.compile_shortcuts import SECURED, compiled, messages
 
 INTERFACE, SCRIPT, FILE, PROCESS, SERVICE, BFD = TrackerKind
 SERVER = "virtual_server 192.0.2.80 80 {\nprotocol TCP\nreal_server 10.0.0.1 80 {\n}\n}\n"

@@ -19,7 +19,7 @@ from relevo.model import (
     VrrpTransport,
 )
 from relevo.model.vrrp import PeerLimits
-from tests.unit.config.compiling import INSTANCE, SECURED, compiled, instance, messages, out_of_range, with_instance
+from tests.unit.config.compile_shortcuts import INSTANCE, SECURED, compiled, instance, messages, out_of_range, with_instance
 
 A = VirtualAddress(address="192.0.2.1")
 

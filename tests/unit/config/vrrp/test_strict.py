@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.unit.config.compiling import compiled, messages
+from tests.unit.config.compile_shortcuts import compiled, messages
 
 STRICT = "global_defs {\nvrrp_strict\n}\n"
 

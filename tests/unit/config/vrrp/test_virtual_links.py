@@ -3,7 +3,7 @@
 import pytest
 
 from relevo.model import LinkKind, VirtualLink
-from tests.unit.config.compiling import compiled, instance, messages, with_instance
+from tests.unit.config.compile_shortcuts import compiled, instance, messages, with_instance
 
 OURS = "00:00:5e:00:01:01"
 

@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from relevo.daemon.balancer import part as access_files
+from relevo.daemon.balancer import component as access_files
 from relevo.daemon.balancer.messages import PlaneAnswer, ReadAccess
 from relevo.errors import NoAnswer
+from relevo.fsm.reporting import Hold, Said
 from relevo.host.files import prefix_lists
-from relevo.machines.said import Hold, Said
 from relevo.model import GlobalDefs
-from relevo.model.access import Access, AccessPart
+from relevo.model.access_lists import Access, AccessPart
 from relevo.model.problems import Kind
 
 

@@ -25,14 +25,14 @@ from relevo.model import Configuration, Endpoint, Protocol, RealServer, ServiceK
 from relevo.model.bgp import Bgp, BgpRoute
 from relevo.model.plan import Do
 from relevo.model.process import PlaneAtStop
-from relevo.model.table import AddService, EditService, Operation, ServiceEntry
+from relevo.model.service_table import AddService, EditService, Operation, ServiceEntry
 from relevo.node.balancer.bgp import BgpRoutes
 from relevo.node.balancer.inputs import UseConfiguration
 from relevo.node.plan.balancer import BalancerBefore
-from relevo.node.recorder.tape import SIZE
+from relevo.node.recorder.ring_buffer import SIZE
+from relevo.planes.errors import Kind
 from relevo.planes.memory import MemoryPlane
-from relevo.planes.refusals import Kind
-from relevo.speakers.port import Present
+from relevo.speakers.base import Present
 
 SERVICE = VirtualServer(
     endpoint=Endpoint("192.0.2.1", 80), protocol=Protocol.TCP, real_servers=(RealServer(endpoint=Endpoint("10.0.0.1", 80)),)

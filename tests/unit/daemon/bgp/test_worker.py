@@ -10,7 +10,7 @@ from relevo.daemon.bgp.worker import BgpWorker
 from relevo.daemon.channel import AsyncChannel
 from relevo.daemon.messages import Stop
 from relevo.errors import SpeakerRefusal
-from relevo.machines.events import Log
+from relevo.fsm.events import Log
 from relevo.model.bgp import BgpRoute
 from tests.unit.daemon.bgp.memory_speaker import MemorySpeaker
 

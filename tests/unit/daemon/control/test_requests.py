@@ -10,12 +10,12 @@ from typing import Any, get_args
 import pytest
 
 from relevo.api import schema
+from relevo.daemon.config.server_overrides import ServerOrders
 from relevo.daemon.control.requests import _describe, answer, handle
-from relevo.daemon.files.server_orders import ServerOrders
 from relevo.errors import ControlError, UnknownName
 from relevo.model import PlaneTimeouts, ServerMode
-from tests.unit.daemon.files.test_server_orders import configuration
-from tests.unit.daemon.house import House
+from tests.unit.daemon.config.test_server_overrides import configuration
+from tests.unit.daemon.fake_daemon import House
 
 
 @pytest.mark.parametrize("kind", get_args(schema.Request), ids=lambda kind: kind.__name__)

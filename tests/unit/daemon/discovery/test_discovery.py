@@ -9,14 +9,14 @@ import pytest
 
 from relevo.config import compile_text
 from relevo.daemon.channel import AsyncChannel
-from relevo.daemon.discovery import part
+from relevo.daemon.discovery import component
+from relevo.daemon.discovery.component import DiscoveryPart
 from relevo.daemon.discovery.messages import FromWorker, SourceAnswer, Tokens, ToWorker
-from relevo.daemon.discovery.part import DiscoveryPart
 from relevo.daemon.discovery.worker import DiscoveryWorker, _folders
 from relevo.daemon.messages import Stop
-from relevo.machines.events import Log
+from relevo.fsm.events import Log
 from relevo.model.discovery import FoundServer, Source, SourceKind
-from tests.unit.daemon.house import House, until
+from tests.unit.daemon.fake_daemon import House, until
 
 ONE, OTHER = FoundServer("10.0.0.1", 80), FoundServer("10.0.0.2", 80)
 SOURCE = Source(kind=SourceKind.HTTP, at="http://192.0.2.1/")
@@ -137,17 +137,17 @@ class Rig:
 
 
 def test_a_slow_disk_keeps_nobody_waiting_and_has_the_last_servers_in_the_end(monkeypatch, tmp_path):
-    monkeypatch.setattr(part, "PAUSE_S", 0)
+    monkeypatch.setattr(component, "PAUSE_S", 0)
     released, writing, most = threading.Event(), [], []
 
-    def write(*args, real=part.write_at_once):
+    def write(*args, real=component.write_at_once):
         writing.append(1)
         most.append(len(writing))
         assert released.wait(5), "the event loop waits for the disk"
         real(*args)
         writing.pop()
 
-    monkeypatch.setattr(part, "write_at_once", write)
+    monkeypatch.setattr(component, "write_at_once", write)
 
     async def story():
         rig = Rig(tmp_path, "http http://192.0.2.1/")
@@ -169,8 +169,8 @@ def test_what_a_command_says_can_be_shown(monkeypatch, tmp_path):
     async def output_of(*_):
         return b'["\\ud800"]'
 
-    monkeypatch.setattr(part, "prepare", lambda *_: None)
-    monkeypatch.setattr(part, "output_of", output_of)
+    monkeypatch.setattr(component, "prepare", lambda *_: None)
+    monkeypatch.setattr(component, "output_of", output_of)
 
     async def story():
         rig = Rig(tmp_path, 'command "/bin/true"')
@@ -198,7 +198,7 @@ class Balancer:
 
 
 def test_the_first_balancer_waits_until_every_service_has_servers(monkeypatch, tmp_path):
-    monkeypatch.setattr(part, "PAUSE_S", 0)
+    monkeypatch.setattr(component, "PAUSE_S", 0)
     text = CONF % "http http://192.0.2.1/" + CONF.replace("192.0.2.1 80", "192.0.2.2 80") % "http http://192.0.2.2/"
 
     async def story():
@@ -222,16 +222,16 @@ def test_the_first_balancer_waits_until_every_service_has_servers(monkeypatch, t
 
 
 def test_another_token_reaches_the_worker_and_a_missing_one_is_said_once(monkeypatch, tmp_path):
-    monkeypatch.setattr(part, "TOKENS_S", 0.001)
+    monkeypatch.setattr(component, "TOKENS_S", 0.001)
     file, looks = tmp_path / "token", []
     file.write_text("one\n")
     file.chmod(0o644)  # as Kubernetes has it
 
-    def read_token(path, real=part.read_token):
+    def read_token(path, real=component.read_token):
         looks.append(path)
         return real(path)
 
-    monkeypatch.setattr(part, "read_token", read_token)
+    monkeypatch.setattr(component, "read_token", read_token)
 
     async def story():
         rig, sent = Rig(tmp_path, f"http http://192.0.2.1/ token file:{file}"), []
@@ -256,9 +256,9 @@ def test_whatever_is_wrong_with_a_command_it_runs_again(monkeypatch, tmp_path):
         asked.append(1)
         raise KeyError("odd")
 
-    monkeypatch.setattr(part, "prepare", lambda *_: None)
-    monkeypatch.setattr(part, "output_of", output_of)
-    monkeypatch.setattr(part, "pause_of", lambda _: 0.001)
+    monkeypatch.setattr(component, "prepare", lambda *_: None)
+    monkeypatch.setattr(component, "output_of", output_of)
+    monkeypatch.setattr(component, "pause_of", lambda _: 0.001)
 
     async def story():
         rig = Rig(tmp_path, 'command "/bin/true"')
@@ -306,8 +306,8 @@ def test_a_command_with_host_names_is_heard_again_when_it_is_put_back(monkeypatc
     async def getaddrinfo(*_, **__):
         return [(0, 0, 0, "", ("10.0.0.1", 0))]
 
-    monkeypatch.setattr(part, "prepare", lambda *_: None)
-    monkeypatch.setattr(part, "output_of", output_of)
+    monkeypatch.setattr(component, "prepare", lambda *_: None)
+    monkeypatch.setattr(component, "output_of", output_of)
 
     async def story():
         monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", getaddrinfo)

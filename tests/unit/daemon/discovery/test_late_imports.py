@@ -16,7 +16,7 @@ from tests.unit.probes.certificates import self_signed
 
 WORKER = """
 import asyncio, socket, sys, threading
-from relevo.daemon import confinement
+from relevo.daemon import sandbox
 from relevo.daemon.discovery import worker
 from relevo.daemon.discovery.messages import FromWorker, SourceAnswer, Start
 from relevo.model import Endpoint
@@ -36,7 +36,7 @@ class Refuse:
         print("imported late:", name, flush=True)
 
 def confine(role, _files):
-    confinement.load(role)
+    sandbox.load(role)
     sys.meta_path.insert(0, Refuse)
     return []
 
@@ -45,7 +45,7 @@ options = {"consul": "web", "etcd": "/web/", "kubernetes": "default/web", "http"
 sources = [Source(kind=SourceKind(kind), at=url, name=name, authority=f"{folder}/cert.pem") for kind, name in options.items()]
 sources += [Source(kind=SourceKind.FILE, at=f"{folder}/{name}") for name in ("plain", "marked", "wide", "odd")]
 sources += [Source(kind=SourceKind.DNS, at="web.example", server=Endpoint("127.0.0.1", int(names)))]
-worker.confinement.confine = confine
+worker.sandbox.confine = confine
 ours, theirs = socket.socketpair()
 threading.Thread(target=hear, args=(ours, set(sources))).start()
 worker.serve(Start(tuple(sources)), theirs)

@@ -17,12 +17,12 @@ import pytest
 
 from relevo.alerts.message import Alert
 from relevo.alerts.spool import Spool
-from relevo.daemon import child, confinement
+from relevo.daemon import child, sandbox
 from relevo.daemon.mail import ROLE
-from relevo.daemon.mail import mailbox as mailboxes
+from relevo.daemon.mail import pending_alerts as mailboxes
 from relevo.daemon.mail import worker as mailer
-from relevo.daemon.mail.mailbox import Mailbox
-from relevo.machines import mail_queue
+from relevo.daemon.mail.pending_alerts import Mailbox
+from relevo.fsm import mail_queue
 from relevo.model import Endpoint, Mail
 from relevo.observe.snapshot import MailSnapshot
 from tests.unit.alerts.smtp import Inbox, Log, authenticator, mail_server, server_tls, settings, until
@@ -107,7 +107,7 @@ def test_alerts_leave_though_the_disk_is_read_only(tmp_path: Path, monkeypatch: 
     def refuse(*_: object) -> None:
         raise OSError(30, "Read-only file system")
 
-    monkeypatch.setattr(confinement, "give", refuse)
+    monkeypatch.setattr(sandbox, "give", refuse)
     monkeypatch.setattr(Spool, "_write", lambda *_: False)
 
     run(lambda: arrives_and_logs(tmp_path, "Read-only file system"))
@@ -276,7 +276,7 @@ def test_the_process_has_a_user_of_its_own_and_so_has_the_queue(tmp_path: Path) 
         box, _ = mailbox(tmp_path, Endpoint("127.0.0.1", 9))
         box.send(Alert("a", "body"))
         await until(lambda: box.snapshot().last_error != "", "a connection that is refused")
-        number, _ = confinement.identity(ROLE)
+        number, _ = sandbox.identity(ROLE)
         known = dict(line.split(":\t", 1) for line in Path(f"/proc/{process_of(box)}/status").read_text().splitlines())
         assert set(known["Uid"].split()) == set(known["Gid"].split()) == {str(number)}
         assert {known[name] for name in ("Groups", "CapPrm", "CapEff", "CapBnd")} <= {" ", "", "0" * 16}
@@ -289,7 +289,7 @@ def test_the_process_has_a_user_of_its_own_and_so_has_the_queue(tmp_path: Path) 
 
 def test_nothing_is_imported_without_privileges(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Python itself may be where only root can read. A name, TLS, a password: everything that a delivery can need."""
-    confine = confinement.confine
+    confine = sandbox.confine
 
     class Refuse:
         @staticmethod
@@ -301,7 +301,7 @@ def test_nothing_is_imported_without_privileges(tmp_path: Path, monkeypatch: pyt
         sys.meta_path.insert(0, Refuse)  # type: ignore[arg-type]
         return refused
 
-    monkeypatch.setattr(confinement, "confine", confine_and_import_nothing)
+    monkeypatch.setattr(sandbox, "confine", confine_and_import_nothing)
     with tempfile.TemporaryDirectory() as folder:  # pytest's own is for its user alone
         Path(folder).chmod(0o755)
         certificate, key = self_signed(Path(folder))

@@ -10,13 +10,13 @@ import pytest
 from relevo.api import schema
 from relevo.api.client import ask_daemon
 from relevo.errors import ConfigurationError, ControlError, HostError
-from relevo.host.files import surroundings
+from relevo.host.files import host_facts
 from relevo.host.files.atomic_write import remove_pid_file, write_at_once, write_pid_file
 from relevo.host.files.configuration_file import read_configuration
-from relevo.host.files.folders import directory_of_daemon
+from relevo.host.files.host_facts import routing_tables
 from relevo.host.files.includes import read_included
+from relevo.host.files.run_dir import directory_of_daemon
 from relevo.host.files.secret_files import MAX_KEY, MIN_KEY, read_key, read_password, read_token
-from relevo.host.files.surroundings import routing_tables
 from relevo.host.files.track_files import read_number
 
 
@@ -178,7 +178,7 @@ def test_a_token_is_one_word_and_others_may_read_it(tmp_path: Path) -> None:
 def test_a_routing_table_whose_number_is_none_has_no_name(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     file = tmp_path / "rt_tables"
     file.write_text("254 main\n0x12c dmz  # of the branch\n08 octal\n9x letters\n٣ arabic\n4294967296 large\n-1 negative\n")
-    monkeypatch.setattr(surroundings, "_TABLE_NAMES", (str(file),))
+    monkeypatch.setattr(host_facts, "_TABLE_NAMES", (str(file),))
     assert routing_tables() == {"main": 254, "dmz": 300}
 
 

@@ -12,9 +12,9 @@ import pytest
 
 from relevo.errors import HostError
 from relevo.host.network.addresses import AddressTable
-from relevo.host.network.local import local_addresses, local_networks
-from relevo.host.network.packet_rules import kernel_version
-from relevo.node.director.observation import SetAddress
+from relevo.host.network.host_network_survey import kernel_version
+from relevo.host.network.local_addresses import local_addresses, local_networks
+from relevo.node.vrrp.inputs import SetAddress
 from relevo.wire import rtnetlink
 from relevo.wire.netlink import Fault, Malformed
 

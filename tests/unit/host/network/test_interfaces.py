@@ -9,12 +9,12 @@ from contextlib import closing
 
 import pytest
 
-from relevo.host.network.changes import PAUSE_S, Changes
 from relevo.host.network.interfaces import Interfaces, change_monitor, drain, watch_routes
 from relevo.host.network.netlink import ROUTE
+from relevo.host.network.netlink_monitor import PAUSE_S, Changes
 from relevo.model.routes import PROTOCOL
 from tests.conftest import shell
-from tests.unit.daemon.house import until
+from tests.unit.daemon.fake_daemon import until
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("lone_host")]
 

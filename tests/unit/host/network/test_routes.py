@@ -14,10 +14,10 @@ from relevo.host.network.routes import RouteTable
 from relevo.model import Configuration
 from relevo.model.configuration import StaticNetwork
 from relevo.model.link import Link
-from relevo.node.director.effects import AddRoute, RemoveRoute
-from relevo.node.director.network import static_network
-from relevo.node.director.observation import SetAddress, World
-from relevo.node.director.routes import Routes, is_same
+from relevo.node.vrrp.effects import AddRoute, RemoveRoute
+from relevo.node.vrrp.inputs import SetAddress, World
+from relevo.node.vrrp.reconcile_addresses import static_network
+from relevo.node.vrrp.routes import Routes, is_same
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 

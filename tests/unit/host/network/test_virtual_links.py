@@ -13,8 +13,8 @@ from relevo.host.network.interfaces import Interfaces
 from relevo.host.network.netlink import NetlinkError
 from relevo.host.network.virtual_links import VirtualLinks
 from relevo.model import LinkKind, VirtualLink
-from relevo.node.director.effects import AddLink, LowerLink, RaiseLink, RemoveLink
-from relevo.node.director.links import is_same
+from relevo.node.vrrp.effects import AddLink, LowerLink, RaiseLink, RemoveLink
+from relevo.node.vrrp.links import is_same
 from relevo.wire import rtnetlink
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]

@@ -22,7 +22,7 @@ from relevo.host.processes import run_command as module
 from relevo.host.processes.run_command import CommandResult, Outcome, output_of, run_command, wait_by_descriptors
 from relevo.host.processes.scripts import Command, Identity, find_identity, prepare, problem_of
 from relevo.model import GlobalDefs, Script
-from relevo.octets import text_of
+from relevo.non_utf8 import text_of
 from tests.forked import in_child
 
 LIMIT_S = 60.0

@@ -12,7 +12,7 @@ import threading
 
 import pytest
 
-from relevo.daemon.confinement import DESCRIPTORS, RUN
+from relevo.daemon.sandbox import DESCRIPTORS, RUN
 from relevo.host import libc
 from relevo.host.processes import seccomp
 from tests.forked import errno_of, in_child

@@ -3,10 +3,10 @@
 import msgspec
 import pytest
 
-from relevo.machines.check import Failure, Result, Weight
-from relevo.machines.events import Log, QuorumChanged, ServerChanged
-from relevo.machines.pool import CheckVerdict, State
-from relevo.machines.said import Hold, Release, Symptom
+from relevo.fsm.check import Failure, Result, Weight
+from relevo.fsm.events import Log, QuorumChanged, ServerChanged
+from relevo.fsm.pool import CheckVerdict, State
+from relevo.fsm.reporting import Hold, Release, Symptom
 from relevo.model import (
     Configuration,
     Endpoint,
@@ -34,8 +34,7 @@ from relevo.model.checks import AgentCheck, BfdCheck, CheckTiming, FileCheck, Mi
 from relevo.model.diff import CheckName
 from relevo.model.plan import Do
 from relevo.model.problems import Kind
-from relevo.model.sysctls import DRAINS
-from relevo.model.table import (
+from relevo.model.service_table import (
     AddServer,
     AddService,
     DeleteService,
@@ -45,11 +44,12 @@ from relevo.model.table import (
     ServiceState,
     SyncRole,
 )
+from relevo.model.sysctls import DRAINS
 from relevo.node.balancer.balancer import Balancer
 from relevo.node.balancer.effects import AbandonProbe, MatchTable, ServerFound, StartProbe
 from relevo.node.balancer.inputs import Masters, Orders, PlaneFailed, ProbeFinished, Recalled, TableMatched, UseConfiguration
-from relevo.node.director.effects import LocalAddresses
-from relevo.node.director.observation import Observation, PlaneReady
+from relevo.node.vrrp.effects import LocalAddresses
+from relevo.node.vrrp.inputs import Observation, PlaneReady
 from relevo.sim.services import ServiceHost
 from tests.unit.reasons import because
 

@@ -3,16 +3,16 @@
 import msgspec
 import pytest
 
-from relevo.machines.events import Log
-from relevo.machines.said import Symptom
+from relevo.fsm.events import Log
+from relevo.fsm.reporting import Symptom
 from relevo.model import Endpoint, Protocol, ServiceKey, VirtualAddress, VrrpInstance
 from relevo.model.bgp import GRACEFUL_SHUTDOWN, Announcement, Bgp, BgpRoute
 from relevo.model.discovery import Discovery
 from relevo.model.problems import Kind
-from relevo.model.table import ServerEntry, ServerState, ServiceEntry, ServiceState, Traffic
+from relevo.model.service_table import ServerEntry, ServerState, ServiceEntry, ServiceState, Traffic
 from relevo.node.balancer.bgp import Drained, RouteChanged, Withheld
 from relevo.node.balancer.inputs import Leave, PlaneFailed, RoutesPresent, TableMatched
-from relevo.node.director.effects import LocalAddresses
+from relevo.node.vrrp.effects import LocalAddresses
 from tests.unit.node.balancer.test_balancer import NAME, Story, at, server, service
 
 PREFIX = "192.0.2.1/32"

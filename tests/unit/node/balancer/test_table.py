@@ -2,7 +2,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
-from relevo.model.table import (
+from relevo.model.service_table import (
     AddServer,
     AddService,
     DeleteServer,
@@ -16,7 +16,7 @@ from relevo.model.table import (
     ServiceState,
     Traffic,
 )
-from relevo.node.balancer.table import reconcile
+from relevo.node.balancer.reconcile_table import reconcile
 from relevo.planes.table import ServiceTable
 from tests.unit.planes.tables import KEY, OTHER, at, entry, named, server
 

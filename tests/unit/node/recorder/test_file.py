@@ -10,11 +10,11 @@ import pytest
 
 from relevo.errors import RecordingError
 from relevo.model import Configuration
-from relevo.node.director.observation import World
-from relevo.node.recorder.director import DirectorRecorder, DirectorStart
 from relevo.node.recorder.file import read, written
 from relevo.node.recorder.replay import replay
-from relevo.node.recorder.tape import SIZE
+from relevo.node.recorder.ring_buffer import SIZE
+from relevo.node.recorder.vrrp import DirectorRecorder, DirectorStart
+from relevo.node.vrrp.inputs import World
 
 
 def recording() -> bytes:

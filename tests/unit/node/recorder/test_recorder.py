@@ -14,12 +14,20 @@ from relevo.model.bfd import BfdSession
 from relevo.model.bgp import Announcement, Bgp, BgpRoute
 from relevo.model.configuration import Directors
 from relevo.model.link import Link
-from relevo.model.table import EditServer
+from relevo.model.service_table import EditServer
 from relevo.node.balancer.bgp import RouteChanged, Withheld
 from relevo.node.balancer.inputs import HelloHeard, Leave, OthersKnown, PlaneFailed, TableMatched, UseConfiguration
-from relevo.node.director.director import Director
-from relevo.node.director.effects import DirectorChanged, InstanceChanged, OpenPort, SessionChanged
-from relevo.node.director.observation import (
+from relevo.node.plan.vrrp import rehearse_director
+from relevo.node.recorder.balancer import BalancerRecorder, BalancerStart
+from relevo.node.recorder.decode_calls import Segment
+from relevo.node.recorder.recorder import PAUSE_S
+from relevo.node.recorder.records import Gap
+from relevo.node.recorder.replay import Ended, replay
+from relevo.node.recorder.ring_buffer import SIZE
+from relevo.node.recorder.vrrp import DirectorRecorder, DirectorStart
+from relevo.node.vrrp.effects import DirectorChanged, InstanceChanged, OpenPort, SessionChanged
+from relevo.node.vrrp.engine import Director
+from relevo.node.vrrp.inputs import (
     BfdReceived,
     Configure,
     Confirmed,
@@ -30,14 +38,6 @@ from relevo.node.director.observation import (
     SetAddress,
     World,
 )
-from relevo.node.plan.director import rehearse_director
-from relevo.node.recorder.balancer import BalancerRecorder, BalancerStart
-from relevo.node.recorder.calls import Segment
-from relevo.node.recorder.director import DirectorRecorder, DirectorStart
-from relevo.node.recorder.notes import Gap
-from relevo.node.recorder.recorder import PAUSE_S
-from relevo.node.recorder.replay import Ended, replay
-from relevo.node.recorder.tape import SIZE
 from relevo.sim.services import ServiceHost
 from relevo.wire.bfd import ControlPacket, SessionState, encode
 from relevo.wire.hello import Hello
@@ -156,7 +156,7 @@ def test_a_node_that_has_no_room_says_so_and_keeps_what_it_decides() -> None:
 def test_a_fault_of_the_recorder_ends_no_master(monkeypatch: pytest.MonkeyPatch) -> None:
     recorded = Recorded(Configuration(vrrp_instances=(INSTANCE,)))
     recorded.node.receive(Observation(TrackerKind.FILE, 1, "half a surrogate \udc80"), 1.0)
-    monkeypatch.setattr("relevo.node.recorder.director.snapshot", lambda *_: 1 // 0)
+    monkeypatch.setattr("relevo.node.recorder.vrrp.snapshot", lambda *_: 1 // 0)
     recorded.node.begin(2.0)
     recorded.node.expire(5.0)
     recorded.node.receive(Confirmed(), 5.0)

@@ -9,7 +9,7 @@ import pytest
 
 from relevo.errors import PlaneError
 from relevo.planes.ebpf import loading, syscall
-from relevo.planes.ebpf.sizes import Sizes
+from relevo.planes.ebpf.map_sizes import Sizes
 
 
 class Refused:

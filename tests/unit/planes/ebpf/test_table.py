@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, Shield
-from relevo.model.table import (
+from relevo.model.service_table import (
     AddServer,
     AddService,
     DeleteServer,
@@ -19,12 +19,12 @@ from relevo.model.table import (
     ServerEntry,
     ServiceEntry,
 )
-from relevo.planes.ebpf.entries import TABLED
 from relevo.planes.ebpf.instance import Instance
 from relevo.planes.ebpf.layout import SchedulerNumber
+from relevo.planes.ebpf.map_entries import TABLED
 from relevo.planes.ebpf.table import Table
-from relevo.planes.port import Refused
-from relevo.planes.refusals import Kind, Refusal
+from relevo.planes.errors import Kind, Refusal
+from relevo.planes.interface import Refused
 from relevo.schedulers import maglev
 from tests.unit.planes.ebpf.maps import instance
 

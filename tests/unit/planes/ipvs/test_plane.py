@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from relevo.errors import PlaneError
 from relevo.model import Endpoint, Forwarding, PlaneTimeouts, Protocol, ServiceKey, Sysctl, Tunnel, TunnelChecksum, TunnelKind
-from relevo.model.table import (
+from relevo.model.service_table import (
     AddServer,
     AddService,
     DeleteServer,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from relevo.model import Endpoint, Protocol, ServiceKey
-from relevo.model.table import Connection, Flow, ServerEntry, ServerState, ServiceEntry, ServiceState, Trace, Traced
+from relevo.model.service_table import Connection, Flow, ServerEntry, ServerState, ServiceEntry, ServiceState, Trace, Traced
 from relevo.planes.ipvs.convert import connection_of
 from relevo.planes.ipvs.trace import trace
 from relevo.wire.ipvs_proc import read_connections

@@ -1,10 +1,10 @@
 import asyncio
 
 from relevo.model import Endpoint
-from relevo.model.table import AddServer, AddService, Connection, DeleteServer, DeleteService
+from relevo.model.service_table import AddServer, AddService, Connection, DeleteServer, DeleteService
+from relevo.planes.errors import Kind, Refusal
+from relevo.planes.interface import PickRefusal, Refused
 from relevo.planes.memory import MemoryPlane
-from relevo.planes.port import PickRefusal, Refused
-from relevo.planes.refusals import Kind, Refusal
 from tests.unit.planes.tables import KEY, OTHER, at, entry, server
 
 CLIENT = Endpoint("198.51.100.7", 40000)

@@ -19,7 +19,7 @@ from typing import TypeVar
 import pytest
 
 from relevo.model import Endpoint, Protocol, ServiceKey
-from relevo.model.table import (
+from relevo.model.service_table import (
     AddServer,
     AddService,
     Connection,
@@ -31,8 +31,8 @@ from relevo.model.table import (
     Spared,
     Trace,
 )
-from relevo.planes.port import Refused
-from relevo.planes.proxy import compiled, worker
+from relevo.planes.interface import Refused
+from relevo.planes.proxy import native_relay, worker
 from relevo.planes.proxy.client import ProxyPlane
 
 VIRTUAL = "127.0.40.1"
@@ -51,7 +51,7 @@ def library_of(relay: str) -> CDLL | None:
     if relay == "Python":
         return None
     try:
-        return compiled.load()
+        return native_relay.load()
     except OSError as error:
         pytest.skip(f"the compiled relay: {error}")
 

@@ -15,7 +15,7 @@ import pytest
 
 from relevo.errors import PlaneError
 from relevo.model import Endpoint, PlaneTimeouts, Protocol, ServiceKey
-from relevo.model.table import AddServer, AddService, ServerEntry, ServiceEntry
+from relevo.model.service_table import AddServer, AddService, ServerEntry, ServiceEntry
 from relevo.planes.proxy.client import ProxyPlane
 from relevo.planes.proxy.engine import SPARE_DESCRIPTORS
 from relevo.planes.proxy.messages import Apply, ListConnections, Observe, Reply, decode_reply, encode, pack

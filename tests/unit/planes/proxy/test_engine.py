@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from relevo.model import Endpoint, PlaneTimeouts, Protocol, ServiceKey
-from relevo.model.table import AddServer, AddService, DeleteService, ServerEntry, ServiceEntry, ServiceState
+from relevo.model.service_table import AddServer, AddService, DeleteService, ServerEntry, ServiceEntry, ServiceState
 from relevo.planes.proxy.engine import AWAY_TCP_S, CONNECT_TIMEOUT_S, Engine
 from relevo.planes.proxy.keepalive import SILENT_S
 from relevo.planes.user_space import IDLE

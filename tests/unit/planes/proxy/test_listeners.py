@@ -8,7 +8,7 @@ from collections.abc import Callable
 import pytest
 
 from relevo.model import Endpoint, Protocol, ServiceKey
-from relevo.model.table import AddServer, AddService, DeleteServer, DeleteService, ServerEntry, ServiceEntry
+from relevo.model.service_table import AddServer, AddService, DeleteServer, DeleteService, ServerEntry, ServiceEntry
 from relevo.planes.proxy.listener import bound_socket
 from tests.unit.planes.proxy.rig import VIRTUAL, Backend, Process, dial, echo, free_port, read_line, wait_until
 

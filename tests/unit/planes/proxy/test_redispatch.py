@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 import pytest
 
-from relevo.model.table import AddService, EditServer, EditService, ServiceEntry
+from relevo.model.service_table import AddService, EditServer, EditService, ServiceEntry
 from tests.unit.planes.proxy.rig import SERVERS, Backend, Process, dial, echo, read_all, read_line, refusing, wait_until
 
 Make = Callable[..., Backend]

@@ -16,8 +16,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from relevo.planes.proxy.pipes import PipePool
 from relevo.planes.proxy.relay import Relay
+from relevo.planes.proxy.splice_pipes import PipePool
 from tests.unit.planes.proxy.rig import (
     SERVERS,
     Backend,

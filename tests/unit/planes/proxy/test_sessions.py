@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 from relevo.model import Endpoint, Protocol, ServiceKey
-from relevo.model.table import AddServer, AddService, DeleteServer, EditServer, ServerEntry, ServiceEntry
+from relevo.model.service_table import AddServer, AddService, DeleteServer, EditServer, ServerEntry, ServiceEntry
 from relevo.planes.proxy import udp
 from relevo.planes.proxy.engine import SWEEP_S
-from relevo.planes.proxy.sessions import DNS_PORT, DNS_S, PORT_RANGE, STREAM_S
+from relevo.planes.proxy.udp_sessions import DNS_PORT, DNS_S, PORT_RANGE, STREAM_S
 from tests.unit.planes.proxy.rig import CLIENT, VIRTUAL, Backend, DatagramBackend, echo
 from tests.unit.planes.proxy.test_engine import Bench
 

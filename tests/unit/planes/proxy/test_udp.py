@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from relevo.model import Endpoint, Protocol, ServiceKey
-from relevo.model.table import DeleteService
+from relevo.model.service_table import DeleteService
 from relevo.planes.proxy.messages import Unserved, pack
 from tests.unit.planes.proxy.rig import SERVERS, DatagramBackend, Process, refusing, wait_until
 
@@ -90,7 +90,7 @@ def test_the_supervisor_hears_of_a_client_that_every_server_refuses(plane: Proce
 
 
 def test_a_datagram_service_of_dead_weight_drops_and_counts(plane: Process, servers: list[DatagramBackend]) -> None:
-    from relevo.model.table import ServerEntry
+    from relevo.model.service_table import ServerEntry
 
     key = plane.serve(ServerEntry(endpoint=servers[0].endpoint, weight=0), protocol=UDP)
     with caller() as client:

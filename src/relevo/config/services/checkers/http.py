@@ -29,14 +29,14 @@ from typing import Any, Final
 from relevo.config.language.arguments import MAX_UINT, Argument, boolean, flag, host_name, integer
 from relevo.config.language.cursor import Cursor, is_decimal
 from relevo.config.language.defaults import default_of
+from relevo.config.language.evaluate import in_braces
 from relevo.config.language.fields import Fields
-from relevo.config.language.reading import in_braces
+from relevo.config.language.no_effect_keywords import SOME, unneeded
 from relevo.config.language.registry import OURS, Again, Block, Keyword
-from relevo.config.language.standing import SOME, unneeded
 from relevo.config.services.checks import CONNECTION, Common, Kind, from_server, register, timing
-from relevo.config.text.commands import script_words
 from relevo.config.text.diagnostics import Severity
-from relevo.config.text.source import Quoted
+from relevo.config.text.script_command import script_words
+from relevo.config.text.tokenizer import Quoted
 from relevo.model import HttpCheck, Url
 from relevo.model.checks import REGEX_OPTIONS, SUCCESS, CheckTiming
 

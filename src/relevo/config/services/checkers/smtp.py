@@ -25,9 +25,9 @@ from typing import Any, Final
 import msgspec
 
 from relevo.config.language.arguments import text
+from relevo.config.language.evaluate import in_braces
 from relevo.config.language.fields import Fields
 from relevo.config.language.inheritance import NO_BLOCKS, plan_of
-from relevo.config.language.reading import in_braces
 from relevo.config.language.registry import Again, Block, Keyword
 from relevo.config.services.checks import CONNECTION, Common, Kind, bind_to, connect_to, register, timing
 from relevo.config.text.diagnostics import Severity

@@ -7,21 +7,21 @@
  * return value. This file is compiled twice, for XDP (RELEVO_XDP) and for TC.
  */
 #pragma once
-#include "admit.h"
+#include "netfilter_admit.h"
 #include "encapsulate.h"
-#include "limit.h"
-#include "open.h"
+#include "source_limit.h"
+#include "connection_create.h"
 #include "route.h"
 #include "parse.h"
 #include "rewrite.h"
 #include "service.h"
-#include "shield.h"
-#include "state.h"
+#include "syn_challenge.h"
+#include "tcp_state.h"
 #ifdef RELEVO_XDP
 #define RARE NOINLINE /* the way of known connections is shorter without it */
 #else
 #define RARE INLINE /* TC has no stack left for one more call */
-#include "cross.h"
+#include "nat64.h"
 #include "fragment.h"
 #include "rewrite_icmp.h"
 #endif

@@ -5,8 +5,8 @@
  */
 #define ETHERNET 0
 #define RELEVO_BARE
-#include "admit.h"
-#include "open.h"
+#include "netfilter_admit.h"
+#include "connection_create.h"
 #include "route.h"
 
 #define HEADER 14

@@ -3,8 +3,8 @@
  * Programs that the loader runs by BPF_PROG_TEST_RUN: changes that need the locks of the table are made in the kernel. The
  * request is the packet; the program writes its result into it, and the loader reads it back.
  */
-#include "limit.h"
-#include "open.h"
+#include "source_limit.h"
+#include "connection_create.h"
 #include "sync_export.h"
 
 #define SWEEP_BUCKETS 64 /* per run; the loader repeats the run until the whole table is done */

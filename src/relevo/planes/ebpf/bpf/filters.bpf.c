@@ -1,14 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
  * The program behind the host's filters, at netfilter's hooks for packets to this node and through it, where IPVS has its own. It keeps
- * from the stack what is the balancer's: packets that TC has shown to the filters (admit.h), and those that TC has not seen, as of an
+ * from the stack what is the balancer's: packets that TC has shown to the filters (netfilter_admit.h), and those that TC has not seen, as of an
  * interface that is too new to have a program. It needs Linux 6.4 and the type information of the running kernel.
  *
  * After a queue to user space it runs in that process, where a packet may interrupt it: it uses no map of the CPU for its work.
  */
 #define RELEVO_FILTERS
-#include "admit.h"
-#include "open.h"
+#include "netfilter_admit.h"
+#include "connection_create.h"
 
 #pragma clang attribute push(__attribute__((preserve_access_index)), apply_to = record)
 struct sk_buff {

@@ -33,7 +33,7 @@ enum connection_flag {
 	CONNECTION_FROM_HERE = 1 << 8, /* the client is a program of this node */
 	CONNECTION_ANSWERED_TWICE = 1 << 9, /* UDP */
 	CONNECTION_STREAM = 1 << 10,   /* UDP: the server has sent more than the answers to a question */
-	CONNECTION_ODD = 1 << 14,      /* UDP: the host's filters have last let a datagram pass in an odd period (admit.h) */
+	CONNECTION_ODD = 1 << 14,      /* UDP: the host's filters have last let a datagram pass in an odd period (netfilter_admit.h) */
 	CONNECTION_DOUBTED = 1 << 15,  /* UDP: they were shown one since */
 };
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
  * lo is where the programs and the kernel's stack hand packets to each other. What comes in there is told apart by its Ethernet header,
- * which nothing else uses on lo. A copy (admit.h) is not addressed to lo: the stack drops it before any filter or route sees it, so
+ * which nothing else uses on lo. A copy (netfilter_admit.h) is not addressed to lo: the stack drops it before any filter or route sees it, so
  * that a program can leave it to that of another daemon.
  */
 #pragma once

@@ -101,7 +101,7 @@ struct {
 	TYPE(value, __u32);
 } devices SEC(".maps");
 
-/* Packets that are with the host's filters (admit.h). */
+/* Packets that are with the host's filters (netfilter_admit.h). */
 struct {
 	NUMBER(type, BPF_MAP_TYPE_LRU_HASH);
 	NUMBER(max_entries, 16384);

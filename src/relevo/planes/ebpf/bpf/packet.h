@@ -25,7 +25,7 @@ enum origin {
 	OUTSIDE,
 	HERE,     /* a program of this node */
 	FINISHED, /* rewritten, and handed to the kernel's stack */
-	UNDECIDED, /* the copy of a packet that the host's filters see: admit.h */
+	UNDECIDED, /* the copy of a packet that the host's filters see: netfilter_admit.h */
 	COPY,     /* … which they have admitted */
 	UNSEEN_COPY, /* … and which no shield has seen before them */
 };

@@ -11,7 +11,7 @@
 #pragma once
 #include "count.h"
 #include "parse.h"
-#include "question.h"
+#include "syn_challenge_reply.h"
 
 #define REPLY_READY TC_ACT_REDIRECT /* the frame is the reply now; else the functions return TC_ACT_SHOT */
 

@@ -193,7 +193,7 @@ int relevo_tc(struct __sk_buff *frame)
 
 #define LATE_LIFE 30 /* seconds: after an older packet nobody asks any more */
 
-/* The daemon runs this on a record of the ring `late`, or on a fragment of it: it comes in by lo as an admitted copy (admit.h). */
+/* The daemon runs this on a record of the ring `late`, or on a fragment of it: it comes in by lo as an admitted copy (netfilter_admit.h). */
 SEC("tc")
 int relevo_resume(struct __sk_buff *frame)
 {

@@ -5,7 +5,7 @@
  */
 #define RELEVO_XDP
 #include "balance.h"
-#include "question.h"
+#include "syn_challenge_reply.h"
 
 /* Whether a packet ends here. Of other drops TC has the last word. */
 INLINE int is_final(enum reason reason)

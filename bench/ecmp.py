@@ -1,0 +1,107 @@
+"""Many directors at once: a simulation of 64 of them, and the hash table on which they agree."""
+
+from __future__ import annotations
+
+import os
+import sys
+import time
+from collections import Counter
+from concurrent.futures import ProcessPoolExecutor
+from functools import partial
+
+from bench.measure import show
+from relevo.schedulers import maglev
+from relevo.sim.ecmp_flows import Event, Fabric, Outcome, run
+
+DIRECTORS, SERVERS, FLOWS = 64, 10_000, 10_000_000
+SIZE = 655_373
+"""Slots of the table (``mh_table_size``): 65 for each server."""
+EVERY_S, DURATION_S = 60.0, 90.0
+
+
+def story() -> list[Event]:
+    """Directors and servers that come and go, one event a minute."""
+    everybody = tuple(range(DIRECTORS))
+    without = tuple(number for number in everybody if number != 17)
+    few = frozenset(range(100))
+    return [
+        Event(at * EVERY_S, what, directors, down)
+        for at, (what, directors, down) in enumerate(
+            (
+                ("start", everybody, frozenset()),
+                ("a director dies", without, frozenset()),
+                ("it returns", everybody, frozenset()),
+                ("a server dies", everybody, frozenset((5000,))),
+                ("a director dies meanwhile", without, frozenset((5000,))),
+                ("both return", everybody, frozenset()),
+                ("a rack of 100 servers dies", everybody, few),
+                ("8 directors are drained", everybody[8:], few),
+                ("all are back", everybody, frozenset()),
+            )
+        )
+    ]
+
+
+def _part(flows: int, seed: int) -> Outcome:
+    return run(Fabric(SERVERS, SIZE), story(), flows, DURATION_S, seed)
+
+
+def simulate(flows: int = FLOWS) -> None:
+    parts = os.cpu_count() or 1
+    begun = time.monotonic()
+    with ProcessPoolExecutor(parts) as pool:
+        outcomes = list(pool.map(partial(_part, flows // parts), range(parts)))
+    total = {
+        name: sum((getattr(outcome, name) for outcome in outcomes), Counter())
+        for name in ("crossings", "moved", "broken", "broken_synced")
+    }
+    rows = []
+    for event in story()[1:]:
+        open_then = total["crossings"][event.what]
+        shares = (f"{100 * total[name][event.what] / open_then:.4f} %" for name in ("moved", "broken", "broken_synced"))
+        rows.append([event.what, str(open_then), *shares])
+    title = (
+        f"{flows} connections through {DIRECTORS} directors to {SERVERS} servers, simulated in {time.monotonic() - begun:.0f} s"
+    )
+    show(title, rows, ["event", "open then", "moved to another director", "broken by the table alone", "with synchronisation"])
+
+
+def table() -> None:
+    """Measure the table: what moves when one of 100 servers leaves, how even it is, and how long it takes."""
+    rows = []
+    for servers, size in ((100, maglev.DEFAULT_SIZE), (10_000, maglev.DEFAULT_SIZE), (10_000, SIZE)):
+        places = [((10 << 24) + number + 1, 80) for number in range(servers)]
+        begun = time.perf_counter()
+        full = maglev.fill(places, [1] * servers, size)
+        took_s = time.perf_counter() - begun
+        rest = [place for number, place in enumerate(places) if number != servers // 2]
+        again = [rest[index] for index in maglev.fill(rest, [1] * (servers - 1), size)]
+        anew = sum(places[before] not in (after, places[servers // 2]) for before, after in zip(full, again, strict=True)) / size
+        fabric, down = Fabric(servers, size), frozenset((servers // 2,))
+        clients = range(20_000)
+        kept = sum(fabric.server_of(c, frozenset()) not in (fabric.server_of(c, down), servers // 2) for c in clients) / len(
+            clients
+        )
+        slots = Counter(full).values()
+        uneven = max(slots) * servers / size - 1  # the fullest server's share beyond an equal one
+        rows.append(
+            [str(servers), str(size), f"{took_s:.2f} s", f"{100 * uneven:.2f} %", f"{100 * anew:.3f} %", f"{100 * kept:.3f} %"]
+        )
+    header = [
+        "servers",
+        "slots",
+        "built in",
+        "fullest above the mean",
+        "needless moves, table anew (Maglev, Katran)",
+        "as announced services do",
+    ]
+    show("Hash table (mh), one server leaves", rows, header)
+
+
+def main(flows: int = FLOWS) -> None:
+    table()
+    simulate(flows)
+
+
+if __name__ == "__main__":
+    main(int(sys.argv[1]) if len(sys.argv) > 1 else FLOWS)

@@ -1,0 +1,126 @@
+"""Ways through the director: the eBPF plane, the kernel's IPVS, nftables. Each is there only while it is measured."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+import subprocess
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from bench.rig import VIP, Rig, program
+from bench.xdp_live_frames import Generator
+from relevo.model import Endpoint, Protocol, ServiceKey
+from relevo.model.service_table import AddServer, AddService, Operation, ServerEntry, ServiceEntry
+from relevo.planes.ebpf.attach import remove_filter
+from relevo.planes.ebpf.map_sizes import Sizes
+from relevo.planes.ebpf.pins import ROOT
+from relevo.planes.ebpf.plane import EbpfPlane
+
+PIN = ROOT / "relevo" / "bench"
+CONNECTIONS = 400_000
+
+
+class Service(NamedTuple):
+    """A port of the virtual address, and where its connections go in turn."""
+
+    protocol: Protocol
+    port: int
+    servers: Sequence[str]
+    target: int
+
+
+@contextlib.contextmanager
+def through_relevo(rig: Rig, services: Sequence[Service], hooks: str = "auto") -> Iterator[EbpfPlane]:
+    """The eBPF plane without its daemon."""
+    plane = EbpfPlane(PIN, Sizes(connections=CONNECTIONS), hooks=hooks)
+    operations: list[Operation] = []
+    for service in services:
+        key = ServiceKey(service.protocol, Endpoint(VIP, service.port))
+        operations.append(AddService(ServiceEntry(key=key, scheduler="rr")))
+        operations += [AddServer(key, ServerEntry(endpoint=Endpoint(address, service.target))) for address in service.servers]
+    with rig.inside("director"):
+        asyncio.run(_observed(plane))
+        asyncio.run(plane.apply(operations))
+    try:
+        yield plane
+    finally:
+        with rig.inside("director"):
+            asyncio.run(plane.remove())
+
+
+async def _observed(plane: EbpfPlane) -> None:
+    await plane.observe()  # which attaches it
+
+
+def has_ipvs() -> bool:
+    """Whether this kernel has IPVS, after loading it with a table as large as ours."""
+    bits = f"conn_tab_bits={min(20, (2 * CONNECTIONS).bit_length())}"
+    loaded = [subprocess.run(["modprobe", *words], capture_output=True, check=False) for words in (["ip_vs", bits], ["ip_vs_rr"])]
+    return all(module.returncode == 0 for module in loaded) and program("ipvsadm") is not None
+
+
+@contextlib.contextmanager
+def through_ipvs(rig: Rig, services: Sequence[Service]) -> Iterator[None]:
+    lines = []
+    for service in services:
+        option = f"-{service.protocol.value[0].lower()} {VIP}:{service.port}"
+        lines += [f"-A {option} -s rr", *(f"-a {option} -r {address}:{service.target} -m" for address in service.servers)]
+    with rig.inside("director"):
+        subprocess.run(["ipvsadm", "-R"], input="\n".join([*lines, ""]), text=True, check=True)
+    try:
+        yield
+    finally:
+        with rig.inside("director"):
+            subprocess.run(["ipvsadm", "-C"], check=True)
+
+
+@contextlib.contextmanager
+def through_nftables(rig: Rig, services: Sequence[Service]) -> Iterator[None]:
+    """Connection tracking slows down the other ways too, so the table is not left there."""
+    rules = []
+    for service in services:
+        to = ", ".join(f"{number} : {address}" for number, address in enumerate(service.servers))
+        turn = f"numgen inc mod {len(service.servers)} map {{ {to} }}"
+        rules.append(f"ip daddr {VIP} {service.protocol.value.lower()} dport {service.port} dnat to {turn} : {service.target}")
+    head = ("table ip relevo_bench {", "chain in {", "type nat hook prerouting priority dstnat;")
+    with rig.inside("director"):
+        subprocess.run(["nft", "-f", "-"], input="\n".join((*head, *rules, "}", "}", "")), text=True, check=True)
+    try:
+        yield
+    finally:
+        with rig.inside("director"):
+            subprocess.run(["nft", "delete", "table", "ip", "relevo_bench"], check=True)
+
+
+WAYS = {"Relevo": through_relevo, "nftables": through_nftables, "IPVS": through_ipvs}
+
+
+@contextlib.contextmanager
+def taking_frames(rig: Rig, interface: str) -> Iterator[None]:
+    """Let an interface of the director take frames from XDP: a veth does so only where this end has a program too."""
+    with rig.inside("director"):
+        helper = Generator()
+        helper.attach("traffic_pass", socket.if_nametoindex(interface))
+    yield
+    helper.close()
+
+
+@contextlib.contextmanager
+def counting(rig: Rig, *, early: bool) -> Iterator[list[Generator]]:
+    """Count the datagrams that arrive at the servers, and drop them; ``early`` if they come from XDP."""
+    sinks = []
+    for number in (1, 2):
+        with rig.inside(f"server-{number}"):
+            sink, index = Generator(), socket.if_nametoindex(f"s{number}")
+            if early:
+                sink.attach("traffic_receive", index)
+            else:
+                sink.attach_tc("traffic_receive_tc", index)
+            sinks.append(sink)
+    yield sinks
+    for number, sink in enumerate(sinks, 1):
+        sink.close()
+        with rig.inside(f"server-{number}"):
+            remove_filter(socket.if_nametoindex(f"s{number}"))

@@ -1,0 +1,297 @@
+"""A flood of SYNs from forged addresses, as fast as one core sends them, against a service with a shield, by each method.
+
+Measured are connections that were established before: the latency of an exchange, in rounds that alternate with quiet ones, and
+losses. Then clients that nobody knows: their first connection, and the second. Last, what the flood left: entries in the table
+of connections, and packets that reached the servers.
+
+``--crowd``: real connections from a hundred sources, as many as one core opens, without limits and with them.
+``--off``: no shield.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import statistics
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from msgspec.structs import replace
+from tests.ebpf.rig import PORT, VIRTUAL, Network, Plane, Servers, running
+
+from bench.measure import save, show
+from bench.syns import FLOODED, Flood
+from bench.xdp_live_frames import compiled, native
+from relevo.host.processes.privileges import raise_descriptor_limit
+from relevo.lab.namespaces import index_of, netlink
+from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, Shield
+from relevo.model.service_table import (
+    AddServer,
+    AddService,
+    ConnectionFilter,
+    DeleteService,
+    EditService,
+    ServerEntry,
+    ServiceEntry,
+)
+from relevo.planes.ebpf.attach import add_filter
+from relevo.planes.ebpf.libbpf import Object
+from relevo.planes.ebpf.map_sizes import Sizes
+
+HELD = 200
+ROUNDS = 4
+ROUND_S = 1.5
+NEWCOMERS = 20
+SOURCES = 100
+CROWDED = 9000
+COUNTER = f"""
+table ip seen {{
+    chain first {{
+        type filter hook prerouting priority raw;
+        ip saddr {FLOODED} counter
+    }}
+}}
+"""
+
+
+def connect(network: Network, to: Endpoint, source: str = "") -> socket.socket:
+    sock = network.socket("client")
+    if source:
+        sock.bind((source, 0))
+    sock.connect((to.address, to.port))
+    assert sock.recv(100)
+    return sock
+
+
+def exchanges(held: list[socket.socket], seconds: float) -> tuple[list[float], int]:
+    """Send a message on the connections in turn; return the milliseconds until each answer, and how many did not come."""
+    times, lost, ends = [], 0, time.monotonic() + seconds
+    while time.monotonic() < ends:
+        for sock in held:
+            begun = time.perf_counter()
+            try:
+                sock.sendall(b"question")
+                lost += sock.recv(100) != b"question"
+            except OSError:
+                lost += 1
+            times.append((time.perf_counter() - begun) * 1000)
+    return times, lost
+
+
+def reached(network: Network) -> int:
+    """Packets of the flood that reached the servers."""
+    with network.inside("servers"):
+        listed = subprocess.run(["nft", "list", "table", "ip", "seen"], check=True, capture_output=True, text=True).stdout
+    return int(listed.partition("counter packets ")[2].split()[0])
+
+
+def measure(network: Network, plane: Plane, method: Forwarding, shield: Shield) -> list[str]:
+    key = ServiceKey(Protocol.TCP, Endpoint(VIRTUAL, PORT))
+    server = "10.2.0.14" if method in (Forwarding.DR, Forwarding.TUN) else "10.2.0.11"
+    entry = ServerEntry(endpoint=Endpoint(server, PORT), forwarding=method)
+    assert plane.apply(AddService(ServiceEntry(key=key, shield=shield)), AddServer(key, entry)) == []
+    instance, _ = plane.plane.open()
+    for known in [*instance.maps["proofs"].keys()]:  # the clients of the method before are strangers again
+        instance.maps["proofs"].delete(known)
+    held = [connect(network, key.endpoint) for _ in range(HELD)]
+    before = reached(network)
+    flood = Flood(network.inside, ("client", "eth0"), ("director", "outside"), key.endpoint)
+    quiet, loaded, lost, first, second = [], [], 0, [], []
+    for _ in range(ROUNDS):
+        quiet += exchanges(held, ROUND_S)[0]
+        with flood.on():
+            times, missing = exchanges(held, ROUND_S)
+        loaded += times
+        lost += missing
+    with flood.on():
+        for number in range(NEWCOMERS):
+            for times in (first, second):
+                begun = time.monotonic()
+                try:
+                    connect(network, key.endpoint, f"10.7.{len(method.value)}.{number + 1}").close()
+                    times.append(time.monotonic() - begun)
+                except OSError:
+                    times.append(float("inf"))
+    clients = [connection.client.address for connection in plane.connections()]
+    left = sum(address.startswith("11.") for address in clients)
+    opened = plane.observe()[0].traffic.connections - HELD - 2 * NEWCOMERS
+    ratio = statistics.median(loaded) / statistics.median(quiet)
+    tail = statistics.quantiles(loaded, n=100)[98] / statistics.quantiles(quiet, n=100)[98]
+    row = [
+        method.value,
+        f"{flood.sent / flood.seconds:,.0f}/s",
+        f"{lost} of {len(loaded):,}",
+        f"{statistics.median(quiet):.3f} ms",
+        f"{ratio:.2f}, {tail:.2f}",
+        f"{statistics.median(first):.3f}, {max(first):.2f} s",
+        f"{statistics.median(second):.4f}, {max(second):.2f} s",
+        f"{left:,}",
+        f"{opened:,}",
+        f"{reached(network) - before:,}" if method is not Forwarding.FULLNAT else "-",  # they see the director's address
+    ]
+    for sock in held:
+        sock.close()
+    plane.apply(DeleteService(key))
+    plane.drop(ConnectionFilter())
+    return row
+
+
+def crowd(network: Network, plane: Plane, shield: Shield) -> list[str]:
+    """Have a hundred sources open connections; return how many they got, and how others fare meanwhile."""
+    calm, busy = (ServiceKey(Protocol.TCP, Endpoint(VIRTUAL, port)) for port in (PORT, CROWDED))
+    for key in (calm, busy):
+        entry = ServerEntry(endpoint=Endpoint("10.2.0.11", key.endpoint.port))
+        assert (
+            plane.apply(AddService(ServiceEntry(key=key, shield=shield if key is busy else Shield())), AddServer(key, entry))
+            == []
+        )
+    plane.observe()
+    held = [connect(network, calm.endpoint) for _ in range(HELD)]
+    quiet = exchanges(held, ROUND_S)[0]
+    before = plane.reasons().get("drop_source_rate", 0)
+    with crowding(network) as counted:
+        loaded, lost = exchanges(held, 2 * ROUND_S)
+        newcomers = [ask_once(network, busy.endpoint, f"10.7.99.{number + 1}") for number in range(NEWCOMERS)]
+    tried, served, seconds = counted
+    for sock in held:
+        sock.close()
+    refused = plane.reasons().get("drop_source_rate", 0) - before
+    with crowding(network):
+        changes_s = change_often(plane, busy, shield)
+    plane.apply(DeleteService(calm), DeleteService(busy))
+    plane.drop(ConnectionFilter())
+    return [
+        str(shield.src_conn_rate or "none"),
+        f"{tried / seconds:,.0f}/s",
+        f"{served / seconds:,.0f}/s",
+        f"{refused:,}",
+        f"{lost} of {len(loaded):,}",
+        f"{statistics.median(loaded) / statistics.median(quiet):.2f}",
+        f"{1000 * statistics.median(newcomers):.2f}, {1000 * max(newcomers):.1f} ms",
+        f"{changes_s:.2f} s",
+    ]
+
+
+@contextmanager
+def crowding(network: Network) -> Iterator[list[float]]:
+    """Have the sources open connections meanwhile; the list then has how many they tried and got, and the seconds."""
+    argv = ["taskset", "-c", "1", str(native("connection_flood")), VIRTUAL, str(CROWDED), "10.7.100.1", str(SOURCES)]
+    with network.inside("client"):
+        process = subprocess.Popen(argv, stdout=subprocess.PIPE, text=True)
+    counted: list[float] = []
+    try:
+        yield counted
+    finally:
+        process.terminate()
+        counted += map(float, process.communicate()[0].split())
+
+
+def change_often(plane: Plane, key: ServiceKey, shield: Shield) -> float:
+    """Change the limits of a service a thousand times, and put them back; return the seconds that it took."""
+    begun = time.monotonic()
+    for number in range(1, 1001):
+        other = replace(shield, src_conn_rate=number, src_conn_burst=number)
+        assert plane.apply(EditService(ServiceEntry(key=key, shield=other))) == []
+    plane.apply(EditService(ServiceEntry(key=key, shield=shield)))
+    return time.monotonic() - begun
+
+
+def ask_once(network: Network, to: Endpoint, source: str) -> float:
+    """Exchange a byte on a new connection; return the seconds that it took."""
+    begun = time.monotonic()
+    with network.socket("client") as sock:
+        sock.bind((source, 0))
+        sock.connect((to.address, to.port))
+        sock.sendall(b"x")
+        assert sock.recv(1)
+    return time.monotonic() - begun
+
+
+def unwrap() -> None:
+    """Take the outer header off what comes to this namespace in a tunnel: the kernel may have no device that does it."""
+    opened = Object(compiled("decap"))
+    opened.load()
+    add_filter(socket.if_nametoindex("eth0"), opened.program_descriptors()["unwrap"])
+    opened.close()
+
+
+def prepare(network: Network) -> None:
+    """Count the flood at the servers, and have them take packets for the virtual address."""
+    with network.inside("servers"):
+        subprocess.run(["nft", "-f", "-"], input=COUNTER, text=True, check=True)
+        unwrap()
+        with netlink() as ip:
+            ip.addr("add", index=index_of(ip, "lo"), address=VIRTUAL, prefixlen=32)
+            ip.route("add", dst=FLOODED, type="blackhole")
+        for name, value in (("arp_ignore", "1"), ("arp_announce", "2"), ("rp_filter", "0")):
+            for interface in ("all", "eth0"):
+                with open(f"/proc/sys/net/ipv4/conf/{interface}/{name}", "w") as file:
+                    file.write(value)
+
+
+def main(*options: str) -> None:
+    raise_descriptor_limit()
+    os.sched_setaffinity(0, {0})
+    network = Network()
+    shield = Shield() if "--off" in options else Shield(syn_proof=0)
+    rows = []
+    try:
+        prepare(network)
+        servers = Servers(network)
+        servers.serve("D", Endpoint(VIRTUAL, PORT))
+        with running(network, "bench-shield", Sizes(connections=524_288)) as plane:
+            if "--crowd" in options:
+                with network.inside("servers"):
+                    server = subprocess.Popen(["taskset", "-c", "0", str(native("crr")), "serve", str(CROWDED)])
+                for _ in range(ROUNDS // 2):
+                    for limits in (Shield(), Shield(src_conn_rate=5, src_conn_burst=5, src_conn_cur=1000)):
+                        rows.append(crowd(network, plane, limits))
+                header = [
+                    "new connections a second for each",
+                    "tried",
+                    "served",
+                    "refused",
+                    "established lost",
+                    "their latency ÷ quiet",
+                    "others: median, worst",
+                    "1000 other limits",
+                ]
+                server.terminate()
+                show("A hundred sources that open connections", rows, header)
+                return
+            for method in Forwarding:
+                direct = method in (Forwarding.DR, Forwarding.TUN)
+                with network.inside("servers"), netlink() as ip:
+                    for clients in ("10.1.0.2/32", "10.7.0.0/16"):
+                        if direct:
+                            ip.route("replace", dst=clients, gateway="10.3.0.1")
+                print(f"  {method.value}", file=sys.stderr)
+                rows.append(measure(network, plane, method, shield))
+                with network.inside("servers"), netlink() as ip:
+                    for clients in ("10.1.0.2/32", "10.7.0.0/16"):
+                        if direct:
+                            ip.route("del", dst=clients, gateway="10.3.0.1")
+        servers.close()
+    finally:
+        network.close()
+    header = [
+        "method",
+        "flood",
+        "lost",
+        "quiet",
+        "latency ÷ quiet: median, 99 %",
+        "first connection: median, worst",
+        "second",
+        "entries",
+        "opened",
+        "at servers",
+    ]
+    show("A flood of SYNs and a shield" if shield.syn_proof is not None else "The same without a shield", rows, header)
+    save("shield", [], rows=rows)
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

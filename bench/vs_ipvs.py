@@ -1,0 +1,83 @@
+"""The eBPF plane beside the kernel's IPVS, on a kernel that has both; run as root on a machine used for nothing else.
+
+    python -m bench.vs_ipvs [--rounds N] [--instructions]
+
+With ``--instructions`` guest time counts instructions, a nanosecond each (QEMU's ``-icount shift=0`` on one CPU). The cost that
+a path adds to plain routing is then exact, whatever the load of the host.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import os
+import statistics
+import sys
+
+from bench import datagrams
+from bench.forwarding import allow_forwarding
+from bench.forwarding_paths import WAYS, Service, has_ipvs
+from bench.measure import in_turn
+from bench.rig import DIRECT, SERVERS, THIRD, VIP, Rig
+from relevo.model import Protocol
+
+KINDS = {"keep": "requests/s, kept alive", "close": "requests/s, a connection each"}
+PORTS = {"IPVS": THIRD, "Relevo": 80}
+
+
+def measure(rig: Rig, rounds: int, seconds: int) -> dict[str, dict[str, list[float]]]:
+    """Measure every kind on every path; one server behind each, as plain routing has."""
+    values: dict[str, dict[str, list[float]]] = {path: {kind: [] for kind in KINDS} for path in ("routing", *PORTS)}
+    for number in range(rounds):
+        for path in in_turn(values, number):
+            with contextlib.ExitStack() as there:
+                url = f"http://{SERVERS[0]}:{DIRECT}"
+                if path in PORTS:
+                    port = PORTS[path]
+                    there.enter_context(WAYS[path](rig, [Service(Protocol.TCP, port, SERVERS[:1], port)]))
+                    url = f"http://{VIP}:{port}"
+                for kind, rates in values[path].items():
+                    rates.append(rig.requests_per_s(url, seconds, close=kind == "close"))
+                    print(f"  {path} {kind}: {rates[-1]:.0f}/s", file=sys.stderr, flush=True)
+    return values
+
+
+def show_instructions(median: dict[str, dict[str, float]]) -> None:
+    for kind in KINDS:
+        cost = {path: 1e9 / median[path][kind] for path in median}  # a second has 10⁹ instructions
+        added = {path: cost[path] - cost["routing"] for path in PORTS}
+        print(f"  instructions a request ({kind}): " + ", ".join(f"{path} {cost[path]:.0f}" for path in cost), end="")
+        print(f"; added: IPVS {added['IPVS']:.0f}, Relevo {added['Relevo']:.0f}, ratio {added['Relevo'] / added['IPVS']:.3f}")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--seconds", type=int, default=3)
+    parser.add_argument("--packets", type=int, default=200_000)
+    parser.add_argument("--instructions", action="store_true")
+    chosen = parser.parse_args()
+    if os.geteuid() != 0 or not has_ipvs():
+        sys.exit("needs root and IPVS")
+    rig = Rig(big=False)
+    try:
+        allow_forwarding(rig)
+        rig.start_nginx()
+        values = measure(rig, chosen.rounds, chosen.seconds)
+        rates = {} if chosen.instructions else datagrams.rates(rig, ["IPVS"], chosen.rounds, chosen.packets, fresh=False)
+    finally:
+        rig.close()
+    median = {path: {kind: statistics.median(rounds) for kind, rounds in kinds.items()} for path, kinds in values.items()}
+    print(f"\nkernel {os.uname().release}, medians of {chosen.rounds}, alternating")
+    for kind, name in KINDS.items():
+        print(f"  {name}: " + ", ".join(f"{path} {median[path][kind]:.0f}" for path in median), end="")
+        print(f"; Relevo ÷ IPVS {median['Relevo'][kind] / median['IPVS'][kind]:.3f}")
+    if chosen.instructions:
+        show_instructions(median)
+    if rates:
+        small = {path: statistics.median(rounds) for path, rounds in rates.items()}
+        print(f"  small UDP packets/s: {small}; ratio {small['Relevo'] / small['IPVS']:.2f}")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,155 @@
+"""What a packet of an established flow costs in the XDP program, by test-run repeat: translated (NAT), and in a tunnel (IPIP).
+
+``same`` hits one flow again and again among 1, 10 000 and 1 000 000; ``round`` goes round all of them in scattered order, so that
+every packet meets memory that no cache has. Also 1 000 services of 10 servers, and how long a weight takes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes
+import os
+import statistics
+import time
+
+from bench.measure import save, show
+from bench.xdp_live_frames import compiled
+from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
+from relevo.model.service_table import AddServer, AddService, EditServer, Operation, ServerEntry, ServiceEntry
+from relevo.planes.ebpf import syscall
+from relevo.planes.ebpf.libbpf import Object
+from relevo.planes.ebpf.map_sizes import Sizes
+from relevo.planes.ebpf.pins import ROOT, remove_pins
+from relevo.planes.ebpf.plane import EbpfPlane
+from relevo.planes.ebpf.syscall import Map
+
+PIN = ROOT / "relevo" / "cost"
+REPEAT = 1_000_000
+ROUNDS = 9
+XDP_DROP, XDP_TX = 1, 3
+STEPS = {1: 0, 1000: 389, 10_000: 7919, 1_000_000: 618_033}
+"""From one flow to the next: coprime to their number, so that every flow has its turn before one comes again."""
+
+
+class Plan(ctypes.LittleEndianStructure):
+    """``struct plan`` of xdp_packet_cost.bpf.c."""
+
+    _fields_ = [
+        *((name, ctypes.c_uint32) for name in ("flows", "next", "step", "server", "generation")),
+        ("frame", ctypes.c_uint8 * 64),
+    ]
+
+
+def services(count: int, servers: int, forwarding: Forwarding = Forwarding.NAT) -> list[Operation]:
+    operations: list[Operation] = []
+    for number in range(count):
+        key = ServiceKey(Protocol.UDP, Endpoint(f"10.1.{number // 200}.{number % 200 + 1}", 53))
+        operations.append(AddService(ServiceEntry(key=key, scheduler="rr")))
+        for server in range(servers):
+            endpoint = Endpoint(f"10.2.{number // 200}.{server + 1}", 5300 + number % 200)
+            operations.append(AddServer(key, ServerEntry(endpoint=endpoint, forwarding=forwarding)))
+    return operations
+
+
+def packet() -> bytes:
+    from scapy.layers.inet import IP, UDP
+    from scapy.layers.l2 import Ether
+
+    headers = (
+        Ether(src="02:00:00:00:00:01", dst="02:00:00:00:00:02") / IP(src="10.8.0.0", dst="10.1.0.1") / UDP(sport=1024, dport=53)
+    )
+    return bytes(headers / (b"x" * 22))
+
+
+def measure(flows: int, count: int = 1, servers: int = 1, forwarding: Forwarding = Forwarding.NAT) -> dict[str, float]:
+    remove_pins(PIN)
+    sizes = Sizes(
+        connections=max(flows, 1000), services=max(16, count), servers=max(64, 2 * count * servers), server_lists=1 << 16
+    )
+    plane = EbpfPlane(PIN, sizes, attach=False)
+    begun = time.perf_counter()
+    assert asyncio.run(plane.apply(services(count, servers, forwarding))) == []
+    applied = time.perf_counter() - begun
+    instance, table = plane.open()
+    first = table.services[ServiceKey(Protocol.UDP, Endpoint("10.1.0.1", 53))].servers[0]
+    bench = Object(compiled("xdp_packet_cost"))
+    bench.reuse({name: shared.descriptor for name, shared in instance.maps.items()})  # the programs work on the plane's own table
+    bench.load()
+    programs = bench.program_descriptors()
+    plan = Plan.from_buffer(Map(bench.map_descriptors()["plans"]).mapped())
+    frame = packet()
+    plan.frame[:] = frame
+    plan.server, plan.generation, plan.flows = first.number, first.value.generation, flows
+    assert syscall.test_run(programs["cost_fill"], frame, repeat=flows).value == XDP_DROP
+    syscall.test_run(programs["cost_neighbour"], frame)
+
+    def run(name: str, step: int, repeat: int = REPEAT) -> syscall.TestRun:
+        plan.next, plan.step = 0, step
+        return syscall.test_run(programs[name], frame, repeat=repeat)
+
+    assert run("cost_forward", 0, 1).value == XDP_TX
+    step = STEPS[flows]
+    values: dict[str, list[int]] = {name: [] for name in ("empty", "restore", "room", "same", "restore round", "round")}
+    for _ in range(ROUNDS):
+        values["empty"].append(run("cost_empty", 0).duration_ns)
+        values["restore"].append(run("cost_restore", 0).duration_ns)
+        values["room"].append(run("cost_room", 0).duration_ns)
+        values["same"].append(run("cost_forward", 0).duration_ns)
+        values["restore round"].append(run("cost_restore", step).duration_ns)
+        values["round"].append(run("cost_forward", step).duration_ns)
+    result = {name: statistics.median(rounds) for name, rounds in values.items()}
+    # A test run uses its packet again, so each run first restores the frame, which is no cost of forwarding. A tunnel's packet
+    # has grown, and its outer header is taken off again: half of what it costs to make that room and to remove it.
+    taken_off = (result["room"] - result["restore"]) / 2 if forwarding is Forwarding.TUN else 0.0
+    result["one flow"] = result["same"] - result["restore"] - taken_off
+    result["all flows"] = result["round"] - result["restore round"] - taken_off
+    buckets = instance.maps["buckets"]
+    result["bytes per flow"] = buckets.max_entries * buckets.value_size / flows
+    result["apply s"] = applied
+    result["weight ms"] = weight_change(plane, count)
+    bench.close()
+    asyncio.run(plane.close())
+    remove_pins(PIN)
+    return result
+
+
+def weight_change(plane: EbpfPlane, count: int) -> float:
+    """Milliseconds until the programs read another weight, the worst of many services."""
+    _, table = plane.open()
+    worst = 0.0
+    for key, service in list(table.services.items())[: min(count, 100)]:
+        server = service.servers[0]
+        heavier = ServerEntry(endpoint=server.entry.endpoint, weight=server.entry.weight + 1)
+        begun = time.perf_counter()
+        asyncio.run(plane.apply([EditServer(key, heavier)]))
+        assert server.value.weight == heavier.weight
+        worst = max(worst, time.perf_counter() - begun)
+    return worst * 1000
+
+
+def main() -> None:
+    os.sched_setaffinity(0, {1})  # a run that moves to another processor begins with cold caches
+    rows, results = [], {}
+    for flows, count, servers in ((1, 1, 1), (10_000, 1, 1), (1_000_000, 1, 1), (1000, 1, 1), (1000, 1000, 10)):
+        translated, tunnelled = (measure(flows, count, servers, method) for method in (Forwarding.NAT, Forwarding.TUN))
+        results[f"{flows} flows, {count} x {servers}"] = [translated, tunnelled]
+        rows.append(
+            [
+                f"{flows:,}",
+                f"{count:,} x {servers}",
+                f"{translated['one flow']:.0f} ns",
+                f"{translated['all flows']:.0f} ns",
+                f"{tunnelled['one flow']:.0f} ns",
+                f"{tunnelled['all flows']:.0f} ns",
+                f"{translated['bytes per flow']:.0f}",
+                f"{translated['weight ms']:.2f} ms",
+            ]
+        )
+    os.sched_setaffinity(0, {0, 1})
+    header = ["flows", "services x servers", "NAT, one flow", "all in turn", "IPIP, one flow", "all in turn", "bytes per flow"]
+    show("Cost of a packet in the XDP program beyond an empty one, medians, test-run repeat", rows, [*header, "weight change"])
+    save("cost", [], cost=results)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,211 @@
+"""The pages of docs/reference about commands, metrics and the API, from the code.
+
+A text is written once, where the program uses it: the help of a command, the HELP line of a metric, the document of the API.
+To correct a page, correct that, and run ``make docs``. ``scripts/reference`` decides which file each page becomes.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+import msgspec
+from man_pages import IPVSADM, KEEPALIVED, STATUSES, commands, has_columns, options, paragraphs, usage
+
+from relevo import __version__
+from relevo.cli.commands import COMMANDS
+from relevo.observe.drop_reasons import MEANINGS
+from relevo.observe.snapshot import Snapshot
+from relevo.web import openapi
+from relevo.web.metrics import exposition
+
+
+def table(heads: str, rows: Iterable[Iterable[str]]) -> str:
+    """Return a table in Markdown; ``heads`` are the names of its columns, with a comma between them."""
+    names = heads.split(", ")
+    lines = [f"| {' | '.join(names)} |", "|" + "---|" * len(names)]
+    lines += (f"| {' | '.join(map(cell, row))} |" for row in rows)
+    return "\n".join(lines) + "\n"
+
+
+def cell(text: str) -> str:
+    """Return a text as a cell of a table has it."""
+    return " ".join(text.split()).replace("|", "\\|")
+
+
+# -- commands ----------------------------------------------------------------------------------------------------------
+
+COMMANDS_HEAD = """# Commands
+
+Results go to standard output, all else to standard error. `-j` prints JSON, `NO_COLOR` turns colours off.
+
+"""
+
+
+def command_page() -> str:
+    """Return the page of commands."""
+    page = COMMANDS_HEAD
+    page += table(
+        "command, what it does", ((f"[`relevo {name}`](#relevo-{name})", does) for name, (_, _, does) in COMMANDS.items())
+    )
+    page += "\n" + table("exit status, meaning", ((str(number), meaning) for number, meaning in STATUSES))
+    for name, command in commands():
+        page += f"\n## {name}\n\n    {usage(name, command)}\n\n"
+        page += "\n\n".join(map(to_markdown, paragraphs(command))) + "\n\n"
+        page += table("option, meaning", ((f"`{option}`", meaning) for option, meaning in options(name, command)))
+    # Its first line names the version, which would make another page of each release.
+    keepalived = KEEPALIVED.replace(f" {__version__}", "")
+    for name, usage_text in (("relevo-ipvsadm", IPVSADM), ("relevo-keepalived", keepalived)):
+        page += f"\n## {name}\n\n```\n{usage_text.strip()}\n```\n"
+    return page
+
+
+def to_markdown(paragraph: str) -> str:
+    """Return a paragraph of a command's help. Columns in it stay as they are."""
+    if has_columns(paragraph):
+        return "```\n" + paragraph.replace("\b", "").strip() + "\n```"
+    return " ".join(paragraph.split())
+
+
+# -- metrics -----------------------------------------------------------------------------------------------------------
+
+METRICS_HEAD = """# Metrics
+
+`/metrics` of the [web block](keywords.md#web) has them in Prometheus's text format. [Alert rules](../../packaging/monitoring/alerts.yml) and a
+[board for Grafana](../../packaging/monitoring/grafana.json) use them. The names of keepalived's exporters are there with `keepalived_metrics`.
+
+"""
+
+
+def metric_page() -> str:
+    """Return the page of metrics, from what a node with one of everything exports: only a sample has the labels of a metric."""
+    exported = exposition(sample_of(Snapshot), keepalived=True).decode()
+    kinds = dict(re.findall(r"^# TYPE (\S+) (\w+)$", exported, re.MULTILINE))
+    labels = {name: re.findall(r'(\w+)="', values) for name, values in re.findall(r"^(\w+){(.*)} ", exported, re.MULTILINE)}
+    rows = [
+        (f"`{name}`", kinds.get(name, ""), ", ".join(f"`{label}`" for label in labels.get(name, ())), meaning)
+        for name, meaning in re.findall(r"^# HELP (\S+) (.*)$", exported, re.MULTILINE)
+    ]
+    reasons = table("reason, packets", [(f"`{reason}`", meaning) for reason, meaning in MEANINGS.items()])
+    packets = "\n## Reasons of `relevo_plane_packets_total`\n\nThe eBPF plane counts these.\n\n"
+    return METRICS_HEAD + table("metric, kind, labels, meaning", rows) + packets + reasons
+
+
+def sample_of(kind: Any) -> Any:
+    """Return a value of a type with one element in every list and mapping."""
+
+    def fill(info: Any) -> Any:
+        match info:
+            case msgspec.inspect.StructType(cls=cls, fields=fields):
+                return cls(**{field.name: fill(field.type) for field in fields})
+            case msgspec.inspect.VarTupleType(item_type=item):
+                return (fill(item),)
+            case msgspec.inspect.DictType(key_type=key, value_type=value):
+                return {fill(key): fill(value)}
+            case msgspec.inspect.UnionType(types=types):
+                return fill(types[0])  # a snapshot has unions with None alone, and None comes last in them
+            case msgspec.inspect.EnumType(cls=cls):
+                return next(iter(cls))
+            case msgspec.inspect.StrType():
+                return "x"
+            case msgspec.inspect.BoolType():
+                return True
+            case msgspec.inspect.IntType():
+                return 1
+            case msgspec.inspect.FloatType():
+                return 1.0
+        return None
+
+    return fill(msgspec.inspect.type_info(kind))
+
+
+# -- the API -----------------------------------------------------------------------------------------------------------
+
+API_HEAD = """# HTTP API
+
+The [web block](keywords.md#web) says where it listens, and who may do what: `GET` reads, and needs the `read_token` where there is
+one; `POST` changes something, and needs the `write_token`. Send it as `Authorization: Bearer TOKEN`. `/api/v1/openapi.json` describes
+all of it for programs, with every field of the answers.
+
+    api=https://lb1.example.com:9112/api/v1
+    curl -s $api/summary
+    curl -s --unix-socket /run/relevo/web.sock http://relevo/api/v1/summary
+    curl -s -H "Authorization: Bearer $TOKEN" -d '{"service": "all", "server": "10.0.0.1", "mode": "drain"}' $api/server
+"""
+PAGINATION = """
+## Pages
+
+`total` counts what matches on all pages. As long as `next` is not empty, there is another page: ask again with it as `after`. Lists are in
+the order of names, so that nothing is missed when servers come and go.
+
+    curl -sG $api/servers -d state=DOWN -d limit=500
+    curl -sG $api/servers -d state=DOWN -d limit=500 --data-urlencode "after=TCP 192.0.2.80:80 10.0.0.9:80"
+
+## What has not changed
+
+`/summary`, `/services`, `/servers` and `/openapi.json` have an `ETag`. Send it back as `If-None-Match`: until something else is to be told,
+the status is 304, without a body. With `counters` that is rarely so. Other answers have a time or counters in them, and no `ETag`.
+
+    curl -s --etag-save tag --etag-compare tag $api/servers?state=DOWN
+
+To hear of changes at once, read `/events/stream`, or ask `/events` with `after` and `wait_s`.
+"""
+
+
+def api_page() -> str:
+    """Return the page of the HTTP API: paths by groups, and one table of all arguments."""
+    document = openapi.document()
+    schemas, responses = document["components"]["schemas"], document["components"]["responses"]
+    page = API_HEAD
+    users: dict[tuple[str, str, str], list[str]] = {}  # an argument that means the same in several paths has one row
+    for group in document["tags"]:
+        rows = []
+        for path, method, operation in operations(document, group["name"]):
+            arguments = list(arguments_of(operation, schemas))
+            rows.append((method.upper(), f"`{path}`", operation["summary"], ", ".join(f"`{name}`" for name, _, _ in arguments)))
+            for argument in arguments:
+                users.setdefault(argument, []).append(f"`{path.removeprefix('/api/v1')}`")
+        page += f"\n## {group['name']}\n\n" + table("method, path, what it does, arguments", rows)
+    page += PAGINATION + "\n## Statuses\n\nAn error has its reason in `error`.\n\n"
+    page += table("status, meaning", ((status, response["description"]) for status, response in responses.items()))
+    page += "\n## Arguments\n\n`GET` takes them from the query, `POST` from a JSON object.\n\n"
+    listed = ((f"`{name}`", ", ".join(paths), values, meaning) for (name, values, meaning), paths in sorted(users.items()))
+    return page + table("argument, of, values, meaning", listed)
+
+
+def operations(document: dict[str, Any], group: str) -> Iterator[tuple[str, str, dict[str, Any]]]:
+    """Yield path, method and description of the operations of a group."""
+    for path, methods in document["paths"].items():
+        for method, operation in methods.items():
+            if group in operation["tags"]:
+                yield path, method, operation
+
+
+def arguments_of(operation: dict[str, Any], schemas: dict[str, Any]) -> Iterator[tuple[str, str, str]]:
+    """Yield the arguments of an operation, each with its values and its meaning."""
+    for parameter in operation.get("parameters", ()):
+        if parameter["in"] == "query":
+            yield parameter["name"], values_of(parameter["schema"], schemas), parameter["description"]
+    if "requestBody" in operation:
+        reference = operation["requestBody"]["content"]["application/json"]["schema"]["$ref"]
+        for name, field in resolved(reference, schemas)["properties"].items():
+            yield name, values_of(field, schemas), field["description"]
+
+
+def resolved(reference: str, schemas: dict[str, Any]) -> dict[str, Any]:
+    """Return what ``#/components/schemas/NAME`` stands for."""
+    return schemas[reference.rpartition("/")[2]]
+
+
+def values_of(schema: dict[str, Any], schemas: dict[str, Any]) -> str:
+    """Return the words, or the range, that a schema allows; nothing for free text."""
+    if "$ref" in schema:
+        return values_of(resolved(schema["$ref"], schemas), schemas)
+    if "enum" in schema:
+        return ", ".join(f"`{word}`" for word in schema["enum"])
+    if "maximum" in schema:
+        values = f"{schema['minimum']:g} to {schema['maximum']:,}".replace(",", " ")
+        return f"{values}, by default {schema['default']:g}" if schema.get("default") else values
+    # An optional field is `anyOf` its type and null, and null has no values.
+    return next((values for option in schema.get("anyOf", ()) if (values := values_of(option, schemas))), "")

@@ -1,0 +1,137 @@
+"""Evaluated blocks → model: defaults across blocks, and the checks that look at more than one of them.
+
+Blocks stand in any order in a file. Here each comes after those that it needs, and each concern has its functions in its folder.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from relevo.config.bgp.keywords import BGP
+from relevo.config.global_defs.build_model import global_defs, look_at_scripts
+from relevo.config.global_defs.data_plane import SYNC_DAEMON
+from relevo.config.global_defs.keywords import GLOBAL_DEFS, GLOBALS
+from relevo.config.language.evaluate import name_of
+from relevo.config.language.fields import Fields
+from relevo.config.routes.build_model import RouteNames, static_network
+from relevo.config.services.build_model import is_empty, services
+from relevo.config.services.checkers.bfd import SESSIONS
+from relevo.config.services.checkers.file import FILE_WEIGHTS
+from relevo.config.services.checkers.http import AUTHORITY
+from relevo.config.services.groups import LOCAL_GROUPS, SERVICE_GROUPS, named_groups
+from relevo.config.services.keywords import SERVICES
+from relevo.config.services.tls import SSL, tls_client
+from relevo.config.text.diagnostics import Severity
+from relevo.config.text.macro_definitions import NOWHERE, Surroundings
+from relevo.config.text.position import Places, Position
+from relevo.config.text.tree import Statement
+from relevo.config.trackers.build_model import declared, used
+from relevo.config.trackers.instance_trackers import track
+from relevo.config.trackers.keywords import SCRIPTS
+from relevo.config.vrrp.garp import GARP_GROUPS
+from relevo.config.vrrp.instances import Instances
+from relevo.config.vrrp.keywords import INSTANCES
+from relevo.config.vrrp.link_delays import link_delays
+from relevo.config.vrrp.sync_groups import SYNC_GROUPS, sync_groups, with_settings_of_groups
+from relevo.config.web.keywords import WEB
+from relevo.model import Configuration, TrackerKind
+from relevo.model.web import Web
+
+
+def configuration(root: Fields, places: Places, surroundings: Surroundings = NOWHERE) -> Configuration:
+    """Assemble the evaluated blocks of ``root``."""
+    defaults: Fields = root.given(GLOBALS) or Fields(root.cursor, GLOBAL_DEFS)
+    places.record(_positions(root))
+    route_names = RouteNames(surroundings.tables)
+    instances = Instances(defaults, root.given(GARP_GROUPS, []), places, route_names)
+    built = instances.build(root.given(INSTANCES, []))
+
+    # What checks must know of other blocks they find in global_defs, which every block inherits.
+    trackers = declared(root)
+    tls = tls_client(root)
+    defaults[FILE_WEIGHTS] = trackers.weights[TrackerKind.FILE]
+    defaults[SESSIONS] = trackers.weights[TrackerKind.BFD].keys()
+    defaults[AUTHORITY] = bool(tls.authorities)
+    pools = named_groups(root, LOCAL_GROUPS)
+    virtual_servers = services(root.given(SERVICES, []), defaults, named_groups(root, SERVICE_GROUPS), pools, places)
+
+    sync_daemon = defaults.given(SYNC_DAEMON) or instances.sync_daemon
+    routes = None
+    if BGP.key in root:  # imported late, as is the dashboard: a file without the block does not pay for loading it
+        from relevo.config.bgp.build_model import announced, bgp, sysctls
+
+        plane = defaults.get("data_plane", "")
+        routes = bgp(root, virtual_servers, plane, synced=sync_daemon is not None)
+        virtual_servers = announced(routes, virtual_servers)
+        defaults["lvs_sysctls"] = sysctls(routes, plane, defaults.get("lvs_sysctls", ()))
+
+    # Tracking comes last: an instance may track a virtual server, and its sync group decides which weights count.
+    groups = sync_groups(root, defaults, {instance.name for instance in built})
+    built = with_settings_of_groups(built, instances.blocks, groups)
+    built = track(built, instances.blocks, groups, trackers, virtual_servers, places)
+    look_at_scripts(root, defaults)
+    if not built and not virtual_servers and not root.findings.too_large:
+        _nothing_to_run(root)
+    return Configuration(
+        global_defs=global_defs(root, defaults, sync_daemon, root.given(INSTANCES, [])),
+        vrrp_instances=built,
+        sync_groups=tuple(group for group, _ in groups),
+        trackers=used(trackers, built),
+        bfd_sessions=trackers.sessions,
+        static=static_network(root, defaults, route_names),
+        link_delays=link_delays(root, built),
+        virtual_servers=virtual_servers,
+        tls=tls,
+        web=_web(root),
+        bgp=routes,
+    )
+
+
+def _web(root: Fields) -> Web | None:
+    if WEB.key not in root:
+        return None
+    from relevo.config.web.build_model import web
+
+    return web(root)
+
+
+def _nothing_to_run(root: Fields) -> None:
+    """Report a file without anything to run. That is fatal, unless the file may be meant so and is waiting to be filled."""
+    pools = [block for block in root.given(SERVICES, []) if not is_empty(block)]  # the last server of a pool may be deleted
+    left_out: list[Fields] = [*root.given(INSTANCES, []), *pools]
+    if left_out:
+        message = "nothing to run: every vrrp_instance and virtual_server was left out"
+        left_out[0].report(Severity.FATAL, "", message, "see the findings about them")
+        return
+    has_content = root.cursor.statement.block or any(finding.severity is Severity.ERROR for finding in root.findings)
+    top = root.cursor.statement.source.place()
+    if has_content and not root.origin:  # not one line of it was understood
+        message = "nothing to run: no vrrp_instance and no virtual_server"
+        root.findings.add(Severity.FATAL, top, message, "is this the right file?")
+    else:
+        message = "nothing to run yet: no vrrp_instance and no virtual_server"
+        root.findings.add(Severity.NOTE, top, message, "a daemon waits for a reload")
+
+
+def _positions(root: Fields) -> Iterator[Position]:
+    """Yield where the lines are of blocks that record nothing themselves."""
+    if SSL.key in root.origin:
+        yield (SSL.key,), root.origin[SSL.key], 0
+    for row in (GLOBALS, BGP):
+        for keyword, statement in root.given(row, root).origin.items():
+            yield _at_argument((row.key, keyword), statement)
+    for block in root.cursor.statement.block or ():
+        if block.keyword in (WEB.key, "bfd_instance"):
+            for line in block.block or ():
+                path = (block.keyword, *block.args[:1], line.keyword)
+                yield _at_argument((*path, *line.args[:1]), line)  # a keyword may stand there several times: this tells which
+                yield _at_argument(path, line)
+    blocks: list[Fields] = [fields for row in (SCRIPTS, SYNC_GROUPS) for fields in root.given(row, [])]
+    for fields in blocks:
+        for keyword in fields.origin:
+            yield (fields.block.name, name_of(fields), keyword), *fields.located(keyword)
+
+
+def _at_argument(path: tuple[str, ...], line: Statement) -> Position:
+    """Point at the first argument of a line; at its keyword if it has none."""
+    return path, line, 1 if line.args else 0

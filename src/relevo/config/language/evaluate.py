@@ -1,0 +1,197 @@
+"""Evaluates the statements of a block: looks up each keyword, parses its arguments, and stores the value in ``Fields``.
+
+A line that is refused is left out, and the others stand: keepalived does so, and a director with most of its configuration is
+better than none. The order of the lines matters, because some keywords count only below another one, and of most repeated ones
+the last counts.
+
+A configuration of ten thousand servers has the same few lines ten thousand times. So ``evaluate`` has two fast paths: for an
+argument that the keyword has parsed before, and for a block that is only appended to a list. Every other line goes through
+``_take``, which applies all rules, and would give the same result for those two.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any, Final
+
+from relevo.config.language.arguments import Argument
+from relevo.config.language.cursor import Cursor, Rejected
+from relevo.config.language.defaults import default_of
+from relevo.config.language.fields import Fields
+from relevo.config.language.registry import Again, Block, Keyword, Standing
+from relevo.config.text.diagnostics import Severity
+from relevo.config.text.tree import Statement
+from relevo.config.text.unbalanced_braces import Grammar
+
+MAX_KNOWN: Final = 1024
+"""Values that a row remembers: names of servers are all different, and would fill the memory."""
+
+
+def in_braces(declared: Block) -> Argument[Fields]:
+    """The lines of a block in braces, with the words before them."""
+    return Argument(partial(read, declared), f"{declared.syntax} {{ … }}".strip(), takes_block=True, block=declared)
+
+
+def grammar_of(declared: Block | None) -> Grammar:
+    """Return which keywords of a block have blocks, and so on inwards; ``None`` is a list of free lines."""
+    rows = () if declared is None else declared.keywords
+    return {row.name: grammar_of(row.argument.block) if row.argument.takes_block else None for row in rows}
+
+
+def read(declared: Block, cursor: Cursor) -> Fields:
+    """Read the block of the cursor's statement."""
+    fields = Fields(cursor, declared)
+    if declared.header is not None:
+        declared.header(cursor, fields)
+    statements = cursor.statement.block
+    if statements is None:
+        raise cursor.reject(f"'{declared.name}' needs a block", "open it with '{' and close it with '}'", word=0)
+    evaluate(statements, fields)
+    return fields
+
+
+def evaluate(statements: list[Statement], fields: Fields) -> None:
+    """Read every statement into ``fields``; one that is refused is left out, with its finding."""
+    table, origin = fields.block.table, fields.origin
+    for statement in statements:
+        keyword = table.get(statement.keyword)
+        if keyword is None:
+            if statement.keyword or statement.block is None:  # a brace without a keyword is reported already
+                from relevo.config.language.suggestions import report_unknown  # most files have none
+
+                report_unknown(fields.block, statement, fields.findings)
+            continue
+        known, args = keyword.known, statement.args
+        if len(args) == 1 and args[0] in known and statement.block is None:  # `weight 1` again: no cursor is made
+            key = keyword.key
+            fields[key], origin[key] = known[args[0]], statement
+        elif keyword.listed:  # `real_server … { … }`: none of the rules of ``_take`` applies to it
+            cursor = Cursor(statement, fields.cursor.findings)
+            try:
+                value = keyword.argument.read(cursor)
+            except Rejected:
+                continue
+            if cursor.position < len(args):
+                _look_behind(keyword, cursor)
+            fields.setdefault(keyword.key, []).append(value)
+            origin[keyword.key] = statement
+        else:
+            _take(keyword, statement, fields)
+
+
+def _take(keyword: Keyword[Any], statement: Statement, fields: Fields) -> None:
+    """Read a statement into ``fields``."""
+    findings = fields.cursor.findings
+    if keyword.note:
+        hint = f"write '{keyword.alias_of}' instead" if keyword.alias_of else ""
+        findings.add(Severity.WARNING, statement.place(), keyword.note, hint, keyword.name)
+    if keyword.below is not None and not _stands_below(keyword, fields, statement):
+        return
+    if keyword.again is Again.JOIN and keyword.argument.block is not None and keyword.key in fields:
+        evaluate(statement.block or [], fields[keyword.key])  # a second block goes on where the first has ended
+        return
+    usual = default_of(fields.block, keyword) if keyword.resets else None
+    cursor = Cursor(statement, findings, "" if usual is None else f"{usual:g}")
+    findings_before = findings.added
+    try:
+        value = keyword.argument.read(cursor)
+    except Rejected:  # the cursor has recorded why
+        if not keyword.resets:
+            return
+        value = usual
+    else:
+        if cursor.position < len(statement.args) or (statement.block is not None and not keyword.argument.takes_block):
+            _look_behind(keyword, cursor)
+    if keyword.standing is not Standing.WORKS:  # its argument was read all the same, so that a wrong one is reported
+        _say_standing(keyword, cursor)
+        return
+    _store(fields, keyword, value, cursor)
+    # ``added`` counts the findings that are beyond the limit of a list too: a value with one has to be read again each time.
+    if len(statement.args) == 1 and findings.added == findings_before:
+        _remember(keyword, statement.args[0], value)
+
+
+def _remember(keyword: Keyword[Any], word: str, value: Any) -> None:
+    quotes = any(character in word for character in "'\"\\")  # mean something else if the word is in quotes itself
+    if type(word) is str and not quotes and len(keyword.known) < MAX_KNOWN and keyword.plain:
+        keyword.known[word] = value
+
+
+def _store(fields: Fields, keyword: Keyword[Any], value: Any, cursor: Cursor) -> None:
+    """Keep a value by the keyword's rule for a second line, and note the line that counts: later findings point at it."""
+    key, again = keyword.key, keyword.again
+    if again is Again.EACH:
+        fields.setdefault(key, []).append(value)
+    elif key not in fields:
+        fields[key] = value
+    elif keyword.merge is not None:
+        fields[key] = keyword.merge(fields[key], value, cursor)
+    elif again is Again.JOIN:
+        fields[key] = (*fields[key], *value)
+    elif again is Again.FIRST:
+        message = f"'{keyword.name}' is given already: the first one counts, in keepalived too"
+        cursor.report(Severity.WARNING, message, "remove one of the two", word=0)
+        return
+    else:
+        fields[key] = value
+    fields.origin[key] = cursor.statement
+
+
+# -- names behind the keyword of a block: ``vrrp_instance VI_1 { … }`` -------------------------------------------------
+
+
+def read_name(cursor: Cursor, fields: Fields) -> None:
+    """Read the name; keepalived ignores what follows it."""
+    fields["name"] = cursor.word("a name")
+    cursor.rest()
+    fields.origin["name"] = cursor.statement
+
+
+def read_lone_name(cursor: Cursor, fields: Fields) -> None:
+    """Read the name of an instance or a group, of which keepalived leaves out the whole block if more words follow."""
+    fields["name"] = cursor.word("a name")
+    if cursor.more():
+        message = f"'{' '.join(cursor.rest())}' behind the name is ignored; keepalived leaves the whole block out"
+        cursor.warn(message, "write one word, or quote the name", word=2)
+    fields.origin["name"] = cursor.statement
+
+
+def name_of(fields: Fields) -> str:
+    """Return the name after the keyword of a block."""
+    return str(fields["name"])
+
+
+# -- findings ----------------------------------------------------------------------------------------------------------
+
+
+def _say_standing(keyword: Keyword[Any], cursor: Cursor) -> None:
+    """Say that a keyword has no effect, and why."""
+    if keyword.standing is Standing.NO_EFFECT:
+        cursor.report(Severity.NOTE, f"'{keyword.name}' has no effect here: {keyword.why}", word=0)
+    else:
+        message = f"'{keyword.name}' comes with a later version: {keyword.why or 'it is ignored'}"
+        cursor.report(Severity.WARNING, message, "relevo.conf(5) has the standing of every keyword", word=0)
+
+
+def _stands_below(keyword: Keyword[Any], fields: Fields, statement: Statement) -> bool:
+    """Whether the keyword that ``keyword`` needs precedes it; keepalived reads a block from top to bottom."""
+    assert keyword.below is not None
+    other, value = keyword.below
+    if other in fields and value in ("", fields[other]):
+        return True
+    needed = f"{other} {value}".strip()
+    message = f"'{keyword.name}' counts only below '{needed}': ignored, in keepalived too"
+    fields.findings.add(Severity.WARNING, statement.place(), message, "move or remove the line", keyword.name)
+    return False
+
+
+def _look_behind(keyword: Keyword[Any], cursor: Cursor) -> None:
+    """Report words and blocks that the keyword did not read: keepalived ignores them without a message."""
+    statement, findings = cursor.statement, cursor.findings
+    if cursor.position < len(statement.args):
+        word = statement.args[cursor.position]
+        ignored = "what follows the secret" if keyword.secret else f"'{word}' and what follows"
+        place = statement.place(cursor.position + 1)
+        findings.add(Severity.NOTE, place, f"{ignored} on this line is ignored", "", keyword.name)
+    if statement.block is not None and not keyword.argument.takes_block:
+        findings.add(Severity.ERROR, statement.place(), f"'{keyword.name}' takes no block: ignored")

@@ -1,0 +1,92 @@
+"""Lines of routes and rules → the model: numbers of tables, interfaces of routes, and priorities of rules that have none."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import TYPE_CHECKING, Final, TypeVar
+
+import msgspec
+
+from relevo.config.global_defs.keywords import DEFAULT_INTERFACE
+from relevo.config.language.arguments import Located
+from relevo.config.language.fields import Fields
+from relevo.config.language.registry import Keyword
+from relevo.config.routes.keywords import STATIC_ROUTES, STATIC_RULES
+from relevo.config.text.diagnostics import Severity
+from relevo.config.vrrp.addresses import STATIC_ADDRESSES, placed
+from relevo.model.configuration import StaticNetwork
+from relevo.model.routes import MAIN_TABLE, NextHop, Route, Rule
+
+if TYPE_CHECKING:
+    from relevo.config.routes.parse_route import RouteLine
+    from relevo.config.routes.parse_rule import RuleLine
+
+Line = TypeVar("Line", "RouteLine", "RuleLine")
+
+FIRST_PRIORITY: Final = 16_384
+"""Rules without a priority get this one and those below. keepalived counts from there too, in the order of the file."""
+_TABLES: Final = {"default": 253, "main": MAIN_TABLE, "local": 255}
+
+
+class RouteNames:
+    """The tables that a file can name, and the priorities that rules without one get: virtual ones first."""
+
+    def __init__(self, tables: Mapping[str, int]) -> None:
+        self._tables = {**_TABLES, **tables}
+        self._next = FIRST_PRIORITY
+
+    def routes(self, fields: Fields, row: Keyword[tuple[Located[RouteLine], ...]], interface: str = "") -> tuple[Route, ...]:
+        """Return the routes of a block. A next hop without a gateway and an interface is by ``interface``."""
+        routes: dict[Route, None] = {}
+        for line, table in self._lines(fields, row):
+            route = line.value.route
+            unicast = route.kind == "unicast"
+            hops = route.next_hops or ((NextHop(),) if unicast else ())
+            # A hop may have words such as "onlink" alone.
+            hops = tuple(hop if hop.gateway or hop.device else msgspec.structs.replace(hop, device=interface) for hop in hops)
+            if not all(hop.gateway or hop.device for hop in hops):
+                message = f"the route to {route.destination} goes nowhere: it is left out"
+                fields.findings.add(Severity.ERROR, line.at.place(1), message, "write via ADDRESS or dev INTERFACE", row.name)
+                continue
+            if not any(hop.device for hop in route.next_hops) and "no_track" not in line.at.args:
+                message = (
+                    f"keepalived does not watch the route to {route.destination}, which names no interface; here it is watched"
+                )
+                hint = "write dev INTERFACE, for keepalived too" if unicast else ""
+                fields.findings.add(Severity.NOTE, line.at.place(1), message, hint, row.name)
+            routes[msgspec.structs.replace(route, table=table, next_hops=hops)] = None
+        return tuple(routes)
+
+    def rules(self, fields: Fields, row: Keyword[tuple[Located[RuleLine], ...]]) -> tuple[Rule, ...]:
+        """Return the rules of a block."""
+        rules: dict[Rule, None] = {}
+        for line, table in self._lines(fields, row):
+            priority = line.value.priority
+            if priority is None:
+                priority, self._next = self._next, self._next - 1
+                message = f"the rule has no priority: {priority} is used; keepalived may give it another one"
+                fields.findings.add(Severity.WARNING, line.at.place(1), message, f"write priority {priority}", row.name)
+            rules[Rule(priority=priority, table=table, **line.value.values)] = None
+        return tuple(rules)
+
+    def _lines(self, fields: Fields, row: Keyword[tuple[Located[Line], ...]]) -> Iterator[tuple[Located[Line], int]]:
+        """Yield the lines of a block, each with the number of its table; a table that is not known is reported."""
+        for line in fields.given(row, ()):
+            written = line.value.table
+            table = self._tables.get(written) if isinstance(written, str) else written
+            if table is not None:
+                yield line, table
+                continue
+            message = f"routing table '{written}' is not known on this machine: the line is left out"
+            hint = "write its number, or name it in /etc/iproute2/rt_tables"
+            fields.findings.add(Severity.ERROR, line.at.place(1), message, hint, row.name)
+
+
+def static_network(root: Fields, defaults: Fields, names: RouteNames) -> StaticNetwork:
+    """Return the static addresses, routes and rules. An address without ``dev`` is on ``default_interface``."""
+    interface = defaults.effective(DEFAULT_INTERFACE)
+    written = (line.value for line in root.given(STATIC_ADDRESSES, ()))
+    addresses = dict.fromkeys(placed(address, address.device or interface) for address in written)
+    return StaticNetwork(
+        addresses=tuple(addresses), routes=names.routes(root, STATIC_ROUTES), rules=names.rules(root, STATIC_RULES)
+    )

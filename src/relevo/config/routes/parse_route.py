@@ -1,0 +1,210 @@
+"""Parses a line of ``static_routes`` or ``virtual_routes``, which has the words of ip-route(8).
+
+::
+
+    static_routes {
+        10.8.0.0/16 via 192.0.2.254 dev eth0 mtu lock 1400 rtt 200ms
+        src 192.0.2.1 to 10.9.0.0/16 dev eth0 scope link
+        10.10.0.0/16 nexthop via 192.0.2.8 weight 3 nexthop dev eth1 onlink
+    }
+
+The words may come in any order, even before the destination. So ``_Draft`` first collects them, and then checks the route as a
+whole. A mistake rejects the line: half a route would send packets elsewhere.
+
+A new word is added to ``_OPTIONS``, or to ``_HOP_OPTIONS`` if each next hop has its own, and to ``wire/routes.py``.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Any, Final
+
+import msgspec
+
+from relevo.config.language.cursor import Cursor, is_decimal
+from relevo.config.routes.common_options import NO_EFFECT, Options, device, number, refuse, skip, table, up_to
+from relevo.config.text.diagnostics import Severity
+from relevo.config.vrrp.addresses import SCOPES
+from relevo.model.routes import MAIN_TABLE, NextHop, Route
+
+_FORWARDING: Final = ("unicast", "local", "broadcast", "multicast")
+_KINDS: Final = (*_FORWARDING, "throw", "unreachable", "prohibit", "blackhole")
+_TIMES: Final = {"rtt": 8, "rttvar": 4, "rto_min": 1}
+"""The metrics that are times, with the kernel's units in a millisecond. A number without a suffix is in these units."""
+_METRICS: Final = (
+    *_TIMES, "mtu", "window", "ssthresh", "cwnd", "advmss", "reordering", "hoplimit", "initcwnd", "initrwnd", "quickack",
+    "features", "fastopen_no_cookie",
+)  # fmt: skip
+_MAX_MILLISECONDS: Final = (2**32 - 1) // 8
+"""The longest time: the kernel keeps ``rtt`` in 32 bits, in eighths of a millisecond."""
+_ECN: Final = 1
+"""``RTAX_FEATURE_ECN``, the only bit of ``features`` that has a word."""
+
+
+class RouteLine(msgspec.Struct, frozen=True):
+    """A route, and its table as written."""
+
+    route: Route
+    table: int | str
+
+
+def read_route(cursor: Cursor) -> RouteLine:
+    draft = _Draft()
+    while cursor.more():
+        draft.take(cursor, cursor.word())
+    return RouteLine(draft.route(cursor), draft.table or MAIN_TABLE)  # to the kernel, table 0 is the main one too
+
+
+class _Draft(msgspec.Struct):
+    """A route, as far as its line has been read."""
+
+    destination: str = ""
+    kind: str = "unicast"
+    table: int | str = MAIN_TABLE
+    options: dict[str, Any] = {}
+    """The values of ``_OPTIONS``, by field of ``Route``."""
+    metrics: dict[str, int] = {}
+    locked_metrics: list[str] = []
+    leading_hop: dict[str, Any] = {}
+    """The values of ``_HOP_OPTIONS`` before the first ``nexthop``, by field of ``NextHop``."""
+    hops: list[dict[str, Any]] = []
+    """The same for each ``nexthop``."""
+    further_gateways: list[str] = []
+    """Of ``gw A or B``, the spelling of two next hops in old releases of keepalived."""
+
+    def take(self, cursor: Cursor, word: str) -> None:
+        """Take a word, and read its value if it has one."""
+        if word in _OPTIONS:
+            field, read = _OPTIONS[word]
+            self.options[field] = read(cursor, word)
+        elif word in _HOP_OPTIONS:
+            field, read = _HOP_OPTIONS[word]
+            hop = self.hops[-1] if self.hops else self.leading_hop
+            hop[field] = read(cursor, word)
+        elif word == "nexthop":
+            self.hops.append({})
+        elif word == "or":
+            self.further_gateways.append(cursor.address("a gateway"))
+        elif word in _METRICS:
+            self._take_metric(cursor, word)
+        elif word == "table":
+            self.table = table(cursor, word)
+        elif word in _KINDS:
+            self.kind = word
+        elif word in NO_EFFECT:
+            skip(cursor, word)
+        elif word not in ("inet", "inet6"):  # these only give "default" its IP version: see ``_destination``
+            self.destination = _destination(cursor, word)
+
+    def _take_metric(self, cursor: Cursor, name: str) -> None:
+        if name == "features":
+            cursor.choice(("ecn",), "a feature")
+            self.metrics[name] = _ECN
+        elif name == "fastopen_no_cookie" and cursor.peek() not in ("0", "1"):
+            self.metrics[name] = 1
+        else:
+            if cursor.takes("lock"):
+                self.locked_metrics.append(name)
+            self.metrics[name] = _milliseconds(cursor, name) if name in _TIMES else number(cursor, name)
+
+    def route(self, cursor: Cursor) -> Route:
+        """Return the finished route, or reject it if its parts do not fit together."""
+        if not self.destination:
+            raise cursor.reject("the route has no destination: it is left out", "write a network such as 10.0.0.0/8, or default")
+        hops = self._next_hops()
+        for address in (*(hop.gateway for hop in hops), self.options.get("source", "")):
+            if address and (":" in address) != (":" in self.destination):
+                message = f"{address} is of another IP version than {self.destination}: the route is left out"
+                raise cursor.reject(message, "write addresses of one version")
+        if hops and self.kind not in _FORWARDING:
+            raise cursor.reject(f"a {self.kind} route goes nowhere: the route is left out", f"remove via and dev, or {self.kind}")
+        metrics, locked = tuple(self.metrics.items()), tuple(self.locked_metrics)
+        return Route(destination=self.destination, kind=self.kind, next_hops=hops, metrics=metrics, locked=locked, **self.options)
+
+    def _next_hops(self) -> tuple[NextHop, ...]:
+        """Words before the first ``nexthop`` are a hop of their own if they name a gateway; else they apply to all hops."""
+        hops = [hop for hop in self.hops if hop]
+        if hops and "gateway" not in self.leading_hop:
+            return tuple(NextHop(**(self.leading_hop | hop)) for hop in hops)
+        alternatives = [self.leading_hop | {"gateway": gateway} for gateway in self.further_gateways]
+        return tuple(NextHop(**hop) for hop in (self.leading_hop, *alternatives, *hops) if hop)
+
+
+# -- values: each reader gets the cursor, and the word that it has just passed -------------------------------------------
+
+
+def _destination(cursor: Cursor, word: str) -> str:
+    looks_like_network = word in ("default", "default6", "any", "all") or any(character in word for character in "./:")
+    if word == "to":
+        word = cursor.value_of(word, "a network")
+    elif not looks_like_network:
+        raise refuse(cursor, word, "route")
+    if word == "default6":  # deprecated in keepalived
+        return "::/0"
+    # "default" has the IP version of the other words of the line, which may follow it.
+    ipv6 = any(other == "inet6" or ":" in other for other in cursor.statement.args)
+    return cursor.as_network(word, "a destination", ipv6=ipv6)
+
+
+def _milliseconds(cursor: Cursor, option: str) -> int:
+    text = cursor.value_of(option, "a time")
+    unit = next((unit for unit in ("ms", "s") if text.endswith(unit)), "")
+    digits, scale = text.removesuffix(unit), 1000 if unit == "s" else 1
+    if not is_decimal(digits, _MAX_MILLISECONDS // scale):
+        raise cursor.reject(f"'{text}' is not a time for {option}: the line is left out", "write 200ms or 1s")
+    return int(digits) * scale if unit else math.ceil(int(digits) / _TIMES[option])
+
+
+def _source(cursor: Cursor, option: str) -> str:
+    return cursor.as_address(cursor.value_of(option, "an address").partition("/")[0], "an address")
+
+
+def _scope(cursor: Cursor, option: str) -> int:
+    word = cursor.value_of(option, "a scope")
+    if word in SCOPES:
+        return SCOPES[word]
+    if is_decimal(word, 255):
+        return int(word)
+    raise cursor.reject(f"'{word}' is not a scope: the route is left out", f"one of {' '.join(SCOPES)}, or a number up to 255")
+
+
+def _preference(cursor: Cursor, option: str) -> str:
+    return cursor.choice(("low", "medium", "high"), "a preference")
+
+
+def _congestion_control(cursor: Cursor, option: str) -> str:
+    if cursor.takes("lock"):
+        cursor.report(Severity.NOTE, "'lock' has no effect here: unlike in keepalived, a program may choose another congctl")
+    return cursor.value_of(option, "a name")
+
+
+def _gateway(cursor: Cursor, option: str) -> str:
+    if cursor.peek() in ("inet", "inet6"):
+        cursor.word()
+    return cursor.address("a gateway")
+
+
+def _weight(cursor: Cursor, option: str) -> int:
+    return max(1, number(cursor, option, 256))
+
+
+def _onlink(cursor: Cursor, option: str) -> bool:
+    return True
+
+
+_OPTIONS: Final[Options] = {
+    "src": ("source", _source),
+    "scope": ("scope", _scope),
+    **dict.fromkeys(("metric", "priority", "preference"), ("metric", number)),
+    **dict.fromkeys(("tos", "dsfield"), ("tos", up_to(255))),
+    "pref": ("preference", _preference),
+    "congctl": ("congestion_control", _congestion_control),
+}
+"""Words of a route, each with its field of ``Route``."""
+_HOP_OPTIONS: Final[Options] = {
+    **dict.fromkeys(("via", "gw"), ("gateway", _gateway)),
+    **dict.fromkeys(("dev", "oif"), ("device", device)),
+    "weight": ("weight", _weight),
+    "onlink": ("onlink", _onlink),
+}
+"""Words of a next hop, each with its field of ``NextHop``. They may stand before any ``nexthop`` too."""

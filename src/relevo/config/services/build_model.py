@@ -1,0 +1,431 @@
+"""Builds the virtual servers of the model from their ``virtual_server`` blocks.
+
+``_service`` builds one service: ``members`` finds its addresses and marks, ``servers`` its real servers, and this module the
+settings that depend on several lines. ``_ServiceTable`` then settles conflicts between services. An invalid service is left out
+with a finding, and the others are still used.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final
+
+import msgspec
+
+from relevo.config.language.cursor import Cursor, Rejected
+from relevo.config.language.fields import Fields
+from relevo.config.language.inheritance import NO_BLOCKS, Outer
+from relevo.config.services.checkers.smtp import SMTP_CHECK
+from relevo.config.services.checks import CHECKS
+from relevo.config.services.discovery import DISCOVER
+from relevo.config.services.flood_protection import shield
+from relevo.config.services.forwarding import Method
+from relevo.config.services.groups import Group, Member
+from relevo.config.services.keywords import (
+    HA_SUSPEND,
+    HYSTERESIS,
+    IP_FAMILY,
+    KIND,
+    LOCAL_GROUP,
+    MAX_LEAVING,
+    METHOD,
+    ONE_PACKET,
+    PROTOCOL,
+    QUORUM,
+    REAL_SERVERS,
+    SORRY_METHOD,
+    SORRY_SERVER,
+    endpoint_of,
+)
+from relevo.config.services.persistence import persistence
+from relevo.config.services.servers import KEEPS_PORT, MIXING, discovered, inherited_port, may_mix, real_servers
+from relevo.config.text.diagnostics import Findings, Severity
+from relevo.config.text.position import Places, Position
+from relevo.config.text.tree import Statement
+from relevo.model import Endpoint, Forwarding, Protocol, RealServer, ServiceKey, Tunnel, VirtualServer
+from relevo.model.discovery import ANY, Discovery, Source, SourceKind
+
+
+def services(
+    blocks: Sequence[Fields], defaults: Fields, groups: Mapping[str, Group], local_groups: Mapping[str, Group], places: Places
+) -> tuple[VirtualServer, ...]:
+    """Return the usable services. ``groups`` are the ``virtual_server_group``s by name, ``local_groups`` those for FULLNAT."""
+    table = _ServiceTable()
+    above_services = above_servers = NO_BLOCKS.with_block(defaults)
+    for fields in blocks:
+        fields.above = above_services
+        if not above_servers.serves(fields):  # a thousand services may differ in nothing that their servers inherit
+            above_servers = above_services.with_block(fields)
+        declared = _service(fields, above_servers, groups, local_groups)
+        service = None if declared is None else table.add(declared, fields)
+        if service is not None:
+            places.record(_positions(fields, service))
+    return tuple(table.by_declared_keys.values())
+
+
+# -- conflicts between services ------------------------------------------------------------------------------------------
+
+
+class _ServiceTable:
+    """The services so far. The data plane finds the service of a packet by a key, an address or a mark: no two may share one."""
+
+    def __init__(self) -> None:
+        self.by_declared_keys: dict[frozenset[ServiceKey], VirtualServer] = {}
+        self._owners: dict[ServiceKey, str] = {}  # the name of the service that has each key
+        self._namesakes: Counter[tuple[str, int]] = Counter()  # services by group and mark: their names must differ
+
+    def add(self, service: VirtualServer, fields: Fields) -> VirtualServer | None:
+        """Add a service, and return what it has become; ``None`` if earlier services have all its keys."""
+        keys, head = frozenset(service.keys), (service.group, service.mark)
+        if keys in self.by_declared_keys:
+            joined = self.by_declared_keys[keys] = _joined(self.by_declared_keys[keys], service, fields)
+            return joined
+        if (service.group or service.mark) and self._namesakes[head]:
+            service = msgspec.structs.replace(service, namesakes=self._namesakes[head])
+        remaining = _without_taken(service, self._owners, fields)
+        if remaining is not None:
+            self.by_declared_keys[keys] = remaining
+            self._owners.update(dict.fromkeys(remaining.keys, remaining.name))
+            self._namesakes[head] += 1
+        return remaining
+
+
+def _joined(first: VirtualServer, second: VirtualServer, fields: Fields) -> VirtualServer:
+    """Join two blocks with the same keys. keepalived adds the service twice, ignores IPVS's "exists", and gets the same."""
+    message = f"virtual server {first.name} is declared above too: it gets the real servers of both blocks"
+    same_settings = msgspec.structs.replace(second, real_servers=first.real_servers, namesakes=first.namesakes) == first
+    if same_settings:
+        fields.report(Severity.NOTE, "", message)
+    else:
+        message += ", and scheduler, persistence, quorum, sorry server and sources of the first alone"
+        fields.report(Severity.WARNING, "", message, "put its servers into one block")
+    listed = {server.endpoint for server in first.real_servers}
+    added = (server for server in second.real_servers if server.endpoint not in listed)
+    return msgspec.structs.replace(first, real_servers=(*first.real_servers, *added))
+
+
+def _without_taken(service: VirtualServer, taken: Mapping[ServiceKey, str], fields: Fields) -> VirtualServer | None:
+    """Return a service without the addresses and marks that others have; ``None`` if it has no other."""
+    conflict = next((key for key in service.keys if key in taken), None)
+    if conflict is None:
+        return service
+    free = tuple(key for key in service.keys if key not in taken)
+    consequence = f"serves {len(free)} of its {len(service.keys)} members" if free else "is left out"
+    message = f"{conflict} belongs to virtual server {taken[conflict]} already: {service.name} {consequence}"
+    fields.report(Severity.ERROR, "", message, "let every address and mark be in one virtual server")
+    return msgspec.structs.replace(service, endpoint=free[0].endpoint, members=free) if free else None
+
+
+def _positions(fields: Fields, service: VirtualServer) -> Iterator[Position]:
+    """Yield where the service's settings are written, for findings that later checks make."""
+    block = ("virtual_server", service.name)
+    for keyword in (*fields.origin, ""):
+        yield (*block, keyword), *fields.located(keyword)
+    servers: list[Fields] = fields.given(REAL_SERVERS, [])
+    for server in servers:
+        yield (*block, "real_server", endpoint_of(server).address), server.cursor.statement, 1
+
+
+# -- one service ---------------------------------------------------------------------------------------------------------
+
+
+def _service(
+    fields: Fields, above_servers: Outer, groups: Mapping[str, Group], local_groups: Mapping[str, Group]
+) -> VirtualServer | None:
+    """Make a virtual server of its block; ``None`` (with a finding) when it cannot be used."""
+    follow_the_order(fields)
+    members = members_of(fields, groups)
+    protocol = _protocol(fields)
+    if not members:
+        return None
+    endpoint = members[0].endpoint  # the first member stands for a group
+    client_ports = {member.endpoint.port for member in members if not member.mark}
+    sources, sorry = fields.given(DISCOVER, ()), fields.given(SORRY_SERVER)
+    if not fields.given(REAL_SERVERS) and sorry is None and not sources:
+        message = f"virtual server {_head_as_written(fields, endpoint)} has no real server: left out, as in keepalived"
+        fields.report(Severity.WARNING if is_empty(fields) else Severity.ERROR, "", message, "add a real_server block")
+        return None
+    method = fields.effective(KIND)
+    sorry_method = fields.given(SORRY_METHOD)
+    servers = real_servers(fields, above_servers, endpoint, client_ports)
+    template = discovered(fields, endpoint, client_ports) if sources else None
+    persistence_timeout_s, granularity = persistence(fields, members)
+    sources = _with_ports(sources, None if "mark" in fields else protocol, template)
+    quorum, hysteresis = _quorum(fields, () if sources else servers)
+    # ``into`` takes every other field from the keyword that targets it. Only what depends on several lines is named here.
+    return fields.into(
+        VirtualServer,
+        endpoint=endpoint,
+        protocol=protocol,
+        mark=fields.get("mark", 0),
+        group=fields.get("group", ""),
+        members=keys_of(members, protocol) if "group" in fields else (),
+        scheduler_flags=tuple(dict.fromkeys(fields.get("scheduler_flags", ()))),
+        shield=shield(fields, protocol),
+        forwarding=method.forwarding,
+        tunnel=method.tunnel,
+        local_addresses=_local_addresses(fields, local_groups),
+        persistence_timeout_s=persistence_timeout_s,
+        persistence_granularity=granularity,
+        quorum=quorum,
+        hysteresis=hysteresis,
+        sorry_server=sorry and _sorry_server(fields, sorry, endpoint, client_ports),
+        sorry_forwarding=None if sorry_method is None else sorry_method.forwarding,
+        sorry_tunnel=Tunnel() if sorry_method is None else sorry_method.tunnel,
+        real_servers=servers,
+        discovery=_discovery(fields, sources) if sources else None,
+        discovered=template,
+        **_without_effect(fields, protocol, members),
+    )
+
+
+def _sorry_server(fields: Fields, declared: Endpoint, service: Endpoint, client_ports: set[int]) -> Endpoint | None:
+    """Return the destination of the sorry server's packets. With DR and TUN that is the service's port, as for real servers."""
+    port = inherited_port(fields, service)
+    forwarding = fields.given(SORRY_METHOD, fields.effective(KIND)).forwarding
+    if (":" in declared.address) != (":" in service.address) and not may_mix(fields, forwarding):
+        message = f"{declared} and the virtual server are of different IP versions: left out"
+        fields.report(Severity.ERROR, SORRY_SERVER.key, message, MIXING)
+        return None
+    if forwarding not in KEEPS_PORT:
+        if declared.port:
+            return declared
+        if port:
+            message = f"the sorry server gets port {port}, that of the service; keepalived's gets port 0"
+            fields.report(Severity.NOTE, SORRY_SERVER.key, message, "write the port behind its address")
+    if declared.port and client_ports - {declared.port}:
+        message = f"{forwarding} cannot change the port: {port or 'that of the packet'} is used"
+        fields.report(Severity.WARNING, SORRY_SERVER.key, message, "write the port of the virtual server")
+    return Endpoint(declared.address, port)
+
+
+def is_empty(fields: Fields) -> bool:
+    """Whether a block names no server, not even in a line that was refused. Programs that write pools leave such blocks."""
+    keywords = (REAL_SERVERS.name, SORRY_SERVER.name, DISCOVER.name)
+    return not any(line.block is not None or line.keyword in keywords for line in fields.cursor.statement.block or ())
+
+
+def _discovery(fields: Fields, sources: tuple[Source, ...]) -> Discovery:
+    """Return the sources with their guard. Kubernetes needs none unless asked: a pod that it does not list is gone."""
+    if MAX_LEAVING.key not in fields and all(source.kind is SourceKind.KUBERNETES for source in sources):
+        return Discovery(sources=sources, max_leaving=100)
+    return fields.into(Discovery, sources=sources)
+
+
+def _with_ports(sources: tuple[Source, ...], protocol: Protocol | None, template: RealServer | None) -> tuple[Source, ...]:
+    """Give the Kubernetes sources the service's protocol and port, by which they choose among an endpoint's ports."""
+    port = template.endpoint.port if template is not None else 0
+    return tuple(
+        msgspec.structs.replace(source, protocol=protocol, port=port) if source.kind is SourceKind.KUBERNETES else source
+        for source in sources
+    )
+
+
+def _without_effect(fields: Fields, protocol: Protocol, members: Sequence[Member]) -> dict[str, bool]:
+    """Report the switches that cannot apply to this service; return overrides that turn them off."""
+    off = {}
+    if HA_SUSPEND.key in fields and any(member.mark for member in members):
+        message = "ha_suspend has no effect for a firewall mark, which has no address: ignored, as in keepalived"
+        fields.report(Severity.WARNING, HA_SUSPEND.key, message, "remove the line")
+        off["ha_suspend"] = False
+    if ONE_PACKET.key in fields and protocol is not Protocol.UDP and not all(member.mark for member in members):
+        fields.report(Severity.WARNING, ONE_PACKET.key, "ops is for UDP alone: ignored", "remove the line")
+        off["one_packet"] = False
+    return off
+
+
+def _head_as_written(fields: Fields, endpoint: Endpoint) -> str:
+    if "group" in fields:
+        return f"group {fields['group']}"
+    return f"fwmark {fields['mark']}" if "mark" in fields else str(endpoint)
+
+
+def _local_addresses(fields: Fields, local_groups: Mapping[str, Group]) -> tuple[str, ...]:
+    name = fields.given(LOCAL_GROUP)
+    if name is None:
+        return ()
+    if name not in local_groups:
+        message = f"local_address_group '{name}' does not exist: the node's own address is used"
+        fields.report(Severity.ERROR, LOCAL_GROUP.key, message, "declare it in a block of its own")
+        return ()
+    return tuple(member.endpoint.address for member in local_groups[name].members)
+
+
+def _protocol(fields: Fields) -> Protocol:
+    name = fields.given(PROTOCOL)
+    if "mark" in fields:
+        if name is not None:
+            message = "a firewall mark's service takes every protocol: 'protocol' is ignored"
+            fields.report(Severity.WARNING, PROTOCOL.key, message, "remove the line")
+        return Protocol.TCP
+    if name is None:
+        name = fields.effective(PROTOCOL)
+        message = f"'protocol' is not given: {name} is used, as keepalived does"
+        fields.report(Severity.WARNING, "", message, "write protocol TCP or protocol UDP")
+    return Protocol(name)
+
+
+def _quorum(fields: Fields, servers: tuple[RealServer, ...]) -> tuple[int, int]:
+    """Return the quorum and the hysteresis, corrected as keepalived corrects them.
+
+    ``servers`` is empty if their total weight is not known, as with discovery; then only the hysteresis is checked.
+    """
+    total = sum(server.weight for server in servers)
+    reachable = max(total, 1)
+    quorum = fields.effective(QUORUM)
+    if servers and quorum > reachable:
+        message = f"quorum {quorum} is above the total weight {total}: {reachable} is used"
+        fields.report(Severity.WARNING, QUORUM.key, message, "lower the quorum or raise the weights")
+        quorum = reachable
+    hysteresis = fields.effective(HYSTERESIS)
+    if hysteresis >= quorum:
+        fields.report(Severity.WARNING, HYSTERESIS.key, f"hysteresis must be below the quorum: {quorum - 1} is used")
+        hysteresis = quorum - 1
+    needed = quorum + hysteresis  # the weight at which the service comes up
+    if servers and needed > reachable:
+        message = f"quorum {quorum} with hysteresis {hysteresis} is gained at weight {needed}; all servers have {total}"
+        fields.report(Severity.WARNING, HYSTERESIS.key, message, "lower one of the two: this quorum is never gained")
+    return quorum, hysteresis
+
+
+# The *members* of a virtual server: the addresses and firewall marks by which packets reach it.
+#
+#     virtual_server 192.0.2.80 80 { … }     one address and port
+#     virtual_server fwmark 7 { … }          one firewall mark
+#     virtual_server group web { … }         all addresses and marks of a ``virtual_server_group``
+#
+# Most of this module is about IP versions. IPVS has a separate service for each version of a mark, so a mark needs one, although a
+# file rarely names it. And a group may have both versions only if its servers can be reached from both.
+
+
+def members_of(fields: Fields, groups: Mapping[str, Group]) -> tuple[Member, ...]:
+    """Return the members of a ``virtual_server`` block; none, after a finding, if its group is missing or empty."""
+    if "endpoint" in fields:
+        return (Member(endpoint_of(fields)),)
+    if "mark" in fields:
+        return (_mark(int(fields["mark"]), ipv6=_marks_are_ipv6(fields)),)
+    group = groups.get(fields["group"])
+    if group is None or not group.members:
+        message = f"virtual_server_group '{fields['group']}' does not exist or lists nothing: the virtual server is left out"
+        fields.report(Severity.ERROR, "", message, "declare it in a block of its own")
+        return ()
+    return _group_members(fields, group)
+
+
+def _group_members(fields: Fields, group: Group) -> tuple[Member, ...]:
+    # The first member with an IP version decides that of the marks without one, and which members stay if they cannot mix.
+    first = next((member for member in group.members if not member.any_version), None)
+    ipv6 = ":" in first.endpoint.address if first else _marks_are_ipv6(fields)
+    members = tuple(dict.fromkeys(_mark(member.mark, ipv6=ipv6) if member.any_version else member for member in group.members))
+    fitting = tuple(member for member in members if (":" in member.endpoint.address) == ipv6)
+    if len(fitting) == len(members) or _all_may_mix(fields):
+        return members
+    message = f"group '{group.name}' mixes IP versions: only IPv{6 if ipv6 else 4} is used, as of its first member"
+    fields.report(Severity.ERROR, "", message, f"make a group for each; {MIXING}")
+    return fitting
+
+
+def _mark(number: int, *, ipv6: bool) -> Member:
+    return Member(ServiceKey.of_mark(number, ipv6=ipv6).endpoint, number)
+
+
+def _marks_are_ipv6(fields: Fields) -> bool:
+    """Whether the marks of a service are IPv6: ``ip_family`` says so, or else the addresses of the servers.
+
+    As in keepalived, the first server without a tunnel decides. If all have one, the mark is IPv6 only if all of them are.
+    """
+    if family := fields.given(IP_FAMILY):
+        return bool(family == "inet6")
+    servers = [(address, forwarding) for address, forwarding in _destinations(fields) if address != ANY.address]
+    for address, forwarding in servers:
+        if forwarding is not Forwarding.TUN:
+            return ":" in address
+    return bool(servers) and all(":" in address for address, _ in servers)
+
+
+def _all_may_mix(fields: Fields) -> bool:
+    """Whether every server of a service, and its sorry server, may have another IP version than its clients."""
+    methods = {forwarding for _, forwarding in _destinations(fields)} or {fields.effective(KIND).forwarding}
+    return all(may_mix(fields, method) for method in methods)
+
+
+def _destinations(fields: Fields) -> Iterator[tuple[str, Forwarding]]:
+    """Yield the address and the forwarding method of each real server, and then of the sorry server."""
+    default = fields.effective(KIND)
+    for server in fields.given(REAL_SERVERS, []):
+        yield endpoint_of(server).address, server.given(METHOD, default).forwarding
+    if sorry := fields.given(SORRY_SERVER):
+        yield sorry.address, fields.given(SORRY_METHOD, default).forwarding
+
+
+def keys_of(members: Sequence[Member], protocol: Protocol) -> tuple[ServiceKey, ...]:
+    """Return the keys in the data plane. A mark has no protocol: its key always says TCP, so that equal marks compare equal."""
+    return tuple(ServiceKey(Protocol.TCP if member.mark else protocol, member.endpoint, member.mark) for member in members)
+
+
+# The two places where the order of the lines in a ``virtual_server`` block matters.
+#
+# Elsewhere a server inherits a setting wherever it stands in the service. But keepalived gives a server the ``lb_kind`` that it has
+# read so far, and so does Relevo:
+#
+# ::
+#
+#     virtual_server 192.0.2.80 80 {
+#         protocol TCP
+#         lb_kind NAT
+#         real_server 10.0.0.1 80 { }      # NAT
+#         lb_kind DR
+#         real_server 10.0.0.2 80 { }      # DR
+#     }
+#
+# keepalived's ``SMTP_CHECK`` also misses a ``connect_timeout`` that is written below it. Relevo's inherits it, and a note says so.
+
+
+_TIMEOUT: Final = "connect_timeout"
+
+
+def follow_the_order(service: Fields) -> None:
+    """Set the method of the servers that stand between two ``lb_kind`` lines, and note late time limits of ``SMTP_CHECK``."""
+    servers: list[Fields] = service.given(REAL_SERVERS, [])
+    if KIND.key in service:
+        _hand_down_methods(service, servers)
+    for server in servers:
+        if _TIMEOUT in server or _TIMEOUT in service:
+            _note_late_timeouts(service, server)
+
+
+def _hand_down_methods(service: Fields, servers: list[Fields]) -> None:
+    """Handle the servers above the last ``lb_kind``. Those below it, or above the first, simply inherit the last."""
+    method = None
+    methods: dict[Statement, Method] = {}  # the method that is in force at each line
+    for line in _lines_above(service, KIND.key):
+        if line.keyword in (KIND.name, METHOD.name):
+            with contextlib.suppress(Rejected):
+                method = KIND.argument.read(Cursor(line, Findings()))  # its findings were made when it was first read
+        elif method is not None and line is service.origin.get(SORRY_SERVER.key):
+            service.setdefault(SORRY_METHOD.key, method)
+        elif method is not None:
+            methods[line] = method
+    if not methods:  # as in most files, which may have ten thousand servers
+        return
+    for server in servers:
+        if server.cursor.statement in methods:
+            server.setdefault(METHOD.key, methods[server.cursor.statement])
+
+
+def _note_late_timeouts(service: Fields, server: Fields) -> None:
+    for check in server.get(CHECKS, ()):
+        if check.block.name != SMTP_CHECK.name or _TIMEOUT in check:
+            continue
+        giver, heir = (server, check) if _TIMEOUT in server else (service, server)
+        if heir.cursor.statement in _lines_above(giver, _TIMEOUT):
+            message = "SMTP_CHECK has the connect_timeout that is written below it; keepalived's does not"
+            check.report(Severity.NOTE, "", message, "write connect_timeout into the check")
+
+
+def _lines_above(fields: Fields, key: str) -> list[Statement]:
+    """Return the lines of a block above the one that has set ``key``."""
+    lines = fields.cursor.statement.block or []
+    return lines[: lines.index(fields.origin[key])]

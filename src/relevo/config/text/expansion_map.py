@@ -1,0 +1,84 @@
+"""Lines that macros have produced, and the way back from them to the file.
+
+An administrator cannot edit a line that exists only after expansion. So a finding about such a line points at the written line,
+and lists the steps between the two::
+
+    keepalived.conf:9:1: error: 99999 is out of range
+        9 | $SERVER
+          = read as: real_server 10.0.0.1 99999 {
+          = with the definition at keepalived.conf:2
+
+``Origin`` collects these steps while ``macros`` expands a text. The result is an ``ExpandedLine``, or many lines as ``Copied``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import lru_cache
+from typing import Final
+
+import msgspec
+
+from relevo.config.text.macro_definitions import Definition
+from relevo.config.text.position import How, Place, Step
+from relevo.config.text.secrets import masked_line
+from relevo.config.text.tokenizer import Line, located_words, words
+
+MAX_STEPS: Final = 8
+"""Definitions that a finding lists as the origin of a line."""
+
+
+class ExpandedLine(Line):
+    """A line after expansion. ``written`` is the line in the file, to which findings point."""
+
+    written: str = ""
+
+    def place(self, word: int | None = None) -> Place:
+        """Return the place of a word in the written line; of the whole line if the words cannot be matched up."""
+        chain = self.chain
+        if not self.written.rstrip().endswith(self.text):
+            chain = (Step(How.BECOMES, self.file, self.number, masked_line(self.text)), *chain)
+        written, expanded = located_words(self.written), located_words(self.text)
+        skipped = len(written) - len(expanded)  # the words of an @id prefix
+        words_match = skipped == 0 or (skipped > 0 and words(self.written)[skipped:] == words(self.text))
+        if word is not None and written and words_match:
+            _, column, length = written[min(word + skipped, len(written) - 1)]
+            return Place(self.file, self.number, column, length, chain)
+        bare = self.written.strip()
+        return Place(self.file, self.number, self.written.find(bare) + 1, max(1, len(bare)), chain)
+
+
+class Copied(msgspec.Struct, frozen=True, gc=False):
+    """Consecutive plain lines that a ``written`` line has produced, and for each the definitions through which it came."""
+
+    written: Line
+    texts: Sequence[str]
+    chains: list[tuple[Step, ...]]
+
+
+class Origin(msgspec.Struct, frozen=True, gc=False):
+    """The source of a text: the written ``line`` of a file in ``folder``, through the includes and definitions in ``chain``."""
+
+    line: Line
+    folder: str
+    chain: tuple[Step, ...]
+    depth: int = 0
+    """The loops and multi-line definitions around the text."""
+
+    def through(self, definition: Definition) -> Origin:
+        """Return the origin of the text after ``definition`` is substituted in it."""
+        if not definition.file:  # a predefined name, or the variable of a loop
+            return self
+        return Origin(self.line, self.folder, _with_step(self.chain, definition.file, definition.number), self.depth)
+
+    def deeper(self) -> Origin:
+        """Return the origin of the body of a loop, or of the further lines of a definition."""
+        return Origin(self.line, self.folder, self.chain, self.depth + 1)
+
+
+@lru_cache(maxsize=64)  # a loop uses the same definitions in every round
+def _with_step(chain: tuple[Step, ...], file: str, number: int) -> tuple[Step, ...]:
+    step = Step(How.EXPANDED, file, number)
+    if step in chain or sum(earlier.how is How.EXPANDED for earlier in chain) >= MAX_STEPS:
+        return chain
+    return (step, *chain)

@@ -1,0 +1,207 @@
+"""The names that a configuration defines (``$NAME=``), and those that it finds defined.
+
+::
+
+    $ADDRESS=192.0.2.1             one line
+    $CHECK=TCP_CHECK { \\           several: each but the last ends with a backslash
+        connect_timeout 3 \\
+    }
+    ${_PWD} ${_INSTANCE} ${_ENV NAME} ${_RANDOM 1 9} ${_HASH} ${_BANG}          predefined
+
+A definition is stored as it is written, so the names in it count with the values that they have where it is used. ``Definitions``
+stores names and finds their uses; ``macros`` substitutes them.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import ChainMap
+from collections.abc import Callable, Mapping, MutableMapping
+from functools import cache
+from typing import Final
+
+import msgspec
+
+from relevo.config.text.secrets import is_secret
+from relevo.config.text.tokenizer import Line
+from relevo.non_utf8 import bytes_of, text_of
+
+RANDOM_RANGE: Final = (0, 32_767)
+"""The bounds of ``${_RANDOM}`` that are not written, as in keepalived."""
+
+# These are compiled on first use: most files need none of them, and compiling takes longer than reading such a file.
+DEFINITION: Final = r"(?a)\$(?P<name>[A-Za-z_]\w*)=[ \t]*"
+_USE: Final = r"(?a)\$(?:\{(?P<in_braces>[A-Za-z_]\w*)(?P<arguments>(?: +\w+)*) *\}|(?P<bare>[A-Za-z_]\w*)(?=[ \t,)]|\Z))"
+_SEED: Final = r"(?m)^[ \t]*random_seed[ \t]+([0-9]{1,10})"
+
+Draw = Callable[[int, int], int]
+"""``draw(low, high)`` returns a random number in that range."""
+
+
+class Surroundings(msgspec.Struct, frozen=True):
+    """The facts of a machine that a configuration can use. They are passed in, so that any machine can compile any file."""
+
+    config_id: str = ""
+    """The id that ``@id`` lines are compared with, and the value of ``${_INSTANCE}``."""
+    folder: str = ""
+    """The absolute path of the folder of the configuration file."""
+    environment: Mapping[str, str] = {}
+    """The variables for ``${_ENV NAME}``."""
+    tables: Mapping[str, int] = {}
+    """The numbers of routing tables by name."""
+    random: Callable[[int | None], Draw] = lambda seed: lambda low, high: low
+    """Makes the generator for ``${_RANDOM}`` from ``random_seed``, which may be ``None``."""
+
+
+NOWHERE: Final = Surroundings()
+"""Empty surroundings, for a text that belongs to no machine."""
+
+
+class Definition(msgspec.Struct, frozen=True):
+    """The lines that a name stands for, and the place of the definition. Predefined names and loop variables have no file."""
+
+    lines: tuple[str, ...]
+    file: str = ""
+    number: int = 0
+
+
+class Use(msgspec.Struct, frozen=True, gc=False):
+    """A defined name in a text."""
+
+    match: re.Match[str]
+    definition: Definition
+
+    def substituted(self) -> str:
+        """Return the text with the first line of the definition in place of the name."""
+        text = self.match.string
+        return text[: self.match.start()] + self.definition.lines[0] + text[self.match.end() :]
+
+
+class _Unfinished(msgspec.Struct):
+    """A definition of several lines whose last line is yet to come."""
+
+    name: str
+    start: Line
+    lines: list[str]
+
+
+class Definitions:
+    """The names that are defined at one point of a configuration. The values of names for secrets are added to ``secrets``."""
+
+    def __init__(self, surroundings: Surroundings, secrets: set[str]) -> None:
+        self._surroundings = surroundings
+        self._secrets = secrets
+        self._by_name: MutableMapping[str, Definition] = {}
+        self._unfinished: _Unfinished | None = None
+        self._seed: int | None = None
+        self._draw: Draw | None = None
+
+    # -- defining ----------------------------------------------------------------------------------------------
+
+    @property
+    def collecting(self) -> bool:
+        """Whether a definition of several lines is being read."""
+        return self._unfinished is not None
+
+    def define(self, name: str, value: str, line: Line) -> None:
+        """Take ``$name=value``. If the value ends with a backslash, the next lines go to ``collect``."""
+        self._unfinished = _Unfinished(name, line, [])
+        self.collect(value)
+
+    def collect(self, text: str) -> None:
+        """Take a line of the definition that is being read, without its comment. One without a backslash is the last."""
+        assert self._unfinished is not None
+        if part := text.removesuffix("\\").rstrip():
+            self._unfinished.lines.append(part)
+        if not text.endswith("\\"):
+            self.finish()
+
+    def finish(self) -> None:
+        """Store the definition that is being read, if there is one."""
+        unfinished, self._unfinished = self._unfinished, None
+        if unfinished is None:
+            return
+        lines = tuple(unfinished.lines) or ("",)
+        self._by_name[unfinished.name] = Definition(lines, unfinished.start.file, unfinished.start.number)
+        if is_secret(unfinished.name):  # mask the value wherever it appears: a line that uses it does not look secret
+            self._secrets.update(unfinished.lines)
+
+    def assign(self, name: str, value: str) -> None:
+        """Set the variable of a loop. It keeps its last value after the loop."""
+        self._by_name[name] = Definition((value,))
+
+    def look_for_seed(self, text: str) -> None:
+        """Scan a whole file for ``random_seed``, which also applies to the lines above it."""
+        if self._seed is None and "random_seed" in text and (seed := re.search(_SEED, text)):
+            self._seed = int(seed[1])
+
+    # -- using -------------------------------------------------------------------------------------------------
+
+    def first_use(self, text: str, folder: str) -> Use | None:
+        """Return the first defined name in ``text``. A multi-line definition counts only at the end of the text."""
+        if "$" not in text:
+            return None
+        for match in uses().finditer(text):
+            name, arguments = name_in(match), match["arguments"]
+            definition = self._by_name.get(name)
+            if definition is None:
+                definition = self._predefined(name, arguments.split() if arguments else [], folder)
+            elif arguments:  # only predefined names take any
+                continue
+            if definition is not None and (len(definition.lines) == 1 or match.end() == len(text)):
+                return Use(match, definition)
+        return None
+
+    def _predefined(self, name: str, arguments: list[str], folder: str) -> Definition | None:
+        value: str | None = None
+        match name, arguments:
+            case "_PWD", []:
+                value = text_of(bytes_of(folder))
+            case "_INSTANCE", []:
+                value = self._surroundings.config_id
+            case "_HASH", []:
+                value = "#"
+            case "_BANG", []:
+                value = "!"
+            case "_ENV", [variable]:
+                value = self._surroundings.environment.get(variable, "")
+            case "_RANDOM", _:
+                value = self._random(arguments)
+        return None if value is None else Definition((value,))
+
+    def _random(self, bounds: list[str]) -> str | None:
+        """Draw a number for ``${_RANDOM [LOW [HIGH]]}``; ``None`` if the bounds are no range."""
+        if len(bounds) > 2 or not all(bound.isdecimal() and len(bound) <= 10 for bound in bounds):
+            return None
+        low, high = (*map(int, bounds), *RANDOM_RANGE[len(bounds) :])
+        if low > high:
+            return None
+        if self._draw is None:
+            self._draw = self._surroundings.random(self._seed)
+        return str(self._draw(low, high))
+
+    # -- trials ------------------------------------------------------------------------------------------------
+
+    def for_trial(self) -> Definitions:
+        """Return the same names in a table whose changes do not reach this one."""
+        trial = Definitions(self._surroundings, set())
+        trial._by_name = ChainMap({}, self._by_name)
+        return trial
+
+    def is_untouched(self) -> bool:
+        """Whether a table of ``for_trial`` has neither got a new value for a name, nor drawn a random number."""
+        assert isinstance(self._by_name, ChainMap)
+        assigned, inherited = self._by_name.maps
+        unchanged = all(inherited.get(name) == definition for name, definition in assigned.items())
+        return unchanged and not self.collecting and self._draw is None
+
+
+@cache  # ``re.finditer`` would look the pattern up for each line
+def uses() -> re.Pattern[str]:
+    """Return the pattern of ``$NAME`` and ``${NAME ARGUMENTS}``, defined or not."""
+    return re.compile(_USE)
+
+
+def name_in(use: re.Match[str]) -> str:
+    """Return the name in a match of ``uses``."""
+    return use["in_braces"] or use["bare"]

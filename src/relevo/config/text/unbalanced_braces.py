@@ -1,0 +1,109 @@
+"""Finds what a file means whose braces do not match.
+
+keepalived knows which keywords have blocks: it opens one that lacks its ``{``, and ignores a ``{`` that opens nothing. Files with
+such faults have worked for years. But the same rules spoil a file that has a keyword without any block, or a whole block without a
+keyword. So each set of repairs is tried, and the smallest is taken that leaves the fewest faults.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Collection, Mapping, Sequence
+from itertools import combinations
+from typing import Final, TypeAlias
+
+import msgspec
+
+from relevo.config.text.tokenizer import CLOSE, OPEN
+
+MAX_BLOCK_DEPTH: Final = 32
+"""Nesting of blocks; the language itself needs five."""
+
+Grammar: TypeAlias = "Mapping[str, Grammar | None]"
+"""The keywords of a block, each with those of its own block; ``None`` if it has none. A list of free lines has no keywords."""
+
+
+class Repair(enum.Enum):
+    """What is done at a word."""
+
+    IGNORE = enum.auto()
+    """It is a ``{`` that opens nothing."""
+    OPEN_BEHIND = enum.auto()
+    """It is a keyword whose block lacks its ``{``."""
+    CLOSE_BEFORE = enum.auto()
+    """It opens a block that belongs further out: the present one lacks its ``}``. keepalived loses what follows there."""
+
+
+_REPAIR_SETS: Final = [allowed for count in range(1, len(Repair) + 1) for allowed in combinations(Repair, count)]
+"""Every set of kinds of repair, the smallest first."""
+
+
+class _Reading(msgspec.Struct):
+    """The outcome of one way to read the words."""
+
+    repairs: dict[int, list[Repair]] = {}
+    unmatched: int = 0
+    """Braces without a partner."""
+    misplaced: int = 0
+    """Blocks without a keyword that has one, and such keywords without a block."""
+
+    @property
+    def faults(self) -> tuple[int, int]:
+        """What readings are compared by: one brace without a partner weighs more than any number of misplaced blocks."""
+        return self.unmatched, self.misplaced
+
+
+def repairs(words: Sequence[str], grammar: Grammar) -> dict[int, list[Repair]]:
+    """Return the repairs by the index of their word. ``words`` are the braces of a file, and the first word of each statement."""
+    best = _read(words, grammar, ())
+    for allowed in _REPAIR_SETS:
+        if not any(best.faults):  # nearly every file ends here at once, and is read once
+            break
+        reading = _read(words, grammar, allowed)
+        if reading.faults < best.faults:
+            best = reading
+    return best.repairs
+
+
+def _read(words: Sequence[str], grammar: Grammar, allowed: Collection[Repair]) -> _Reading:
+    """Go through the words as the parser would, and make each repair that is ``allowed`` wherever it fits."""
+    reading = _Reading()
+    blocks = [grammar]  # the grammars of the open blocks, the innermost last
+    inner: Grammar | None = None  # what a "{" would open here
+    for index, (word, following) in enumerate(zip(words, (*words[1:], ""), strict=False)):
+        if len(blocks) > MAX_BLOCK_DEPTH:
+            return _Reading(unmatched=len(words))  # no configuration is read this way
+        if word is OPEN and inner is None and Repair.IGNORE in allowed:
+            reading.repairs[index] = [Repair.IGNORE]
+        elif word is OPEN:
+            reading.misplaced += inner is None
+            blocks.append(inner or {})
+        elif word is CLOSE and len(blocks) > 1:
+            blocks.pop()
+        elif word is CLOSE:
+            reading.unmatched += 1
+        elif following is OPEN:  # a keyword with a block
+            if Repair.CLOSE_BEFORE in allowed and word not in blocks[-1] and (count := _levels_out(word, blocks)):
+                reading.repairs[index] = [Repair.CLOSE_BEFORE] * count
+                del blocks[-count:]
+            inner = blocks[-1].get(word, {})  # an unknown keyword is left out with its block
+            continue
+        elif (block := blocks[-1].get(word)) is not None:  # a keyword that should have one
+            if Repair.OPEN_BEHIND in allowed and _begins(following, block, blocks[-1]):
+                reading.repairs[index] = [Repair.OPEN_BEHIND]
+                blocks.append(block)
+            else:
+                reading.misplaced += 1
+        inner = None
+    reading.unmatched += len(blocks) - 1
+    return reading
+
+
+def _levels_out(keyword: str, blocks: Sequence[Grammar]) -> int:
+    """Return how many blocks must end before ``keyword`` can open its own; 0 if it can in none of them."""
+    return next((count for count, block in enumerate(reversed(blocks)) if block.get(keyword) is not None), 0)
+
+
+def _begins(word: str, block: Grammar, outer: Grammar) -> bool:
+    """Whether ``word`` can be the first of ``block``, which stands in ``outer``."""
+    return word in block or word not in outer

@@ -1,0 +1,128 @@
+"""The layout of a configuration file: indentation and blanks. Words, comments and the order of lines stay.
+
+::
+
+    vrrp_instance VI_1              vrrp_instance VI_1 {
+    {                      ───▶         state MASTER
+      state  MASTER                 }
+      }
+
+The meaning is the same before and after, and a file that has the layout is left as it is.
+"""
+
+from __future__ import annotations
+
+import re
+from itertools import takewhile
+from typing import Final
+
+from relevo.config.text.includes import INCLUDES
+from relevo.config.text.tokenizer import CLOSE, OPEN, Brace, located_words, open_quote, without_comment
+from relevo.config.text.tokenizer import words as split_words
+
+INDENT: Final = "    "
+_MACRO = re.compile(r"[$~@]|\\\s*\Z")
+"""A macro, or a backslash that continues a definition. In such a line blanks may be part of a value, so they are kept."""
+_DEFINITION = re.compile(r"(?:@\^?\S*[ \t]+)*\$[A-Za-z_]\w*=", re.ASCII)
+"""``$NAME=``, behind any conditions."""
+_CONDITION = re.compile(r"@(?P<negated>\^?)(?P<node>[^\s^]\S*)[ \t]+")
+_NAME_IN_BRACES = re.compile(r"\$\{[^}]*\}?")
+"""``${NAME}``, whose braces open no block."""
+_OTHER_NODES: Final = ""
+"""Stands for all nodes that no condition has named yet."""
+
+
+def formatted(text: str) -> str:
+    """Return ``text`` in the layout: four blanks for each open block, one blank between words, no two empty lines in a row.
+
+    Braces stay on their lines, except that one on a line of its own moves up to the keyword that it belongs to.
+    Definitions of several lines are kept as they are written.
+    """
+    out: list[str] = []
+    nesting = _Nesting()
+    in_definition = False
+    for written in text.removeprefix("\ufeff").split("\n"):
+        line, code = _spaced(written), without_comment(written)
+        if in_definition:
+            out.append(written if open_quote(written) else written.rstrip())
+            is_comment = bool(line) and not code
+            in_definition = code.endswith("\\") or is_comment
+        elif not line:
+            if out and out[-1]:
+                out.append("")
+        elif _DEFINITION.match(code):
+            out.append(line)
+            in_definition = code.endswith("\\")
+        elif line == "{" and out and _can_take_brace(out[-1]):
+            out[-1] += " {"
+            nesting.advance(line)
+        else:
+            out.append(INDENT * nesting.advance(line) + line)
+    joined = "\n".join(out).strip("\n")
+    return f"{joined}\n" if joined else ""
+
+
+class _Nesting:
+    """Counts the open blocks for each node: ``@a vrrp_instance A {`` and ``@b vrrp_instance B {`` open one block, not two."""
+
+    def __init__(self) -> None:
+        self._depths = {_OTHER_NODES: 0}
+
+    def advance(self, line: str) -> int:
+        """Count the braces of the next line; return the depth to which it is indented."""
+        nodes, line = self._nodes_that_read(line)
+        words = [] if _is_include(line) else split_words(_NAME_IN_BRACES.sub("$", line))
+        leading_closers = len(list(takewhile(lambda word: word is CLOSE, words)))
+        depth = max(self._depths[node] for node in nodes) - leading_closers
+        for word in words:
+            if isinstance(word, Brace):
+                for node in nodes:
+                    self._depths[node] = max(0, self._depths[node] + (1 if word is OPEN else -1))
+        return max(0, depth)
+
+    def _nodes_that_read(self, line: str) -> tuple[list[str], str]:
+        """Return the nodes to which a line applies, and the line without its condition."""
+        condition = _CONDITION.match(line)
+        if condition is None:
+            return list(self._depths), line
+        named = condition["node"]
+        self._depths.setdefault(named, self._depths[_OTHER_NODES])
+        nodes = [node for node in self._depths if node != named] if condition["negated"] else [named]
+        return nodes, line[condition.end() :]
+
+
+def _spaced(written: str) -> str:
+    """Return a line without indentation, and with one blank between its words. Its comment stays in its column."""
+    if open_quote(written):
+        return written.lstrip()
+    line = written.strip()
+    if _is_include(line) or _MACRO.search(without_comment(line)):
+        return line
+    code, end, previous = "", 0, ""
+    for word, column, length in located_words(line):
+        start = column - 1
+        # Words that touch, as in "a"b, stay together: a script joins them. A brace always stands apart.
+        if code and (start > end or isinstance(word, Brace) or isinstance(previous, Brace)):
+            code += " "
+        end, previous = start + length, word
+        code += line[start:end]
+    comment = line[end:].strip()
+    if not code or not comment:
+        return code + comment
+    # People align comments. Behind a tab, the column depends on their editor, and cannot be kept.
+    comment_start = 0 if "\t" in line else len(line) - len(comment)
+    return f"{code.ljust(comment_start - 1)} {comment}"
+
+
+def _is_include(line: str) -> bool:
+    """Whether a line includes files. Braces in their pattern are alternatives, and open no block."""
+    words = line.split(maxsplit=1)
+    return bool(words) and words[0] in INCLUDES
+
+
+def _can_take_brace(line: str) -> bool:
+    """Whether ``line`` ends with a statement, so that the brace of its block may move up behind it."""
+    if not line or _is_include(line) or open_quote(line) or _MACRO.search(line):
+        return False
+    has_comment = without_comment(line) != line.strip()
+    return not has_comment and not isinstance(split_words(line)[-1], Brace)

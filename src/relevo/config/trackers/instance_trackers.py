@@ -1,0 +1,173 @@
+"""Works out what each VRRP instance tracks: by its own ``track_…`` lists, by those of its sync group, and by its routes.
+
+::
+
+    vrrp_sync_group VG_1 {
+        group {
+            VI_1
+            VI_2
+        }
+        sync_group_tracking_weight       # else most weights of VI_1 and VI_2 do not count
+        track_interface {
+            eth1 weight -20
+        }
+    }
+
+A source with a weight changes the priority when it fails; a source with the weight 0 means FAULT. keepalived allows no weight
+where a changed priority makes no sense, and Relevo follows its rules, with a warning for each line that they change:
+
+- The owner of the addresses, with priority 255, keeps its priority.
+- The members of a sync group must move together, so their own weights need ``sync_group_tracking_weight``.
+- An interface that has adverts, addresses or routes of the instance is needed in any case.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+
+import msgspec
+
+from relevo.config.language.defaults import default_of
+from relevo.config.language.evaluate import name_of
+from relevo.config.language.fields import Fields
+from relevo.config.routes.keywords import VIRTUAL_ROUTES, VIRTUAL_RULES
+from relevo.config.text.diagnostics import Severity
+from relevo.config.text.position import Places, Position
+from relevo.config.trackers.build_model import Declared
+from relevo.config.trackers.keywords import FILE_WEIGHT, TRACK_FILE
+from relevo.config.trackers.lists import TRACKS
+from relevo.config.trackers.resolve import Line, Sources
+from relevo.config.vrrp.sync_groups import TRACKING_WEIGHT
+from relevo.model import SyncGroup, Tracked, TrackerKind, VirtualServer, VrrpInstance
+from relevo.model.vrrp import PRIORITY_OWNER
+
+
+def track(
+    instances: Sequence[VrrpInstance],
+    blocks: dict[str, Fields],
+    groups: Sequence[tuple[SyncGroup, Fields]],
+    declared: Declared,
+    services: Sequence[VirtualServer],
+    places: Places,
+) -> tuple[VrrpInstance, ...]:
+    """Return the instances with their ``tracked`` sources. ``blocks`` has the block of each instance by its name."""
+    sources = Sources(declared, services)
+    by_name = {instance.name: instance for instance in instances}
+    lines_of_group: dict[str, list[Line]] = {}  # by member
+    without_weights: set[str] = set()  # members whose own weights do not count
+    for group, fields in groups:
+        lines = _group_lines([by_name[name] for name in group.members], sources.lines(fields), fields)
+        places.record(_positions(lines, "vrrp_sync_group", group.name))
+        lines_of_group.update(dict.fromkeys(group.members, lines))
+        if not fields.effective(TRACKING_WEIGHT):
+            without_weights.update(group.members)
+
+    virtual_links = {link.name for instance in instances for link in instance.virtual_links}
+    tracking = []
+    for instance in instances:
+        name, fields = instance.name, blocks[instance.name]
+        lines = _without_own_interface(instance, sources.lines(fields), fields)
+        if instance.priority == PRIORITY_OWNER or name in without_weights:
+            lines = _drop_weighted(instance, lines, fields, in_group=name in without_weights)
+        # A virtual link is down on a backup, so an instance that tracked it would stay in FAULT.
+        routed = [line for line in _interfaces_of_routes(fields) if line.tracked.name not in (instance.interface, *virtual_links)]
+        places.record(_positions([*lines, *routed], "vrrp_instance", name))
+        own = _unweight_needed_interfaces(instance, lines, routed, fields)
+        of_group = _unweight_needed_interfaces(instance, lines_of_group.get(name, []), routed, fields)
+        tracking.append(msgspec.structs.replace(instance, tracked=_joined([*own, *routed], of_group, fields)))
+    return tuple(tracking)
+
+
+def _without_own_interface(instance: VrrpInstance, lines: list[Line], fields: Fields) -> list[Line]:
+    """Leave the instance's own interface out: unless ``dont_track_primary`` is given, its loss means FAULT anyway."""
+    kept = []
+    for line in lines:
+        if line.tracked.kind is TrackerKind.INTERFACE and line.tracked.name == instance.interface:
+            message = f"{instance.interface} is the instance's own interface: ignored, as in keepalived"
+            line.warn(fields, message, "remove the line")
+        else:
+            kept.append(line)
+    return kept
+
+
+def _interfaces_of_routes(fields: Fields) -> Iterator[Line]:
+    """Yield the interfaces of routes and rules. keepalived tracks them (vrrp_complete_instance), unless in a ``nexthop``."""
+    named = [(hop.device, line.at) for line in fields.given(VIRTUAL_ROUTES, ()) for hop in line.value.route.next_hops]
+    for rule in fields.given(VIRTUAL_RULES, ()):
+        named += [(rule.value.values.get(end, ""), rule.at) for end in ("incoming", "outgoing")]
+    for device, at in named:
+        if device and {"no_track", "nexthop"}.isdisjoint(at.args):
+            yield Line(Tracked(TrackerKind.INTERFACE, device), at, TRACKS[TrackerKind.INTERFACE].name)
+
+
+def _unweight_needed_interfaces(instance: VrrpInstance, lines: list[Line], routed: list[Line], fields: Fields) -> list[Line]:
+    """Set the weight of an interface to 0 if its loss means FAULT anyway. A positive weight would otherwise decide elections."""
+    needed = {address.device for address in (*instance.addresses, *instance.excluded_addresses) if address.tracked}
+    needed |= {line.tracked.name for line in routed}
+    if instance.track_primary:
+        needed.add(instance.interface)
+    else:  # `dont_track_primary`, even if it has the addresses
+        needed.discard(instance.interface)
+    kept = []
+    for line in lines:
+        kind, name = line.tracked.kind, line.tracked.name
+        if kind is TrackerKind.INTERFACE and name in needed and (line.tracked.weight or line.tracked.reverse):
+            message = f"the weight is 0, as in keepalived: '{instance.name}' has its adverts, an address or a route on {name}"
+            line.warn(fields, message, "write no_track behind the address or route, or the weight 0")
+            kept.append(msgspec.structs.replace(line, tracked=Tracked(kind, name)))
+        else:
+            kept.append(line)
+    return kept
+
+
+def _drop_weighted(instance: VrrpInstance, lines: list[Line], fields: Fields, *, in_group: bool) -> list[Line]:
+    """Drop the weighted lines of an owner, or of a member of a group without ``sync_group_tracking_weight`` (``in_group``)."""
+    owner = instance.priority == PRIORITY_OWNER
+    why = "the sync group has no sync_group_tracking_weight" if in_group else "the instance owns its address"
+    hint = "write the weight 0, or sync_group_tracking_weight" if in_group else "write the weight 0"
+    kept = []
+    for line in lines:
+        kind, weight = line.tracked.kind, line.tracked.weight
+        # keepalived looks at the weights of processes for owners alone.
+        if weight == 0 or (kind is TrackerKind.PROCESS and not owner):
+            kept.append(line)
+        elif kind is TrackerKind.INTERFACE and in_group:
+            message = f"the weight counts although {why}: keepalived applies it too, and says the contrary"
+            line.warn(fields, message, "write sync_group_tracking_weight to make it plain, or the weight 0")
+            kept.append(line)
+        elif kind is TrackerKind.FILE and weight == default_of(TRACK_FILE, FILE_WEIGHT).value:
+            # keepalived takes the default weight for one that was not written, and keeps the file.
+            line.warn(fields, f"the weight is ignored, as in keepalived: {why}", hint)
+            kept.append(line.with_weight(0))
+        else:
+            line.warn(fields, f"the line is ignored, as in keepalived: {why}", hint)
+    return kept
+
+
+def _group_lines(members: Sequence[VrrpInstance], lines: list[Line], fields: Fields) -> list[Line]:
+    """Return what a sync group tracks for all members; weights do not count if one of them owns its address."""
+    if all(member.priority != PRIORITY_OWNER for member in members):
+        return lines
+    for line in lines:
+        if line.tracked.weight:
+            message = "the weight is 0, as in keepalived: a member of the sync group owns its address"
+            line.warn(fields, message, "write the weight 0")
+    return [line.with_weight(0) for line in lines]
+
+
+def _joined(own: Iterable[Line], of_group: Iterable[Line], fields: Fields) -> tuple[Tracked, ...]:
+    """Return what an instance tracks in all. Where both name a source, the group's weight counts unless the own one is 0."""
+    sources = {(line.tracked.kind, line.tracked.name): line.tracked for line in own}
+    for line in of_group:
+        key = (line.tracked.kind, line.tracked.name)
+        if key in sources and sources[key].reverse != line.tracked.reverse:
+            name = name_of(fields)
+            message = f"'{name}' tracks {line.tracked.name} too, and one line has 'reverse': keepalived may mix the two"
+            fields.findings.add(Severity.NOTE, line.at.place(1), message, "remove one of the lines", line.keyword)
+        if key not in sources or sources[key].weight:
+            sources[key] = line.tracked
+    return tuple(sources.values())
+
+
+def _positions(lines: Iterable[Line], *block: str) -> list[Position]:
+    return [((*block, line.keyword, line.tracked.name), line.at, 1) for line in lines]

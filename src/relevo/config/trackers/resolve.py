@@ -1,0 +1,110 @@
+"""Resolves the lines of the ``track_…`` lists to the sources that they name: interfaces, declared trackers and virtual servers.
+
+A line may name a source that does not exist, or the same source twice; such a line is left out with a finding. A line without a
+weight gets the weight of the source's declaration. Whether that weight counts for an instance is decided in ``tracked``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import cached_property
+from typing import Final
+
+import msgspec
+
+from relevo.config.language.arguments import Located
+from relevo.config.language.fields import Fields
+from relevo.config.text.diagnostics import Severity
+from relevo.config.text.tree import Statement
+from relevo.config.trackers.build_model import Declared
+from relevo.config.trackers.keywords import Weight
+from relevo.config.trackers.lists import TRACKS, Reference
+from relevo.model import Tracked, TrackerKind, VirtualServer
+
+_DECLARED_BY: Final = {
+    TrackerKind.SCRIPT: "vrrp_script",
+    TrackerKind.FILE: "track_file",
+    TrackerKind.PROCESS: "vrrp_track_process",
+    TrackerKind.BFD: "bfd_instance",
+}
+
+
+class Line(msgspec.Struct, frozen=True):
+    """A source that is ``tracked``, and the statement ``at`` which the list ``keyword`` names it."""
+
+    tracked: Tracked
+    at: Statement
+    keyword: str
+
+    def with_weight(self, weight: int) -> Line:
+        """Return the same line with another weight."""
+        return msgspec.structs.replace(self, tracked=msgspec.structs.replace(self.tracked, weight=weight))
+
+    def warn(self, fields: Fields, message: str, hint: str) -> None:
+        """Record a warning at the name of the source."""
+        fields.findings.add(Severity.WARNING, self.at.place(1), message, hint, self.keyword)
+
+
+class Sources:
+    """Everything in a file that can be tracked."""
+
+    def __init__(self, declared: Declared, services: Sequence[VirtualServer]) -> None:
+        self._declared = declared
+        self._services = services
+
+    def lines(self, fields: Fields) -> list[Line]:
+        """Return the usable lines of all lists of an instance or a sync group."""
+        lines: dict[tuple[TrackerKind, str], Line] = {}
+        for kind, row in TRACKS.items():
+            for entry in fields.given(row, ()):
+                for tracked in self._resolve(kind, entry, fields):
+                    line = Line(tracked, entry.at, row.name)
+                    if lines.setdefault((kind, tracked.name), line) is not line:
+                        message = f"{tracked.name} is tracked already: the first line counts, in keepalived too"
+                        line.warn(fields, message, "remove one of the two")
+        return list(lines.values())
+
+    def _resolve(self, kind: TrackerKind, entry: Located[Reference], fields: Fields) -> list[Tracked]:
+        """Return what a line names: one source, or each virtual server that has the address."""
+        reference = entry.value
+        if kind is TrackerKind.SERVICE:
+            names = self._service_names.get(reference.name, [])
+            if not names:
+                message = f"virtual server '{reference.name}' does not exist: ignored"
+                hint = "write what follows virtual_server in its own line"
+                fields.findings.add(Severity.ERROR, entry.at.place(1), message, hint, TRACKS[kind].name)
+            return [Tracked(kind, name, reference.weight or 0, bool(reference.reverse)) for name in names]
+        declared = Weight(0) if kind is TrackerKind.INTERFACE else self._declared_weight(kind, entry, fields)
+        if declared is None:
+            return []
+        weight = declared.value if reference.weight is None else reference.weight
+        reverse = declared.reverse if reference.reverse is None else reference.reverse
+        return [Tracked(kind, reference.name, weight, reverse)]
+
+    def _declared_weight(self, kind: TrackerKind, entry: Located[Reference], fields: Fields) -> Weight | None:
+        """Return the weight in the declaration of a tracker; ``None`` if it is not declared."""
+        name, keyword, place = entry.value.name, TRACKS[kind].name, entry.at.place(1)
+        weight = self._declared.weights[kind].get(name)
+        if weight is None:
+            message = f"{keyword} '{name}' is not declared: ignored, as in keepalived"
+            fields.findings.add(Severity.ERROR, place, message, f"declare it: {_DECLARED_BY[kind]} {name} {{ … }}", keyword)
+        elif self._declared.follows(kind, name, fields.cursor.statement):
+            message = f"{keyword} '{name}' is declared further below: it counts here, keepalived ignores this line"
+            fields.findings.add(Severity.WARNING, place, message, "move the declaration above", keyword)
+        return weight
+
+    @cached_property
+    def _service_names(self) -> dict[str, list[str]]:
+        """The names of the virtual servers by each way to refer to them: an address may stand without port and protocol."""
+        names: dict[str, list[str]] = {}
+        for service in self._services:
+            address, port = service.endpoint.address, service.endpoint.port
+            if service.group:
+                spellings = [f"group {service.group}"]
+            elif service.mark:
+                spellings = [f"fwmark {service.mark}"]
+            else:
+                spellings = [f"{address} {port} {service.protocol.value}", f"{address} {port}", address]
+            for words in spellings:
+                names.setdefault(words, []).append(service.name)
+        return names

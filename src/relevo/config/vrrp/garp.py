@@ -1,0 +1,176 @@
+"""How a master announces its addresses: gratuitous ARP, and unsolicited neighbour advertisements for IPv6.
+
+Switches and neighbours learn from these messages that the addresses have moved. They may be lost, and a switch may be slow to
+open a port, so that a burst is followed by a second one, and on request by a message now and then::
+
+    global_defs {
+        vrrp_garp_master_refresh 60
+    }
+    vrrp_instance VI_1 {
+        interface eth0
+        garp_master_delay 10
+        garp_master_repeat 3
+    }
+    garp_group {
+        garp_interval 0.002
+        interfaces {
+            eth0
+            eth1
+        }
+    }
+
+A ``garp_group`` sets pauses for interfaces that lose what comes too fast.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+import msgspec
+
+from relevo.config.language.arguments import FOREVER_S, MAX_UINT, Argument, Located, boolean, entries, integer, whole_seconds
+from relevo.config.language.cursor import Cursor
+from relevo.config.language.evaluate import in_braces
+from relevo.config.language.fields import Fields
+from relevo.config.language.registry import Again, Block, Keyword
+from relevo.config.text.diagnostics import Severity
+from relevo.model import GarpPolicy
+
+
+def _pause(cursor: Cursor) -> float:
+    value = cursor.seconds(0, FOREVER_S, "an interval")
+    if value == 0:  # the file that keepalived's packages install has such a line
+        cursor.report(Severity.NOTE, "keepalived refuses an interval of 0, and then has none either", "remove the line")
+    return value
+
+
+def _elsewhere(cursor: Cursor) -> float:
+    if cursor.peek() == "all":
+        cursor.word()
+    return cursor.seconds(1, 86_400, "an interval")
+
+
+_BURST: Final = integer(0, MAX_UINT, "a count of messages", least=1, most=100)
+_LOWER_BURST: Final = integer(0, 2**31 - 1, "a count of messages", most=100)
+_DELAY: Final = whole_seconds(0, 4294, "a delay")
+_REFRESH: Final = whole_seconds(0, MAX_UINT, "an interval")
+_PAUSE: Final = Argument(_pause, "N", "s", "0..4294.967295")
+_ELSEWHERE: Final = Argument(_elsewhere, "[all] N", "s", "1..86400")
+
+# -- global_defs -----------------------------------------------------------------------------------------------------
+
+MIN_GARP: Final = Keyword("vrrp_min_garp", boolean(), "one message and no second burst, where nothing else is set")
+_MINIMAL: Final = {"vrrp_garp_master_repeat": 1, "vrrp_garp_master_delay": 0.0}
+"""What ``vrrp_min_garp`` stands for in a ``global_defs`` that lacks these lines."""
+GLOBAL_ROWS: Final[tuple[Keyword[Any], ...]] = (
+    Keyword("vrrp_garp_master_delay", _DELAY, "delay of the second gratuitous ARP burst; 0: there is none"),
+    Keyword("vrrp_garp_master_repeat", _BURST, "messages in a burst"),
+    Keyword("vrrp_garp_master_refresh", _REFRESH, "interval of refreshing while master; 0: never", resets=True),
+    Keyword("vrrp_garp_master_refresh_repeat", _BURST, "messages in a refresh"),
+    Keyword("vrrp_garp_lower_prio_delay", _DELAY, "second burst after an advert of lower priority", inherits=("global_defs.vrrp_garp_master_delay",)),
+    Keyword("vrrp_garp_lower_prio_repeat", _LOWER_BURST, "burst after an advert of lower priority", inherits=("global_defs.vrrp_garp_master_repeat",)),
+    Keyword("vrrp_garp_interval", _PAUSE, "pause between gratuitous ARP messages", target="interval_s"),
+    Keyword("vrrp_gna_interval", _PAUSE, "pause between neighbour advertisements", target="gna_interval_s"),
+    MIN_GARP,
+    Keyword("vrrp_garp_extra_if", _ELSEWHERE, "announce again and again on interfaces that adverts do not leave by"),
+    Keyword(
+        "vrrp_vmac_garp_intvl", _ELSEWHERE, "old spelling of vrrp_garp_extra_if", alias_of="vrrp_garp_extra_if",
+        note="'vrrp_vmac_garp_intvl' is the old spelling of 'vrrp_garp_extra_if'",
+    ),
+)  # fmt: skip
+
+# -- vrrp_instance ---------------------------------------------------------------------------------------------------
+
+INSTANCE_ROWS: Final[tuple[Keyword[Any], ...]] = (
+    Keyword("garp_master_delay", _DELAY, "delay of the second gratuitous ARP burst", target="delay_s", inherits=("global_defs.vrrp_garp_master_delay",)),
+    Keyword("garp_master_repeat", _BURST, "messages in a burst", target="repeat", inherits=("global_defs.vrrp_garp_master_repeat",)),
+    Keyword("garp_master_refresh", _REFRESH, "interval of refreshing while master", target="refresh_s", inherits=("global_defs.vrrp_garp_master_refresh",), resets=True),
+    Keyword("garp_master_refresh_repeat", _BURST, "messages in a refresh", target="refresh_repeat", inherits=("global_defs.vrrp_garp_master_refresh_repeat",)),
+    # What the instance itself says of a usual burst does not count for the one after a lower master: so it is in keepalived.
+    Keyword(
+        "garp_lower_prio_delay", _DELAY, "second burst after a lower master", target="lower_prio_delay_s",
+        inherits=("global_defs.vrrp_garp_lower_prio_delay", "global_defs.vrrp_garp_master_delay"),
+    ),
+    Keyword(
+        "garp_lower_prio_repeat", _LOWER_BURST, "burst after a lower master", target="lower_prio_repeat",
+        inherits=("global_defs.vrrp_garp_lower_prio_repeat", "global_defs.vrrp_garp_master_repeat"),
+    ),
+    Keyword(
+        "garp_extra_if", _ELSEWHERE, "announce again and again on interfaces that adverts do not leave by", target="elsewhere_s",
+        inherits=("global_defs.vrrp_garp_extra_if",), default_text="never",
+    ),
+    Keyword(
+        "vmac_garp_intvl", _ELSEWHERE, "old spelling of garp_extra_if", alias_of="garp_extra_if",
+        note="'vmac_garp_intvl' is the old spelling of 'garp_extra_if'",
+    ),
+)  # fmt: skip
+
+# -- garp_group ------------------------------------------------------------------------------------------------------
+
+
+def _interfaces(cursor: Cursor) -> tuple[Located[str], ...]:
+    if cursor.statement.block is None:
+        return (Located(cursor.interface(), cursor.statement),)
+    return tuple(Located(line.interface(), line.statement) for line in entries(cursor))
+
+
+_PAUSES: Final = (
+    Keyword(
+        "garp_interval",
+        _PAUSE,
+        "pause between gratuitous ARP messages on these interfaces",
+        target="interval_s",
+        inherits=("global_defs.vrrp_garp_interval",),
+    ),
+    Keyword(
+        "gna_interval",
+        _PAUSE,
+        "pause between neighbour advertisements on these interfaces",
+        target="gna_interval_s",
+        inherits=("global_defs.vrrp_gna_interval",),
+    ),
+)
+_INTERFACES: Final = Keyword("interface", Argument(_interfaces, "INTERFACE"), "an interface", again=Again.JOIN)
+GARP_GROUP: Final = Block(
+    "garp_group",
+    (
+        *_PAUSES,
+        _INTERFACES,
+        Keyword("interfaces", Argument(_interfaces, "{ INTERFACE … }", takes_block=True), "interfaces", sets="interface", again=Again.JOIN),
+    ),
+    (GarpPolicy,),
+)  # fmt: skip
+GARP_GROUPS: Final[Keyword[Any]] = Keyword(
+    "garp_group", in_braces(GARP_GROUP), "pauses between announcements by interface", again=Again.EACH
+)
+
+# -- the model ---------------------------------------------------------------------------------------------------------
+
+
+def pauses_by_interface(groups: Sequence[Fields]) -> dict[str, dict[str, float]]:
+    """Return the pauses between announcements by interface, as fields of ``GarpPolicy``; an interface belongs to one group."""
+    by_interface: dict[str, dict[str, float]] = {}
+    for fields in groups:
+        pauses = {row.target: fields[row.key] for row in _PAUSES if row.key in fields}
+        interfaces = fields.given(_INTERFACES, ())
+        if not interfaces:
+            fields.report(Severity.WARNING, "", "garp_group without an interface: ignored", "write interface NAME")
+        for interface in interfaces:
+            if interface.value in by_interface:
+                message = f"interface {interface.value} is in a garp_group already: ignored"
+                fields.findings.add(Severity.WARNING, interface.at.place(1), message, "remove one of the two", "garp_group")
+            by_interface.setdefault(interface.value, pauses)
+    return by_interface
+
+
+def garp_policy(fields: Fields, defaults: Fields, pauses: dict[str, float]) -> GarpPolicy:
+    """Return how an instance announces its addresses; ``pauses`` are those of its interface's ``garp_group``."""
+    if defaults.effective(MIN_GARP):
+        for keyword, value in _MINIMAL.items():
+            defaults.setdefault(keyword, value)
+    policy = fields.into(GarpPolicy, **defaults.values_for(GarpPolicy))
+    if defaults.effective(MIN_GARP) and (policy.refresh_s or not defaults.origin.keys().isdisjoint(_MINIMAL)):
+        message = "vrrp_min_garp changes nothing that is written; in keepalived a refresh may have no message, and a 5 be lowered"
+        fields.report(Severity.NOTE, "name", message, "write the numbers that you want instead of vrrp_min_garp")
+    return msgspec.structs.replace(policy, **pauses)

@@ -1,0 +1,165 @@
+"""The compiler's process: it turns the texts that the ``reader`` sends into a ``Reading``, and can open no file.
+
+The daemon imports this module, and must not have ``relevo.config`` in memory. So the imports of the language stand in the
+functions, and ``serve`` makes them before the process is confined. ``reading`` has the protocol.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import gc
+import math
+import os
+import resource
+import socket
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from relevo.daemon import sandbox
+from relevo.daemon.config.load_protocol import (
+    INCLUDE,
+    INSPECT,
+    READ_S,
+    RESULT,
+    Include,
+    IncludedFile,
+    Job,
+    MainFile,
+    Reading,
+    Text,
+    encode,
+    next_frame,
+)
+from relevo.errors import ConfigurationError, RelevoError
+from relevo.non_utf8 import text_of
+from relevo.wire.framing import Deframer, decoder, frame
+
+if TYPE_CHECKING:
+    from relevo.config import Compiled, Included
+
+MAX_MEMORY: Final = 4 << 30
+"""Bytes of address space of the compiler: a file of the largest size takes less."""
+COMPILER: Final = sandbox.Role(
+    "compiler",
+    "relevo-config",
+    64845,
+    "turns the text of a configuration into a model, and opens nothing",
+    ends_with_parent=True,
+    modules=(
+        "difflib",
+        "ipaddress",
+        "random",
+        "relevo.config.bgp.build_model",
+        "relevo.config.web.build_model",
+        "relevo.config.language.keepalived_keywords",
+        "relevo.config.language.suggestions",
+        "relevo.config.routes.parse_route",
+        "relevo.config.routes.parse_rule",
+        "relevo.config.text.loop_macros",
+        "relevo.wire.dns",
+        "unicodedata",
+        "urllib.parse",
+    ),
+)
+
+
+def serve(job: Job, sock: socket.socket) -> None:
+    """Run the process: confine it, compile the texts that come from ``sock``, and send the result."""
+    from relevo.config import Places, compile_text
+    from relevo.daemon.config.configuration import blocking_problem
+    from relevo.daemon.config.host_check_process import add_findings
+    from relevo.host.files.host_facts import surroundings
+
+    around = surroundings(job.file, job.config_id)  # before the confinement: the names of routing tables are in files
+    gc.disable()  # the process ends before it has garbage
+    not_confined = _confine()
+    reader, places = _Reader(sock), Places()
+    main = decoder(MainFile)(reader.receive())
+    try:
+        if main.error:
+            raise ConfigurationError(main.error, hint=main.hint)
+        compiled = compile_text(main.text, job.file, reader.include, places=places, surroundings=around)
+        reading = _as_reading(compiled, blocking_problem(compiled, strict=job.strict), not_confined)
+        if job.inspected and not reading.blocking:
+            add_findings(compiled, places, job.file, reader.inspect)
+            reading = replace(reading, findings=(*not_confined, *_log_lines(compiled)))
+        reading.texts.files.extend([Text(text_of(os.fsencode(job.file)), main.text), *reader.included_texts()])
+    except RelevoError as error:
+        reading = Reading(error=_encodable(str(error)), hint=_encodable(error.hint))
+    try:
+        result = encode(reading)
+    except UnicodeEncodeError:
+        result = encode(Reading(error="a value of the configuration is no text in UTF-8"))
+    sock.sendall(frame(RESULT + result))
+
+
+def _confine() -> list[str]:
+    """Limit memory and processor time, and drop all privileges; return what the system refused to drop."""
+    limits = {resource.RLIMIT_AS: MAX_MEMORY, resource.RLIMIT_CPU: math.ceil(READ_S), resource.RLIMIT_CORE: 0}
+    for kind, limit in limits.items():
+        with contextlib.suppress(ValueError, OSError):  # the limit is a lower one already
+            resource.setrlimit(kind, (limit, limit))
+    return sandbox.confine(COMPILER)
+
+
+class _Reader:
+    """The connection to the reader. It keeps the included files that it has received."""
+
+    def __init__(self, sock: socket.socket) -> None:
+        self._sock = sock
+        self._frames = Deframer()
+        self._decode_files = decoder(list[IncludedFile])
+        self._included: dict[Include, list[IncludedFile]] = {}
+
+    def receive(self) -> bytes:
+        message = next_frame(self._sock, self._frames)
+        if message is None:
+            os._exit(1)  # the reader has ended: nobody waits for the result
+        return message
+
+    def include(self, pattern: str, including: str) -> list[Included]:
+        from relevo.config import Included
+
+        include = Include(os.fsencode(pattern), os.fsencode(including))
+        self._sock.sendall(frame(INCLUDE + encode(include)))
+        files = self._included[include] = self._decode_files(self.receive())
+        return [Included(os.fsdecode(file.path), file.text, file.error, file.missing) for file in files]
+
+    def inspect(self, question: bytes) -> bytes:
+        self._sock.sendall(frame(INSPECT + question))
+        return self.receive().removeprefix(INSPECT)
+
+    def included_texts(self) -> Iterator[Text]:
+        for include, files in self._included.items():
+            pattern, including = text_of(include.pattern), text_of(include.including)
+            for file in files:
+                yield Text(text_of(file.path), file.text, file.error, file.missing, pattern, including)
+
+
+def _as_reading(compiled: Compiled, blocking: str, not_confined: list[str]) -> Reading:
+    from relevo.config import Severity, exit_status, render
+
+    findings = compiled.findings.in_order()
+    errors = [f"{finding.place}: {finding.message}" for finding in findings if finding.severity is Severity.ERROR]
+    more = f", and {len(errors) - 1} more" if len(errors) > 1 else ""
+    return Reading(
+        configuration=compiled.configuration,
+        findings=(*not_confined, *_log_lines(compiled)),
+        rendered=(*not_confined, *(_encodable(render(finding, compiled.sources)) for finding in findings)),
+        blocking=_encodable(blocking),
+        status=exit_status(compiled.findings),
+        torn=_encodable(compiled.findings.torn),
+        left_out=_encodable(f"{errors[0]}{more}" if errors else ""),
+    )
+
+
+def _log_lines(compiled: Compiled) -> list[str]:
+    findings = compiled.findings.in_order()
+    return [_encodable(f"{finding.place}: {finding.severity.value}: {finding.message}") for finding in findings]
+
+
+def _encodable(text: str) -> str:
+    """Escape the bytes that are no UTF-8, as file names may have them: MessagePack would refuse the text."""
+    return text.encode("utf-8", "backslashreplace").decode()

@@ -1,0 +1,162 @@
+"""Reloads at a time that a file says (keepalived.conf(5), "reload_time_file").
+
+    $ echo "2027-01-10 03:00:00Z" > /etc/keepalived/reload_at
+
+All nodes of a cluster can so switch at the same moment to a configuration that is incompatible with the former one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import time
+from collections.abc import Callable
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Final
+
+from relevo.daemon.component import Daemon, Part
+from relevo.daemon.control.requests import reload_for
+from relevo.fsm.reporting import Incident, Release, hold_if
+from relevo.host.files.text_encoding import as_utf_8
+from relevo.host.files.watched_files import FileWatcher, read_beginning
+from relevo.model import Configuration
+from relevo.model.problems import Kind, Mishap
+from relevo.model.process import ReloadSettings
+from relevo.severity import Severity
+
+LONGEST_WAIT_S: Final = 30.0
+"""The file and the clock are looked at this often, at least: the clock may be set, and the file's directory may appear."""
+MAX_LINE: Final = 64
+"""Bytes of the file that are read: a time has at most 20."""
+_TIME: Final = re.compile(r"(?:(?:(\d\d|\d{4})-(\d\d)-(\d\d)) )?(\d\d):(\d\d):(\d\d)(Z?)", re.ASCII)
+
+
+class ScheduledReload(Part):
+    """Watches the file, and reloads when its time has come."""
+
+    def __init__(self, daemon: Daemon, clock: Callable[[], float] = time.time) -> None:
+        super().__init__(daemon)
+        self._clock = clock
+        self._settings = ReloadSettings()
+        self._watcher: FileWatcher | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        self.at: float | None = None  # the Unix time of the reload that is scheduled
+
+    def match(self, configuration: Configuration) -> None:
+        """Use these settings from now on, and look at their file."""
+        settings = configuration.global_defs.reload
+        if settings.time_file != self._settings.time_file:
+            self._close()
+            self.say(Release(Kind.NOT_IN_FORCE))
+        self._settings = settings
+        if settings.time_file:
+            if self._watcher is None:
+                self._watch(settings.time_file)
+            self._update()
+
+    async def end(self) -> None:
+        self._close()
+
+    def _close(self) -> None:
+        """Forget the file and its time."""
+        if self._timer is not None:
+            self._timer.cancel()
+        if self._watcher is not None:
+            asyncio.get_running_loop().remove_reader(self._watcher.fileno())
+            self._watcher.close()
+        self._watcher, self._timer, self.at = None, None, None
+
+    def _watch(self, path: str) -> None:
+        self._watcher = FileWatcher()
+        self._watcher.watch([path])
+        asyncio.get_running_loop().add_reader(self._watcher.fileno(), self._changed)
+
+    def _changed(self) -> None:
+        if self._watcher is not None and self._watcher.changed():
+            self._update()
+
+    def _tick(self) -> None:
+        if self._watcher is not None:
+            self._watcher.sweep()  # the directory may have appeared, and can be watched now
+        self._update()
+
+    def _update(self) -> None:
+        """Reload if it is time, read the file, and set the timer."""
+        # First, because ``_read`` takes 03:00:00 for that of tomorrow as soon as it is past.
+        if self.at is not None and self.at <= self._clock():
+            self._fire()
+        former, self.at = self.at, self._read()
+        if former != self.at:
+            self._log_change(former)
+        if self._timer is not None:
+            self._timer.cancel()
+        wait_s = LONGEST_WAIT_S if self.at is None else min(LONGEST_WAIT_S, max(0.0, self.at - self._clock()))
+        self._timer = asyncio.get_running_loop().call_later(wait_s, self._tick)
+
+    def _log_change(self, former: float | None) -> None:
+        if self.at is None:
+            self.daemon.log(f"Cancelling reload scheduled for {_text(former)}", Severity.NOTICE)
+        elif former is None:
+            self.daemon.log(f"Scheduling reload for {_text(self.at)}", Severity.NOTICE)
+        else:
+            self.daemon.log(f"Reload time updated from {_text(former)} to {_text(self.at)}", Severity.NOTICE)
+
+    def _read(self) -> float | None:
+        """Return the time that the file says. A wrong one is a condition until it is put right: somebody counts on a reload."""
+        line = _first_line(self._settings.time_file)
+        if line is None:  # no file is the usual state, and how a reload is cancelled
+            self.say(Release(Kind.NOT_IN_FORCE))
+            return None
+        at = reload_time(line, self._clock())
+        complaint = f"{self._settings.time_file}: {at}" if isinstance(at, str) else ""
+        self.say(hold_if(Kind.NOT_IN_FORCE, "reload_time_file", complaint))
+        return None if isinstance(at, str) else at
+
+    def _fire(self) -> None:
+        """Reload, and remove the file unless it is to count again tomorrow."""
+        path, self.at = self._settings.time_file, None
+        line = _first_line(path)
+        if not self._settings.repeat or (line is not None and "-" in line):  # a date comes but once
+            try:
+                Path(path).unlink(missing_ok=True)
+            except OSError as error:
+                self.say(Incident(f"reload_time_file {path} cannot be removed: {error.strerror}", kind=Mishap.NOT_WRITTEN))
+        self.daemon.log("The time of reload_time_file has come", Severity.NOTICE)
+        self.daemon.begin(reload_for(self.daemon, "reload_time_file"), "reload")
+
+
+def reload_time(line: str, now: float) -> float | str:
+    """Return the Unix time that a line means, or why it means none. A time without a date is the next one after ``now``."""
+    match = _TIME.fullmatch(line)
+    if match is None:
+        return f"{line!r} is no time: write HH:MM:SS, YY-MM-DD HH:MM:SS or YYYY-MM-DD HH:MM:SS, each with Z for UTC"
+    year, month, day, hour, minute, second, utc = match.groups()
+    zone = UTC if utc else None
+    today = datetime.fromtimestamp(now, zone)
+    try:
+        at = today.replace(hour=int(hour), minute=int(minute), second=int(second), microsecond=0)
+        if year is not None:
+            at = at.replace(year=_full_year(year), month=int(month), day=int(day))
+        if at.timestamp() <= now and year is None:
+            at += timedelta(days=1)
+        due = at.timestamp()
+    except (ValueError, OverflowError, OSError) as error:  # the calendar ends with the year 9999
+        return f"{line!r} is no time: {error}"
+    return due if due > now else f"{line!r} is in the past: ignored"
+
+
+def _full_year(digits: str) -> int:
+    """Return the year; two digits from 69 to 99 are of the last century, as in strptime(3)."""
+    year = int(digits)
+    return year if len(digits) == 4 else year + (1900 if year >= 69 else 2000)
+
+
+def _first_line(path: str) -> str | None:
+    """Return the first line of a regular file, ``None`` if there is none or if it is empty."""
+    data = read_beginning(path, MAX_LINE)
+    return as_utf_8(data).decode("ascii", "replace").partition("\n")[0] if data else None
+
+
+def _text(at: float | None) -> str:
+    return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(at))

@@ -1,0 +1,278 @@
+"""The supervisor's side of discovery: it holds the discovered servers, stores them on disk, and runs ``discover command``.
+
+    worker ── SourceAnswer ──▶ DiscoveryPart ─▶ node.discovery ─▶ UseConfiguration ──▶ balancer, alerts
+    command ─▶ its output ──────┘ └── Names ──▶ worker, if the output has host names: it resolves them
+
+The daemon's working configuration is the declared one plus the discovered servers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import threading
+import time
+from collections.abc import Callable, Mapping
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+import msgspec
+
+from relevo.daemon.balancer.component import BalancerPart
+from relevo.daemon.component import Daemon
+from relevo.daemon.discovery import ENTRY, worker
+from relevo.daemon.discovery.messages import FolderReplaced, Forget, FromWorker, Names, SourceAnswer, Start, Tokens, ToWorker
+from relevo.daemon.worker_component import WorkerPart
+from relevo.discovery.base import checked, pause_of, readable
+from relevo.discovery.resolve_hosts import names_in
+from relevo.discovery.server_list import read_listing
+from relevo.errors import HostError
+from relevo.fsm.events import Log
+from relevo.fsm.reporting import Incident, hold_if, hold_these
+from relevo.host.files.atomic_write import write_at_once
+from relevo.host.files.secret_files import read_token
+from relevo.host.processes.run_command import output_of
+from relevo.host.processes.scripts import prepare
+from relevo.model import Configuration
+from relevo.model.discovery import Answer, FoundServer, PartialAnswer, Source, SourceKind, partly
+from relevo.model.problems import Kind, Level, Mishap
+from relevo.node.balancer.inputs import UseConfiguration
+from relevo.node.discovery.discovered import Discovered
+from relevo.observe.snapshot import SourceSnapshot
+
+PAUSE_S: Final = 1.0
+"""The least time between two updates of the configuration, in seconds: with ten thousand servers each takes a tenth of one."""
+COMMAND_LIMIT_S: Final = 30.0
+FIRST_S: Final = 5.0
+"""Seconds for which the start waits for a service's first servers, without which it would refuse its clients."""
+WRITE_AGAIN_S: Final = 5.0
+"""Seconds before a failed write of the servers is retried."""
+TOKENS_S: Final = 30.0
+"""Seconds between two readings of the token files."""
+
+Known = dict[str, dict[str, tuple[FoundServer, ...]]]
+"""The content of ``discovered.json``: the servers by virtual server and source."""
+
+
+class DiscoveryPart(WorkerPart[ToWorker]):
+    """Passes the sources' answers to ``Discovered``, and its servers to the other parts, at most once in ``PAUSE_S``."""
+
+    missed = Level.WARNING
+    entry = ENTRY
+    says = FromWorker
+    hears = ToWorker
+
+    def __init__(self, daemon: Daemon) -> None:
+        super().__init__(daemon)
+        self._file = daemon.options.state / "discovered.json"
+        self._declared = Configuration()  # as the file has it, without discovered servers
+        self._servers = _read(self._file)
+        self._written = self._servers
+        self._lock = threading.Lock()  # for the file: a thread may be writing it when the daemon stops
+        self._writing: asyncio.Task[None] | None = None
+        self._discovered = Discovered(self._servers)
+        self._running: dict[Source, asyncio.Task[None]] = {}  # the loop of each command
+        self._named: set[Source] = set()  # the commands whose output has ever had a host name
+        self._replaced_folders = 0
+        self._heard = asyncio.Event()  # set at every answer
+        self._tokens: dict[str, str] = {}  # by file
+        self._token_timer: asyncio.TimerHandle | None = None
+        self._publish_timer: asyncio.TimerHandle | None = None
+        self._published_at = 0.0
+
+    def complete(self, configuration: Configuration, *, rehearsed: bool = False) -> Configuration:
+        """Return a configuration with the discovered servers added; start and stop commands to match it."""
+        if rehearsed:
+            return self._discovered.rehearsed(configuration, time.monotonic(), self.daemon.configuration)
+        self._declared = configuration
+        self._log_all(self._discovered.configure(configuration, time.monotonic(), self.daemon.configuration))
+        commands = {source for source in self._sources() if source.kind is SourceKind.COMMAND}
+        for source in self._running.keys() - commands:
+            self._running.pop(source).cancel()
+            self.send(Forget(source))
+        for source in commands - self._running.keys():
+            self._running[source] = asyncio.create_task(self._poll_command(source), name=str(source))
+        self._arm()
+        return self._discovered.applied(configuration)
+
+    def match(self, configuration: Configuration) -> None:
+        """At the start, hold the balancer back if a service has no servers until its sources answer."""
+        if self.daemon.starting and self._discovered.lacks():
+            balancer = self.daemon.find(BalancerPart)
+            balancer.awaits_servers = True
+            self.daemon.begin(self._await_first_answers(balancer), "first answers")
+
+    def depends_on(self) -> object:
+        """Return the worker's sources: it is replaced when a reload changes them, or when it has lost a folder."""
+        return self._worker_sources(), self._replaced_folders
+
+    async def _await_first_answers(self, balancer: BalancerPart) -> None:
+        """Wait up to ``FIRST_S`` for the missing answers, then start the balancer."""
+        self.daemon.log("waiting for the first answers about real servers")
+        try:
+            async with asyncio.timeout(FIRST_S):
+                while self._discovered.lacks():
+                    self._heard.clear()
+                    await self._heard.wait()
+        except TimeoutError:
+            self.say(Incident(f"no answer about real servers within {FIRST_S:g} s: going on without them", kind=Mishap.GONE_ON))
+        self._publish()
+        balancer.awaits_servers = False
+        balancer.start()
+
+    def take(self, message: SourceAnswer | FolderReplaced) -> None:
+        """Process a source's answer. The update of the configuration is deferred, so that several answers share one."""
+        if isinstance(message, FolderReplaced):
+            self._replaced_folders += 1
+            self.reloaded()
+            return
+        now, before = time.monotonic(), self._discovered.changes
+        self._log_all(self._discovered.take(message.source, message.answer, now))
+        self._heard.set()
+        if self._discovered.changes != before:
+            self._wake(max(0.0, self._published_at + PAUSE_S - now))
+        self._arm()
+
+    async def end(self) -> None:
+        """Stop the worker and the commands, and write the servers to disk."""
+        try:
+            await super().end()
+        finally:
+            for pending in (*self._running.values(), self._publish_timer, self._token_timer):
+                if pending is not None:
+                    pending.cancel()
+            self._write()
+
+    def body(self) -> Callable[[socket.socket], None]:
+        self._read_tokens()
+        return partial(worker.serve, Start(tuple(self._worker_sources()), self._tokens))
+
+    async def snapshot(self) -> Mapping[str, Any]:
+        """Return the state of every source."""
+        sources = tuple(
+            SourceSnapshot(
+                service=name,
+                source=str(source),
+                servers=len(state.servers),
+                changed_at=None if state.changed_at is None else state.changed_at + self.daemon.clock.offset,
+                problem=state.problem,
+            )
+            for name, source, state in self._discovered.sources()
+        )
+        return {"sources": sources, **await super().snapshot()}
+
+    def _worker_sources(self) -> set[Source]:
+        """Return the worker's sources: all but the commands, which run in the supervisor."""
+        return {source for source in self._sources() if source.kind is not SourceKind.COMMAND}
+
+    def _sources(self) -> set[Source]:
+        services = (service.discovery for service in self._declared.virtual_servers if service.discovery is not None)
+        return {source for service in services for source in service.sources}
+
+    def _log_all(self, lines: list[Log]) -> None:
+        for line in lines:
+            self.say(line)
+
+    # -- changes -----------------------------------------------------------------------------------------------
+
+    def _arm(self) -> None:
+        due = self._discovered.deadline()
+        if due is not None and self._publish_timer is None:
+            self._wake(max(PAUSE_S, due - time.monotonic()))
+
+    def _wake(self, after_s: float) -> None:
+        if self._publish_timer is not None:
+            self._publish_timer.cancel()
+        self._publish_timer = asyncio.get_running_loop().call_later(after_s, self._publish)
+
+    def _publish(self) -> None:
+        """Give the daemon a configuration with the present servers, and store them for the next start."""
+        self._publish_timer, self._published_at = None, time.monotonic()
+        self._log_all(self._discovered.expire(self._published_at))
+        if (servers := self._discovered.remembered()) != self._servers:
+            self._servers = servers
+            if self._writing is None or self._writing.done():
+                self._writing = asyncio.create_task(self._save(), name="save the discovered servers")
+        self.daemon.configuration = self._discovered.applied(self._declared)
+        self.daemon.tell(UseConfiguration(self.daemon.configuration))
+        self._arm()
+
+    async def _save(self) -> None:
+        """Write the servers in a thread, as a disk may take seconds; repeat until the latest ones are written."""
+        while self._servers is not self._written:
+            problem = await asyncio.to_thread(self._write)
+            self.say(hold_if(Kind.STATE_NOT_KEPT, "state folder", problem))
+            if problem:
+                await asyncio.sleep(WRITE_AGAIN_S)
+
+    def _write(self) -> str:
+        """Write the servers; return the error, or an empty string."""
+        with self._lock:
+            if (servers := self._servers) is not self._written:
+                try:
+                    write_at_once(self._file, msgspec.json.encode(servers), 0o600)
+                except OSError as error:
+                    return f"{self._file}: {error.strerror}"
+                self._written = servers
+        return ""
+
+    # -- tokens ------------------------------------------------------------------------------------------------
+
+    def _read_tokens(self) -> None:
+        """Read the token files, now and every ``TOKENS_S``, and send the worker any change."""
+        tokens: dict[str, str] = {}
+        unreadable: dict[str, str] = {}
+        for file in sorted({source.token_file for source in self._sources() if source.token_file}):
+            try:
+                tokens[file] = read_token(file)
+            except HostError as error:
+                unreadable[f"token {file}"] = str(error)
+        for message in hold_these(Kind.NOT_IN_FORCE, unreadable):
+            self.say(message)
+        if tokens != self._tokens:
+            self._tokens = tokens
+            self.send(Tokens(tokens))
+        if self._token_timer is not None:
+            self._token_timer.cancel()
+        self._token_timer = None
+        if tokens or unreadable:
+            self._token_timer = asyncio.get_running_loop().call_later(TOKENS_S, self._read_tokens)
+
+    # -- commands ----------------------------------------------------------------------------------------------
+
+    async def _poll_command(self, source: Source) -> None:
+        """Run a command at its interval, for ever; its output is a list of servers."""
+        assert source.command is not None
+        while True:
+            try:
+                command = prepare(source.command, self._declared.global_defs)
+                output = await output_of(command, COMMAND_LIMIT_S)
+                answer, named = await asyncio.to_thread(_servers_in, output)
+            except Exception as error:  # no error may end the loop
+                answer, named = checked(str(error) or type(error).__name__), False
+            if named or source in self._named:
+                self._named.add(source)  # for good: otherwise the worker would keep resolving the last names that it got
+                self.send(Names(SourceAnswer.of(source, answer)))
+            else:
+                self.take(SourceAnswer.of(source, answer))
+            await asyncio.sleep(pause_of(source))
+
+
+def _servers_in(output: bytes) -> tuple[Answer, bool]:
+    """Parse a command's output, which may take a second; return the answer, and whether it has host names. ``ValueError``."""
+    answer = read_listing(output)
+    usable = checked(answer)
+    if isinstance(usable, str) or not names_in(answer):
+        return usable, False
+    if isinstance(answer, PartialAnswer):  # not ``usable``, in which host names count as invalid
+        answer = partly(answer.servers, readable(answer.problem))
+    return answer, True
+
+
+def _read(file: Path) -> Known:
+    """Return the servers that a previous daemon has stored; none if the file cannot be read."""
+    try:
+        return msgspec.json.decode(file.read_bytes(), type=Known)
+    except (OSError, msgspec.MsgspecError):
+        return {}

@@ -1,0 +1,204 @@
+"""Small parts of the supervisor that have no process: PID files, startup and shutdown scripts, IGMP reports, ``no_accept``.
+
+The classes are independent of each other. A failure of one is a condition while it lasts, or an incident at the stop, and the
+daemon runs on. Only ``enter``, which sets up the process before there are any parts, can refuse the start.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+from pathlib import Path
+from typing import Final
+
+from relevo.daemon.component import Daemon, Part
+from relevo.daemon.worker_component import Started
+from relevo.errors import HostError
+from relevo.fsm.reporting import Hold, Incident, Release, hold_if
+from relevo.host import libc
+from relevo.host.files.atomic_write import remove_pid_file, write_pid_file
+from relevo.host.network import firewall
+from relevo.host.network.netlink import NETFILTER
+from relevo.host.network.netlink_monitor import Changes
+from relevo.host.network.sysctl import KernelSetting
+from relevo.host.processes import track_processes
+from relevo.host.processes.run_command import failure_of
+from relevo.host.processes.scripts import prepare
+from relevo.model import Configuration, Script
+from relevo.model.configuration import Firewall as FirewallSettings
+from relevo.model.problems import Kind, Mishap
+from relevo.node.vrrp.effects import LocalAddresses
+from relevo.wire import nftables
+
+NETWORK_NAMESPACES: Final = "/run/netns"
+"""Where ip-netns(8) keeps namespaces by name."""
+IGMP_REPORTS: Final = Path("/proc/sys/net/ipv4/igmp_link_local_mcast_reports")
+LOOK_S: Final = 0.5
+"""Seconds from a change of nftables to the check of our rules. It runs ``nft``, and some hosts change theirs all the time."""
+
+
+def enter(configuration: Configuration, name: str) -> socket.socket | None:
+    """Enter the network namespace, set the mask and the name of this process; ``HostError`` if the namespace is not there.
+
+    ``name`` is that of a process to which the configuration gives none. Return the process connector of the former namespace,
+    ``None`` if the daemon stays in it.
+    """
+    processes = configuration.global_defs.processes
+    connector = None
+    if processes.net_namespace:
+        connector = track_processes.connector()  # before: the kernel reports processes in its first namespace alone
+        path = os.path.join(NETWORK_NAMESPACES, processes.net_namespace)
+        try:
+            descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+            try:
+                libc.setns(descriptor, libc.CLONE_NEWNET)
+            finally:
+                os.close(descriptor)
+        except OSError as error:
+            message = f"cannot enter the network namespace {processes.net_namespace}: {error.strerror}"
+            raise HostError(message, hint=f"ip netns add {processes.net_namespace}") from error
+    if processes.umask is not None:
+        os.umask(processes.umask)
+    libc.set_process_name(processes.name or name)
+    return connector
+
+
+class PidFiles(Part):
+    """Names each process in a file, where the command line asks for that."""
+
+    def hear(self, news: object) -> None:
+        if isinstance(news, Started) and (file := self.daemon.options.pid_files.get(news.name)) is not None:
+            try:
+                write_pid_file(file, news.pid)
+                self.say(Release(Kind.NOT_IN_FORCE, f"PID file {file}"))
+            except HostError as error:
+                self.say(Hold(Kind.NOT_IN_FORCE, f"PID file {file}", str(error)))
+
+    async def end(self) -> None:
+        for file in self.daemon.options.pid_files.values():
+            try:
+                remove_pid_file(file)
+            except OSError as error:
+                self.say(Incident(f"the PID file {file} cannot be removed: {error.strerror}", kind=Mishap.AT_STOP))
+
+
+class Scripts(Part):
+    """Runs ``startup_script`` before everything else, and ``shutdown_script`` after it."""
+
+    async def open(self) -> None:
+        processes = self.daemon.configuration.global_defs.processes
+        if failure := await self._run(processes.startup_script, processes.startup_script_timeout_s):
+            self.say(Hold(Kind.NOT_IN_FORCE, "startup_script", f"{failure}; only a restart runs it again"))
+
+    def match(self, configuration: Configuration) -> None:
+        if configuration.global_defs.processes.startup_script is None:
+            self.say(Release(Kind.NOT_IN_FORCE))
+
+    async def end(self) -> None:
+        processes = self.daemon.configuration.global_defs.processes
+        if failure := await self._run(processes.shutdown_script, processes.shutdown_script_timeout_s):
+            self.say(Incident(failure, kind=Mishap.AT_STOP))
+
+    async def _run(self, script: Script | None, limit_s: float) -> str:
+        """Run a script; return why it failed, or nothing."""
+        if script is None:
+            return ""
+        try:
+            command = prepare(script, self.daemon.configuration.global_defs)
+        except HostError as error:
+            return f"script {script.argv[0]}: not run: {error}"
+        failure = await failure_of(command, limit_s)
+        return failure and f"script {script.argv[0]}: {failure}"
+
+
+class LocalReports(Part):
+    """Switches off IGMP reports for 224.0.0.0/24 on request: switches flood these groups anyway (RFC 4541 §2.1.2)."""
+
+    def __init__(self, daemon: Daemon) -> None:
+        super().__init__(daemon)
+        self._setting = KernelSetting(IGMP_REPORTS)
+
+    def match(self, configuration: Configuration) -> None:
+        """Follow ``disable_local_igmp``."""
+        problem = ""
+        try:
+            if configuration.global_defs.disable_local_igmp:
+                self._setting.change("0")
+            else:
+                self._setting.restore()
+        except OSError as error:
+            problem = f"cannot write {IGMP_REPORTS}: {error.strerror}"
+        self.say(hold_if(Kind.NOT_IN_FORCE, "disable_local_igmp", problem))
+
+    async def end(self) -> None:
+        self._setting.restore()
+
+
+class Firewall(Part):
+    """Drops packets for the addresses of ``no_accept`` instances while they are on this node."""
+
+    def __init__(self, daemon: Daemon) -> None:
+        super().__init__(daemon)
+        self._local: frozenset[str] = frozenset()
+        self._dropped: frozenset[str] = frozenset()
+        self._settings = FirewallSettings()  # with which those are dropped
+        self._failed = False
+        self._changing = asyncio.Lock()
+        self._changes = Changes(NETFILTER, nftables.CHANGES, self._verify_soon)
+        self._verify_pending = False
+
+    def start(self) -> None:
+        self.daemon.begin(self._match(), "firewall")
+
+    def hear(self, news: object) -> None:
+        if isinstance(news, LocalAddresses):
+            self._local = news.addresses
+            self.daemon.begin(self._match(), "firewall")
+
+    async def end(self) -> None:
+        """Drop nothing any more."""
+        self._local = frozenset()
+        await self._match()
+
+    def _verify_soon(self) -> None:
+        if not self._verify_pending:
+            self._verify_pending = True
+            self.daemon.begin(self._verify(), "firewall")
+
+    async def _verify(self) -> None:
+        """Put the rules back if a new firewall of the host has taken them."""
+        await asyncio.sleep(LOOK_S)
+        async with self._changing:
+            self._verify_pending = False
+            if not self._dropped or self._failed or await firewall.is_in_force(self._settings):
+                return
+            self.say(Incident("the rules of no_accept were removed by another program: putting them back", kind=Mishap.SET_RIGHT))
+            self._failed = True
+        await self._match()
+
+    async def _match(self) -> None:
+        """Make the rules drop the addresses that are here now."""
+        async with self._changing:  # what to drop is read under the lock: a call that has waited applies the latest
+            addresses = self._to_drop()
+            settings, former = self.daemon.configuration.global_defs.firewall, self._settings
+            is_unchanged = addresses == self._dropped and (settings == former or not addresses)
+            if is_unchanged and not self._failed:
+                return
+            problems = [await firewall.apply(settings, addresses)]
+            if self._dropped and settings.table != former.table:  # the old table goes afterwards: no packet passes in between
+                problems.append(await firewall.apply(former, frozenset()))
+            problem = "; ".join(filter(None, problems))
+            self._dropped, self._settings = addresses, settings
+            self._failed = bool(problem and addresses)  # a reload tries it again
+            if addresses:
+                self._changes.follow()
+            else:
+                self._changes.close()
+            self.say(hold_if(Kind.NOT_IN_FORCE, "no_accept", problem if self._failed else ""))
+            if problem and not addresses:
+                self.say(Incident(f"no_accept: {problem}", kind=Mishap.GONE_ON))
+
+    def _to_drop(self) -> frozenset[str]:
+        refusing = (instance for instance in self.daemon.configuration.vrrp_instances if not instance.accept)
+        return self._local & {virtual.address for instance in refusing for virtual in instance.all_addresses}

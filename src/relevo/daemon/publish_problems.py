@@ -1,0 +1,200 @@
+"""Publishes the node's conditions: as events of the history, as alerts, and in the hellos to other directors.
+
+    Hold, Release ─────────────────────▶ ledger ─▶ a line at once ─▶ events, one for each cause ─▶ alerts
+    snapshot ─▶ verdict ─▶ what lasts ──┘   └─▶ snapshot ─▶ status, health, metrics, dashboard
+                   └─▶ Standing ─▶ the balancer's hello
+
+No process reports that a certificate expires, or that a worker hangs. So this part also polls the snapshot: every ``SOON_S``
+after any news and while something is wrong, else every ``RARELY_S``.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import Counter
+from collections.abc import Mapping
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from relevo.alerts.message import condition_alert
+from relevo.daemon.clock import is_set_within
+from relevo.daemon.component import Daemon, Part
+from relevo.daemon.mail.component import AlertsPart
+from relevo.fsm.base import earliest
+from relevo.fsm.events import ServerChanged
+from relevo.fsm.reporting import Hold, Incident, Release, own_fault
+from relevo.model.condition import Condition
+from relevo.model.problems import MAILS, TOLD_AS_CHANGES, WEBHOOK_ALERTS, Kind
+from relevo.model.reason import Reason, Why
+from relevo.node.alert_debounce import Alarms
+from relevo.node.balancer.hello_exchange import Standing
+from relevo.node.problem_registry import Change, Key
+from relevo.node.vrrp.effects import InstanceChanged
+from relevo.observe.event_history import EventKind
+from relevo.observe.health import shown, verdict
+from relevo.observe.problem_grouping import foremost, together
+from relevo.observe.service_names import spelled
+from relevo.observe.snapshot import Snapshot
+
+SOON_S: Final = 3.0
+RARELY_S: Final = 30.0
+"""Seconds between two polls of the snapshot."""
+SHARE: Final = 0.003
+"""Share of a processor that polling may take in this process; the workers need twice as much for their parts of a snapshot."""
+PASSING_S: Final = 8.0
+"""A condition of the snapshot that is over sooner is not published: a sync under way, directors that reload in turn."""
+GATHER_S: Final = 0.2
+"""Seconds in which conditions that begin are gathered: those of one cause make one event, and one alert."""
+MAX_PUBLISHED: Final = 20
+"""Rate limit: of the events of one ``GATHER_S``, and of the alerts or incidents of one kind in ``WINDOW_S``. The log has all."""
+WINDOW_S: Final = 10.0
+MAX_CHANGES: Final = 8
+"""What changes its state so often within a window is flapping, whichever state it has when somebody asks."""
+SHOWN: Final = "snapshot"
+"""The holder of the conditions that the snapshot shows."""
+
+
+class ConditionsPart(Part):
+    """Runs the ledger's timer, and publishes the conditions that begin and end in it."""
+
+    def __init__(self, daemon: Daemon) -> None:
+        super().__init__(daemon)
+        self._alarms = Alarms()
+        self._first_seen: dict[Key, float] = {}  # of what the snapshot shows
+        self._counts: Counter[str] = Counter()  # of the present window: changes by subject, the rest by kind
+        self._window_ends = 0.0
+        self._news = asyncio.Event()
+        self._timer: asyncio.TimerHandle | None = None
+        self._polling: asyncio.Task[None] | None = None
+
+    def start(self) -> None:
+        self._news.set()
+        if self._polling is None:
+            self._polling = self.daemon.begin(self._keep_polling(), "conditions")
+            self._publish_at(time.monotonic() + GATHER_S)
+
+    async def leave(self) -> None:
+        """Stop publishing: the conditions of a daemon that is stopping go to its log alone."""
+        for waiting in (self._polling, self._timer):
+            if waiting is not None:
+                waiting.cancel()
+        self._polling = None
+
+    async def snapshot(self) -> Mapping[str, Any]:
+        """Return what is held, and since when the rest has been seen."""
+        offset = self.daemon.clock.offset
+        held = self.daemon.ledger.present(but=SHOWN)
+        return {
+            "conditions": tuple(replace(condition, since_at=(condition.since_at or 0.0) + offset) for condition in held),
+            "noticed_at": {f"{kind} {subject}": at + offset for (kind, subject), at in self._first_seen.items()},
+        }
+
+    # -- what others say ---------------------------------------------------------------------------------------
+
+    def hear(self, news: object) -> None:
+        match news:
+            case Standing():
+                return  # of this part itself
+            case Hold() | Release():
+                self._publish_at(time.monotonic() + GATHER_S)
+            case Incident(kind=kind, text=text) if self._count(kind) <= MAX_PUBLISHED:
+                self.daemon.record.add(EventKind.PROBLEM, kind, "PAST", text)
+            case InstanceChanged(name=name):
+                self._note_change(name, name)
+            case ServerChanged(service=service, server=server, transition=True):
+                # Counted for each service: a server that leaves five hundred of them has changed once.
+                self._note_change(f"{service} {server}", spelled(server, server=True))
+        self._news.set()
+
+    def _note_change(self, counted: str, subject: str) -> None:
+        if self._count(counted) >= MAX_CHANGES:
+            why = Reason(Why.CHANGES_OFTEN, (str(MAX_CHANGES), f"{WINDOW_S:g} s"))
+            self.say(Hold(Kind.FLAPPING, subject, why, ask=f"relevo events {subject}", lasts_s=1.5 * WINDOW_S))
+
+    def _count(self, key: str) -> int:
+        """Count something that happens now; return how often it has in this window."""
+        if (now := time.monotonic()) >= self._window_ends:
+            self._window_ends = now + WINDOW_S
+            self._counts.clear()
+        self._counts[key] += 1
+        return self._counts[key]
+
+    # -- what the snapshot shows -------------------------------------------------------------------------------
+
+    async def _keep_polling(self) -> None:
+        pause_s = SOON_S
+        while True:
+            await asyncio.sleep(pause_s)
+            if not self._first_seen and not self.daemon.configuration.directors.addresses:
+                await is_set_within(self._news, RARELY_S)
+            self._news.clear()
+            begun = time.process_time()
+            try:
+                self._judge(await self.daemon.snapshot())
+            except Exception as error:  # the task that looks for faults must not end in silence
+                self.say(own_fault("the state of the node was not judged", error))
+            # By the processor's time, which grows with the servers. That of the clock grows on a busy machine too.
+            pause_s = min(max(SOON_S, (time.process_time() - begun) / SHARE), RARELY_S)
+
+    def _judge(self, snapshot: Snapshot) -> None:
+        now = time.monotonic()
+        derived = (condition for condition in shown(snapshot) if condition.kind not in TOLD_AS_CHANGES)
+        present = {(condition.kind, condition.subject): condition for condition in derived}
+        # The part of a silent worker is missing in the snapshot: what it showed is not known to be over.
+        complete = all(worker.answered for worker in snapshot.workers)
+        for kind, subject in self._first_seen.keys() - present.keys():
+            if complete or kind is Kind.PROCESS_SILENT:
+                del self._first_seen[kind, subject]
+                self.daemon.say(Release(kind, subject), SHOWN)
+        self._first_seen = dict.fromkeys(present, now) | self._first_seen
+        for key, condition in present.items():
+            if now - self._first_seen[key] >= PASSING_S:
+                self.daemon.say(Hold(*key, condition.why or condition.reason, condition.level, condition.ask), SHOWN)
+        if self.daemon.configuration.directors.addresses:
+            health = verdict(snapshot)
+            worst = health.problems[0].sentence if health.problems else None
+            self.daemon.tell(Standing(health.level, len(health.problems), str(worst or ""), worst))
+
+    # -- events and alerts -------------------------------------------------------------------------------------
+
+    def _publish_at(self, due: float | None) -> None:
+        if due is None or self._polling is None or (self._timer is not None and self._timer.when() <= due):
+            return
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = asyncio.get_running_loop().call_at(due, self._publish)
+
+    def _publish(self) -> None:
+        self._timer, now, ledger = None, time.monotonic(), self.daemon.ledger
+        for line in ledger.expire(now):
+            self.daemon.say(line)
+        changes = [change for change in ledger.changes() if change.condition.kind not in TOLD_AS_CHANGES]
+        for condition, begun in _grouped(changes):
+            state = condition.level.upper() if begun else "OVER"
+            self.daemon.record.add(EventKind.PROBLEM, condition.subject, state, condition.predicate)
+        for condition, begun in _grouped(self._alarms.follow(changes, now)):
+            if self._count(condition.kind) <= MAX_PUBLISHED:
+                self._alert(condition, begun=begun)
+        self._publish_at(earliest((ledger.deadline(), self._alarms.deadline())))
+
+    def _alert(self, condition: Condition, *, begun: bool) -> None:
+        configuration = self.daemon.configuration
+        # A file that asks for no mail gets none, as in keepalived. That mails do not arrive is news for the webhook alone.
+        blocks = configuration.vrrp_instances + configuration.sync_groups + configuration.virtual_servers
+        by_mail = any(block.smtp_alert for block in blocks) and condition.subject != MAILS
+        if by_mail or condition.subject != WEBHOOK_ALERTS:
+            self.daemon.find(AlertsPart).mailbox.send(condition_alert(condition, begun=begun), mail=by_mail)
+
+
+def _grouped(changes: list[Change]) -> list[Change]:
+    """Return one change for each cause, and not too many: beginnings, then the ends of those that have not begun again."""
+    begun: dict[Key, Condition] = {}
+    ended: dict[Key, Condition] = {}
+    for condition, has_begun in changes:
+        key = condition.kind, condition.subject
+        ended.pop(key, None)
+        (begun if has_begun else ended)[key] = condition
+    beginnings = [Change(condition, begun=True) for condition in foremost(together(begun.values()), MAX_PUBLISHED)]
+    return beginnings + [Change(condition, begun=False) for condition in foremost(together(ended.values()), MAX_PUBLISHED)]

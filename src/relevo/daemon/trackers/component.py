@@ -1,0 +1,243 @@
+"""The driver of ``relevo.node.trackers`` in the supervisor: runs scripts, reads files, counts processes.
+
+Scripts run here and not in the director, whose timers they must not delay. The others hear what changes.
+
+Nothing is decided here: each result goes to ``Trackers``, and what that returns goes through ``_execute``. Files and processes
+are watched by events of the kernel; where it has none, a sweep looks at them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from typing import Final
+
+from relevo.daemon.component import Daemon, Part
+from relevo.errors import HostError
+from relevo.fsm.events import Log, QuorumChanged
+from relevo.fsm.reporting import Hold, Incident, Release
+from relevo.host.files import track_files
+from relevo.host.files.track_files import read_number
+from relevo.host.files.watched_files import FileWatcher
+from relevo.host.processes.run_command import CommandResult, Outcome, run_command
+from relevo.host.processes.scripts import Command, prepare, problem_of
+from relevo.host.processes.track_processes import ProcessWatcher
+from relevo.model import Configuration, TrackerKind, TrackFile
+from relevo.model.problems import Mishap
+from relevo.node.balancer.effects import ServiceFound
+from relevo.node.trackers import Effect, RunScript, StopScript, Trackers, WatchFiles, WatchProcesses
+from relevo.node.vrrp.effects import SessionChanged
+from relevo.node.vrrp.inputs import Observation
+
+SWEEP_S: Final = 1.0
+"""Seconds between two looks at what the kernel does not report."""
+STARTS_AT_ONCE: Final = 4
+"""Scripts that are started before the supervisor does other things: to start one takes some milliseconds."""
+COALESCE_S: Final = 0.01
+"""Seconds in which several changes of a file are one: only the last number matters."""
+
+
+class TrackersPart(Part):
+    """Executes the effects of ``Trackers``."""
+
+    def __init__(self, daemon: Daemon) -> None:
+        super().__init__(daemon)
+        self.trackers = Trackers()
+        self._timer: asyncio.TimerHandle | None = None  # for their deadline
+        self._stopped = False  # a callback may still be on its way then, and must start nothing
+
+        self._commands: dict[str, Command] = {}  # of the scripts that can run, by name
+        self._running: dict[int, asyncio.Task[None]] = {}  # by the number of the run
+        self._starting = asyncio.Semaphore(STARTS_AT_ONCE)
+
+        # The watchers are made when a configuration first needs them.
+        self._files: FileWatcher | None = None
+        self._watched: tuple[TrackFile, ...] = ()
+        self._dirty: set[str] = set()  # paths that have changed, and are read in a moment
+        self._processes: ProcessWatcher | None = None
+        self._sweeping: asyncio.TimerHandle | None = None
+
+    def observed(self) -> tuple[Observation, ...]:
+        """Return the present values of all sources, for a new worker."""
+        return tuple(Observation(kind, value, name) for (kind, name), value in self.trackers.observed.items())
+
+    def start(self) -> None:
+        """Track what the configuration names. The director must know it before it gets its values."""
+        configuration = self.daemon.configuration
+        unusable = self._prepare(configuration)
+        for file in configuration.trackers.files:
+            try:
+                track_files.write_first_number(file, starting=self.daemon.starting)
+            except HostError as error:
+                self.say(Incident(f"track_file {file.name}: {error}", kind=Mishap.NOT_WRITTEN))
+        self._execute(self.trackers.configure(configuration, unusable, time.monotonic()))
+
+    def hear(self, news: object) -> None:
+        """Track virtual servers and BFD sessions."""
+        match news:
+            case QuorumChanged(service=service, up=up) | ServiceFound(service=service, up=up):
+                self._execute(self.trackers.service_changed(service, up))
+            case SessionChanged(name=name, up=up):  # the director runs BFD and knows; it is only kept for the next one
+                self.trackers.observed[TrackerKind.BFD, name] = int(up)
+
+    def _prepare(self, configuration: Configuration) -> dict[str, str]:
+        """Find the programs and users of all scripts; return why some of them cannot run, by name."""
+        self._commands, unusable = {}, {}
+        for script in configuration.trackers.scripts:
+            try:
+                command = prepare(script.script, configuration.global_defs)
+            except HostError as error:
+                unusable[script.name] = str(error)
+                continue
+            problem = problem_of(command)
+            if problem:
+                unusable[script.name] = problem
+            else:
+                self._commands[script.name] = command
+        return unusable
+
+    async def end(self) -> None:
+        """End everything that runs."""
+        self._stopped = True
+        for timer in (self._timer, self._sweeping):
+            if timer is not None:
+                timer.cancel()
+        loop = asyncio.get_running_loop()
+        if self._files is not None:
+            loop.remove_reader(self._files.fileno())
+            self._files.close()
+        self._close_processes()
+        running = list(self._running.values())
+        for task in running:
+            task.cancel()
+        if running:
+            await asyncio.wait(running)
+
+    # -- effects -----------------------------------------------------------------------------------------------
+
+    def _execute(self, effects: list[Effect]) -> None:
+        for effect in effects:
+            match effect:
+                case Log() | Hold() | Release():
+                    self.say(effect)
+                case Observation():
+                    self.daemon.tell(effect)
+                case RunScript():
+                    self._running[effect.run] = asyncio.create_task(self._run(effect), name=f"vrrp_script {effect.name}")
+                case StopScript(run=run):
+                    self._running[run].cancel()
+                case WatchFiles(files=files):
+                    self._watch_files(files)
+                case WatchProcesses():
+                    self._watch_processes(effect)
+        self._set_timer()
+
+    def _set_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        due = self.trackers.deadline()
+        if due is not None and not self._stopped:
+            self._timer = asyncio.get_running_loop().call_later(max(0.0, due - time.monotonic()), self._expire)
+
+    def _expire(self) -> None:
+        self._execute(self.trackers.expire(time.monotonic()))
+
+    async def _run(self, script: RunScript) -> None:
+        command = self._commands[script.name]
+        try:
+            result = await run_command(command.argv, limit_s=script.timeout_s, identity=command.identity, starting=self._starting)
+        finally:  # also when it is cancelled; such a run has no result
+            del self._running[script.run]
+        self._execute(self.trackers.script_ended(script.run, _reason(result), time.monotonic()))
+
+    # -- files and processes -----------------------------------------------------------------------------------
+
+    def _watch_files(self, files: tuple[TrackFile, ...]) -> None:
+        loop = asyncio.get_running_loop()
+        if self._files is not None:
+            loop.remove_reader(self._files.fileno())
+        elif files:
+            self._files = FileWatcher()
+        if self._files is None:
+            return
+        self._watched = files
+        self._files.watch(file.path for file in files)
+        loop.add_reader(self._files.fileno(), self._note_changed_files)
+        self._read({file.path for file in files})  # after the watch has begun, so that no change falls between the two
+        self._begin_sweeping()
+
+    def _note_changed_files(self) -> None:
+        assert self._files is not None
+        is_planned = bool(self._dirty)
+        self._dirty.update(self._files.changed())
+        if self._dirty and not is_planned:
+            asyncio.get_running_loop().call_later(COALESCE_S, self._read_dirty)
+
+    def _read_dirty(self) -> None:
+        dirty, self._dirty = self._dirty, set()
+        if not self._stopped:
+            self._read(dirty)
+
+    def _read(self, paths: set[str]) -> None:
+        for file in self._watched:
+            if file.path in paths:
+                self._execute(self.trackers.file_read(file.name, read_number(file.path)))
+
+    def _watch_processes(self, effect: WatchProcesses) -> None:
+        if not effect.processes:
+            self._close_processes()
+            return
+        loop = asyncio.get_running_loop()
+        if self._processes is None:
+            self._processes = ProcessWatcher(self.daemon.connector)
+            self._processes.open()
+            descriptor = self._processes.fileno()
+            if descriptor is not None:
+                loop.add_reader(descriptor, self._read_process_events)
+        self._processes.watch(effect.processes)
+        self._count()
+        self._begin_sweeping()
+
+    def _close_processes(self) -> None:
+        if self._processes is None:
+            return
+        descriptor = self._processes.fileno()
+        if descriptor is not None:
+            asyncio.get_running_loop().remove_reader(descriptor)
+        self._processes.close()
+        self._processes = None
+
+    def _read_process_events(self) -> None:
+        assert self._processes is not None
+        self._processes.read_events()
+        self._count()
+
+    def _count(self) -> None:
+        assert self._processes is not None
+        for name, count in self._processes.counts().items():
+            self._execute(self.trackers.processes_counted(name, count, time.monotonic()))
+
+    def _begin_sweeping(self) -> None:
+        if self._sweeping is None:
+            self._sweeping = asyncio.get_running_loop().call_later(SWEEP_S, self._sweep)
+
+    def _sweep(self) -> None:
+        """Look at files in directories that cannot be watched, and at processes where the kernel reports none."""
+        self._sweeping = None
+        if self._files is not None:
+            self._read(set(self._files.sweep()))
+        if self._processes is not None and not self._processes.by_events:
+            self._processes.sweep()
+            self._count()
+        if self._files is not None or self._processes is not None:
+            self._begin_sweeping()
+
+
+def _reason(result: CommandResult) -> str:
+    """Return why a run counts as failed, in keepalived's words; empty if it succeeded."""
+    if result.succeeded:
+        return ""
+    if result.outcome is Outcome.SIGNALLED:
+        return f"due to signal {result.number}"
+    return "timed out" if result.outcome is Outcome.TIMED_OUT else result.reason

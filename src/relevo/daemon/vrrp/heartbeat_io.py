@@ -1,0 +1,143 @@
+"""Connects a ``Heartbeat`` to its socket. Beats are UDP datagrams between directors: a second way beside VRRP's adverts.
+
+``Beating`` is in one of three states:
+
+    off       no ``directors``, no instances, or a key that cannot be read
+    waiting   this machine has none of the directors' addresses yet, or the port is taken: it is tried every second
+    running   beats are sent and received
+
+The worker's loop calls ``read`` when ``descriptor`` is readable, and ``expire`` at the ``deadline``. In the first two states
+nothing is heard, and the node is left with VRRP alone.
+"""
+
+from __future__ import annotations
+
+import random
+import select
+from collections.abc import Callable, Iterable, Mapping
+from typing import Final, NamedTuple
+
+from relevo.errors import HostError
+from relevo.fsm.heartbeat import QUESTION_S, Heard, Heartbeat, SendBeat
+from relevo.fsm.reporting import Hold, Said
+from relevo.host.files.key_files import Key
+from relevo.host.sockets.heartbeat_socket import MAX_READ, BeatPort
+from relevo.host.sockets.hello_socket import own_and_others
+from relevo.model import Configuration
+from relevo.model.problems import Kind
+from relevo.node.vrrp.effects import SayStances
+
+RETRY_S: Final = 1.0
+"""The address of this director may come after the daemon has started."""
+
+
+class _Settings(NamedTuple):
+    addresses: tuple[str, ...]  # of all directors, this one included
+    key: bytes
+
+
+class _Running(NamedTuple):
+    heartbeat: Heartbeat
+    port: BeatPort
+
+
+class Beating:
+    """Runs while a configuration has virtual routers and ``directors``. It passes news to ``give``, and conditions to ``say``."""
+
+    def __init__(self, epoll: select.epoll, give: Callable[[Heard], None], say: Callable[[Said], None]) -> None:
+        self.descriptor = -1
+        self._epoll = epoll
+        self._give = give
+        self._say = say
+        self._settings: _Settings | None = None  # ``None`` while off
+        self._running: _Running | None = None
+        self._said = SayStances(())  # kept for the next heartbeat: the node says it only when it changes
+        self._retry_at: float | None = None  # set while waiting
+        self._listen_at: float | None = None  # set while the socket rests after a flood
+
+    def configure(self, configuration: Configuration, keys: Mapping[str, Key], now: float) -> None:
+        """Start over if the directors or their key have changed. An unreadable key is left to the balancer to report."""
+        addresses, file = configuration.directors.addresses, configuration.directors.key_file
+        key = keys[file] if file else Key()
+        settings = _Settings(addresses, key.key) if addresses and configuration.vrrp_instances and not key.error else None
+        if settings == self._settings:
+            return
+        former, self._running, self._settings = self._running, None, settings
+        self._retry_at = None if settings is None else now
+        self._listen_at, self.descriptor = None, -1
+        if former is not None:  # last: the node answers the news below at once, and must find the new state
+            heartbeat, port = former
+            self._epoll.unregister(port.fileno())
+            port.close()
+            self._execute(heartbeat.end())
+
+    def _open(self, addresses: tuple[str, ...], key: bytes, now: float) -> None:
+        self._retry_at = now + RETRY_S
+        try:
+            own, others = own_and_others(addresses)
+        except HostError:  # the balancer reports that
+            return
+        try:
+            port = BeatPort(own, others)
+        except HostError as error:
+            self._say(Hold(Kind.NOT_IN_FORCE, "the second way", str(error), lasts_s=3 * RETRY_S))
+            return
+        self._running = _Running(Heartbeat(own, others, key, random.SystemRandom().random(), now), port)
+        self._retry_at, self.descriptor = None, port.fileno()
+        self._epoll.register(self.descriptor, select.EPOLLIN)
+        self.tell(self._said, now)
+
+    def tell(self, said: SayStances, now: float) -> None:
+        """Put the states of these virtual routers into all further beats."""
+        self._said = said
+        if self._running is not None:
+            self._running.heartbeat.say(said.stances, now)
+
+    def hear_hello(self, address: str, now: float) -> None:
+        """Note that a director which sends beats is alive."""
+        if self._running is not None:
+            for condition in self._running.heartbeat.hear_hello(address, now):
+                self._say(condition)
+
+    def read(self, now: float) -> None:
+        """Read what has come. In a flood the socket rests after each reading: this process runs before all others."""
+        if self._running is None:
+            return
+        heartbeat, port = self._running
+        datagrams = port.receive()
+        if len(datagrams) == MAX_READ:
+            self._epoll.modify(self.descriptor, 0)
+            self._listen_at = now + QUESTION_S
+        for source, payload in datagrams:
+            self._execute(heartbeat.receive(source, payload, now))
+
+    def deadline(self) -> float | None:
+        """Return when ``expire`` must be called next."""
+        if self._running is None:
+            return self._retry_at
+        due = self._running.heartbeat.deadline()
+        return due if self._listen_at is None else min(self._listen_at, due or self._listen_at)
+
+    def expire(self, now: float) -> None:
+        """Do what is due."""
+        if self._settings is not None and self._retry_at is not None and self._retry_at <= now:
+            self._open(*self._settings, now)
+        if self._listen_at is not None and self._listen_at <= now:
+            self._epoll.modify(self.descriptor, select.EPOLLIN)
+            self._listen_at = None
+        if self._running is not None:
+            self._execute(self._running.heartbeat.expire(now))
+
+    def _execute(self, effects: Iterable[SendBeat | Heard]) -> None:
+        for effect in effects:
+            if isinstance(effect, Heard):
+                self._give(effect)
+            elif self._running is not None:
+                self._send(effect, *self._running)
+
+    def _send(self, beat: SendBeat, heartbeat: Heartbeat, port: BeatPort) -> None:
+        """Send a beat, and find out whether the other daemon is gone if its host refuses beats."""
+        is_refused = port.send(beat.address, beat.payload)
+        # A former release refuses beats all the time, and would log each knock: only one that has sent beats gets any.
+        if is_refused and heartbeat.is_awaited(beat.address) and port.knock(beat.address):
+            self._execute(heartbeat.refuse(beat.address))

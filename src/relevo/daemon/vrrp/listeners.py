@@ -1,0 +1,101 @@
+"""The sockets by which the director learns what its advert sockets do not show.
+
+    claims        another host uses a virtual address, by ARP or NDP
+    owners        adverts whose source is a virtual address on this host, which the kernel drops as martians
+    undelivered   a unicast advert has not reached its peer, by ICMP
+
+Each socket is opened when it is first needed. Any host on the link can flood them, and adverts must go on. So a socket is read
+once (EPOLLONESHOT), and rests until ``resume_at``.
+"""
+
+from __future__ import annotations
+
+import select
+import time
+from collections.abc import Callable
+from typing import Final
+
+from relevo.errors import HostError
+from relevo.fsm.reporting import Hold, Release, Say, hold_if
+from relevo.host.sockets.address_conflict_listener import PAUSE_S, ClaimListener, OwnerListener
+from relevo.host.sockets.icmp_errors import UndeliveredListener
+from relevo.host.sockets.vrrp_socket import Arrived
+from relevo.model.problems import Kind
+from relevo.node.vrrp.effects import HearClaims
+from relevo.node.vrrp.inputs import AddressClaimed, Input, PeersMissed
+
+_ONCE: Final = select.EPOLLIN | select.EPOLLONESHOT
+
+
+class Listeners:
+    """Passes observations to ``give``, and the adverts of address owners to ``give_advert`` with their interface."""
+
+    def __init__(
+        self, epoll: select.epoll, give: Callable[[Input], None], give_advert: Callable[[str, Arrived], None], say: Say
+    ) -> None:
+        self.resume_at: float | None = None  # when ``resume`` is due; ``None`` while no socket rests
+        self._epoll = epoll
+        self._give = give
+        self._give_advert = give_advert
+        self._say = say
+        self._claims: dict[bool, ClaimListener] = {}  # by ``ipv6``
+        self._owners: OwnerListener | None = None
+        self._undelivered: dict[tuple[bool, bool], UndeliveredListener] = {}  # by ``ipv6`` and ``with_ah``
+
+    def hear_claims(self, effect: HearClaims) -> None:
+        """Listen for the claims and owners of these addresses, and of no others."""
+        problem = ""
+        for ipv6 in (False, True):
+            addresses = [address for address in effect.addresses if (":" in address) is ipv6]
+            try:
+                if ipv6 not in self._claims and addresses:
+                    self._claims[ipv6] = ClaimListener(ipv6=ipv6)
+                    self._epoll.register(self._claims[ipv6].fileno(), _ONCE)
+                if ipv6 in self._claims:
+                    self._claims[ipv6].listen_for(addresses)
+                if not ipv6:
+                    self._hear_owners(effect.borrowed)
+            except HostError as error:
+                problem = str(error)
+        self._say(hold_if(Kind.PROCESS_LIMITED, "the watch for rivals", problem))
+
+    def _hear_owners(self, addresses: frozenset[str]) -> None:
+        if self._owners is None and addresses:
+            self._owners = OwnerListener()
+            self._epoll.register(self._owners.fileno(), _ONCE)
+        if self._owners is not None:
+            self._owners.listen_for(addresses)
+
+    def hear_undelivered(self, *, ipv6: bool, with_ah: bool) -> None:
+        """Listen for errors about unicast adverts of this kind."""
+        if (ipv6, with_ah) in self._undelivered:
+            return
+        try:
+            listener = self._undelivered[ipv6, with_ah] = UndeliveredListener(ipv6=ipv6, with_ah=with_ah)
+            self._epoll.register(listener.fileno(), _ONCE)
+            self._say(Release(Kind.PROCESS_LIMITED, "the watch for peers"))
+        except HostError as error:
+            self._say(Hold(Kind.PROCESS_LIMITED, "the watch for peers", str(error)))
+
+    def read(self, ready: list[int]) -> None:
+        """Read the sockets whose descriptors are ``ready``, and let them rest."""
+        if self._owners is not None and self._owners.fileno() in ready:
+            for interface, advert in self._owners.receive():
+                self._give_advert(interface, advert)
+            self.resume_at = time.monotonic() + PAUSE_S
+        for claims in self._claims.values():
+            if claims.fileno() in ready:
+                for interface, claim in claims.receive():
+                    self._give(AddressClaimed(claim.address, interface, claim.hardware_address, claim.gratuitous, claim.asks))
+                self.resume_at = time.monotonic() + PAUSE_S
+        for undelivered in self._undelivered.values():
+            if undelivered.fileno() in ready:
+                self._give(PeersMissed(undelivered.receive()))
+                self.resume_at = time.monotonic() + PAUSE_S
+
+    def resume(self) -> None:
+        """End the rest of all sockets."""
+        for listener in (self._owners, *self._claims.values(), *self._undelivered.values()):
+            if listener is not None:
+                self._epoll.modify(listener.fileno(), _ONCE)
+        self.resume_at = None

@@ -1,0 +1,109 @@
+"""The director's access to the links, addresses and routes of this host, by netlink.
+
+``look`` reads them as a ``World``, whenever ``monitor`` reports a change. Each ``change_`` method executes an effect of the
+director. It returns a refusal of the kernel as an input for the director, and ``None`` after a success.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from relevo.daemon.vrrp.messages import LinkMade
+from relevo.errors import HostError
+from relevo.fsm.reporting import Hold, Incident, Release, Said
+from relevo.host.network.addresses import AddressTable
+from relevo.host.network.interfaces import Interfaces, change_monitor, watch_routes
+from relevo.host.network.routes import RouteTable
+from relevo.host.network.virtual_links import VirtualLinks
+from relevo.model import Configuration
+from relevo.model.problems import Kind, Mishap
+from relevo.node.vrrp import effects as do
+from relevo.node.vrrp.engine import Director
+from relevo.node.vrrp.inputs import LinkFailed, OperationFailed, RouteFailed, World
+from relevo.node.vrrp.links import links_to_observe
+from relevo.node.vrrp.routes import has_routes
+
+
+class Network:
+    """Holds the netlink sockets. ``send`` passes a message to the supervisor."""
+
+    def __init__(self, send: Callable[[Said | LinkMade], None]) -> None:
+        self._send = send
+        self._interfaces = Interfaces()
+        self.addresses = AddressTable()
+        self._links = VirtualLinks()
+        self._routes: RouteTable | None = None  # see ``_route_table``
+        self.monitor = change_monitor()
+        self._promotion_fails = False
+
+    def look(self, configuration: Configuration, known: World) -> World:
+        """Return the network as far as a configuration names it. What cannot be listed now is taken from ``known``."""
+        names = links_to_observe(configuration, known)
+        looked_up = (self._interfaces.find(name, virtual=virtual) for name, virtual in names.items())
+        links = {link.name: link for link in looked_up if link is not None}
+        addresses, routes, rules = known.addresses, known.routes, known.rules
+        try:
+            addresses = self.addresses.addresses({link.index: link.name for link in links.values()})
+        except HostError as error:
+            self._send(Incident(str(error), kind=Mishap.GONE_ON))
+        if self._routes is None and not has_routes(configuration):
+            return World(links, addresses)
+        try:
+            routes, rules = self._route_table().listed()
+        except HostError as error:
+            self._send(Incident(str(error), kind=Mishap.GONE_ON))
+        return World(links, addresses, routes, rules)
+
+    def change_link(self, effect: do.AddLink | do.RaiseLink | do.LowerLink | do.RemoveLink) -> LinkFailed | None:
+        """Change a virtual link, and tell the supervisor of a new one."""
+        try:
+            self._links.execute(effect)
+        except HostError as error:
+            name = effect.link.name if isinstance(effect, do.AddLink) else effect.name
+            return LinkFailed(name, str(error), raising=isinstance(effect, do.RaiseLink))
+        if isinstance(effect, do.AddLink):
+            self._send(LinkMade(effect.link.name))
+        return None
+
+    def change_address(self, effect: do.AddAddress | do.TryAddress | do.RemoveAddress) -> OperationFailed | None:
+        """Add or remove an address; ``TryAddress`` adds it and removes it again."""
+        try:
+            match effect:
+                case do.AddAddress():
+                    self.addresses.add(effect.address)
+                case do.TryAddress():
+                    self.addresses.add(effect.address)
+                    self.addresses.remove(effect.address, ())
+                case do.RemoveAddress():
+                    self.addresses.remove(effect.address, effect.survivors)
+        except HostError as error:
+            adding = not isinstance(effect, do.RemoveAddress)
+            return OperationFailed(effect.address, adding, f"{error} ({error.hint})" if error.hint else str(error))
+        return None
+
+    def change_route(self, effect: do.AddRoute | do.RemoveRoute) -> RouteFailed | None:
+        """Add or remove a route or a rule."""
+        try:
+            self._route_table().execute(effect)
+        except HostError as error:
+            return RouteFailed(effect.entry, isinstance(effect, do.AddRoute), str(error))
+        return None
+
+    def keep_promoting(self, director: Director) -> None:
+        """Keep ``promote_secondaries`` on for the links that the director names, and for no others."""
+        try:
+            self.addresses.keep_promoting(director.promoting_links)
+        except HostError as error:
+            self._promotion_fails = True
+            self._send(Hold(Kind.KERNEL_REFUSES, "promote_secondaries", str(error)))
+        else:
+            if self._promotion_fails:
+                self._send(Release(Kind.KERNEL_REFUSES, "promote_secondaries"))
+            self._promotion_fails = False
+
+    def _route_table(self) -> RouteTable:
+        """Return the table of routes. From its first use on, ``monitor`` reports changes of routes too."""
+        if self._routes is None:
+            self._routes = RouteTable()
+            watch_routes(self.monitor)
+        return self._routes

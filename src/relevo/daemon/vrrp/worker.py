@@ -1,0 +1,353 @@
+"""The director's process: the event loop that connects ``relevo.node.vrrp.engine`` to sockets and a clock.
+
+    adverts, netlink, the supervisor ─▶ input ─▶ recorder ─▶ Director ─▶ effects ─▶ _execute ─▶ sockets, netlink, the supervisor
+
+The ``Director`` decides, and this process acts. Every input goes through the recorder, so that a recording can be replayed.
+To add an effect, give it a row in ``_executors``.
+
+The loop is not asyncio's, because late adverts make other directors take over. ``select`` with a timeout is exact to some tens
+of microseconds; the timeout of epoll, which asyncio uses, has milliseconds. So the descriptors are in an epoll object, which
+does not limit their number, and ``select`` waits for that object.
+"""
+
+from __future__ import annotations
+
+import random
+import select
+import socket
+import time
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+from relevo.daemon import sandbox
+from relevo.daemon.channel import DirectorChannel
+from relevo.daemon.clock import Clock
+from relevo.daemon.messages import Ready, Rehearse, Reload, StepsTaken, Stop, TakeSnapshot
+from relevo.daemon.vrrp import ROLE
+from relevo.daemon.vrrp.advert_sockets import Ports
+from relevo.daemon.vrrp.auth_hmac_keys import advert_keys, key_files
+from relevo.daemon.vrrp.heartbeat_io import Beating
+from relevo.daemon.vrrp.listeners import Listeners
+from relevo.daemon.vrrp.messages import HelloHeard, Report, Start, ToWorker
+from relevo.daemon.vrrp.netlink_io import Network
+from relevo.errors import HostError
+from relevo.fsm.base import earliest
+from relevo.fsm.reporting import Hold, Said, limited
+from relevo.host import libc
+from relevo.host.files.key_files import Key, keys_in
+from relevo.host.network.addresses import AddressTable
+from relevo.host.network.interfaces import drain
+from relevo.host.network.neighbours import Neighbours
+from relevo.host.processes import privileges
+from relevo.host.sockets.bfd_socket import BfdPort
+from relevo.host.sockets.garp_sender import NeighbourSender
+from relevo.host.sockets.vrrp_socket import Arrived
+from relevo.model import Configuration
+from relevo.model.problems import Kind
+from relevo.model.process import DEFAULT_REALTIME_PRIORITY
+from relevo.node.plan.vrrp import DirectorBefore, director_steps, rehearse_director
+from relevo.node.recorder.ring_buffer import Memory
+from relevo.node.recorder.vrrp import DirectorRecorder, DirectorStart
+from relevo.node.vrrp import effects as do
+from relevo.node.vrrp import inputs
+from relevo.node.vrrp.engine import Director, startup_hold_s
+from relevo.node.vrrp.inputs import SetAddress, World
+from relevo.observe.vrrp_snapshot import director_snapshot
+
+STALL_S: Final = 0.1
+"""A turn of the loop that ends so much later than asked for is a stall: more than a busy scheduler makes a process wait."""
+_RANDOM: Final = random.SystemRandom()
+
+
+def serve(start: Start, recording: Memory, sock: socket.socket) -> None:
+    """Run the director worker. The supervisor reads its ``recording``."""
+    channel: DirectorChannel[ToWorker] = DirectorChannel(sock, ToWorker)
+    settings = start.configuration.global_defs.processes.director
+    priority = settings.realtime_priority
+    lacking = privileges.apply_settings(settings)
+    keys = keys_in(key_files(start.configuration))
+    refused = privileges.enable_realtime(DEFAULT_REALTIME_PRIORITY if priority is None else priority)
+    lacking += sandbox.confine(ROLE)
+    worker = DirectorWorker(start, channel, keys, recording)
+    worker.scheduling = refused or "real-time scheduling"
+    libc.settle_memory()
+    channel.send(limited("director", lacking))
+    channel.send(Ready())
+    worker.run()
+    sock.setblocking(True)  # no advert is due any more, and the last messages must arrive
+    channel.flush()
+
+
+def wake_time(now: float, due: float) -> float:
+    """Return when to wake for a deadline. A long wait is halved: a stall that ends just before the deadline must be noticed."""
+    return due if due - now < 4 * STALL_S else (now + due) / 2
+
+
+def _draw() -> float:
+    """Return a random number. A rehearsal copies the director: a function can be copied with it, a ``SystemRandom`` cannot."""
+    return _RANDOM.random()
+
+
+class DirectorWorker:
+    """Executes the effects of a ``Director`` in order, and passes it packets, messages and observations."""
+
+    def __init__(self, start: Start, channel: DirectorChannel[ToWorker], keys: Mapping[str, Key], recording: Memory) -> None:
+        self.channel = channel
+        self.scheduling = ""  # for the snapshot: "real-time scheduling", or why the system refuses it
+        self._keys = advert_keys(start.configuration, keys, former={}, say=channel.send)
+        self._clock = Clock()
+
+        self._network = Network(channel.send)
+        self._leasing = Leasing(self._network.addresses, channel.send)
+        self._announcer = NeighbourSender()
+        self._neighbours = Neighbours()
+
+        # All that the loop reads is registered in this epoll object.
+        self._epoll = select.epoll()
+        self._epoll.register(self._network.monitor.fileno(), select.EPOLLIN)
+        self._epoll.register(channel.socket.fileno(), select.EPOLLIN)
+        self._ports = Ports(self._epoll, channel.send)
+        self._listeners = Listeners(self._epoll, self._give, self._give_owners_advert, channel.send)
+        self._bfd: BfdPort | None = None  # opened by the first effect of BFD
+        self._beating = Beating(self._epoll, self._give, channel.send)
+        self._beating.configure(start.configuration, keys, time.monotonic())
+
+        self._executor_of = self._executors()
+        self._effects_of_reload: list[do.Effect] | None = None  # collected during a reload, for its report
+        self._deadline: float | None = None  # the director's, cached by ``_due``
+        self._deadline_is_stale = True
+
+        configuration = start.configuration.with_advert_keys(self._keys)
+        state = DirectorStart(
+            configuration=configuration,
+            world=self._network.look(configuration, World()),
+            masters=start.masters,
+            handed_over=start.handed_over,
+            placed=start.placed,
+            plane_ready=start.plane_ready,
+            synced=start.synced,
+            observed=start.observed,
+            hold_s=startup_hold_s(configuration, time.monotonic()) if start.first else 0.0,
+        )
+        self._recorder = DirectorRecorder(state, recording, draw=_draw, utc=time.time)
+        self.director = self._recorder.director  # for questions; whatever changes it goes by way of the recorder
+
+    # -- life --------------------------------------------------------------------------------------------------
+
+    def run(self) -> None:
+        """Run until a stop is complete. The end of the supervisor is a stop too."""
+        self._execute(self._recorder.start(time.monotonic()))
+        self._tend_addresses()
+        now = time.monotonic()
+        while not self.director.finished:
+            due = self._due()
+            wake_at = earliest((None if due is None else wake_time(now, due), self._beating.deadline(), self._leasing.deadline))
+            self._wait(wake_at)
+            before, now = now, time.monotonic()
+            if wake_at is not None and now - max(before, wake_at) > STALL_S:
+                self._execute(self._recorder.receive(inputs.StoodStill(now - before), now))
+            self._beating.expire(now)
+            if (due := self._due()) is not None and due <= now:
+                self._execute(self._recorder.expire(now))
+            if self._leasing.deadline is not None and self._leasing.deadline <= now:
+                self._observe()  # first: after a stall the addresses are gone, and the director decides whether they come back
+            if self.channel.unsent:
+                self.channel.flush()
+        self._tend_addresses()
+
+    def _due(self) -> float | None:
+        """Return the director's deadline. It is cached: most turns of the loop are for beats, and leave the director alone."""
+        if self._deadline_is_stale:
+            self._deadline_is_stale, self._deadline = False, self.director.deadline()
+        return self._deadline
+
+    def _wait(self, due: float | None) -> None:
+        """Wait for something to read, until ``due`` at the longest, and read it."""
+        resume_at = self._listeners.resume_at
+        if resume_at is not None:
+            due = resume_at if due is None else min(due, resume_at)
+        timeout = None if due is None else max(0.0, due - time.monotonic())
+        readable, _, _ = select.select([self._epoll], [], [], timeout)
+        if resume_at is not None and resume_at <= time.monotonic():
+            self._listeners.resume()
+        if not readable:
+            return
+        ready = [descriptor for descriptor, _ in self._epoll.poll(0)]
+        for descriptor in ready:
+            if descriptor == self.channel.socket.fileno():
+                self._read_supervisor()
+            elif descriptor == self._network.monitor.fileno():
+                drain(self._network.monitor)
+                self._observe()
+            elif descriptor == self._beating.descriptor:
+                self._beating.read(time.monotonic())
+            elif self._bfd is not None and descriptor == self._bfd.fileno():
+                self._execute(self._recorder.receive_all([*self._bfd.receive()], time.monotonic()))
+            elif packets := self._ports.read(descriptor):
+                self._execute(self._recorder.receive_all(packets, time.monotonic()))
+        self._listeners.read(ready)  # after the adverts: a claim may follow the advert of a new master
+
+    # -- inputs ------------------------------------------------------------------------------------------------
+
+    def _give(self, observed: inputs.Input) -> None:
+        """Pass an input to the director, and execute its effects."""
+        self._execute(self._recorder.receive(observed, time.monotonic()))
+
+    def _give_owners_advert(self, interface: str, advert: Arrived) -> None:
+        """Pass on a captured advert if its source is an address of this host. Any other has reached the advert sockets."""
+        if advert.envelope is not None and advert.envelope.source in self.director.world.usable():
+            for packet in self._ports.as_received(interface, advert):
+                self._give(packet)
+
+    def _observe(self) -> None:
+        world = self._network.look(self.director.configuration, self.director.world)
+        self._give(inputs.NetworkObserved(world))
+        self._tend_addresses()
+
+    def _tend_addresses(self) -> None:
+        self._leasing.follow(self.director, time.monotonic())
+        self._network.keep_promoting(self.director)
+
+    # -- messages of the supervisor ----------------------------------------------------------------------------
+
+    def _read_supervisor(self) -> None:
+        messages = self.channel.receive()
+        if messages is None:  # the supervisor died and cannot restart this worker, so a peer must take over
+            self._epoll.unregister(self.channel.socket.fileno())
+            self._give(inputs.StopRequested())
+            return
+        for message in messages:
+            self._take(message)
+
+    def _take(self, message: ToWorker) -> None:
+        match message:
+            case TakeSnapshot(number=number):
+                self.channel.send(Report(number, director_snapshot(self.director, self._clock.offset, self.scheduling)))
+            case Reload():
+                self._reload(message)
+            case HelloHeard(address=address):
+                self._beating.hear_hello(address, time.monotonic())
+            case Rehearse():
+                self.channel.send(self._rehearse(message))
+            case Stop():
+                self._give(inputs.StopRequested())
+            case _:
+                self._give(message)
+
+    def _reload(self, request: Reload) -> None:
+        self._keys = advert_keys(request.configuration, request.keys, former=self._keys, say=self.channel.send)
+        self._beating.configure(request.configuration, request.keys, time.monotonic())
+        before = DirectorBefore(self.director)
+        self._effects_of_reload = []
+        self._give(self._as_input(request.configuration, self._keys))
+        steps = director_steps(before, self._effects_of_reload, self.director)
+        self._effects_of_reload = None
+        self._tend_addresses()
+        self.channel.send(StepsTaken(request.number, tuple(steps)))
+
+    def _rehearse(self, request: Rehearse) -> StepsTaken:
+        keys = self._keys | {file: key.key for file, key in request.keys.items() if not key.error}
+        try:
+            steps = rehearse_director(self.director, self._as_input(request.configuration, keys), time.monotonic())
+        except Exception as error:  # a question must not end a master
+            return StepsTaken(request.number, error=f"the director cannot say what it would do: {error!r}")
+        return StepsTaken(request.number, tuple(steps))
+
+    def _as_input(self, configuration: Configuration, keys: Mapping[str, bytes]) -> inputs.Configure:
+        configuration = configuration.with_advert_keys(keys)
+        return inputs.Configure(configuration, self._network.look(configuration, self.director.world))
+
+    # -- effects -----------------------------------------------------------------------------------------------
+
+    def _executors(self) -> dict[type, Callable[[Any], inputs.Input | None]]:
+        """Return the function for each type of effect; it may answer with an input. Other effects go to the supervisor."""
+        return {
+            do.SendPacket: self._ports.send,
+            do.Confirm: lambda _: inputs.Confirmed(),
+            do.OpenPort: self._open_port,
+            do.ClosePort: self._ports.close,
+            do.LimitSenders: self._ports.limit,
+            do.HearClaims: self._listeners.hear_claims,
+            do.Announce: self._announce,
+            do.AskWhoHas: lambda effect: self._announcer.ask(effect.link, effect.address, effect.source),
+            do.ListNeighbours: self._list_neighbours,
+            do.SayStances: lambda effect: self._beating.tell(effect, time.monotonic()),
+            do.ProbePeer: lambda effect: self._neighbours.probe(effect.link, effect.address),
+            **dict.fromkeys((do.SendBfd, do.UseBfd), self._speak_bfd),
+            **dict.fromkeys((do.AddLink, do.RaiseLink, do.LowerLink, do.RemoveLink), self._network.change_link),
+            **dict.fromkeys((do.AddAddress, do.TryAddress, do.RemoveAddress), self._network.change_address),
+            **dict.fromkeys((do.AddRoute, do.RemoveRoute), self._network.change_route),
+        }
+
+    def _execute(self, effects: list[do.Effect]) -> None:
+        """Execute effects in order. Their answers go to the director after the last effect, in the same order."""
+        self._deadline_is_stale = True
+        if self._effects_of_reload is not None:
+            self._effects_of_reload += effects
+        answers = []
+        for effect in effects:
+            execute = self._executor_of.get(type(effect), self.channel.send)
+            if (answer := execute(effect)) is not None:
+                answers.append(answer)
+        if answers:
+            self._execute(self._recorder.receive_all(answers, time.monotonic()))
+
+    def _open_port(self, effect: do.OpenPort) -> inputs.Input:
+        spec = effect.spec
+        is_new_unicast = not spec.group and not spec.udp_port and self._ports.find(spec) is None
+        answer = self._ports.open(effect)
+        if is_new_unicast and isinstance(answer, inputs.PortOpened):
+            self._listeners.hear_undelivered(ipv6=":" in spec.source, with_ah=spec.ah)
+        return answer
+
+    def _announce(self, effect: do.Announce) -> inputs.Input | None:
+        link, address = effect.link, effect.address
+        forwards = ":" in address and self._network.addresses.forwards_ipv6(link.index)
+        reason = self._announcer.send(link, address, router=forwards)
+        return inputs.AnnouncementFailed(address, link.name, reason) if reason else None
+
+    def _list_neighbours(self, effect: do.ListNeighbours) -> inputs.Input:
+        return inputs.NeighboursListed(effect.link.name, *self._neighbours.listed(effect.link.index, ipv6=effect.ipv6))
+
+    def _speak_bfd(self, effect: do.SendBfd | do.UseBfd) -> inputs.Input | None:
+        if self._bfd is None:
+            self._bfd = BfdPort()
+            self._epoll.register(self._bfd.fileno(), select.EPOLLIN)
+        if isinstance(effect, do.SendBfd):
+            self._bfd.send(effect.session, effect.payload)
+            return None
+        try:
+            self._bfd.use(effect.ends)
+        except HostError as error:
+            return inputs.BfdFailed(str(error))
+        return None
+
+
+# Renews the lifetimes of virtual addresses. ``relevo.node.vrrp.engine`` says which have one, and why.
+
+
+class Leasing:
+    """Keeps the kernel's lifetimes as the director wants them. What fails goes to ``say``."""
+
+    def __init__(self, table: AddressTable, say: Callable[[Said], None]) -> None:
+        self.deadline: float | None = None
+        """When ``follow`` must be called at the latest."""
+        self._table = table
+        self._say = say
+        self._given: dict[SetAddress, int] = {}
+
+    def follow(self, director: Director, now: float) -> None:
+        """Renew what is due. The kernel tells of each renewal as of a change, which must not lead to the next one."""
+        lifetimes = director.lifetimes
+        if lifetimes == self._given and (self.deadline is None or now < self.deadline):
+            return
+        # Only those that are still there: to renew a missing address is to add it.
+        lasting = (self._given.keys() - lifetimes.keys()) & {observed.set for observed in director.world.addresses}
+        for address in (*lifetimes, *lasting):
+            try:
+                self._table.renew(address, lifetimes.get(address))
+            except HostError as error:
+                subject = f"lifetime of {address.address}"
+                self._say(Hold(Kind.KERNEL_REFUSES, subject, str(error), lasts_s=lifetimes.get(address) or self._given[address]))
+        self._given = lifetimes
+        self.deadline = now + min(lifetimes.values()) / 2 if lifetimes else None

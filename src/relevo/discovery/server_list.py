@@ -1,0 +1,154 @@
+"""Parses a list of servers from a file, a command, a URL or etcd: as lines of text, JSON, or Prometheus's ``file_sd`` format.
+
+    10.0.0.1:80 5                # a weight may follow
+    [2001:db8::1]:80
+
+    {"servers": ["10.0.0.1:80", {"address": "2001:db8::1", "port": 80, "weight": 5}]}
+
+    [{"targets": ["10.0.0.1:80", "web-2.example:80"], "labels": {"job": "web"}}]
+
+An invalid entry is skipped and reported with its position; the other entries are still used.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterable, Iterator
+from functools import lru_cache
+from ipaddress import ip_address
+from typing import Any, Final
+
+from relevo.host.files.text_encoding import read_written
+from relevo.model.discovery import Answer, FoundServer, partly
+from relevo.model.endpoint import Endpoint
+
+MAX_WEIGHT: Final = 65_535
+MAX_NAMES: Final = 16_384
+"""The size of the cache of ``is_name``."""
+NAMED: Final = 3
+"""Invalid entries that a message lists; further ones are only counted."""
+PORTS: Final = frozenset((21, 22, 25, 53, 80, 88, 110, 143, 389, 443, 465, 587, 636, 853, 993, 995))
+"""Weights below 1024 that were probably meant as ports."""
+_NAME: Final = re.compile(r"(?!-)[a-z0-9_-]{1,63}(\.[a-z0-9_-]{1,63})*\.?", re.IGNORECASE)
+"""A host name (RFC 1123 §2.1), also with underscores, which Docker's names have."""
+
+_BRACKETS: Final = re.compile(r"\[[0-9a-f.]*:[0-9a-f:.]*\]", re.IGNORECASE)
+"""An IPv6 address in brackets. It tells a list of lines that begins with one from a JSON array."""
+_WITH_PORT: Final = re.compile(r"(^[^:]*|\]):\d+$")
+
+
+def read_listing(data: bytes) -> Answer:
+    """Parse a list in any of the formats; ``ValueError`` if all entries are invalid.
+
+    An empty text is an error too, not an empty list: the file may be half written.
+    """
+    text = read_written(data).text.strip()
+    if not text:
+        raise ValueError("it is empty")
+    findings = Findings()
+    if text[0] in "[{" and _BRACKETS.match(text) is None:
+        _read_json(text, findings)
+    else:
+        for number, line in enumerate(text.splitlines(), 1):
+            if words := line.partition("#")[0].split():
+                _read_line(words, f"line {number}", findings)
+    return findings.answer()
+
+
+def _read_line(words: list[str], place: str, findings: Findings) -> None:
+    try:
+        server = server_at(words[0], words[1] if len(words) > 1 else None)
+    except ValueError as error:
+        findings.note(place, error)
+        return
+    findings.servers.append(server)
+    # People write "ADDRESS PORT" as in `real_server`. The number stays a weight, which existing lists rely on, but gets a
+    # warning.
+    if _WITH_PORT.search(words[0]) is None and ((server.weight or 0) >= 1024 or server.weight in PORTS):
+        endpoint = Endpoint(server.address, server.weight or 0)
+        findings.note(place, f"{server.weight} is taken as the weight of {words[0][:60]}; write {endpoint} if it is a port")
+
+
+def _read_json(text: str, findings: Findings) -> None:
+    try:
+        entries = json.loads(text)
+    except RecursionError:
+        raise ValueError("lists in lists without an end") from None
+    if isinstance(entries, dict):
+        entries = entries.get("servers", [entries])
+    if not isinstance(entries, list):
+        raise ValueError("'servers' is no list")
+    for place, entry in _numbered_entries(entries):
+        try:
+            findings.servers.append(_from_json(entry))
+        except ValueError as error:
+            findings.note(place, error)
+
+
+def _numbered_entries(entries: Iterable[Any]) -> Iterator[tuple[str, Any]]:
+    """Yield each entry with its position for messages; the ``targets`` of an entry are yielded one by one."""
+    for number, entry in enumerate(entries, 1):
+        if isinstance(entry, dict) and isinstance(entry.get("targets"), list):
+            yield from ((f"entry {number}, target {position}", target) for position, target in enumerate(entry["targets"], 1))
+        else:
+            yield f"entry {number}", entry
+
+
+def _from_json(entry: Any) -> FoundServer:
+    match entry:
+        case str():
+            return server_at(entry)
+        case {"address": str(address)}:
+            port = entry.get("port", 0)
+            return server_at(f"[{address}]:{port}" if ":" in address else f"{address}:{port}", entry.get("weight"))
+        case _:
+            raise ValueError(f"{json.dumps(entry)[:80]} is no server")
+
+
+def server_at(text: str, weight: object = None) -> FoundServer:
+    """Parse ``ADDRESS[:PORT]``, where the address may be a name, or IPv6 in brackets; ``ValueError`` if it is invalid."""
+    address, port = text, "0"
+    if text.startswith("["):
+        address, _, rest = text[1:].partition("]")
+        port = rest.removeprefix(":") or "0"
+    elif text.count(":") == 1:
+        address, _, port = text.partition(":")
+    try:
+        port_number = int(port)
+        weight_number = None if weight is None else int(str(weight))
+        if not 0 <= port_number <= 65_535 or not 0 <= (weight_number or 0) <= MAX_WEIGHT:
+            raise ValueError
+        return FoundServer(address if is_name(address) else str(ip_address(address)), port_number, weight_number)
+    except ValueError:
+        with_weight = "" if weight is None else f" with weight {str(weight)[:20]}"
+        raise ValueError(f"'{text[:60]}'{with_weight} is no server") from None
+
+
+@lru_cache(MAX_NAMES)  # a busy source lists the same names several times a second
+def is_name(text: str) -> bool:
+    """Whether a text is a valid host name. One that ends in a number is not: it is a mistyped address."""
+    last = text.rstrip(".").rpartition(".")[2]
+    return len(text) <= 253 and _NAME.fullmatch(text) is not None and not last.isdecimal()
+
+
+class Findings:
+    """Collects the valid servers of an answer, and the problems of its invalid entries."""
+
+    def __init__(self) -> None:
+        self.servers: list[FoundServer] = []
+        self.problems: list[str] = []
+
+    def note(self, place: str, problem: object) -> None:
+        """Record the problem of the entry at ``place``."""
+        self.problems.append(f"{place}: {problem}" if place else str(problem))
+
+    def answer(self) -> Answer:
+        """Return the servers with a summary of the problems; ``ValueError`` if there are only problems."""
+        problems = self.problems[:NAMED]
+        if len(self.problems) > NAMED:
+            problems.append(f"{len(self.problems) - NAMED} more are odd")
+        problem = "; ".join(problems)
+        if problem and not self.servers:
+            raise ValueError(problem)
+        return partly(tuple(self.servers), problem)

@@ -1,0 +1,278 @@
+"""The state machine of one health check of one real server: when to probe, and when the server counts as up or down.
+
+::
+
+    retry 1      probes      ok   fail       fail   fail   ok
+                 state       UP   RETRYING   DOWN   DOWN   UP
+                 then waits  ①    ②          ①      ①      ①        ① delay_loop   ② delay_before_retry
+
+A check starts as up, or as down with ``alpha``. As in keepalived, its first result counts at once, without retries, and a probe
+that this node could not send changes nothing. The probes themselves are in ``probes``.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable
+from copy import copy
+from typing import ClassVar, Final
+
+import msgspec
+
+from relevo.fsm.base import Rule, Table, find_rule
+from relevo.model.certificate import Certificate
+from relevo.model.checks import CheckTiming
+from relevo.model.reason import Reason, Why
+
+LOCAL_PAUSE_S: Final = 1.0
+"""Seconds between probes that fail because this node has no address or route. When its network returns, it may be master within
+seconds, and its servers must be in service by then, whatever ``delay_loop`` is."""
+
+
+class State(enum.StrEnum):
+    """The state of a check; UNPROVEN before its first result."""
+
+    UNPROVEN_UP = "unproven-up"
+    UNPROVEN_DOWN = "unproven-down"
+    UP = "up"
+    RETRYING = "retrying"
+    """Up, but the last probe failed."""
+    DOWN = "down"
+
+
+class Symbol(enum.StrEnum):
+    """Results of a probe, and the timer of the next one."""
+
+    PASSED = "passed"
+    FAILED = "failed"
+    NOT_ASKED = "not_asked"
+    DUE = "due"
+
+
+class Failure(enum.StrEnum):
+    """Why a probe failed. The values are names in metrics and status; they do not change."""
+
+    REFUSED = "connection refused"
+    TIMEOUT = "timeout"
+    UNREACHABLE = "unreachable"
+    RESET = "connection reset"
+    TLS = "tls"
+    PROTOCOL = "not http"
+    STATUS = "status"
+    DIGEST = "digest"
+    REGEX = "regex"
+    TOO_LARGE = "too large"
+    REPLY = "wrong reply"
+    SCRIPT = "script failed"
+    FILE = "number in a file"
+    SESSION = "bfd session"
+    AGENT = "agent says"
+    LOCAL = "local error"
+
+
+class Weight(msgspec.Struct, frozen=True):
+    """The weight that a check reports: a change to the configured weight, a replacement (``instead``), or a ``percent`` of it."""
+
+    value: int
+    instead: bool = False
+    percent: bool = False
+
+    def change(self, declared: int) -> int:
+        """Return the difference from the configured weight."""
+        if self.percent:
+            least = 1 if declared and self.value else 0  # rounding must not drain a server
+            return max(declared * self.value // 100, least) - declared
+        return self.value - declared if self.instead else self.value
+
+
+class Result(msgspec.Struct, frozen=True):
+    """The result of a probe."""
+
+    failure: Failure | None = None
+    """``None`` if it has passed."""
+    detail: str | Reason = ""
+    local: bool = False
+    """Whether the probe could not leave this node, for lack of an address or route."""
+    weight: Weight | None = None
+    certificate: Certificate | None = None
+    """The server's TLS certificate; of several, the one that expires first."""
+    asked: bool = True
+    """False if this node lacked something for the probe, such as a port: the result says nothing about the server."""
+
+    @classmethod
+    def not_asked(cls, why: str) -> Result:
+        """Return the result of a probe that this node could not make."""
+        return cls(Failure.LOCAL, why, local=True, asked=False)
+
+    @property
+    def passed(self) -> bool:
+        """Whether the server passed the check."""
+        return self.failure is None
+
+    @property
+    def reason(self) -> Reason | None:
+        """The failure; ``None`` if the probe passed."""
+        if self.failure is None:
+            return None
+        failure = Reason(self.failure.value)
+        return Reason(Why.OF, (failure, self.detail)) if self.detail else failure
+
+
+class Probe(msgspec.Struct, frozen=True):
+    """Start a probe; its ``Result`` is the next input."""
+
+
+class Verdict(msgspec.Struct, frozen=True):
+    """The check went up or down."""
+
+    up: bool
+    reason: Reason | None
+
+
+class FailureNoted(msgspec.Struct, frozen=True):
+    """A probe has failed without changing the verdict. It is failure ``number`` in a row."""
+
+    number: int
+    reason: Reason | None
+
+
+Effect = Probe | Verdict | FailureNoted
+_PROBE: Final = Probe()
+
+UNPROVEN_UP, UNPROVEN_DOWN, UP, RETRYING, DOWN = State
+_IN_SERVICE: Final = (UP, RETRYING, UNPROVEN_UP)
+
+
+class CheckMachine:
+    """Schedules probes by ``timing``. ``first_at`` is the time of the first one; the caller adds the random warm-up.
+
+    ``up`` is a verdict carried over from before a reload. Without one, the check starts as unproven.
+    """
+
+    def __init__(self, timing: CheckTiming, first_at: float, *, up: bool | None = None) -> None:
+        self.timing = timing
+        self.state = UNPROVEN_DOWN if timing.alpha else UNPROVEN_UP
+        if up is not None:
+            self.state = UP if up else DOWN
+        self.failures = 0
+        self.last: Result | None = None
+        self.last_at: float | None = None
+        self.hindrance: Result | None = None  # of the last probe, if that could not be made; ``last`` is an earlier one then
+        self.since = first_at
+        self._due: float | None = first_at
+
+    @property
+    def up(self) -> bool:
+        """The verdict on the server."""
+        return self.state in _IN_SERVICE
+
+    @property
+    def is_unproven(self) -> bool:
+        """Whether nothing is known of the server yet."""
+        return self.state in (UNPROVEN_UP, UNPROVEN_DOWN)
+
+    def copy(self) -> CheckMachine:
+        """Return a machine in the same state."""
+        return copy(self)
+
+    def reconfigure(self, timing: CheckTiming, next_at: float) -> None:
+        """Use other settings. The verdict stays until the next result; its probe starts at ``next_at`` at the latest."""
+        self.timing = timing
+        self._due = next_at if self._due is None else min(self._due, next_at)
+
+    def receive(self, result: Result, now: float) -> list[Effect]:
+        """Process the result of the last probe."""
+        self.hindrance = None if result.asked else result
+        if not result.asked:
+            return self._step(Symbol.NOT_ASKED, now)
+        self.last, self.last_at = result, now
+        return self._step(Symbol.PASSED if result.passed else Symbol.FAILED, now)
+
+    def deadline(self) -> float | None:
+        """When the next probe is due; ``None`` while one runs."""
+        return self._due
+
+    def expire(self, now: float) -> list[Effect]:
+        """Start a probe when it is due."""
+        if self._due is None or self._due > now:
+            return []
+        self._due = None
+        return self._step(Symbol.DUE, now)
+
+    def _step(self, symbol: Symbol, now: float) -> list[Effect]:
+        rule = find_rule(self.TRANSITIONS, self.state, symbol, "check")
+        was_up = self.up
+        effects = rule.action(self, now)
+        assert self.state in rule.targets
+        if self.up is not was_up:
+            self.since = now
+        return effects
+
+    def _schedule(self, now: float, delay_s: float, state: State) -> None:
+        self.state = state
+        self._due = now + delay_s
+
+    def _reason(self) -> Reason | None:
+        return self.last.reason if self.last else Reason(Why.NOT_CHECKED)
+
+    def _probe(self, now: float) -> list[Effect]:
+        return [_PROBE]
+
+    def _ask_again(self, now: float) -> list[Effect]:
+        self._schedule(now, min(self.timing.delay_loop_s, LOCAL_PAUSE_S), self.state)
+        return []
+
+    def _stay_up(self, now: float) -> list[Effect]:
+        self.failures = 0
+        self._schedule(now, self.timing.delay_loop_s, UP)
+        return []
+
+    def _go_up(self, now: float) -> list[Effect]:
+        self._stay_up(now)
+        return [Verdict(up=True, reason=None)]
+
+    def _stay_down(self, now: float) -> list[Effect]:
+        self.failures += 1
+        self._schedule(now, self._pause_s(), DOWN)
+        return [FailureNoted(self.failures, self._reason())]
+
+    def _go_down(self, now: float) -> list[Effect]:
+        self.failures += 1
+        self._schedule(now, self._pause_s(), DOWN)
+        return [Verdict(up=False, reason=self._reason())]
+
+    def _pause_s(self) -> float:
+        """Return the delay before a failed server is probed again; shorter while this node itself is cut off."""
+        local = self.last is not None and self.last.local
+        return min(self.timing.delay_loop_s, LOCAL_PAUSE_S) if local else self.timing.delay_loop_s
+
+    def _retry(self, now: float) -> list[Effect]:
+        if self.failures >= self.timing.retry:
+            return self._go_down(now)
+        self.failures += 1
+        self._schedule(now, self.timing.delay_before_retry_s, RETRYING)
+        return [FailureNoted(self.failures, self._reason())]
+
+    TRANSITIONS: ClassVar[Table[State, Symbol, Callable[[CheckMachine, float], list[Effect]]]] = {
+        # The first result is not retried.
+        (UNPROVEN_UP, Symbol.DUE): Rule(_probe, (UNPROVEN_UP,)),
+        (UNPROVEN_UP, Symbol.NOT_ASKED): Rule(_ask_again, (UNPROVEN_UP,)),
+        (UNPROVEN_UP, Symbol.PASSED): Rule(_stay_up, (UP,)),
+        (UNPROVEN_UP, Symbol.FAILED): Rule(_go_down, (DOWN,)),
+        (UNPROVEN_DOWN, Symbol.DUE): Rule(_probe, (UNPROVEN_DOWN,)),
+        (UNPROVEN_DOWN, Symbol.NOT_ASKED): Rule(_ask_again, (UNPROVEN_DOWN,)),
+        (UNPROVEN_DOWN, Symbol.PASSED): Rule(_go_up, (UP,)),
+        (UNPROVEN_DOWN, Symbol.FAILED): Rule(_go_down, (DOWN,)),  # a verdict, although nothing changes: it causes the alert
+        (UP, Symbol.DUE): Rule(_probe, (UP,)),
+        (UP, Symbol.NOT_ASKED): Rule(_ask_again, (UP,)),
+        (UP, Symbol.PASSED): Rule(_stay_up, (UP,)),
+        (UP, Symbol.FAILED): Rule(_retry, (RETRYING, DOWN)),
+        (RETRYING, Symbol.DUE): Rule(_probe, (RETRYING,)),
+        (RETRYING, Symbol.NOT_ASKED): Rule(_ask_again, (RETRYING,)),
+        (RETRYING, Symbol.PASSED): Rule(_stay_up, (UP,)),
+        (RETRYING, Symbol.FAILED): Rule(_retry, (RETRYING, DOWN)),
+        (DOWN, Symbol.DUE): Rule(_probe, (DOWN,)),
+        (DOWN, Symbol.NOT_ASKED): Rule(_ask_again, (DOWN,)),
+        (DOWN, Symbol.PASSED): Rule(_go_up, (UP,)),
+        (DOWN, Symbol.FAILED): Rule(_stay_down, (DOWN,)),
+    }

@@ -1,0 +1,412 @@
+"""The pool of one virtual server: which real servers are in service, and whether they make a quorum.
+
+    effects = pool.receive(CheckVerdict(server, check, up=False, reason=reason), now)  # log lines and events
+    table = pool.desired()                                                             # the entries for the data plane
+
+The live weight is the sum of the weights of the servers in service. The pool goes up when it reaches quorum + hysteresis, and
+down when it falls below quorum - hysteresis or to 0. Between the two limits the state does not change:
+
+    quorum 3, hysteresis 1, servers of weight 1:     live  4   3   2   1     0     1     2     3     4
+                                                     pool  up  up  up  down  down  down  down  down  up
+
+While the pool is down, the sorry server replaces all its servers. Without a sorry server the remaining servers stay, and only the
+notifications run, as in keepalived. A health check, a reload and ``relevo server`` all cause the same log lines and events.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable, Iterable, Mapping
+from typing import ClassVar, Final
+
+import msgspec
+
+from relevo.fsm.base import Rule, Table, earliest, find_rule, ignored
+from relevo.fsm.check import Weight
+from relevo.fsm.events import Log, QuorumChanged, ServerChanged
+from relevo.fsm.pool_entries import desired
+from relevo.fsm.reporting import Symptom
+from relevo.fsm.server_health import ServerHealth
+from relevo.model import Endpoint, RealServer, ServerMode, ServerOrder, VirtualServer
+from relevo.model.diff import CheckName
+from relevo.model.problems import Kind
+from relevo.model.reason import Reason, Why, in_words
+from relevo.model.service_table import Desired
+
+
+class State(enum.StrEnum):
+    """UP: the pool has its quorum."""
+
+    UP = "up"
+    DOWN = "down"
+
+
+class Symbol(enum.StrEnum):
+    """The live weight compared with quorum and hysteresis."""
+
+    ENOUGH = "enough"
+    BETWEEN = "between"
+    TOO_LITTLE = "too_little"
+
+
+BY_ORDER: Final = CheckName("relevo server", 0)
+BY_RELOAD: Final = CheckName("reload", 0)
+"""These two take the place of the check's name in an event that an administrator has caused."""
+NO_WEIGHTS: Final[Mapping[Endpoint, Mapping[CheckName, Weight]]] = {}
+GROW_S: Final = 1.0
+"""Seconds between two updates of the plane's weights during slow starts, however many servers are starting."""
+
+
+# -- inputs and effects -----------------------------------------------------------------------------------------------
+
+
+class CheckVerdict(msgspec.Struct, frozen=True):
+    """A health check of a server has gone up or down."""
+
+    server: Endpoint
+    check: CheckName
+    up: bool
+    reason: Reason | None = None
+
+
+class CheckWeight(msgspec.Struct, frozen=True):
+    """A health check has reported a weight for a server; ``None`` withdraws its earlier report."""
+
+    server: Endpoint
+    check: CheckName
+    weight: Weight | None
+
+
+class Grown(msgspec.Struct, frozen=True):
+    """A slow start has raised weights: the plane must be updated."""
+
+
+Effect = Log | ServerChanged | QuorumChanged | Grown
+
+
+class PoolMachine:
+    """The pool of ``service``.
+
+    ``down`` lists the checks that start as failed (``alpha``). ``weights`` are the weights that checks have already reported.
+    """
+
+    def __init__(
+        self,
+        service: VirtualServer,
+        now: float,
+        down: Iterable[tuple[Endpoint, CheckName, Reason]] = (),
+        weights: Mapping[Endpoint, Mapping[CheckName, Weight]] = NO_WEIGHTS,
+        *,
+        had_quorum: bool = False,
+    ) -> None:
+        self.service = service
+        self.servers = {
+            server.endpoint: ServerHealth(server, since=now, weights=dict(weights.get(server.endpoint, {})))
+            for server in service.real_servers
+        }
+        for endpoint, check, reason in down:
+            if endpoint in self.servers:
+                self.servers[endpoint].failing[check] = reason
+                self.servers[endpoint].is_awaited = True
+        # Updated with every change, not summed each time: ten thousand servers may fail one after the other.
+        self._live_weight = sum(health.live_weight for health in self.servers.values())
+        self.state = State.DOWN
+        # The hysteresis counts at a start too, as in keepalived.
+        if self._symbol() is Symbol.ENOUGH or (had_quorum and self._symbol() is Symbol.BETWEEN):
+            self.state = State.UP
+        self.since = now
+        self._growing: dict[Endpoint, ServerHealth] = {}
+        self._grown_at = now
+        self._may_have_kept = False  # false only if ``max_unavailable`` keeps no server: it saves a scan of all servers
+        self._desired: list[Desired] | None = None  # the cache of ``desired``; every change must clear it
+
+    # -- health checks and orders ------------------------------------------------------------------------------
+
+    def receive(self, result: CheckVerdict | CheckWeight, now: float) -> list[Effect]:
+        """Process the result of a health check; return the effects, in order."""
+        self._desired = None
+        return self._take_weight(result, now) if isinstance(result, CheckWeight) else self._take_verdict(result, now)
+
+    def _take_verdict(self, verdict: CheckVerdict, now: float) -> list[Effect]:
+        health, check, reason = self.servers[verdict.server], verdict.check, verdict.reason
+        was_up, old_live_weight = health.up, health.live_weight
+        if verdict.up:
+            health.failing.pop(check, None)
+            if not health.failing:
+                health.kept_since = None
+        else:
+            # If too many servers fail at once, the fault is more likely in the check or in this node: keep the server.
+            if was_up and self._removable() <= 0:
+                health.kept_since = health.kept_since or now
+                self._may_have_kept = True
+            health.failing[check] = reason or Reason(Why.NOT_CHECKED)
+        self._live_weight += health.live_weight - old_live_weight
+        if health.up is not was_up:
+            return self._server_turned(health, check, reason, now)
+        if was_up and not verdict.up:
+            return self._report_kept(health.server, check, reason)
+        # The server stays as it is. But the first failure of one that started as down (``alpha``) is reported as a transition,
+        # so that the administrator gets an alert.
+        first_failure = health.is_awaited and not verdict.up
+        if first_failure:
+            health.is_awaited = False
+        changed = self._event(health.server, verdict.up, check, reason, transition=first_failure)
+        in_maintenance = health.order is not None and health.order.mode is ServerMode.MAINT
+        return [msgspec.structs.replace(changed, in_maintenance=in_maintenance)]
+
+    def _take_weight(self, result: CheckWeight, now: float) -> list[Effect]:
+        health = self.servers[result.server]
+        if health.weights.get(result.check) == result.weight:
+            return []
+        old_weight, old_live_weight = health.weight, health.live_weight
+        if result.weight is None:
+            del health.weights[result.check]
+        else:
+            health.weights[result.check] = result.weight
+        self._live_weight += health.live_weight - old_live_weight
+        if health.weight == old_weight or not health.up:
+            return []
+        return [self._weight_line(health, old_weight), *self._update_quorum(now)]
+
+    def set_order(self, server: Endpoint, order: ServerOrder | None, now: float) -> list[Effect]:
+        """Apply an order of ``relevo server``; ``None`` leaves the server to the configuration and the checks again."""
+        health = self.servers[server]
+        if health.order == order:
+            return []
+        self._desired = None
+        was_up, old_weight, old_live_weight = health.up, health.weight, health.live_weight
+        health.order = order
+        self._live_weight += health.live_weight - old_live_weight
+        reason = in_words(order.told() if order is not None else ServerMode.READY.value)
+        if health.up is not was_up:
+            return self._server_turned(health, BY_ORDER, reason, now)
+        if health.up and health.weight != old_weight:
+            return [self._weight_line(health, old_weight), *self._update_quorum(now)]
+        return []
+
+    def _server_turned(self, health: ServerHealth, by: CheckName, reason: Reason | None, now: float) -> list[Effect]:
+        """A server has just entered or left service: begin its slow start, report it, and judge the quorum again."""
+        health.turn(now)
+        if health.grows_at() is not None:
+            self._growing[health.server.endpoint] = health
+        return [*self._report_change(health.server, health.up, by, reason), *self._remove_kept(now), *self._update_quorum(now)]
+
+    # -- max_unavailable: failing servers that are kept in service ---------------------------------------------
+
+    def _removable(self) -> int:
+        """Return how many more servers the health checks may take out of service."""
+        if not self.service.max_unavailable:
+            return len(self.servers)
+        limit = max(1, len(self.servers) * self.service.max_unavailable // 100)  # at least one, even in a small pool
+        return limit - sum(not health.up for health in self.servers.values())
+
+    def _remove_kept(self, now: float) -> list[Effect]:
+        """Remove as many kept servers as the limit now allows, beginning with the one that failed first."""
+        if not self._may_have_kept:
+            return []
+        kept = [health for health in self.servers.values() if health.kept_since is not None and health.up]
+        self._may_have_kept = any(health.kept_since is not None for health in self.servers.values())
+        effects: list[Effect] = []
+        kept.sort(key=lambda health: health.kept_since or 0.0)
+        for health in kept[: max(0, self._removable())]:
+            self._live_weight -= health.live_weight
+            health.kept_since = None
+            health.turn(now)
+            check, reason = next(iter(health.failing.items()))
+            effects += self._report_change(health.server, False, check, reason)
+        return effects
+
+    # -- reloads -----------------------------------------------------------------------------------------------
+
+    def begin(self) -> list[Effect]:
+        """Report the initial state. Like keepalived, report nothing for a pool that starts down and has no sorry server."""
+        if self.state is State.DOWN and not self.uses_sorry:
+            return []
+        return self._quorum_changed()
+
+    def reconfigure(
+        self,
+        service: VirtualServer,
+        failing: Mapping[Endpoint, Mapping[CheckName, Reason]],
+        now: float,
+        weights: Mapping[Endpoint, Mapping[CheckName, Weight]] = NO_WEIGHTS,
+    ) -> list[Effect]:
+        """Apply a reload, given the present results of the checks. The pool keeps its state, so the hysteresis still applies."""
+        self._desired = None
+        old_servers, old_sorry = self.servers, self._sorry_in_use()
+        self.service = service
+        self.servers = {}
+        effects: list[Effect] = []
+        for server in service.real_servers:
+            old = old_servers.get(server.endpoint)
+            health = ServerHealth(server, dict(failing.get(server.endpoint, {})), now, dict(weights.get(server.endpoint, {})))
+            if old is not None:
+                health.order = old.order
+                if health.failing:
+                    keep = old.up and service.max_unavailable > 0  # for now: ``_remove_kept`` below applies the limit
+                    health.kept_since = old.kept_since or (now if keep else None)
+            effects += self._reload_server(old, health, now)
+            self.servers[server.endpoint] = health
+        for endpoint, old in old_servers.items():
+            if endpoint not in self.servers and old.up:
+                effects += self._report_change(old.server, False, BY_RELOAD, Reason(Why.REMOVED))
+
+        self._live_weight = sum(health.live_weight for health in self.servers.values())
+        self._growing = {endpoint: health for endpoint, health in self.servers.items() if health.grows_at() is not None}
+        self._may_have_kept = True
+        effects += self._remove_kept(now)
+        effects += self._update_quorum(now, log_sorry=False)  # logged below: the reload may have replaced the sorry server
+        return effects + self._reload_sorry(old_sorry)
+
+    def _reload_server(self, before: ServerHealth | None, health: ServerHealth, now: float) -> list[Effect]:
+        """Carry a server's state over a reload, and report its changes. ``before`` is ``None`` for a new server."""
+        server = health.server
+        if before is None:
+            health.turn(now)
+            health.is_awaited = not health.up
+            return self._report_change(server, True, BY_RELOAD, Reason(Why.ADDED)) if health.up else []
+        if before.up is not health.up:
+            health.turn(now)
+            reason = Reason(Why.CHECK_REMOVED) if health.up else next(iter(health.failing.values()))
+            return self._report_change(server, health.up, BY_RELOAD, reason)
+        health.continue_from(before)
+        return [self._weight_line(health, before.weight)] if health.up and before.weight != health.weight else []
+
+    def _reload_sorry(self, old: Endpoint | None) -> list[Effect]:
+        """Log the change if the sorry server in use is no longer ``old``."""
+        new = self._sorry_in_use()
+        effects: list[Effect] = []
+        if old is not None and old != new:
+            effects.append(self._sorry_line(old, used=False))
+        if new is not None and new != old:
+            effects.append(self._sorry_line(new, used=True))
+        return effects
+
+    def _sorry_in_use(self) -> Endpoint | None:
+        return self.service.sorry_server if self.uses_sorry else None
+
+    def end(self) -> list[Effect]:
+        """Report that a reload has removed the virtual server, and with it its servers."""
+        name = self.service.name
+        quorum_lost = [QuorumChanged(name, up=False, weight=0)] if self.state is State.UP else []
+        reason = Reason(Why.SERVICE_REMOVED)
+        servers = [self._event(server, False, BY_RELOAD, reason, transition=True) for server in self._in_plane()]
+        return [Log(f"Removing VS {name} by a reload"), *quorum_lost, *servers]
+
+    # -- slow starts -------------------------------------------------------------------------------------------
+
+    def deadline(self) -> float | None:
+        """Return when the next step of a ``slow_start`` is due. The steps of all servers are batched, once in ``GROW_S``."""
+        due = earliest(health.grows_at() for health in self._growing.values())
+        return None if due is None else max(due, self._grown_at + GROW_S)
+
+    def expire(self, now: float) -> list[Effect]:
+        """Take the steps of slow starts that are due."""
+        due = self.deadline()
+        if due is None or due > now:
+            return []
+        self._desired = None
+        self._grown_at = now
+        for health in self._growing.values():
+            health.grow(now)
+        self._growing = {endpoint: health for endpoint, health in self._growing.items() if health.grows_at() is not None}
+        return [Grown()]
+
+    # -- queries -----------------------------------------------------------------------------------------------
+
+    def live_weight(self) -> int:
+        """Return the sum of the weights of the servers that are up."""
+        return self._live_weight
+
+    @property
+    def uses_sorry(self) -> bool:
+        """Whether the sorry server replaces the pool's servers."""
+        return self.state is State.DOWN and self.service.sorry_server is not None
+
+    def desired(self) -> list[Desired]:
+        """Return the entries that the plane must have. They are cached, as the plane is compared with them every few seconds."""
+        if self._desired is None:
+            self._desired = desired(self.service, self.servers.values(), uses_sorry=self.uses_sorry)
+        return self._desired
+
+    def _in_plane(self) -> list[RealServer]:
+        """Return the live servers that the plane has. Beside the sorry server it has only those with ``inhibit_on_failure``."""
+        live = (health.server for health in self.servers.values() if health.up)
+        return [server for server in live if not self.uses_sorry or server.inhibit_on_failure]
+
+    def names_in_plane(self) -> tuple[str, ...]:
+        """Return the names of the live servers in the plane, as logs and scripts show them."""
+        return tuple(server.endpoint.formatted(self.service.protocol) for server in self._in_plane())
+
+    # -- log lines and events, in keepalived's wording ---------------------------------------------------------
+
+    def _event(self, server: RealServer, up: bool, by: CheckName, reason: Reason | None, *, transition: bool) -> ServerChanged:
+        endpoint = server.endpoint.formatted(self.service.protocol)
+        return ServerChanged(self.service.name, endpoint, up=up, transition=transition, check=by.kind, reason=reason)
+
+    def _report_change(self, server: RealServer, up: bool, by: CheckName, reason: Reason | None) -> list[Effect]:
+        """Report that a server enters or leaves service. The reason of a check is left out: the check has logged it."""
+        verb, preposition = ("Adding", "to") if up else ("Removing", "from")
+        because = f" ({reason})" if by in (BY_ORDER, BY_RELOAD) else ""
+        if up and server.slow_start_s:
+            because += f", to its full weight within {server.slow_start_s:g} s"
+        event = self._event(server, up, by, reason, transition=True)
+        return [Log(f"{verb} service {event.server} {preposition} VS {event.service}{because}"), event]
+
+    def _report_kept(self, server: RealServer, check: CheckName, reason: Reason | None) -> list[Effect]:
+        event = self._event(server, False, check, reason, transition=False)
+        limit = f"max_unavailable {self.service.max_unavailable}%"
+        text = f"Keeping service {event.server} of VS {event.service}, which fails ({reason}): {limit}"
+        return [Symptom(text, kind=Kind.SERVERS_DOWN), event]
+
+    def _weight_line(self, health: ServerHealth, before: int) -> Log:
+        server = health.server.endpoint.formatted(self.service.protocol)
+        return Log(f"Changing weight from {before} to {health.weight} for active service {server} of VS {self.service.name}")
+
+    def _sorry_line(self, endpoint: Endpoint, used: bool) -> Log:
+        verb, preposition = ("Adding", "to") if used else ("Removing", "from")
+        return Log(f"{verb} sorry server {endpoint.formatted(self.service.protocol)} {preposition} VS {self.service.name}")
+
+    def _quorum_changed(self) -> list[Effect]:
+        name, quorum, hysteresis = self.service.name, self.service.quorum, self.service.hysteresis
+        weight, up = self._live_weight, self.state is State.UP
+        if up:
+            line = Log(f"Gained quorum {quorum}+{hysteresis}={quorum + hysteresis} <= {weight} for VS {name}")
+        else:
+            text = f"Lost quorum {quorum}-{hysteresis}={quorum - hysteresis} > {weight} for VS {name}"
+            line = Symptom(text, kind=Kind.SERVICE_DOWN)
+        return [line, QuorumChanged(name, up, weight)]
+
+    # -- the quorum --------------------------------------------------------------------------------------------
+
+    def _update_quorum(self, now: float, *, log_sorry: bool = True) -> list[Effect]:
+        """Compare the live weight with the quorum, and change the state by ``TRANSITIONS``."""
+        rule = find_rule(self.TRANSITIONS, self.state, self._symbol(), self.service.name)
+        effects = rule.action(self, now)
+        assert self.state in rule.targets
+        if effects and log_sorry and self.service.sorry_server is not None:
+            effects.append(self._sorry_line(self.service.sorry_server, self.uses_sorry))
+        return effects
+
+    def _symbol(self) -> Symbol:
+        weight, quorum, hysteresis = self._live_weight, self.service.quorum, self.service.hysteresis
+        if weight >= quorum + hysteresis and weight > 0:
+            return Symbol.ENOUGH
+        if weight == 0 or weight < quorum - hysteresis:
+            return Symbol.TOO_LITTLE
+        return Symbol.BETWEEN
+
+    def _lose(self, now: float) -> list[Effect]:
+        self.state, self.since = State.DOWN, now
+        return self._quorum_changed()
+
+    def _gain(self, now: float) -> list[Effect]:
+        self.state, self.since = State.UP, now
+        return self._quorum_changed()
+
+    TRANSITIONS: ClassVar[Table[State, Symbol, Callable[[PoolMachine, float], list[Effect]]]] = {
+        (State.UP, Symbol.TOO_LITTLE): Rule(_lose, (State.DOWN,)),
+        **ignored(State.UP, Symbol.ENOUGH, Symbol.BETWEEN),
+        (State.DOWN, Symbol.ENOUGH): Rule(_gain, (State.UP,)),
+        **ignored(State.DOWN, Symbol.BETWEEN, Symbol.TOO_LITTLE),
+    }

@@ -1,0 +1,109 @@
+"""What the data plane must have of a pool: the virtual server, and the real servers that get connections or keep them.
+
+A server is in the plane with its weight, is there with weight 0 and keeps its connections, or is absent:
+
+                                     as a rule     with inhibit_on_failure
+    up                               its weight    its weight
+    down                             absent        0
+    up, the sorry server answers     absent *      0                          * 0 while it is drained
+
+These are pure functions of what ``pool`` has decided; they keep nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+import msgspec
+
+from relevo.fsm.server_health import ServerHealth
+from relevo.model import Endpoint, Forwarding, ServiceKey, VirtualServer
+from relevo.model.service_table import Desired, ServerEntry, ServiceEntry, flag_names
+
+
+def desired(service: VirtualServer, servers: Iterable[ServerHealth], *, uses_sorry: bool) -> list[Desired]:
+    """Return the entries of a service: one, or one for each member of its group, all with the same servers."""
+    entries = [entry for health in servers if (entry := _entry(service, health, uses_sorry)) is not None]
+    if service.sorry_server is not None and (uses_sorry or service.sorry_server_inhibit):
+        entries = _with_sorry(service, service.sorry_server, entries, uses_sorry)
+    return [_of_key(service, key, entries) for key in service.keys]
+
+
+def _entry(service: VirtualServer, health: ServerHealth, uses_sorry: bool) -> ServerEntry | None:
+    """Return the entry of a server; ``None`` if the plane must not have it, so that its connections are cut."""
+    server = health.server
+    if not health.up and not server.inhibit_on_failure:
+        return None
+    if uses_sorry and not (health.drains or server.inhibit_on_failure):
+        return None
+    return ServerEntry(
+        endpoint=server.endpoint,
+        weight=health.present_weight if health.up and not uses_sorry else 0,  # weight 0 takes none and keeps those it has
+        forwarding=server.forwarding,
+        tunnel=server.tunnel,
+        local_addresses=_local_addresses(service, server.endpoint, server.forwarding),
+        upper_threshold=server.upper_threshold,
+        lower_threshold=server.lower_threshold,
+        proxy_protocol=server.proxy_protocol,
+    )
+
+
+def _with_sorry(service: VirtualServer, sorry: Endpoint, entries: list[ServerEntry], uses_sorry: bool) -> list[ServerEntry]:
+    """Return the entries with the sorry server. It may be one of the pool's servers too, and is listed once."""
+    if uses_sorry:
+        entries = [entry for entry in entries if entry.endpoint != sorry]
+    elif any(entry.endpoint == sorry for entry in entries):
+        return entries
+    forwarding = service.sorry_forwarding or service.forwarding
+    stand_in = ServerEntry(
+        endpoint=sorry,
+        weight=1 if uses_sorry else 0,
+        forwarding=forwarding,
+        tunnel=service.tunnel if service.sorry_forwarding is None else service.sorry_tunnel,
+        local_addresses=_local_addresses(service, sorry, forwarding),
+    )
+    return [*entries, stand_in]
+
+
+def _local_addresses(service: VirtualServer, server: Endpoint, forwarding: Forwarding) -> tuple[str, ...]:
+    """Return those of the server's IP version. Without any, the plane takes the node's own."""
+    if forwarding is not Forwarding.FULLNAT:
+        return ()
+    return tuple(address for address in service.local_addresses if (":" in address) == (":" in server.address))
+
+
+def _of_key(service: VirtualServer, key: ServiceKey, servers: Sequence[ServerEntry]) -> Desired:
+    entry = ServiceEntry(
+        key=key,
+        scheduler=service.scheduler,
+        scheduler_flags=_flags(service) if service.scheduler_flags else (),
+        one_packet=service.one_packet,
+        refuses_by_reset=service.refuses_by_reset,
+        shield=service.shield,
+        persistence_timeout_s=service.persistence_timeout_s,
+        persistence_granularity=_granularity(service, key),
+    )
+    return Desired(entry, tuple(_at_port(server, key) for server in servers))
+
+
+def _flags(service: VirtualServer) -> tuple[str, ...]:
+    """Return the flags as planes read them back from their bits: else a new daemon would find a difference, and edit it."""
+    synonyms = zip(flag_names(service.scheduler), flag_names(""), flag_names("sh"), flag_names("mh"), strict=True)
+    return tuple(names[0] for names in synonyms if not set(names).isdisjoint(service.scheduler_flags))
+
+
+def _granularity(service: VirtualServer, key: ServiceKey) -> int:
+    """Return the prefix length of a client: as declared, or one address for keys of a mixed group's other IP version."""
+    if key.is_ipv6 == service.keys[0].is_ipv6:
+        return service.persistence_granularity
+    return 128 if key.is_ipv6 else 32
+
+
+def _at_port(server: ServerEntry, key: ServiceKey) -> ServerEntry:
+    endpoint = at_port(server.endpoint, key)
+    return server if endpoint is server.endpoint else msgspec.structs.replace(server, endpoint=endpoint)
+
+
+def at_port(server: Endpoint, key: ServiceKey) -> Endpoint:
+    """Return the server with the port of ``key`` if it has none of its own."""
+    return server if server.port or not key.endpoint.port else Endpoint(server.address, key.endpoint.port)

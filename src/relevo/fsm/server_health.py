@@ -1,0 +1,103 @@
+"""The state of one real server in a pool, and the weight that follows from it.
+
+An order of ``relevo server`` overrides the weights that health checks report, and these adjust the configured weight. During a
+``slow_start`` the data plane gets only a growing fraction of the result.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from relevo.fsm.check import Weight
+from relevo.model import RealServer, ServerMode, ServerOrder
+from relevo.model.diff import CheckName
+from relevo.model.reason import Reason
+
+MAX_WEIGHT: Final = 65_535
+"""The greatest weight of a server, as in IPVS."""
+STEPS: Final = 20
+"""The number of steps in which a weight grows during a slow start, as in HAProxy."""
+
+
+class ServerHealth(msgspec.Struct):
+    """A real server, with the results of its checks. ``PoolMachine`` changes the fields."""
+
+    server: RealServer
+    failing: dict[CheckName, Reason] = {}
+    """The checks that are down, each with its reason."""
+    since: float = 0.0
+    """When the server last entered or left service."""
+    weights: dict[CheckName, Weight] = {}
+    """The weights that checks have reported."""
+    order: ServerOrder | None = None
+    """The order of ``relevo server``, if there is one."""
+    kept_since: float | None = None
+    """Since when ``max_unavailable`` keeps the server in service although a check fails."""
+    is_awaited: bool = False
+    """Whether the server started as down (``alpha``), and no check has reported a result yet."""
+    step: int = STEPS
+    """The progress of the slow start; ``STEPS`` when it is over."""
+
+    @property
+    def passes(self) -> bool:
+        """Whether no check fails."""
+        return not self.failing
+
+    @property
+    def up(self) -> bool:
+        """Whether the server is in service."""
+        passes = not self.failing or self.kept_since is not None  # ``max_unavailable`` keeps a server that fails
+        return passes and (self.order is None or self.order.mode is not ServerMode.MAINT)
+
+    @property
+    def weight(self) -> int:
+        """The weight that an order sets, or else the configured weight plus the changes of all checks (keepalived.conf(5))."""
+        if self.order is not None:
+            return self.order.weight if self.order.mode is ServerMode.WEIGHT else 0
+        declared = self.server.weight
+        if not self.weights:
+            return declared
+        return min(max(declared + sum(weight.change(declared) for weight in self.weights.values()), 0), MAX_WEIGHT)
+
+    @property
+    def drains(self) -> bool:
+        """Whether the server keeps its connections but gets no new ones, by an order or because its agent reports 0 %."""
+        if self.order is not None:
+            return self.order.mode is ServerMode.DRAIN
+        return any(weight.percent and weight.value == 0 for weight in self.weights.values())
+
+    @property
+    def live_weight(self) -> int:
+        """The server's contribution to the quorum."""
+        return self.weight if self.up else 0
+
+    @property
+    def present_weight(self) -> int:
+        """The weight for the data plane: a fraction during a slow start, but never rounded down to 0."""
+        weight = self.weight
+        return weight if self.step == STEPS or not weight else max(1, weight * self.step // STEPS)
+
+    def turn(self, now: float) -> None:
+        """Record that the server has just entered or left service."""
+        self.since, self.is_awaited = now, False
+        self.step = 1 if self.server.slow_start_s else STEPS
+
+    def continue_from(self, former: ServerHealth) -> None:
+        """Take over the times and the slow start of the same server before a reload."""
+        self.since, self.is_awaited = former.since, former.is_awaited
+        self.step = former.step if self.server.slow_start_s else STEPS
+
+    def grows_at(self) -> float | None:
+        """Return when the next step of a slow start is due."""
+        if self.step == STEPS or not self.up:
+            return None
+        return self.since + self.server.slow_start_s * self.step / STEPS
+
+    def grow(self, now: float) -> bool:
+        """Take the steps of the slow start that are due; return whether there were any."""
+        former = self.step
+        while (due := self.grows_at()) is not None and due <= now:
+            self.step += 1
+        return self.step != former

@@ -1,0 +1,157 @@
+"""A sync group: instances that are MASTER, BACKUP or FAULT together (keepalived.conf(5), "vrrp_sync_group").
+
+A router between two networks has a virtual address in each. If another node took over one of them alone, packets would come in by
+one node, and their answers by the other::
+
+    outside ─ ASK ──▶ group                    the master-down timer of this member has fired
+                      group ◀── ASK ─ inside   that of the last one too
+    outside ◀─ MASTER ─ group ─ MASTER ─▶ inside
+
+The group becomes MASTER when every member asks for it, or when one becomes master by itself. It leaves MASTER with the first
+member that does, and is in FAULT while any member has a fault of its own. Members send reports, the group answers with orders.
+The node delivers them, and adds the cause ``GROUP_FAULT`` to the other members of a group in FAULT.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable, Iterable
+from typing import ClassVar
+
+import msgspec
+
+from relevo.fsm.base import Rule, Table, find_rule, ignored
+from relevo.fsm.vrrp import State
+
+
+class Symbol(enum.StrEnum):
+    """Events of the whole group (the first four), and reports of a member."""
+
+    START = "start"
+    STOP = "stop"
+    FAIL = "fail"
+    RECOVER = "recover"
+    ASK = "ask"
+    WITHDRAW = "withdraw"
+    BACKUP = "backup"
+    MASTER = "master"
+
+
+class Report(msgspec.Struct, frozen=True):
+    """Member ``name`` asks for mastery, or has entered a state; ``name`` is empty for events of the whole group."""
+
+    symbol: Symbol
+    name: str = ""
+
+
+class OrderMember(msgspec.Struct, frozen=True):
+    """Order a member to become MASTER or BACKUP."""
+
+    name: str
+    state: State
+
+
+class GroupTransition(msgspec.Struct, frozen=True):
+    """The group as a whole changed state."""
+
+    before: State
+    after: State
+
+
+Effect = OrderMember | GroupTransition
+
+INIT, BACKUP, MASTER, FAULT = State.INIT, State.BACKUP, State.MASTER, State.FAULT
+
+
+class SyncGroupMachine:
+    """Keeps ``members`` in one state. Only the members have timers."""
+
+    def __init__(self, name: str, members: tuple[str, ...]) -> None:
+        self.name = name
+        self.members = members
+        self.state = INIT
+        self.asking: set[str] = set()  # members that hear no master; one that hears it again withdraws
+
+    def receive(self, report: Report, now: float) -> list[Effect]:
+        """Process a report; return orders."""
+        if report.symbol is Symbol.ASK:
+            self.asking.add(report.name)
+        elif report.symbol in (Symbol.BACKUP, Symbol.WITHDRAW):
+            self.asking.discard(report.name)
+        rule = find_rule(self.TRANSITIONS, self.state, report.symbol, self.name)
+        effects = rule.action(self, report.name)
+        assert self.state in rule.targets
+        return effects
+
+    def set_members(self, members: tuple[str, ...]) -> None:
+        """Set the members that a reload declares. The caller calls ``unite`` once they are reconfigured."""
+        self.members = members
+        self.asking &= set(members)
+
+    def unite(self, masters: Iterable[str]) -> list[Effect]:
+        """Bring members that a reload put together into one state; ``masters`` are master now.
+
+        The group is MASTER if any member is: a member that joins does not end an existing mastery.
+        """
+        if self.state not in (BACKUP, MASTER):
+            return []
+        if set(masters).intersection(self.members):
+            return self._order_all()
+        return self._enter(BACKUP)
+
+    def deadline(self) -> float | None:
+        """Return ``None``: a group has no timers."""
+        return None
+
+    def expire(self, now: float) -> list[Effect]:
+        """Return nothing."""
+        return []
+
+    # Each action takes the member that has reported, as the table calls them all alike.
+
+    def _ask(self, reporter: str) -> list[Effect]:
+        return self._order_all() if self.asking.issuperset(self.members) else []
+
+    def _order_all(self, reporter: str = "") -> list[Effect]:
+        orders: list[Effect] = [OrderMember(name, MASTER) for name in self.members]
+        return [*orders, *self._enter(MASTER)]
+
+    def _yield(self, reporter: str) -> list[Effect]:
+        others = (name for name in self.members if name != reporter)
+        return [*(OrderMember(name, BACKUP) for name in others), *self._enter(BACKUP)]
+
+    def _begin(self, reporter: str) -> list[Effect]:
+        return self._enter(BACKUP)
+
+    def _fail(self, reporter: str) -> list[Effect]:
+        return self._enter(FAULT)
+
+    def _stop(self, reporter: str) -> list[Effect]:
+        return self._enter(INIT)
+
+    def _enter(self, state: State) -> list[Effect]:
+        before, self.state = self.state, state
+        self.asking.clear()
+        return [GroupTransition(before, state)] if before is not state else []
+
+    TRANSITIONS: ClassVar[Table[State, Symbol, Callable[[SyncGroupMachine, str], list[Effect]]]] = {
+        # INIT: before the start, and after the stop.
+        (INIT, Symbol.START): Rule(_begin, (BACKUP,)),
+        **ignored(INIT, *(symbol for symbol in Symbol if symbol is not Symbol.START)),
+        # BACKUP: waits until all members ask.
+        (BACKUP, Symbol.STOP): Rule(_stop, (INIT,)),
+        (BACKUP, Symbol.FAIL): Rule(_fail, (FAULT,)),
+        (BACKUP, Symbol.ASK): Rule(_ask, (MASTER, BACKUP)),
+        (BACKUP, Symbol.MASTER): Rule(_order_all, (MASTER,)),  # it owns the address, or was master before its worker died
+        **ignored(BACKUP, Symbol.RECOVER, Symbol.WITHDRAW, Symbol.BACKUP),
+        # MASTER: when one member becomes backup, the others follow.
+        (MASTER, Symbol.STOP): Rule(_stop, (INIT,)),
+        (MASTER, Symbol.FAIL): Rule(_fail, (FAULT,)),
+        (MASTER, Symbol.ASK): Rule(_order_all, (MASTER,)),  # a member that is still backup catches up
+        (MASTER, Symbol.BACKUP): Rule(_yield, (BACKUP,)),
+        **ignored(MASTER, Symbol.RECOVER, Symbol.WITHDRAW, Symbol.MASTER),
+        # FAULT: at least one member has a fault of its own. The others have one because of it, and need no orders.
+        (FAULT, Symbol.STOP): Rule(_stop, (INIT,)),
+        (FAULT, Symbol.RECOVER): Rule(_begin, (BACKUP,)),
+        **ignored(FAULT, Symbol.FAIL, Symbol.ASK, Symbol.WITHDRAW, Symbol.MASTER, Symbol.BACKUP),
+    }

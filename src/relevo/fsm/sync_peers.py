@@ -1,0 +1,464 @@
+"""The state machine of authenticated connection synchronisation: it knows whether this node has every master's connections.
+
+A master multicasts its connections in numbered ``Entries`` messages, called batches here. A backup that starts requests a
+resync: the master's whole table. Each director has a random session id, and a handshake proves that it is live::
+
+    backup                                      master
+      │ ─── hello ────────────────────────────▶  │   Not trusted yet: it could be a replayed packet.
+      │ ◀──────── hello, seen: backup ────────── │   Only a live master can repeat the backup's new session id.
+      │ ─── hello, seen: master ──────────────▶  │   The same proof in the other direction.
+      │ ─── resync request ───────────────────▶  │
+      │ ◀─────────── batches 41, 42, 43 … ────── │   The whole table, mixed with new connections.
+      │ ─── missing: 57 ──────────────────────▶  │   As soon as a later one has come.
+      │ ◀─────────── batch 57 ────────────────── │
+      │ ◀─────────── resync end: 41 to 90 ────── │
+      │ ─── hello, seen: master up to 90 ─────▶  │   The acknowledgement. A planned hand-over waits for it.
+
+The backup then stays in sync until a batch stays missing. Every hello carries the sender's count of batches, so the loss of the
+last batch is noticed too. A batch that cannot be had again costs another resync.
+
+``SyncPeers`` classifies each message as a ``Symbol``, and runs the action that ``TRANSITIONS`` has for the sender's state.
+``Batches`` does the counting for one sender. The caller authenticates and sends the messages, and reads the connection table.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import Any, ClassVar, Final
+
+import msgspec
+
+from relevo.fsm.base import Rule, Table, find_rule, ignored
+from relevo.fsm.sync_batches import KEPT, Batches
+from relevo.fsm.sync_states import (
+    Effect,
+    Import,
+    Input,
+    InSync,
+    MessageReceived,
+    PeerRefusal,
+    PrepareHandover,
+    Refused,
+    Send,
+    SendEntries,
+    SetRoles,
+    StartSync,
+    State,
+    Symbol,
+    SyncComplete,
+)
+from relevo.wire.sync_messages import MAX_SEEN, Body, Entries, Hello, Message, Missing, ResyncEnd, ResyncRequest
+
+HELLO_S: Final = 1.0
+PEER_TIMEOUT_S: Final = 3.5
+"""A peer that is silent for this long is forgotten: three hellos were lost, or it is gone."""
+RESYNC_RETRY_S: Final = 3.0
+"""If the master runs no sync for this long, the request or the end of the resync counts as lost."""
+MAX_RESYNC_PAUSE_S: Final = 15.0
+"""The longest pause between resyncs that fail. It doubles up to this: a link that is too full must not get more."""
+ANSWER_S: Final = 0.5
+"""A backup is still in sync while it has asked for a batch for no longer than this. Else each loss would be told twice."""
+GIVE_UP_S: Final = 5.0
+"""A batch that has been asked for in vain for this long is gone at its sender."""
+MAX_PEERS: Final = MAX_SEEN
+"""A hello must list every peer, because a peer that is not listed is never verified."""
+MAX_PAST_SESSIONS: Final = 1024
+"""How many forgotten sessions keep their last sequence number, so that a replay of their messages is recognised."""
+REPLAY_WINDOW: Final = 1024
+"""How many sequence numbers below the highest are accepted, each once (an anti-replay window as in RFC 4303 §3.4.3)."""
+_ALL_RECEIVED: Final = (1 << REPLAY_WINDOW) - 1
+
+UNVERIFIED, PEER, SYNCING, SYNCED = State
+
+
+class SyncPeers:
+    """This node's side of the protocol, for all peers. ``session`` must be random, and new for every instance."""
+
+    def __init__(self, session: bytes, sync_id: int, now: float) -> None:
+        self.session = session
+        self.sync_id = sync_id
+        self.peers: dict[bytes, Peer] = {}
+        self.master = self.backup = False
+        self.in_sync = False
+        self.sent = 0  # batches
+        self._kept: deque[bytes] = deque(maxlen=KEPT)  # the last batches, which a peer may ask for again
+        self._sequence = 0
+        self._hello_at = now
+        self._past_sessions: dict[bytes, int] = {}  # the highest sequence number of each forgotten session
+        self._running: StartSync | None = None  # the sync that this node is sending
+        self._pending: StartSync | None = None  # the sync that follows it
+        self._first_batch = 1  # of the running sync
+
+    # -- inputs and timers -------------------------------------------------------------------------------------
+
+    def receive(self, event: Input, now: float) -> list[Effect]:
+        """Process an input; return the effects, in order."""
+        match event:
+            case MessageReceived():
+                return self._receive_message(event, now)
+            case SendEntries(ipvs_message=ipvs_message):
+                self.sent += 1
+                self._kept.append(ipvs_message)
+                return [self._send(Entries(self.sent, ipvs_message))]
+            case SetRoles(master=master, backup=backup):
+                return self._set_roles(master, backup, now)
+            case PrepareHandover():
+                # With no batch sent, "all acknowledged" is true but proves nothing: the peers may lack the whole table.
+                up_to_date = self.sent > 0 and self.all_acked
+                return self._queue_sync(StartSync(full=not up_to_date, half_open=True))
+            case SyncComplete(done=done):
+                return self._end_sync(done)
+
+    def _set_roles(self, master: bool, backup: bool, now: float) -> list[Effect]:
+        became_backup = backup and not self.backup
+        self.backup = backup
+        effects: list[Effect] = []
+        if became_backup:
+            for peer in self.peers.values():
+                effects += self._step(peer, Symbol.BECAME_BACKUP, None, now)
+        if master != self.master:
+            self.master = master
+            effects.append(self._hello())  # at once: backups request the table of a new master
+        return effects + self._update_in_sync()
+
+    def deadline(self) -> float:
+        """When ``expire`` must be called next."""
+        return self._hello_at
+
+    def expire(self, now: float) -> list[Effect]:
+        """Forget silent peers and acknowledged batches, and send the periodic hello."""
+        if now < self._hello_at:
+            return []
+        self._hello_at = now + HELLO_S
+        for peer in list(self.peers.values()):
+            if now - peer.heard_at > PEER_TIMEOUT_S:
+                self._forget(peer)
+        acked = self._acked
+        while self._kept and len(self._kept) > self.sent - acked:
+            self._kept.popleft()
+        return [self._hello(), *self._update_in_sync()]
+
+    @property
+    def all_acked(self) -> bool:
+        """Whether every verified peer has acknowledged every batch."""
+        return self._acked >= self.sent
+
+    @property
+    def _acked(self) -> int:
+        return min((peer.acked for peer in self.peers.values() if peer.state is not UNVERIFIED), default=self.sent)
+
+    @property
+    def _all_resend(self) -> bool:
+        """Whether batches may be asked for and sent again. All hear it, and former releases miscount a repeated batch."""
+        return all(peer.resends for peer in self.peers.values() if peer.state is not UNVERIFIED)
+
+    # -- receiving and sending ---------------------------------------------------------------------------------
+
+    def _receive_message(self, received: MessageReceived, now: float) -> list[Effect]:
+        message = received.message
+        if message.session == self.session:
+            return []  # our own: the kernel loops multicast back
+        if message.sync_id != self.sync_id:
+            return [Refused(PeerRefusal.SYNC_ID)]
+        peer = self.peers.get(message.session)
+        if peer is None:
+            if message.sequence <= self._past_sessions.get(message.session, 0):
+                return [Refused(PeerRefusal.REPLAYED)]
+            if len(self.peers) >= MAX_PEERS and not self._evict_unverified():
+                return [Refused(PeerRefusal.TOO_MANY)]
+            peer = self.peers[message.session] = Peer(message.session, received.source, now)
+            peer.highest_sequence = self._past_sessions.pop(message.session, 0)
+            peer.replay_bits = _ALL_RECEIVED  # no message from before the session was forgotten is accepted again
+        if not peer.is_new(message.sequence):
+            return [Refused(PeerRefusal.REPLAYED)]
+        peer.heard_at, peer.source = now, received.source
+        effects = self._step(peer, self._classify(peer, message.body, now), message.body, now)
+        return effects + self._ask_for_missing(peer, now) + self._update_in_sync()
+
+    def _classify(self, peer: Peer, body: Body, now: float) -> Symbol:
+        """Update the peer's counters from a message, and return the message's symbol."""
+        match body:
+            case Hello(master=master, sent=sent, seen=seen):
+                peer.resends = body.resends
+                peer.batches.expect(sent, now)
+                acked = dict(seen)
+                if self.session not in acked:
+                    return Symbol.HELLO_UNVERIFIED
+                peer.acked = acked[self.session]
+                if not master:
+                    return Symbol.HELLO_PEER
+                return Symbol.HELLO_LAG if self._lags(peer, ANSWER_S, now) else Symbol.HELLO_CURRENT
+            case Entries():
+                return Symbol.ENTRIES
+            case Missing():
+                return Symbol.MISSING
+            case ResyncRequest():
+                return Symbol.RESYNC_REQUEST
+            case ResyncEnd(first=first, last=last, full=full):
+                peer.batches.expect(last, now)
+                if peer.state is SYNCING and not full:
+                    return Symbol.RESYNC_GAP  # a partial sync for a hand-over; the requested full sync is still to come
+                if peer.state in (SYNCING, SYNCED):
+                    peer.resync_last = last
+                    if full:
+                        peer.batches.end_resync(first)
+                return Symbol.RESYNC_COMPLETE if peer.batches.received_up_to >= last else Symbol.RESYNC_GAP
+
+    def _lags(self, peer: Peer, patience_s: float, now: float) -> bool:
+        """Return whether batches are missing, other than those that have been asked for since less than ``patience_s``."""
+        return peer.batches.lag > 0 and not (self._all_resend and peer.batches.missing_s(now) < patience_s)
+
+    def _ask_for_missing(self, peer: Peer, now: float) -> list[Effect]:
+        if not self.backup or peer.state not in (SYNCING, SYNCED) or not self._all_resend:
+            return []
+        numbers = peer.batches.to_ask(now)
+        return [self._send(Missing(peer.session, numbers))] if numbers else []
+
+    def _step(self, peer: Peer, symbol: Symbol, body: Body | None, now: float) -> list[Effect]:
+        """Run the action of ``TRANSITIONS`` for the peer's state and the symbol."""
+        rule = find_rule(self.TRANSITIONS, peer.state, symbol, peer.source)
+        effects = rule.action(self, peer, body, now)
+        assert peer.state in rule.targets, f"{symbol} led to {peer.state}"
+        return effects
+
+    def _hello(self) -> Send:
+        seen = tuple((peer.session, peer.batches.received_up_to) for peer in self.peers.values())
+        return self._send(Hello(self.master, self.sent, seen, self._running is not None, resends=True))
+
+    def _send(self, body: Body) -> Send:
+        self._sequence += 1
+        return Send(Message(self.session, self.sync_id, self._sequence, body))
+
+    # -- actions of the transition table -----------------------------------------------------------------------
+
+    def _refuse(self, peer: Peer, _: object, now: float) -> list[Effect]:
+        return [Refused(PeerRefusal.UNVERIFIED)]
+
+    def _reply_hello(self, peer: Peer, _: object, now: float) -> list[Effect]:
+        peer.state, peer.resync_last = UNVERIFIED, None
+        return self._greet(peer)
+
+    def _accept_peer(self, peer: Peer, _: object, now: float) -> list[Effect]:
+        peer.state = PEER
+        peer.requested_at = peer.resync_last = None
+        return self._greet(peer)
+
+    def _accept_master(self, peer: Peer, _: object, now: float) -> list[Effect]:
+        peer.state = SYNCING
+        return self._greet(peer) + self._request_resync(peer, now)
+
+    def _greet(self, peer: Peer) -> list[Effect]:
+        """Answer a new peer at once, but only once: replayed hellos must not set the pace of our sending."""
+        if peer.greeted:
+            return []  # the periodic hello lists its session too
+        peer.greeted = True
+        return [self._hello()]
+
+    def _request_resync(self, peer: Peer, now: float) -> list[Effect]:
+        if not self.backup:
+            return []
+        peer.reset()  # the resync brings everything that is missing, so counting starts again
+        peer.requested_at, peer.requests = now, peer.requests + 1
+        return [self._send(ResyncRequest(peer.session))]
+
+    def _wait_or_request(self, peer: Peer, hello: Hello, now: float) -> list[Effect]:
+        """On a hello of a master with which this node is not in sync: request a resync, unless waiting will do."""
+        if self.backup and peer.batches.has_table:
+            if peer.requested_at is None and not self._lags(peer, ANSWER_S, now):  # the missing batch has come after all
+                peer.state = SYNCED
+                return []
+            if not self._lags(peer, GIVE_UP_S, now):
+                return []
+        if peer.requested_at is None:
+            return self._request_resync(peer, now)
+        # The running sync answers our request, or ours comes next. It may outlast many hellos, and a new request at each hello
+        # would keep the master sending its table for ever.
+        if hello.sync_running:
+            peer.requested_at = now
+            return []
+        pause_s = min(2 ** (peer.requests - 1) - 1, MAX_RESYNC_PAUSE_S)
+        if peer.resync_last is None:  # it may not have begun yet
+            pause_s = max(pause_s, RESYNC_RETRY_S)
+        return self._request_resync(peer, now) if now - peer.requested_at >= pause_s else []
+
+    def _import(self, peer: Peer, entries: Entries, now: float) -> list[Effect]:
+        if not self.backup:
+            return []  # the batch stays missing
+        was_missing = peer.batches.record(entries.number, now)
+        if peer.state is PEER or not peer.resends:
+            batches = [entries.ipvs_message]
+        else:  # one that was sent again for another director would bring back former states
+            batches = peer.batches.in_order(entries.number, entries.ipvs_message) if was_missing else []
+        effects: list[Effect] = [*map(Import, batches)]
+        if peer.resync_complete:  # ``ResyncEnd`` has overtaken this batch
+            effects += self._complete_resync(peer, entries, now)
+        return effects
+
+    def _complete_resync(self, peer: Peer, _: object, now: float) -> list[Effect]:
+        peer.state, peer.requested_at, peer.resync_last, peer.requests = SYNCED, None, None, 0
+        return [self._hello()]  # the acknowledgement, at once: a master that hands over waits for it
+
+    def _lose_sync(self, peer: Peer, _: object, now: float) -> list[Effect]:
+        peer.state, peer.requested_at = SYNCING, None
+        return []
+
+    def _restart(self, peer: Peer, _: object, now: float) -> list[Effect]:
+        peer.reset()
+        peer.state = SYNCING
+        return []
+
+    def _serve_resync(self, peer: Peer, request: ResyncRequest, now: float) -> list[Effect]:
+        if request.session != self.session or not self.master:  # requests are multicast: most are for another director
+            return []
+        return self._queue_sync(StartSync(full=True, half_open=False))
+
+    def _resend(self, peer: Peer, missing: Missing, now: float) -> list[Effect]:
+        if missing.session != self.session or not self._all_resend:
+            return []
+        first = self.sent - len(self._kept) + 1
+        return [
+            self._send(Entries(number, self._kept[number - first])) for number in missing.numbers if first <= number <= self.sent
+        ]
+
+    # -- syncs that this node sends ----------------------------------------------------------------------------
+
+    def _queue_sync(self, sync: StartSync) -> list[Effect]:
+        """Start a sync. Requests during a running sync have missed its beginning: they are merged into one that follows it."""
+        self._pending = sync.merge(self._pending)
+        return self._start_sync() if self._running is None else []
+
+    def _start_sync(self) -> list[Effect]:
+        if self._pending is None:
+            return []
+        self._running, self._pending = self._pending, None
+        self._first_batch = self.sent + 1
+        return [self._running]
+
+    def _end_sync(self, done: bool) -> list[Effect]:
+        full = done and self._running is not None and self._running.full
+        self._running = None
+        return [self._send(ResyncEnd(self._first_batch, self.sent, full)), *self._start_sync()]
+
+    # -- the set of peers --------------------------------------------------------------------------------------
+
+    def _update_in_sync(self) -> list[Effect]:
+        """Report a change of ``in_sync``: there is a verified master, and this node has the connections of every master."""
+        masters = [peer.state for peer in self.peers.values() if peer.state in (SYNCING, SYNCED)]
+        in_sync = bool(masters) and all(state is SYNCED for state in masters)
+        if in_sync == self.in_sync:
+            return []
+        self.in_sync = in_sync
+        return [InSync(in_sync)]
+
+    def _evict_unverified(self) -> bool:
+        """Forget the unverified peer that has been silent longest: replayed sessions must not keep a new director out."""
+        unverified = [peer for peer in self.peers.values() if peer.state is UNVERIFIED]
+        if unverified:
+            self._forget(min(unverified, key=lambda peer: peer.heard_at))
+        return bool(unverified)
+
+    def _forget(self, peer: Peer) -> None:
+        del self.peers[peer.session]
+        if len(self._past_sessions) >= MAX_PAST_SESSIONS:
+            del self._past_sessions[next(iter(self._past_sessions))]
+        self._past_sessions[peer.session] = peer.highest_sequence
+
+    TRANSITIONS: ClassVar[Table[State, Symbol, Callable[[SyncPeers, Peer, Any, float], list[Effect]]]] = {
+        # UNVERIFIED: it has not named our session. Everything but its hellos may be a recording.
+        (UNVERIFIED, Symbol.HELLO_UNVERIFIED): Rule(_reply_hello, (UNVERIFIED,)),
+        (UNVERIFIED, Symbol.HELLO_PEER): Rule(_accept_peer, (PEER,)),
+        (UNVERIFIED, Symbol.HELLO_CURRENT): Rule(_accept_master, (SYNCING,)),
+        (UNVERIFIED, Symbol.HELLO_LAG): Rule(_accept_master, (SYNCING,)),
+        (UNVERIFIED, Symbol.ENTRIES): Rule(_refuse, (UNVERIFIED,)),
+        (UNVERIFIED, Symbol.MISSING): Rule(_refuse, (UNVERIFIED,)),
+        (UNVERIFIED, Symbol.RESYNC_REQUEST): Rule(_refuse, (UNVERIFIED,)),
+        (UNVERIFIED, Symbol.RESYNC_COMPLETE): Rule(_refuse, (UNVERIFIED,)),
+        (UNVERIFIED, Symbol.RESYNC_GAP): Rule(_refuse, (UNVERIFIED,)),
+        **ignored(UNVERIFIED, Symbol.BECAME_BACKUP),
+        # PEER: no master, so nothing of it can be missing here.
+        (PEER, Symbol.HELLO_UNVERIFIED): Rule(_reply_hello, (UNVERIFIED,)),  # it has forgotten us, and needs our proof again
+        (PEER, Symbol.HELLO_CURRENT): Rule(_accept_master, (SYNCING,)),
+        (PEER, Symbol.HELLO_LAG): Rule(_accept_master, (SYNCING,)),
+        (PEER, Symbol.ENTRIES): Rule(_import, (PEER,)),
+        (PEER, Symbol.MISSING): Rule(_resend, (PEER,)),
+        (PEER, Symbol.RESYNC_REQUEST): Rule(_serve_resync, (PEER,)),
+        **ignored(PEER, Symbol.HELLO_PEER, Symbol.RESYNC_COMPLETE, Symbol.RESYNC_GAP, Symbol.BECAME_BACKUP),
+        # SYNCING: a resync is requested, or will be at the next hello. Entries are imported meanwhile.
+        (SYNCING, Symbol.HELLO_UNVERIFIED): Rule(_reply_hello, (UNVERIFIED,)),
+        (SYNCING, Symbol.HELLO_PEER): Rule(_accept_peer, (PEER,)),
+        (SYNCING, Symbol.HELLO_CURRENT): Rule(_wait_or_request, (SYNCING, SYNCED)),
+        (SYNCING, Symbol.HELLO_LAG): Rule(_wait_or_request, (SYNCING,)),
+        (SYNCING, Symbol.ENTRIES): Rule(_import, (SYNCING, SYNCED)),
+        (SYNCING, Symbol.MISSING): Rule(_resend, (SYNCING,)),
+        (SYNCING, Symbol.RESYNC_REQUEST): Rule(_serve_resync, (SYNCING,)),
+        (SYNCING, Symbol.RESYNC_COMPLETE): Rule(_complete_resync, (SYNCED,)),
+        (SYNCING, Symbol.BECAME_BACKUP): Rule(_restart, (SYNCING,)),
+        **ignored(SYNCING, Symbol.RESYNC_GAP),  # a late batch may close it; else a hello leads to another request
+        # SYNCED: every connection of this master is here.
+        (SYNCED, Symbol.HELLO_UNVERIFIED): Rule(_reply_hello, (UNVERIFIED,)),
+        (SYNCED, Symbol.HELLO_PEER): Rule(_accept_peer, (PEER,)),
+        (SYNCED, Symbol.HELLO_LAG): Rule(_lose_sync, (SYNCING,)),  # no request yet: a hello may overtake entries
+        (SYNCED, Symbol.ENTRIES): Rule(_import, (SYNCED,)),
+        (SYNCED, Symbol.MISSING): Rule(_resend, (SYNCED,)),
+        (SYNCED, Symbol.RESYNC_REQUEST): Rule(_serve_resync, (SYNCED,)),
+        (SYNCED, Symbol.RESYNC_COMPLETE): Rule(_complete_resync, (SYNCED,)),  # a sync for another director, or before a hand-over
+        (SYNCED, Symbol.BECAME_BACKUP): Rule(_restart, (SYNCING,)),  # what came before was not imported
+        **ignored(SYNCED, Symbol.HELLO_CURRENT, Symbol.RESYNC_GAP),
+    }
+    """(state of a director, symbol) → action and possible next states."""
+
+
+class Peer(msgspec.Struct):
+    """What this node knows of one session of another director.
+
+    There are two counters. Every message has a sequence number, against replays. Batches also have a batch number, against loss.
+    """
+
+    session: bytes
+    source: str
+    """The address from which its last message came."""
+    heard_at: float
+    state: State = UNVERIFIED
+    resends: bool = False
+    """Whether its hellos say that it knows ``Missing``."""
+    batches: Batches = msgspec.field(default_factory=Batches)
+    acked: int = 0
+    """How many of this node's batches the peer has received without a gap."""
+    requests: int = 0
+    """How many resyncs have been requested since one was complete."""
+    requested_at: float | None = None
+    """When a resync was requested, or last seen running. ``None`` if this node is not waiting for a resync."""
+    resync_last: int | None = None
+    """The last batch of a sync that has ended and is not acknowledged yet."""
+    greeted: bool = False
+    """Whether the peer has had its one immediate hello."""
+    highest_sequence: int = 0
+    replay_bits: int = 0
+    """The replay window: bit n is set if sequence number ``highest_sequence - n`` was received."""
+
+    def is_new(self, sequence: int) -> bool:
+        """Mark a sequence number as received; return false if it is a replay, or too old to tell."""
+        ahead = sequence - self.highest_sequence
+        if ahead > 0:
+            # The shift is capped: a number may be 2^64 ahead, and Python would try to make an integer of that many bits.
+            self.replay_bits = (self.replay_bits << min(ahead, REPLAY_WINDOW) | 1) & _ALL_RECEIVED
+            self.highest_sequence = sequence
+            return True
+        if -ahead >= REPLAY_WINDOW:
+            return False
+        bit = 1 << -ahead
+        if self.replay_bits & bit:
+            return False
+        self.replay_bits |= bit
+        return True
+
+    def reset(self) -> None:
+        """Forget which batches were received."""
+        self.batches = Batches(self.batches.sent)
+        self.resync_last = self.requested_at = None
+
+    @property
+    def resync_complete(self) -> bool:
+        """Whether a sync has ended, and every batch of it has been received."""
+        return self.resync_last is not None and self.batches.has_table and self.batches.received_up_to >= self.resync_last

@@ -1,0 +1,110 @@
+"""Tracking: from observations to faults and the effective priority of an instance.
+
+What a source adds to the priority of its instance:
+
+    ============================  =======  =======
+    weight                        is up    is down
+    ============================  =======  =======
+    20                            +20      0
+    -20                           0        -20
+    20 reverse                    -20      0
+    -20 reverse                   0        +20
+    0                             0        FAULT
+    0 reverse                     FAULT    0
+    ============================  =======  =======
+
+A file has a number instead: it is multiplied by the weight, and -254 or less means FAULT. With weight 0 any number but 0 does, in
+reverse 0 does. All this is keepalived's (``initialise_tracking_priorities`` in its source); its manual can be read otherwise
+(keepalived.conf(5), "track_interface", "track_script", "track_file").
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Final
+
+import msgspec
+
+from relevo.fsm.faults import Fault, FaultKind
+from relevo.model import Tracked, TrackerKind
+from relevo.model.vrrp import PRIORITY_OWNER
+
+FAULT_SUM: Final = -254
+"""Product of a file's number and its weight from which on there is FAULT."""
+MAX_SUM: Final = 253
+"""Largest contribution of a file."""
+
+Observed = Callable[[Tracked], int | None]
+"""Present value of a source: 0 or 1 for down and up, the number in a file; ``None`` if it is unknown or cannot be observed."""
+
+_FAULTS: Final = {
+    TrackerKind.INTERFACE: (FaultKind.INTERFACE_DOWN, FaultKind.INTERFACE_UP),
+    TrackerKind.SCRIPT: (FaultKind.SCRIPT_FAILED, FaultKind.SCRIPT_SUCCEEDED),
+    TrackerKind.PROCESS: (FaultKind.PROCESS_MISSING, FaultKind.PROCESS_RUNNING),
+    TrackerKind.BFD: (FaultKind.SESSION_DOWN, FaultKind.SESSION_UP),
+    TrackerKind.SERVICE: (FaultKind.SERVICE_DOWN, FaultKind.SERVICE_UP),
+}
+"""Faults of a source that is down, and of one that is up in reverse."""
+
+
+class Share(msgspec.Struct, frozen=True):
+    """What one source means for an instance now: a part of the priority, or a fault. ``value`` as in ``Observed``."""
+
+    tracked: Tracked
+    value: int | None
+    weight: int = 0
+    fault: Fault | None = None
+
+    @property
+    def fails(self) -> bool:
+        """Whether the source is known to cost priority. A file has no best number: it does so while its share is negative."""
+        best = 0 if self.tracked.kind is TrackerKind.FILE else max(0, _signed(self.tracked))
+        return self.value is not None and self.weight < best
+
+
+class Standing(msgspec.Struct, frozen=True):
+    """Faults and effective priority of an instance, and whether a source with a weight is ``failing``."""
+
+    faults: tuple[Fault, ...]
+    priority: int
+    failing: bool = False
+
+
+def share_of(tracked: Tracked, value: int | None) -> Share:
+    """Return what a source with this value means."""
+    if value is None:  # what is not known neither costs nor earns
+        return Share(tracked, value)
+    if tracked.kind is TrackerKind.FILE:
+        return _share_of_file(tracked, value)
+    up = bool(value)
+    if tracked.weight == 0:
+        if_down, if_up = _FAULTS[tracked.kind]
+        is_fault = up if tracked.reverse else not up
+        return Share(tracked, value, fault=Fault(if_up if up else if_down, tracked.name) if is_fault else None)
+    counts = up if tracked.weight > 0 else not up  # the sign as written says when; `reverse` only turns the amount round
+    return Share(tracked, value, _signed(tracked) if counts else 0)
+
+
+def _share_of_file(tracked: Tracked, value: int) -> Share:
+    if tracked.weight == 0:
+        is_fault = value == 0 if tracked.reverse else value != 0
+        product = FAULT_SUM if is_fault else 0
+    else:
+        product = value * _signed(tracked)
+    if product <= FAULT_SUM:
+        return Share(tracked, value, fault=Fault(FaultKind.FILE, tracked.name))
+    return Share(tracked, value, min(MAX_SUM, product))
+
+
+def _signed(tracked: Tracked) -> int:
+    return -tracked.weight if tracked.reverse else tracked.weight
+
+
+def evaluate(base: int, tracked: Iterable[Tracked], observed: Observed) -> Standing:
+    """Return faults and effective priority; ``base`` is the declared priority."""
+    shares = [share_of(source, observed(source)) for source in tracked]
+    priority = base + sum(share.weight for share in shares)
+    # 0 would tell the others that this router stops, and 255 that it owns the address (RFC 9568 §5.2.4).
+    bounded = base if base == PRIORITY_OWNER else max(1, min(PRIORITY_OWNER - 1, priority))
+    faults = tuple(dict.fromkeys(share.fault for share in shares if share.fault is not None))
+    return Standing(faults, bounded, any(share.fails for share in shares))

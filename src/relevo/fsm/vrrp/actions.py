@@ -1,0 +1,702 @@
+"""The state of a virtual router, and what it does in each transition (RFC 9568 §6.4).
+
+Read this beside the table in ``machine``: each public method is the action of some of its rows, such as::
+
+    (BACKUP, Symbol.MASTER_DOWN_TIMER): Rule(Actions.take_over, (MASTER, BACKUP))
+
+An action takes the input (``_`` if it needs none) and the time, sets the state and its timers, and returns effects. It need not
+check the state in which it is called: the table has done that. The sections follow the life of a router, from start to hand-over.
+
+These terms are not in the RFC (docs/design/vrrp.md has the reasons):
+
+    announce    send gratuitous ARP or neighbour advertisements, so that the neighbours send to this node
+    beats       signed datagrams between directors (``fsm.heartbeat``), which show that a master lives when no advert comes
+    stall       a time in which this node did not run, as in a paused virtual machine
+    last word   one more advert of a former master, which makes the present master announce the addresses again
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Final
+
+from relevo.fsm.base import Timers
+from relevo.fsm.events import Log
+from relevo.fsm.faults import Fault
+from relevo.fsm.preemption import Preemption, Waiting
+from relevo.fsm.reporting import Incident, Symptom
+from relevo.fsm.vrrp import timers
+from relevo.fsm.vrrp.address_defence import Defence
+from relevo.fsm.vrrp.states import (
+    AdvertReceived,
+    Announce,
+    AskGroup,
+    Away,
+    Claimed,
+    Contested,
+    Counters,
+    Deferral,
+    Effect,
+    LowerPriority,
+    Outranked,
+    Released,
+    Restart,
+    SendAdvert,
+    Start,
+    State,
+    Symbol,
+    Transition,
+    Vouched,
+)
+from relevo.fsm.vrrp.throttle import Throttle
+from relevo.model import VrrpInstance
+from relevo.model.problems import Kind, Mishap
+from relevo.model.reason import Reason, Why, several
+from relevo.model.vrrp import PRIORITY_LAST_RESORT, PRIORITY_OWNER
+from relevo.wire.vrrp import PRIORITY_STOP, address_rank
+
+SHORTEST_INTERVAL_S: Final = 0.01
+"""The unit of intervals in version 3. An advert that says 0 counts as this, or the timer would fire without end."""
+LISTEN_INTERVALS: Final = 1.25
+"""Advert intervals for which a router listens after a stall: one, and a margin for a late advert."""
+MAX_STALLS: Final = 3
+"""Stalls that may extend one wait. A node that stalls all the time must still take over from a dead master."""
+GRACE_S: Final = 1.0
+"""Seconds after a takeover in which the former master may still use the addresses: it keeps them until it hears its successor."""
+MAIL_EVERY_S: Final = 3600.0
+"""The pause between two alerts about another host that uses the addresses."""
+ROUND_TRIP_S: Final = 0.2
+"""Seconds that an advert with priority 0 and the successor's first advert take on a slow network."""
+LONGEST_LEAVING_S: Final = 1.0
+"""The longest time for which a master that stops waits for its successor."""
+
+
+class Actions:
+    """One virtual router. ``own_address`` is the source of its adverts, and breaks ties of priority."""
+
+    def __init__(self, instance: VrrpInstance, own_address: str, *, grouped: bool = False) -> None:
+        # Set by the node.
+        self.instance = instance
+        self.own_address = own_address
+        self.grouped = grouped
+        self.priority = instance.priority
+        self.faults: tuple[Fault, ...] = ()
+        self.hold_until = 0.0  # no takeover before this time (keepalived.conf(5), "vrrp_startup_delay")
+
+        # In every state.
+        self.state = State.INIT
+        self.since = 0.0
+        self.reason = Reason(Why.NOT_STARTED)
+        self.counters = Counters()
+        self.was_announced = False  # neighbours may still send here: this node was master, and no other has announced since
+        self._timers: Timers[Symbol] = Timers()
+        self._throttle = Throttle()
+
+        # The master, which may be this router.
+        self.master_address = ""
+        self.master_priority = 0
+        self.master_hardware_address = ""
+        self.master_interval_s = instance.advert_interval_s
+
+        # As backup.
+        self.preemption = Preemption(instance)
+        self._lateness = timers.Lateness()
+        self._silent_since = 0.0  # the master's last advert, or when this router began to listen
+        self._stalls = 0  # how many have extended the present wait
+        self._asked_group = False  # the master-down timer has fired, and the sync group has not answered yet
+
+        # Why a backup is about to take over. The first that is set becomes the reason; without any, the master was silent.
+        self._resigned_master = ""  # its address, if its last advert had priority 0
+        self._early_reason: Reason | None = None  # the node has cut the wait short (``Released``)
+        self._preempt_reason: Reason | None = None  # the master lives, but has a lower priority
+
+        # From beats.
+        self.vouched: Vouched | None = None  # a master whose beats arrive
+        self.defers = False  # no adverts come, and only ``vouched`` keeps this backup from taking over
+        self.missed_after_s = math.inf  # the shortest stall that other directors notice by the missing beats
+
+        # As master.
+        self._advert_due = 0.0
+        self._garp_count = 0  # how often each address is announced when the GARP timer fires
+        self._defence = Defence()
+        self._unreported_claim = ""  # which host uses which address too; reported when the defend timer fires
+        self._grace_until = 0.0  # see ``GRACE_S``
+
+        # While leaving or handing over.
+        self._earliest_successor_at = 0.0  # an advert that comes earlier is not the successor's
+        self._suspended_garp_at: float | None = None  # the GARP timer, which is set again if the hand-over fails
+
+    @property
+    def has_addresses(self) -> bool:
+        """Whether the virtual addresses belong on this node now."""
+        return self.state in (State.MASTER, State.LEAVING, State.HANDING_OVER)
+
+    # -- times -------------------------------------------------------------------------------------------------
+
+    def skew_s(self) -> float:
+        """Skew time with the present priority and interval."""
+        return timers.skew_s(self.instance.version, self.priority, self.master_interval_s)
+
+    def master_down_s(self) -> float:
+        """Seconds without adverts after which the master counts as down: longer if it has been late."""
+        return max(self._declared_down_s(), self._lateness.wait_s + self.skew_s())
+
+    def _declared_down_s(self) -> float:
+        instance = self.instance
+        return timers.master_down_s(instance.version, self.priority, self.master_interval_s, instance.down_timer_adverts)
+
+    def _await_master(self, now: float) -> None:
+        """Restart the master-down timer."""
+        self._stalls = 0
+        self._timers.set(Symbol.MASTER_DOWN_TIMER, max(now, self.hold_until) + self.master_down_s())
+
+    def _shorten_wait(self, wait_s: float, now: float) -> None:
+        """Let the master-down timer fire in ``wait_s``, unless it is due sooner."""
+        due = min(self._master_down_at, max(now, self.hold_until) + wait_s)
+        self._timers.set(Symbol.MASTER_DOWN_TIMER, due)
+
+    @property
+    def _master_down_at(self) -> float:
+        due = self._timers.get(Symbol.MASTER_DOWN_TIMER)
+        assert due is not None, "a backup always waits for a master"
+        return due
+
+    # -- starting and stopping ---------------------------------------------------------------------------------
+
+    def start(self, order: Start, now: float) -> list[Effect]:
+        if self.faults:
+            return self._enter(State.FAULT, now, self._fault_reason())
+        if order.resume:
+            return self._become_master(now, Reason(Why.RESUMED))
+        plane_ready = self.preemption.plane_ready
+        # RFC 9568 §6.4.1: an owner waits for nobody. With ``state BACKUP`` it does, as in keepalived.
+        is_owner = self.priority == PRIORITY_OWNER and self.instance.starts_as_master
+        if is_owner and plane_ready and now >= self.hold_until:
+            return self._become_master(now, Reason(Why.OWNER))
+        effects = self._enter(State.BACKUP, now, Reason(Why.STARTED), remark=" (init)")
+        if is_owner and plane_ready:
+            self._timers.set(Symbol.MASTER_DOWN_TIMER, self.hold_until)
+        elif self._starts_quickly and plane_ready:
+            self._timers.set(Symbol.MASTER_DOWN_TIMER, max(now, self.hold_until) + self._first_wait_s())
+        else:
+            self._await_master(now)
+        return effects
+
+    def start_with_plane(self, _: object, now: float) -> list[Effect]:
+        """Give a router with ``state MASTER`` the short first wait that it did not get while the data plane was not ready."""
+        if self.preemption.plane_ready and self._starts_quickly and self.master_priority < self.priority:
+            self._shorten_wait(self._first_wait_s(), now)
+        return []
+
+    @property
+    def _starts_quickly(self) -> bool:
+        """Whether the first wait is the shorter one of ``state MASTER``. Members of a sync group begin as BACKUP (keepalived)."""
+        return self.instance.starts_as_master and not self.grouped
+
+    def _first_wait_s(self) -> float:
+        """Return the first wait of a node declared MASTER: an interval, and the skew of the highest priority."""
+        return self.instance.advert_interval_s * 257 / 256
+
+    def stop(self, _: object, now: float) -> list[Effect]:
+        return self._enter(State.INIT, now, Reason(Why.STOPPED))
+
+    def leave(self, _: object, now: float) -> list[Effect]:
+        """Begin to stop as master: send priority 0, but keep the addresses until a successor advertises."""
+        self._wait_for_successor(State.LEAVING, now)
+        return [*self._resign(), Log(f"({self.instance.name}) sent 0 priority")]
+
+    def release_to_successor(self, received: AdvertReceived, now: float) -> list[Effect]:
+        return self.release(received, now) if now >= self._earliest_successor_at else []
+
+    def release(self, _: object, now: float) -> list[Effect]:
+        return self._enter(State.INIT, now, Reason(Why.STOPPED), before=State.MASTER)
+
+    def fail(self, _: object, now: float) -> list[Effect]:
+        effects = self._resign() if self.state is State.MASTER else []  # a hand-over has sent priority 0 already
+        before = State.MASTER if self.has_addresses else self.state  # a hand-over is reported when it is finished
+        return [*effects, *self._enter(State.FAULT, now, self._fault_reason(), before=before)]
+
+    def recover(self, _: object, now: float) -> list[Effect]:
+        effects = self._enter(State.BACKUP, now, Reason(Why.RECOVERED))
+        self._await_master(now)
+        return effects
+
+    def start_over(self, order: Restart, now: float) -> list[Effect]:
+        """Begin again as a backup that knows no master, because the router gets another identity."""
+        effects = self._resign() if self.state is State.MASTER else []
+        if self.state is not State.BACKUP:
+            effects += self._enter(State.BACKUP, now, order.reason, before=State.MASTER)
+        else:
+            self._forget_master(now)
+        self._await_master(now)
+        return effects
+
+    # -- as backup ---------------------------------------------------------------------------------------------
+
+    def wait_skew_time(self, received: AdvertReceived, now: float) -> list[Effect]:
+        """On priority 0: take over after the skew time, unless a better backup does so first (RFC 9568 §6.4.2)."""
+        # The sender need not be the master: a router in FAULT sends priority 0 to test whether it can send again.
+        if self._preempt_reason or self.master_address in ("", received.source):
+            self._resigned_master = received.source
+        # A last word now would sound like the successor's advert, and the leaving master would let go too early.
+        self._timers.cancel(Symbol.LAST_WORD_TIMER)
+        self._early_reason = None
+        self._timers.set(Symbol.MASTER_DOWN_TIMER, now + self.skew_s())
+        return self._log_throttled("priority 0", "Backup received priority 0 advertisement", now)
+
+    def follow(self, received: AdvertReceived, now: float) -> list[Effect]:
+        """On an advert of equal or higher priority: accept its sender as master."""
+        self.preemption.reset()
+        self._preempt_reason = None
+        self._schedule_last_word(now)
+        learnt = self._learn_lateness(received, now)
+        return [*learnt, *self._stay_behind(received, now), *self._warn_of_tie(received)]
+
+    def _stay_behind(self, received: AdvertReceived, now: float) -> list[Effect]:
+        self._adopt_master(received, now)
+        return [*self._set_defers(False), *self._wait_anew(now)]
+
+    def _wait_anew(self, now: float) -> list[Effect]:
+        """Restart the master-down timer, and withdraw a request to the sync group."""
+        self._await_master(now)
+        withdrawn: list[Effect] = [AskGroup(wish=False)] if self._asked_group else []
+        self._asked_group, self._early_reason = False, None
+        return withdrawn
+
+    def _learn_lateness(self, received: AdvertReceived, now: float) -> list[Effect]:
+        """Wait longer from now on if this master was silent for about as long as one that is dead."""
+        # Half an interval short of a dead master's silence, but 1.5 intervals at least, so that a punctual advert is never late.
+        usual_s = (max(self.instance.down_timer_adverts, 2) - 0.5) * self.master_interval_s
+        silence_s = self._lateness.hear(received.source, usual_s, now)
+        if not silence_s:
+            return []
+        what = f"no advert from {received.source} for {silence_s * 1000:.0f} ms, and it is alive"
+        waits = f"it counts as down after {self.master_down_s() * 1000:.0f} ms from now on"
+        return [Incident(f"({self.instance.name}) {what}: {waits}", kind=Mishap.GONE_ON)]
+
+    def _adopt_master(self, received: AdvertReceived, now: float) -> None:
+        self._silent_since, self._resigned_master = now, ""
+        same_master = self.master_address == received.source
+        if not same_master:
+            self.master_hardware_address = ""
+        self.master_address, self.master_priority = received.source, received.advert.priority
+        if self.instance.version == 3:
+            self.master_interval_s = max(received.advert.interval_s, SHORTEST_INTERVAL_S)
+        if same_master and self.instance.skip_check_adv_addr:  # checked with the first advert of this master
+            return
+        if set(received.advert.addresses) != {virtual.address for virtual in self.instance.addresses}:
+            self.counters.address_list_mismatches += 1
+
+    def _warn_of_tie(self, received: AdvertReceived) -> list[Effect]:
+        both_fail = self.instance.preempt_failing_master and self.priority == PRIORITY_LAST_RESORT
+        if received.advert.priority != self.priority or both_fail or not self._throttle.is_new_source(received.source):
+            return []
+        what = f"equal priority {self.priority} advert received from {received.source}: the higher address wins"
+        return [Incident(f"({self.instance.name}) WARNING - {what}", kind=Mishap.ADVICE)]
+
+    def consider_preemption(self, received: AdvertReceived, now: float) -> list[Effect]:
+        """On an advert of lower priority: preempt its sender, unless beats or ``Preemption`` give a reason to wait."""
+        if self.vouched is not None and self.vouched.firm:
+            self._preempt_reason = None
+            self.preemption.end_delay()
+            return self._stay_behind(received, now)
+        verdict = self.preemption.consider(received.source, received.advert.priority, now)
+        if verdict.waiting is not None:
+            self._preempt_reason = None
+            logged: list[Effect] = [Log(verdict.message)] if verdict.message else []
+            return [*logged, *self._stay_behind(received, now)]
+        # To preempt is to ignore the advert (RFC 9568 §6.4.2): the master-down timer is not restarted, and fires soon.
+        self._resigned_master = ""
+        self._preempt_reason = Reason(Why.MASTER_LOWER, (received.source, str(received.advert.priority)))
+        effects = self._set_defers(False)
+        if self._throttle.is_new_source(received.source):
+            what = f"received lower priority ({received.advert.priority}) advert from {received.source} - discarding"
+            effects.append(Log(f"({self.instance.name}) {what}"))
+        return effects
+
+    def wait_again(self, _: object, now: float) -> list[Effect]:
+        self._await_master(now)
+        return []
+
+    def listen_after_stall(self, away: Away, now: float) -> list[Effect]:
+        """Give the master time for one more advert: its adverts may have been lost while this node did not run."""
+        due = self._master_down_at
+        later = min(due + away.seconds, now + LISTEN_INTERVALS * self.master_interval_s)
+        # A master that has resigned waits for its successor for a second only.
+        if later <= due or self._stalls >= MAX_STALLS or self._resigned_master:
+            return []
+        self._stalls += 1
+        self._timers.set(Symbol.MASTER_DOWN_TIMER, later)
+        text = f"this node stood still for up to {away.seconds:.3g} s: it listens before it takes over"
+        return self._log_throttled("away", text, now)
+
+    def retime_backup(self, _: object, now: float) -> list[Effect]:
+        """Use the intervals of a reload, but never extend the wait: repeated reloads must not delay a takeover."""
+        if self.instance.version == 2 or not self.master_address:  # in version 3 the master's own interval counts
+            self.master_interval_s = self.instance.advert_interval_s
+        self._shorten_wait(self.master_down_s(), now)
+        self._asked_group = self._asked_group and self.grouped
+        return []
+
+    # -- decisions by beats, where adverts are missing ---------------------------------------------------------
+
+    def _set_defers(self, defers: bool) -> list[Effect]:
+        changed, self.defers = defers != self.defers, defers
+        return [Deferral()] if changed else []
+
+    def _is_held_by(self, master: Vouched, now: float) -> bool:
+        """Decide whether a master whose beats arrive keeps this backup from taking over, by the rules for adverts."""
+        if self._resigned_master == master.source:  # its priority 0 is newer than its beat
+            return False
+        if master.firm or master.priority >= self.priority:
+            self.preemption.end_delay()
+            return True
+        if self._preempt_reason:
+            return False
+        if not self.defers:  # wait once more: only a deferral makes the directors find out which of them reaches the clients
+            return True
+        if self.preemption.consider(master.source, master.priority, now).waiting is not None:
+            return True
+        self._preempt_reason = Reason(Why.MASTER_LOWER, (master.source, str(master.priority)))
+        return False
+
+    def _defer(self, source: str, priority: int, now: float) -> list[Effect]:
+        """Stay backup behind a master that is known by its beats; ``priority`` is 0 if it is unknown."""
+        hears_adverts = self._preempt_reason is not None
+        self._preempt_reason = None
+        self.master_address, self.master_priority = source, priority or self.master_priority
+        return [*self._set_defers(not hears_adverts), *self._wait_anew(now)]
+
+    def cancel_early_takeover(self, _: object, now: float) -> list[Effect]:
+        """Undo ``take_over_early`` if beats show that a master lives after all."""
+        return self._wait_anew(now) if self.vouched is not None and self._early_reason else []
+
+    def take_over_early(self, released: Released, now: float) -> list[Effect]:
+        """Cut the wait short. After priority 0 the skew time stays: it also orders the backups that send no beats."""
+        if not self._resigned_master:
+            self._early_reason = released.reason
+            self._shorten_wait(released.after_s, now)
+        return []
+
+    def give_way_by_beats(self, rival: Outranked, now: float) -> list[Effect]:
+        """Become backup behind a master that has precedence by its beats. This also completes a hand-over."""
+        self.preemption.suppressed = self.state is State.HANDING_OVER
+        effects: list[Effect] = [Log(f"({self.instance.name}) gives way by the beats: {rival.reason}")]
+        effects += self._become_backup(now, rival.reason)
+        return effects + self._defer(rival.source, rival.priority, now)
+
+    # -- taking over -------------------------------------------------------------------------------------------
+
+    def take_over(self, _: object, now: float) -> list[Effect]:
+        if self.vouched is not None and self._is_held_by(self.vouched, now):
+            return self._defer(self.vouched.source, self.vouched.priority, now)
+        if self.grouped:  # the group decides: its other members may still hear their masters
+            self._await_master(now)
+            self._asked_group = True
+            return [AskGroup()]
+        timeout = Log(f"({self.instance.name}) Receive advertisement timeout")
+        return self._become_master(now, self._why_master(now), timeout)
+
+    def _why_master(self, now: float) -> Reason:
+        """Return the reason of a takeover. Adverts do not say why a master went, so that part stays "untold"."""
+        if self._resigned_master:
+            return Reason(Why.MASTER_GAVE_UP, (self._resigned_master, Reason(Why.GAVE_UP_UNTOLD)))
+        if reason := self._early_reason or self._preempt_reason:
+            return reason
+        silence = f"{now - self._silent_since:.3g} s"
+        if not self.master_address:
+            return Reason(Why.NO_ADVERT, (silence,))
+        return Reason(Why.MASTER_SILENT, (self.master_address, silence, Reason(Why.SILENT_UNTOLD)))
+
+    def take_over_with_group(self, _: object, now: float) -> list[Effect]:
+        return self._become_master(now, self._why_master(now) if self._asked_group else Reason(Why.WITH_GROUP))
+
+    def _become_master(self, now: float, reason: Reason, *lines: Log) -> list[Effect]:
+        """Advertise, announce, and enter MASTER. ``lines`` are logged before the change of state."""
+        garp, name = self.instance.garp, self.instance.name
+        self.master_interval_s = self.instance.advert_interval_s
+        self.counters.became_master += 1
+        self.was_announced = True
+        self.preemption.suppressed = False  # a hand-over ends when there is no successor any more
+        had_master = bool(self.master_address or self._preempt_reason)
+        self._grace_until = now + GRACE_S if had_master else now
+        self._defence.note_takeover(now, from_silent=had_master and not (self._resigned_master or self._preempt_reason))
+        effects: list[Effect] = [*self._send_advert(self.priority), Announce(garp.repeat), *lines]
+        effects += self._enter(State.MASTER, now, reason)
+        self.master_address, self.master_priority = self.own_address, self.priority
+        self._garp_count = garp.repeat
+        self._start_master_timers(now)
+        if garp.delay_s:
+            self._timers.set(Symbol.GARP_TIMER, now + garp.delay_s)
+        effects.append(Log(f"({name}) setting VIPs."))
+        return effects
+
+    def _start_master_timers(self, now: float) -> None:
+        self._schedule_advert(now)
+        if self.instance.garp.refresh_s:
+            self._timers.set(Symbol.REFRESH_TIMER, now + self.instance.garp.refresh_s)
+        if self.instance.garp.elsewhere_s:
+            self._timers.set(Symbol.ELSEWHERE_TIMER, now + self.instance.garp.elsewhere_s)
+
+    def _schedule_advert(self, now: float) -> None:
+        """Set when the next advert leaves: relative to now, as a stalled process must not send a burst afterwards."""
+        self._advert_due = now + self.instance.advert_interval_s
+        self._timers.set(Symbol.ADVERT_TIMER, self._advert_due)
+
+    # -- as master ---------------------------------------------------------------------------------------------
+
+    def advertise(self, _: object, now: float) -> list[Effect]:
+        """Send the periodic advert; or step down, if it is so late that a backup must have taken over."""
+        late_s = now - self._advert_due
+        self.counters.latest_advert_s = max(self.counters.latest_advert_s, late_s)
+        longest_wait_s = max(self._declared_down_s(), timers.MAX_WAIT_S + self.skew_s())  # a backup may have extended its wait
+        if self.instance.backup_after_stall and late_s + self.instance.advert_interval_s > longest_wait_s:
+            return self._become_backup(now, Reason(Why.STALLED, (f"{late_s:.3g} s",)))
+        self._schedule_advert(now)
+        return self._send_advert(self.priority)
+
+    def answer_zero(self, _: object, now: float) -> list[Effect]:
+        """Send the other master, which is leaving, an advert (RFC 9568 §6.4.3): it may let go of the addresses then."""
+        if self._throttle.may_answer(now, self.instance.advert_interval_s):
+            self._schedule_advert(now)
+            return self._send_advert(self.priority)
+        self.counters.unanswered += 1
+        return []
+
+    def announce_again(self, _: object, now: float) -> list[Effect]:
+        return self._unless_yielding(Announce(self._garp_count), now)
+
+    def announce_after_stall(self, away: Away, now: float) -> list[Effect]:
+        """Announce the addresses after a stall: a backup may have taken over meanwhile, and died without a last word.
+
+        The announcement waits for an advert interval, so that a better master is heard first and keeps its clients.
+        """
+        instance = self.instance
+        was_missed = away.seconds > min((instance.down_timer_adverts - 1) * instance.advert_interval_s, self.missed_after_s)
+        if was_missed and self._timers.get(Symbol.GARP_TIMER) is None:
+            self._garp_count = instance.garp.repeat
+            self._timers.set(Symbol.GARP_TIMER, now + LISTEN_INTERVALS * instance.advert_interval_s)
+        return []
+
+    def refresh(self, _: object, now: float) -> list[Effect]:
+        self._timers.set(Symbol.REFRESH_TIMER, now + self.instance.garp.refresh_s)
+        return self._unless_yielding(Announce(self.instance.garp.refresh_repeat), now)
+
+    def announce_elsewhere(self, _: object, now: float) -> list[Effect]:
+        self._timers.set(Symbol.ELSEWHERE_TIMER, now + self.instance.garp.elsewhere_s)
+        return self._unless_yielding(Announce(1, elsewhere=True), now)
+
+    def _unless_yielding(self, announce: Announce, now: float) -> list[Effect]:
+        return [] if now < self._defence.yields_until else [announce]
+
+    def retime_master(self, _: object, now: float) -> list[Effect]:
+        """Send an advert with the new declaration at once, and restart the intervals."""
+        self._timers.cancel(Symbol.REFRESH_TIMER, Symbol.ELSEWHERE_TIMER)
+        self._start_master_timers(now)
+        self.master_interval_s = self.instance.advert_interval_s
+        self.master_address, self.master_priority = self.own_address, self.priority
+        # Not in this step: the effective priority of the new declaration is still to come.
+        self._advert_due = now
+        self._timers.set(Symbol.ADVERT_TIMER, now)
+        return []
+
+    # -- as master: another master is heard ---------------------------------------------------------------------
+
+    def outrank(self, received: AdvertReceived, now: float) -> list[Effect]:
+        """Make a master of lower priority give way by an advert, and win back the neighbours that it may have drawn."""
+        garp = self.instance.garp
+        what = f"with lower priority {received.advert.priority}, ours {self.priority}, forcing new election"
+        effects = self._log_throttled("lower priority", f"Received advert from {received.source} {what}", now)
+        if not self._throttle.may_answer(now, self.instance.advert_interval_s):
+            self.counters.unanswered += 1
+            return effects
+        effects.append(LowerPriority(received.source))
+        if not self.instance.lower_prio_no_advert:
+            effects += self._send_advert(self.priority)
+            self._schedule_advert(now)
+        if garp.lower_prio_repeat:
+            effects.append(Announce(garp.lower_prio_repeat))
+        if garp.lower_prio_delay_s:
+            self._garp_count = garp.lower_prio_repeat
+            self._timers.set(Symbol.GARP_TIMER, now + garp.lower_prio_delay_s)
+        return effects
+
+    def give_way(self, received: AdvertReceived, now: float) -> list[Effect]:
+        """Become backup behind a master of higher priority, or of equal priority and a higher address."""
+        priority, source = received.advert.priority, received.source
+        how = f"higher priority {priority}, ours {self.priority}"
+        if priority == self.priority:
+            how = f"same priority {priority} but higher IP address than ours"
+        text = f"({self.instance.name}) Master received advert from {source} with {how}"
+        effects: list[Effect] = [Log(text)]
+        if self.instance.higher_prio_send_advert:  # so that the winner learns that there were two masters
+            effects += self._send_advert(self.priority)
+        effects += self._learn_lateness(received, now)
+        effects += self._become_backup(now, Reason(Why.MASTER_HIGHER, (source, str(priority))), received)
+        self._schedule_last_word(now)
+        return effects
+
+    def give_way_with_group(self, _: object, now: float) -> list[Effect]:
+        return self._become_backup(now, Reason(Why.WITH_GROUP))
+
+    def _become_backup(self, now: float, reason: Reason, received: AdvertReceived | None = None) -> list[Effect]:
+        self.counters.released_master += 1
+        effects = self._enter(State.BACKUP, now, reason, before=State.MASTER)
+        if received is not None:
+            self._adopt_master(received, now)
+        self._await_master(now)
+        return effects
+
+    # -- as master: another host uses the addresses -------------------------------------------------------------
+
+    def hear_claim(self, claimed: Claimed, now: float) -> list[Effect]:
+        """Another host has announced or used a virtual address: schedule ``defend``."""
+        due = self._defence.note_claim(now, self.instance.advert_interval_s, announced=claimed.announced)
+        if self._timers.get(Symbol.DEFEND_TIMER) is None:
+            self._timers.set(Symbol.DEFEND_TIMER, due)
+        if now < self._grace_until:  # the former master's kernel still asks for neighbours from the address: no rival
+            return []
+        self._unreported_claim = f"{claimed.hardware_address.hex(':')} uses {claimed.address} too"
+        line = self._throttle.line("claim", f"({self.instance.name}) {self._unreported_claim}", now)
+        return [Symptom(line, kind=Kind.TWO_MASTERS)] if line else []
+
+    def defend(self, _: object, now: float) -> list[Effect]:
+        """Report the claim, and announce the addresses again as soon as ``Defence`` allows it."""
+        claim, self._unreported_claim = self._unreported_claim, ""
+        contested = self._report_contest(f"this node is master, and {claim}", now) if claim else []
+        if now < self._defence.yields_until:
+            self._timers.set(Symbol.DEFEND_TIMER, self._defence.yields_until)
+            return contested
+        self._defence.note_answer(now)
+        return [Announce(1), *contested]
+
+    # -- as backup again: the neighbours must learn who is master -----------------------------------------------
+
+    def _schedule_last_word(self, now: float) -> None:
+        """If neighbours may still send to this node, give the new master an advert interval to announce the addresses."""
+        instance = self.instance
+        if not self.was_announced or instance.lower_prio_no_advert or instance.transport.udp_port:
+            return  # adverts in UDP are for addresses that are not on a LAN
+        if self._timers.get(Symbol.LAST_WORD_TIMER) is None:
+            self._timers.set(Symbol.LAST_WORD_TIMER, now + self.instance.advert_interval_s)
+
+    def hear_announcement(self, claimed: Claimed, now: float) -> list[Effect]:
+        """The master has announced the addresses: no last word is needed, and its hardware address is known."""
+        if not claimed.announced:
+            return []
+        self.was_announced = False
+        self._timers.cancel(Symbol.LAST_WORD_TIMER)
+        hardware = claimed.hardware_address.hex(":")
+        if not self.master_address or self.master_hardware_address == hardware:
+            return []
+        former = f", formerly {self.master_hardware_address}" if self.master_hardware_address else ""
+        self.master_hardware_address = hardware
+        text = f"Master {self.master_address} has the hardware address {hardware}{former}"
+        return [*self._log_throttled("master", text, now), *self._report_false_owner(now)]
+
+    def _report_false_owner(self, now: float) -> list[Effect]:
+        """Report a master that has an owner's priority and does not own the addresses (RFC 9568 §5.2.4): forged, or a mistake."""
+        is_owner = any(virtual.address == self.master_address for virtual in self.instance.addresses)
+        if self.master_priority != PRIORITY_OWNER or is_owner:
+            return []
+        who = f"{self.master_address} ({self.master_hardware_address})"
+        return self._report_contest(f"{who} is master with priority {PRIORITY_OWNER}, and does not own the addresses", now)
+
+    def say_last_word(self, _: object, now: float) -> list[Effect]:
+        """Send one advert of lower priority, which the master (keepalived too) answers by announcing the addresses.
+
+        Otherwise the neighbours would go on sending to this node, where nobody answers any more, until their caches expire.
+        """
+        tie_is_ours = self.master_priority == self.priority and address_rank(self.own_address) > address_rank(self.master_address)
+        if self.master_priority < self.priority or tie_is_ours:  # the advert would make the master give way
+            return []
+        self.was_announced = False
+        return self._send_advert(self.priority)
+
+    # -- planned hand-over -------------------------------------------------------------------------------------
+
+    def begin_hand_over(self, _: object, now: float) -> list[Effect]:
+        self._wait_for_successor(State.HANDING_OVER, now)
+        return [*self._send_advert(PRIORITY_STOP), Log(f"({self.instance.name}) sent 0 priority, to hand over")]
+
+    def finish_hand_over(self, received: AdvertReceived, now: float) -> list[Effect]:
+        if now < self._earliest_successor_at:
+            return []
+        self.preemption.suppressed = True
+        return self._become_backup(now, Reason(Why.HANDED_OVER, (received.source,)), received)
+
+    def abort_hand_over(self, _: object, now: float) -> list[Effect]:
+        """Stay master. No transition is reported, because none was when the hand-over began."""
+        self.state = State.MASTER
+        self._timers.clear()
+        self._start_master_timers(now)
+        if self._suspended_garp_at is not None:
+            self._timers.set(Symbol.GARP_TIMER, max(self._suspended_garp_at, now + self.instance.advert_interval_s))
+        text = f"({self.instance.name}) WARNING - no other router takes over: staying master"
+        return [*self._send_advert(self.priority), Incident(text, kind=Mishap.GONE_ON), Deferral()]
+
+    def suppress_preemption(self, _: object, now: float) -> list[Effect]:
+        self.preemption.suppressed = True
+        return []
+
+    def allow_preemption(self, _: object, now: float) -> list[Effect]:
+        self.preemption.suppressed = False
+        if self.preemption.waiting is Waiting.HANDED_OVER:  # the next advert would correct it, but there may be none
+            self.preemption.waiting = None
+        return []
+
+    # -- shared ------------------------------------------------------------------------------------------------
+
+    def _wait_for_successor(self, state: State, now: float) -> None:
+        """Enter LEAVING or HANDING_OVER, which keep the addresses until a successor advertises or the leave timer fires."""
+        version, interval_s = self.instance.version, self.instance.advert_interval_s
+        # An advert that comes within the shortest skew time was sent before our priority 0 arrived.
+        self._earliest_successor_at = now + timers.skew_s(version, PRIORITY_OWNER - 1, interval_s)
+        self._suspended_garp_at = self._timers.get(Symbol.GARP_TIMER)
+        self._timers.clear()
+        # A stop has to end soon. A hand-over waits for the slowest successor, or it would fail needlessly.
+        slowest_s = timers.skew_s(version, PRIORITY_STOP, interval_s) + ROUND_TRIP_S
+        wait_s = min(interval_s, LONGEST_LEAVING_S) if state is State.LEAVING else slowest_s
+        self._timers.set(Symbol.LEAVE_TIMER, now + wait_s)
+        self.state = state
+
+    def _log_throttled(self, topic: str, text: str, now: float) -> list[Effect]:
+        line = self._throttle.line(topic, f"({self.instance.name}) {text}", now)
+        return [Log(line)] if line else []
+
+    def _report_contest(self, reason: str, now: float) -> list[Effect]:
+        line = self._throttle.line("contest", reason, now, MAIL_EVERY_S)
+        return [Contested(line)] if line else []
+
+    def _resign(self) -> list[Effect]:
+        self.counters.released_master += 1
+        return self._send_advert(PRIORITY_STOP)
+
+    def _send_advert(self, priority: int) -> list[Effect]:
+        self.counters.adverts_sent += 1
+        if priority == PRIORITY_STOP:
+            self.counters.priority_zero_sent += 1
+        return [SendAdvert(priority)]
+
+    def _enter(self, state: State, now: float, reason: Reason, *, before: State | None = None, remark: str = "") -> list[Effect]:
+        """Change the state and cancel all timers. ``before`` is reported as the former state: LEAVING counts as MASTER."""
+        before = self.state if before is None else before
+        self.state, self.since, self.reason = state, now, reason
+        self._forget_master(now)
+        self._timers.clear()
+        effects: list[Effect] = []
+        if state is not State.INIT:
+            effects.append(Log(f"({self.instance.name}) Entering {state} STATE{remark}"))
+        return [*effects, Transition(before, state, reason)]
+
+    def _forget_master(self, now: float) -> None:
+        self._silent_since = now
+        self.preemption.reset()
+        self._resigned_master = self._unreported_claim = ""
+        self._early_reason = self._preempt_reason = None
+        self._asked_group = self.defers = False
+        self.master_address, self.master_priority, self.master_hardware_address = "", 0, ""
+        self.master_interval_s = self.instance.advert_interval_s
+
+    def _fault_reason(self) -> Reason:
+        return several(fault.reason for fault in self.faults)

@@ -1,0 +1,240 @@
+"""The state machine of one virtual router (RFC 9568 §6.4, with keepalived's additions).
+
+::
+
+              start              master-down timer, GROUP_MASTER
+     INIT ────────────▶ BACKUP ─────────────────────────────────▶ MASTER
+      ▲                  ▲   ◀───────────────────────────────────  │  │
+      │           recover│   ADVERT_HIGHER, GROUP_BACKUP           │  │hand_over
+      │                  │                                         │  ▼
+      │                FAULT ◀── fail (from any running state)     │ HANDING_OVER ─▶ BACKUP, or MASTER again
+      │                                                        stop│
+      └────────────────── LEAVING ◀────────────────────────────────┘
+
+Two states are not in the RFC:
+
+* **LEAVING.** A graceful stop sends priority 0 at once, but keeps the addresses until the first advert of the successor, at
+  most one advert interval. The RFC and keepalived remove the addresses first, so that no router answers during the skew time.
+* **HANDING_OVER.** The same for a planned hand-over. It ends as BACKUP, or as MASTER if no other router takes over.
+
+Inputs are adverts that passed ``wire.vrrp.admit``, faults, the effective priority, orders of the sync group, and time. The
+machine classifies each into one symbol: an advert with priority 0 and one with a lower priority are different columns, so no
+action compares priorities. ``has_addresses`` says whether the node must have the virtual addresses; the node sets them on
+interfaces, runs scripts and sends mail.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, ClassVar, Final
+
+from relevo.fsm.base import Rule, Table, find_rule, ignored
+from relevo.fsm.faults import Fault
+from relevo.fsm.preemption import Waiting
+from relevo.fsm.vrrp.actions import Actions
+from relevo.fsm.vrrp.states import (
+    AdvertReceived,
+    Away,
+    Claimed,
+    Effect,
+    HandOver,
+    Input,
+    Order,
+    Outranked,
+    Reconfigure,
+    Released,
+    Restart,
+    Restore,
+    SetFaults,
+    SetPlaneReady,
+    SetPriority,
+    SetSynced,
+    SetVouched,
+    Start,
+    State,
+    Stop,
+    Symbol,
+)
+from relevo.wire.vrrp import PRIORITY_STOP, address_rank
+
+_PLAIN: Final = {
+    Start: Symbol.START,
+    Stop: Symbol.STOP,
+    Claimed: Symbol.CLAIM,
+    Away: Symbol.AWAY,
+    Released: Symbol.RELEASED,
+    Outranked: Symbol.OUTRANKED,
+    HandOver: Symbol.HAND_OVER,
+    Restore: Symbol.RESTORE,
+    Restart: Symbol.RESTART,
+}
+"""Symbols of inputs that have one whatever their values are."""
+_ADVERTS: Final = (Symbol.ADVERT_ZERO, Symbol.ADVERT_HIGHER, Symbol.ADVERT_LOWER)
+_GROUP: Final = (Symbol.GROUP_MASTER, Symbol.GROUP_BACKUP)
+_BEATS: Final = (Symbol.VOUCHED, Symbol.RELEASED, Symbol.OUTRANKED)
+
+INIT, BACKUP, MASTER, FAULT, LEAVING, HANDING_OVER = State
+
+
+def classify_advert(received: AdvertReceived, state: State, priority: int, own_address: str) -> Symbol:
+    """Return the symbol of an advert; of two masters with equal priority the higher address wins (RFC 9568 §6.4.3)."""
+    theirs = received.advert.priority
+    if theirs == PRIORITY_STOP:
+        return Symbol.ADVERT_ZERO
+    if theirs != priority:
+        return Symbol.ADVERT_HIGHER if theirs > priority else Symbol.ADVERT_LOWER
+    if state is BACKUP or address_rank(received.source) > address_rank(own_address):  # a backup preempts no equal
+        return Symbol.ADVERT_HIGHER
+    return Symbol.ADVERT_LOWER
+
+
+class VrrpMachine(Actions):
+    """A virtual router: the table, and what executes it. A timer has no input."""
+
+    TRANSITIONS: ClassVar[Table[State, Symbol, Callable[[Actions, Any, float], list[Effect]]]] = {
+        # INIT: before the start, and after the stop.
+        (INIT, Symbol.START): Rule(Actions.start, (BACKUP, MASTER, FAULT)),
+        **ignored(INIT, Symbol.STOP, Symbol.FAIL, Symbol.RECOVER, Symbol.CLAIM, Symbol.PLANE, *_ADVERTS, *_GROUP),
+        **ignored(INIT, Symbol.HAND_OVER, Symbol.RESTORE, Symbol.RECONFIGURE, Symbol.RESTART, Symbol.AWAY, *_BEATS),
+        # BACKUP: receives adverts; takes over when the master-down timer fires (RFC 9568 §6.4.2).
+        (BACKUP, Symbol.STOP): Rule(Actions.stop, (INIT,)),
+        (BACKUP, Symbol.FAIL): Rule(Actions.fail, (FAULT,)),
+        (BACKUP, Symbol.ADVERT_ZERO): Rule(Actions.wait_skew_time, (BACKUP,)),
+        (BACKUP, Symbol.ADVERT_HIGHER): Rule(Actions.follow, (BACKUP,)),
+        (BACKUP, Symbol.ADVERT_LOWER): Rule(Actions.consider_preemption, (BACKUP,)),
+        (BACKUP, Symbol.CLAIM): Rule(Actions.hear_announcement, (BACKUP,)),
+        (BACKUP, Symbol.GROUP_MASTER): Rule(Actions.take_over_with_group, (MASTER,)),
+        (BACKUP, Symbol.GROUP_BACKUP): Rule(Actions.wait_again, (BACKUP,)),
+        (BACKUP, Symbol.HAND_OVER): Rule(Actions.suppress_preemption, (BACKUP,)),  # it must not take back what others hand over
+        (BACKUP, Symbol.RESTORE): Rule(Actions.allow_preemption, (BACKUP,)),
+        (BACKUP, Symbol.RECONFIGURE): Rule(Actions.retime_backup, (BACKUP,)),
+        (BACKUP, Symbol.RESTART): Rule(Actions.start_over, (BACKUP,)),
+        (BACKUP, Symbol.PLANE): Rule(Actions.start_with_plane, (BACKUP,)),
+        (BACKUP, Symbol.AWAY): Rule(Actions.listen_after_stall, (BACKUP,)),
+        (BACKUP, Symbol.VOUCHED): Rule(Actions.cancel_early_takeover, (BACKUP,)),
+        (BACKUP, Symbol.RELEASED): Rule(Actions.take_over_early, (BACKUP,)),
+        **ignored(BACKUP, Symbol.OUTRANKED),
+        (BACKUP, Symbol.MASTER_DOWN_TIMER): Rule(Actions.take_over, (MASTER, BACKUP)),  # BACKUP: by its group, or by beats
+        (BACKUP, Symbol.LAST_WORD_TIMER): Rule(Actions.say_last_word, (BACKUP,)),
+        # MASTER: advertises; yields to a higher priority only (RFC 9568 §6.4.3).
+        (MASTER, Symbol.STOP): Rule(Actions.leave, (LEAVING,)),
+        (MASTER, Symbol.FAIL): Rule(Actions.fail, (FAULT,)),
+        (MASTER, Symbol.ADVERT_ZERO): Rule(Actions.answer_zero, (MASTER,)),
+        (MASTER, Symbol.ADVERT_HIGHER): Rule(Actions.give_way, (BACKUP,)),
+        (MASTER, Symbol.ADVERT_LOWER): Rule(Actions.outrank, (MASTER,)),
+        (MASTER, Symbol.OUTRANKED): Rule(Actions.give_way_by_beats, (BACKUP,)),
+        (MASTER, Symbol.CLAIM): Rule(Actions.hear_claim, (MASTER,)),
+        (MASTER, Symbol.GROUP_BACKUP): Rule(Actions.give_way_with_group, (BACKUP,)),
+        (MASTER, Symbol.HAND_OVER): Rule(Actions.begin_hand_over, (HANDING_OVER,)),
+        (MASTER, Symbol.RECONFIGURE): Rule(Actions.retime_master, (MASTER,)),
+        (MASTER, Symbol.RESTART): Rule(Actions.start_over, (BACKUP,)),
+        (MASTER, Symbol.ADVERT_TIMER): Rule(Actions.advertise, (MASTER, BACKUP)),  # BACKUP: the process was stalled for long
+        (MASTER, Symbol.GARP_TIMER): Rule(Actions.announce_again, (MASTER,)),
+        (MASTER, Symbol.REFRESH_TIMER): Rule(Actions.refresh, (MASTER,)),
+        (MASTER, Symbol.ELSEWHERE_TIMER): Rule(Actions.announce_elsewhere, (MASTER,)),
+        (MASTER, Symbol.DEFEND_TIMER): Rule(Actions.defend, (MASTER,)),
+        (MASTER, Symbol.AWAY): Rule(Actions.announce_after_stall, (MASTER,)),
+        **ignored(MASTER, Symbol.GROUP_MASTER, Symbol.RESTORE, Symbol.PLANE, Symbol.VOUCHED, Symbol.RELEASED),
+        # FAULT: no adverts until it recovers.
+        (FAULT, Symbol.STOP): Rule(Actions.stop, (INIT,)),
+        (FAULT, Symbol.RECOVER): Rule(Actions.recover, (BACKUP,)),
+        (FAULT, Symbol.CLAIM): Rule(Actions.hear_announcement, (FAULT,)),  # so it need say no last word when it recovers
+        (FAULT, Symbol.RESTORE): Rule(Actions.allow_preemption, (FAULT,)),  # given back while its cable is out
+        **ignored(FAULT, Symbol.HAND_OVER, Symbol.RECONFIGURE, Symbol.RESTART, Symbol.PLANE, Symbol.AWAY, *_ADVERTS, *_GROUP),
+        **ignored(FAULT, *_BEATS),
+        # LEAVING: keeps its addresses. The successor's first advert, whatever its priority, the timer or a second stop ends it.
+        (LEAVING, Symbol.STOP): Rule(Actions.release, (INIT,)),
+        (LEAVING, Symbol.FAIL): Rule(Actions.release, (INIT,)),
+        (LEAVING, Symbol.ADVERT_HIGHER): Rule(Actions.release_to_successor, (LEAVING, INIT)),
+        (LEAVING, Symbol.ADVERT_LOWER): Rule(Actions.release_to_successor, (LEAVING, INIT)),
+        (LEAVING, Symbol.LEAVE_TIMER): Rule(Actions.release, (INIT,)),
+        (LEAVING, Symbol.OUTRANKED): Rule(Actions.release, (INIT,)),
+        **ignored(LEAVING, Symbol.ADVERT_ZERO, Symbol.CLAIM, Symbol.PLANE, Symbol.VOUCHED, Symbol.RELEASED, *_GROUP),
+        **ignored(LEAVING, Symbol.HAND_OVER, Symbol.RESTORE, Symbol.RECONFIGURE, Symbol.RESTART, Symbol.AWAY),
+        # HANDING_OVER: the same for a planned hand-over. Without a successor the timer ends it, and the router stays master.
+        (HANDING_OVER, Symbol.STOP): Rule(Actions.release, (INIT,)),
+        (HANDING_OVER, Symbol.FAIL): Rule(Actions.fail, (FAULT,)),
+        (HANDING_OVER, Symbol.ADVERT_HIGHER): Rule(Actions.finish_hand_over, (HANDING_OVER, BACKUP)),
+        (HANDING_OVER, Symbol.ADVERT_LOWER): Rule(Actions.finish_hand_over, (HANDING_OVER, BACKUP)),
+        (HANDING_OVER, Symbol.GROUP_BACKUP): Rule(Actions.give_way_with_group, (BACKUP,)),
+        (HANDING_OVER, Symbol.RESTORE): Rule(Actions.abort_hand_over, (MASTER,)),
+        (HANDING_OVER, Symbol.RESTART): Rule(Actions.start_over, (BACKUP,)),
+        (HANDING_OVER, Symbol.LEAVE_TIMER): Rule(Actions.abort_hand_over, (MASTER,)),
+        (HANDING_OVER, Symbol.OUTRANKED): Rule(Actions.give_way_by_beats, (BACKUP,)),
+        **ignored(HANDING_OVER, Symbol.ADVERT_ZERO, Symbol.CLAIM, Symbol.GROUP_MASTER, Symbol.VOUCHED, Symbol.RELEASED),
+        **ignored(HANDING_OVER, Symbol.HAND_OVER, Symbol.RECONFIGURE, Symbol.PLANE, Symbol.AWAY),
+    }
+    """(state, symbol) → action and possible next states. Leaving a state cancels its timers."""
+
+    @property
+    def waiting(self) -> Waiting | None:
+        """Why this backup does not preempt a lower master; ``None`` if it may."""
+        if self.state is not BACKUP:
+            return None
+        # After a hand-over this is known before the successor's first advert.
+        return Waiting.HANDED_OVER if self.preemption.suppressed else self.preemption.waiting
+
+    # -- interface of every machine ----------------------------------------------------------------------------
+
+    def receive(self, event: Input, now: float) -> list[Effect]:
+        """Process an input; return effects in order."""
+        symbol = self._classify(event)
+        return [] if symbol is None else self._step(symbol, event, now)
+
+    def deadline(self) -> float | None:
+        """Return when ``expire`` must be called next."""
+        return self._timers.deadline()
+
+    def expire(self, now: float) -> list[Effect]:
+        """Process every timer that is due."""
+        effects: list[Effect] = []
+        while (timer := self._timers.pop_due(now)) is not None:
+            effects += self._step(timer, None, now)
+        return effects
+
+    def _step(self, symbol: Symbol, event: Input | None, now: float) -> list[Effect]:
+        rule = find_rule(self.TRANSITIONS, self.state, symbol, self.instance.name)
+        effects = rule.action(self, event, now)
+        assert self.state in rule.targets, f"{symbol} led to {self.state}"
+        return effects
+
+    def _classify(self, event: Input) -> Symbol | None:
+        """Note what an input says; return its symbol, ``None`` if nothing follows before the next advert or timer."""
+        match event:
+            case SetFaults(faults=faults):
+                return self._take_faults(faults)
+            case SetPriority(priority=priority):
+                self.priority = priority
+                return None
+            case Order(state=state):
+                return Symbol.GROUP_MASTER if state is MASTER else Symbol.GROUP_BACKUP
+            case SetSynced(synced=synced):
+                self.preemption.synced = synced
+                return None
+            case SetVouched(master=master):
+                self.vouched = master
+                return Symbol.VOUCHED
+            case SetPlaneReady(ready=ready):
+                self.preemption.plane_ready = ready
+                return Symbol.PLANE
+            case Reconfigure(instance=instance, grouped=grouped):
+                self.instance = self.preemption.instance = instance
+                self.grouped = grouped
+                return Symbol.RECONFIGURE
+            case AdvertReceived():
+                return self._classify_advert(event)
+            case _:
+                return _PLAIN.get(type(event))
+
+    def _take_faults(self, faults: tuple[Fault, ...]) -> Symbol | None:
+        before, self.faults = self.faults, faults
+        if self.state is FAULT and faults:
+            self.reason = self._fault_reason()
+        if bool(before) is bool(faults):  # one cause more or less
+            return None
+        return Symbol.FAIL if faults else Symbol.RECOVER
+
+    def _classify_advert(self, received: AdvertReceived) -> Symbol:
+        self.counters.adverts_received += 1
+        self.counters.priority_zero_received += received.advert.priority == PRIORITY_STOP
+        return classify_advert(received, self.state, self.priority, self.own_address)

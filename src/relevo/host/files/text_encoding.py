@@ -1,0 +1,133 @@
+"""Decodes text files as editors save them: with a byte-order mark, in UTF-16 or UTF-32, or with CR or CRLF line ends.
+
+All files that people write are read through this module, so that they are treated alike:
+
+    plain_text(data)      a file that must be valid text
+    as_utf_8(data)        a file that may be text or binary, such as a key
+    read_written(data)    a file that is written back in the same encoding, as by ``relevo fmt``
+"""
+
+from __future__ import annotations
+
+import codecs
+from collections.abc import Iterator
+from typing import BinaryIO, Final
+
+import msgspec
+
+from relevo.non_utf8 import MARK, bytes_of, has_foreign, text_of
+
+_MARKS: Final = (
+    (codecs.BOM_UTF8, "utf-8"),
+    (codecs.BOM_UTF32_LE, "utf-32-le"),  # before UTF-16, whose mark is a prefix of this one
+    (codecs.BOM_UTF32_BE, "utf-32-be"),
+    (codecs.BOM_UTF16_LE, "utf-16-le"),
+    (codecs.BOM_UTF16_BE, "utf-16-be"),
+)
+_DECODERS: Final = {
+    "utf-16-le": codecs.utf_16_le_decode,
+    "utf-16-be": codecs.utf_16_be_decode,
+    "utf-32-le": codecs.utf_32_le_decode,
+    "utf-32-be": codecs.utf_32_be_decode,
+}
+"""The decoders as functions: looking one up by name would import a module, which a confined process cannot do."""
+_LOOKED_AT: Final = 200
+"""Bytes examined to recognise UTF-16 without a mark: in Latin text every second byte is zero."""
+
+
+class NoText(ValueError):
+    """A file is not valid text; the message says where."""
+
+
+class Written(msgspec.Struct, frozen=True):
+    """The text of a file, with line feeds and without a byte-order mark, and how the file was encoded."""
+
+    text: str
+    encoding: str = "utf-8"
+    marked: bool = False
+    line_end: str = "\n"
+
+    def to_bytes(self, text: str) -> bytes:
+        """Encode ``text`` as this file was encoded. For ``self.text`` the result is the original bytes."""
+        whole = (MARK if self.marked else "") + (text if self.line_end == "\n" else text.replace("\n", self.line_end))
+        return bytes_of(whole) if self.encoding == "utf-8" else whole.encode(self.encoding)
+
+
+def read_written(data: bytes) -> Written:
+    """Decode a file; ``NoText`` for damaged UTF-16 or UTF-32. Bytes that are invalid in UTF-8 are preserved (``octets``)."""
+    encoding, marked = _encoding_of(data)
+    if encoding == "utf-8":
+        text = text_of(data)
+    else:
+        try:
+            text = _DECODERS[encoding](data, "strict", True)[0]
+        except UnicodeDecodeError as error:
+            name = encoding[:6].upper()
+            raise NoText(f"it begins as {name}, and byte {error.start + 1} is none: save it as UTF-8") from None
+    text = text.removeprefix(MARK) if marked else text
+    line_end = _line_end_of(text) if "\r" in text else "\n"
+    return Written(text if line_end == "\n" else text.replace(line_end, "\n"), encoding, marked, line_end)
+
+
+def has_mark(data: bytes) -> bool:
+    """Whether ``data`` begins with a byte-order mark."""
+    return data.startswith(tuple(mark for mark, _ in _MARKS))
+
+
+def plain_text(data: bytes) -> str:
+    """Decode a file strictly; ``NoText`` names the first line that is not UTF-8."""
+    text = read_written(data).text
+    if has_foreign(text):
+        number = next(number for number, line in enumerate(text.split("\n"), 1) if has_foreign(line))
+        raise NoText(f"line {number} has a byte that is no UTF-8: save the file as UTF-8")
+    return text
+
+
+def text_lines(stream: BinaryIO) -> Iterator[str]:
+    """Yield the lines of a stream as they arrive. A stream in UTF-16, or with CR, is first read to its end."""
+    first = stream.readline()  # in UTF-16 this may end in the middle of a character
+    if b"\0" in first or b"\r" in first or first[:2] in (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE):
+        yield from read_written(first + stream.read()).text.split("\n")
+    else:
+        yield read_written(first).text
+        yield from map(text_of, stream)
+
+
+def as_utf_8(data: bytes) -> bytes:
+    """Convert a key or certificate that an editor has saved with a mark, or in UTF-16, to plain UTF-8.
+
+    Anything that does not decode to printable ASCII is returned unchanged: a binary key may begin like a mark by chance.
+    """
+    try:
+        written = read_written(data)
+    except NoText:
+        return data
+    if written.encoding == "utf-8" and not written.marked:
+        return data
+    is_printable_ascii = written.text.isascii() and "".join(written.text.split()).isprintable()
+    return written.text.encode() if is_printable_ascii else data
+
+
+def _encoding_of(data: bytes) -> tuple[str, bool]:
+    """Return the encoding of a file, and whether it has a byte-order mark."""
+    for mark, encoding in _MARKS:
+        if data.startswith(mark):
+            return encoding, True
+    # Without a mark, the zero bytes tell: "ok" is 6F 00 6B 00 in UTF-16, with the lower byte first.
+    beginning = data[:_LOOKED_AT]
+    if len(data) % 2 == 0 and b"\0" in beginning:
+        for encoding, zeros, letters in (
+            ("utf-16-le", beginning[1::2], beginning[::2]),
+            ("utf-16-be", beginning[::2], beginning[1::2]),
+        ):
+            if b"\0" not in letters and zeros.count(0) * 2 > len(zeros):
+                return encoding, False
+    return "utf-8", False
+
+
+def _line_end_of(text: str) -> str:
+    """Return the line end that all lines have; a line feed if they are mixed."""
+    returns, feeds = text.count("\r"), text.count("\n")
+    if not feeds:
+        return "\r"
+    return "\r\n" if returns == feeds == text.count("\r\n") else "\n"

@@ -1,0 +1,159 @@
+"""Surveys what this host does to packets that pass through it: firewall, policy routing, IPsec, forwarding.
+
+``packet_rules`` returns the findings as one ``PacketRules``, from which ``planes.host_compatibility`` tells what a data plane
+would get wrong here. The survey changes nothing and evaluates no rule: it is enough to know that the firewall has rules at a
+hook.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import socket
+from collections.abc import Sequence
+from functools import partial
+from ipaddress import ip_address, ip_network
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from relevo.host.network.iptables import Tables
+from relevo.host.network.netlink import NETFILTER, ROUTE, XFRM, list_or_nothing
+from relevo.wire import nftables, policy_rules, rtnetlink, traffic_control, xfrm
+from relevo.wire.nftables import Source
+
+SHARED_SOCKETS: Final = (6, 6)
+"""The first kernel whose ``bpf_sk_assign`` takes sockets that share their port."""
+LATE_LISTENERS: Final = (6, 15)
+"""The first kernel in which the stack also comes before packet sockets of no interface (``ptype_head`` in net/core/dev.c)."""
+_DOCKER_BRIDGE: Final = re.compile(r"docker0|docker_gwbridge|br-[0-9a-f]{12}")
+"""Names of Docker's bridges: the default one, that of a swarm, those of other networks."""
+_IPV4, _IPV6, _ANY_INTERFACE = "0800", "86dd", "0"
+"""Ethertypes and an interface index, as /proc/net/packet writes them."""
+
+
+class PacketRules(msgspec.Struct, frozen=True, kw_only=True):
+    """Whether there are rules of each kind. What this process may not read counts as absent."""
+
+    filters_forwarded: bool = False
+    """The firewall has rules for packets that this host forwards."""
+    translates_sources: bool = False
+    """The firewall has rules for source NAT, such as MASQUERADE, other than those for Docker's containers."""
+    polices_at: tuple[str, ...] = ()
+    """Interfaces with addresses whose incoming packets meet filters of ``tc``."""
+    queues: bool = False
+    """A program in user space decides on packets (NFQUEUE)."""
+    routes_by_mark: bool = False
+    """Policy routing asks for firewall marks."""
+    encrypts: bool = False
+    """IPsec policies demand encryption for some destinations."""
+    encrypts_by_mark: bool = False
+    """An IPsec policy applies to every packet with a certain mark, and the firewall has rules that might set the mark."""
+    forwards: bool = True
+    """This host forwards IPv4."""
+    forwards_ipv6: bool = True
+    vrfs: tuple[str, ...] = ()
+    """Names of this host's VRFs."""
+    alone_at: frozenset[str] = frozenset()
+    """Addresses of this host at which an eBPF program only reaches sockets that share no port (SO_REUSEPORT)."""
+    cloned_at: frozenset[str] = frozenset()
+    """Addresses at which an eBPF program may reach no socket at all. A packet socket for their IP version makes the stack clone
+    each packet (``skb_share_check`` in ``ip_rcv_core``), and the clone lacks the socket that the program has chosen."""
+
+
+def packet_rules() -> PacketRules:
+    """Survey the current network namespace."""
+    addresses = list(rtnetlink.decode_addresses(list_or_nothing(ROUTE, rtnetlink.list_addresses)))
+    links = rtnetlink.decode_links(list_or_nothing(ROUTE, rtnetlink.list_links))
+    ipsec_policies = list_or_nothing(XFRM, xfrm.list_policies)
+    hooks, nat_sources = _survey_firewall()
+    may_mark = bool(hooks & {nftables.PREROUTING, nftables.FORWARD})
+    return PacketRules(
+        filters_forwarded=nftables.FORWARD in hooks,
+        translates_sources=not _are_containers(nat_sources, addresses),
+        polices_at=_interfaces_with_tc_filters(addresses),
+        queues=bool(_read("/proc/thread-self/net/netfilter/nfnetlink_queue")),  # a line for each queue that a program reads
+        routes_by_mark=_routes_by_mark(ipv6=False) or _routes_by_mark(ipv6=True),
+        encrypts=any(xfrm.guarded_networks(ipsec_policies)),
+        encrypts_by_mark=may_mark and any(xfrm.guarded_networks(ipsec_policies, by_mark=True)),
+        forwards=_read("/proc/sys/net/ipv4/ip_forward").strip() != "0",
+        forwards_ipv6=_read("/proc/sys/net/ipv6/conf/all/forwarding").strip() != "0",
+        vrfs=tuple(link.name for link in links if link.kind == "vrf"),
+        alone_at=frozenset() if kernel_version() >= SHARED_SOCKETS else frozenset(own.address for own in addresses),
+        cloned_at=_cloned_at(addresses),
+    )
+
+
+def kernel_version() -> tuple[int, ...]:
+    """Return the first two numbers of the kernel's release."""
+    return tuple(int(number) for number in re.findall(r"\d+", os.uname().release)[:2])
+
+
+def _survey_firewall() -> tuple[set[int], list[Source | None]]:
+    """Return the hooks that have rules, and the senders that each rule of source NAT applies to."""
+    chains = list_or_nothing(NETFILTER, nftables.list_chains)
+    hooks = set(nftables.hooks_in_use(chains))
+    nat_sources: list[Source | None] = []
+    for chain in chains:
+        if nftables.POSTROUTING in nftables.hooks_in_use([chain]):
+            nat_sources += map(nftables.source_of, list_or_nothing(NETFILTER, partial(nftables.list_rules, chain)))
+    with contextlib.closing(Tables()) as legacy:  # nftables does not list the rules of legacy iptables
+        hooks |= legacy.hooks_in_use("filter") | legacy.hooks_in_use("mangle")
+        nat_sources += legacy.sources("nat", nftables.POSTROUTING)
+    return hooks, nat_sources
+
+
+def _are_containers(sources: Sequence[Source | None], addresses: Sequence[rtnetlink.Address]) -> bool:
+    """Whether all sources lie within the networks of Docker's bridges."""
+    bridges = {index for index, name in _interface_names(addresses).items() if _DOCKER_BRIDGE.fullmatch(name)}
+    networks = [ip_network((own.address, own.prefix_length), strict=False) for own in addresses if own.index in bridges]
+
+    def is_within(source: Source) -> bool:
+        last = bytes(byte | (0xFF ^ mask) for byte, mask in zip(source.address, source.mask, strict=True))
+        return any(ip_address(source.address) in network and ip_address(last) in network for network in networks)
+
+    return all(source is not None and is_within(source) for source in sources)
+
+
+def _routes_by_mark(*, ipv6: bool) -> bool:
+    rules = list_or_nothing(ROUTE, partial(policy_rules.list_rules, ipv6=ipv6))
+    return any(map(policy_rules.asks_for_mark, rules))
+
+
+def _interfaces_with_tc_filters(addresses: Sequence[rtnetlink.Address]) -> tuple[str, ...]:
+    """Return the interfaces with filters of ``tc`` other than the eBPF plane's own, which is known by its priority."""
+    names = []
+    for index, name in sorted(_interface_names(addresses).items()):
+        filters = list_or_nothing(ROUTE, partial(traffic_control.list_filters, index=index))
+        if any(traffic_control.priority_of(answer) != traffic_control.PRIORITY for answer in filters):
+            names.append(name)
+    return tuple(names)
+
+
+def _cloned_at(addresses: Sequence[rtnetlink.Address]) -> frozenset[str]:
+    """Return the addresses of each IP version for which a packet socket gets packets after the stack."""
+    all_are_late = kernel_version() >= LATE_LISTENERS
+    ethertypes = set()
+    for line in _read("/proc/thread-self/net/packet").splitlines()[1:]:  # a heading, then a line for each packet socket
+        _socket, _references, _type, ethertype, interface, *_ = line.split()
+        if all_are_late or interface != _ANY_INTERFACE:
+            ethertypes.add(ethertype)
+    return frozenset(own.address for own in addresses if (_IPV6 if ":" in own.address else _IPV4) in ethertypes)
+
+
+def _interface_names(addresses: Sequence[rtnetlink.Address]) -> dict[int, str]:
+    """Return the names of the interfaces that have these addresses, by index."""
+    names = {}
+    for index in {address.index for address in addresses}:
+        with contextlib.suppress(OSError):  # the interface has just gone
+            names[index] = socket.if_indextoname(index)
+    return names
+
+
+def _read(path: str) -> str:
+    try:
+        return Path(path).read_text(encoding="ascii")
+    except OSError:  # the kernel was built without that feature
+        return ""

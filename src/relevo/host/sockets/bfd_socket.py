@@ -1,0 +1,164 @@
+"""The sockets of BFD sessions (RFC 5881 §4, RFC 5883 §5):
+
+    our port 49152, the session's own  →  the neighbour's port 3784, or 4784 over several hops
+    our port 3784, of all sessions     ←  the neighbour's port for this session
+
+One socket receives for all sessions of a port, and each session sends by its own.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import select
+import socket
+import struct
+from collections.abc import Collection, Iterator, Sequence
+from typing import Final, NamedTuple
+
+from relevo.errors import HostError
+from relevo.host.sockets.options import mark_as_network_control, opening_udp
+from relevo.node.vrrp.effects import BfdEnd
+from relevo.node.vrrp.inputs import BfdReceived
+
+PORT: Final = 3784
+MULTIHOP_PORT: Final = 4784
+SOURCE_PORTS: Final = range(49_152, 65_536)
+"""Packets leave by one of these ports, the same for a whole session (RFC 5881 §4)."""
+MAX_PACKET: Final = 512
+"""Bytes that are read of a packet, whose length field is a byte (RFC 5880 §4.1)."""
+MAX_AT_ONCE: Final = 64
+"""Packets that are read before timers are looked at again."""
+_ANCILLARY: Final = 64
+"""Bytes for what the kernel says of a packet: its TTL."""
+_IP_RECVTTL: Final = 12  # linux/in.h
+_TTL: Final = struct.Struct("@i")
+
+
+class _Kind(NamedTuple):
+    """All sessions with the same IP version and destination port share one receiver."""
+
+    ipv6: bool
+    multihop: bool
+
+
+class BfdPort:
+    """All sockets of a node's sessions. It becomes readable when a packet arrives."""
+
+    def __init__(self) -> None:
+        self._epoll = select.epoll()  # one descriptor for the loop of the director, however many receivers there are
+        self._receivers: dict[int, tuple[socket.socket, _Kind]] = {}  # by descriptor
+        self._senders: dict[str, tuple[socket.socket, BfdEnd]] = {}  # by session
+        self._next_port = 0  # the index in ``SOURCE_PORTS`` that the next sender tries first
+
+    def fileno(self) -> int:
+        """Descriptor to poll for packets."""
+        return self._epoll.fileno()
+
+    def use(self, ends: Sequence[BfdEnd]) -> None:
+        """Open the sockets that these sessions need, and close all others. A session that goes on keeps its port.
+
+        If some sockets cannot be opened, the rest are opened all the same, and ``HostError`` lists the failures.
+        """
+        kinds = {_Kind(":" in end.neighbour, end.multihop) for end in ends}
+        self._close_all_but(kinds, frozenset(ends))
+        present = {kind for _, kind in self._receivers.values()}
+        problems = [self._open_receiver(kind) for kind in sorted(kinds - present)]
+        problems += [self._open_sender(end) for end in ends if end.session not in self._senders]
+        if any(problems):
+            raise HostError("; ".join(filter(None, problems)))
+
+    def _open_receiver(self, kind: _Kind) -> str:
+        try:
+            receiver = _receiver(MULTIHOP_PORT if kind.multihop else PORT, ipv6=kind.ipv6)
+        except OSError as error:
+            hint = ": does another program speak BFD here?" if error.errno == errno.EADDRINUSE else ""
+            return f"BFD cannot receive: {error.strerror}{hint}"
+        self._receivers[receiver.fileno()] = (receiver, kind)
+        self._epoll.register(receiver.fileno(), select.EPOLLIN)
+        return ""
+
+    def _open_sender(self, end: BfdEnd) -> str:
+        try:
+            self._senders[end.session] = (_sender(end, self._next_port), end)
+        except OSError as error:
+            return f"bfd_instance {end.session} cannot send from {end.source or 'any address'}: {error.strerror}"
+        self._next_port += 1
+        return ""
+
+    def send(self, session: str, payload: bytes) -> None:
+        """Send a packet. An error counts as packet loss, which the session detects by itself."""
+        if session in self._senders:
+            sock, end = self._senders[session]
+            with contextlib.suppress(OSError):
+                sock.sendto(payload, (end.neighbour, MULTIHOP_PORT if end.multihop else PORT))
+
+    def receive(self) -> Iterator[BfdReceived]:
+        """Yield the packets that have arrived."""
+        for descriptor, _ in self._epoll.poll(0):
+            sock, kind = self._receivers[descriptor]
+            for _ in range(MAX_AT_ONCE):
+                try:
+                    data, ancillary, _, (source, *_) = sock.recvmsg(MAX_PACKET, _ANCILLARY)
+                except OSError:
+                    break
+                # Nothing but the TTL was asked for. A packet without it counts as one from far away, which ``max_hops`` refuses.
+                ttl = next((_TTL.unpack_from(value)[0] for _, _, value in ancillary if len(value) >= _TTL.size), 0)
+                yield BfdReceived(source, ttl, data, kind.multihop)
+
+    def _close_all_but(self, kinds: Collection[_Kind], ends: Collection[BfdEnd]) -> None:
+        for descriptor, (receiver, kind) in list(self._receivers.items()):
+            if kind not in kinds:
+                self._epoll.unregister(descriptor)
+                del self._receivers[descriptor]
+                receiver.close()
+        for session, (sender, end) in list(self._senders.items()):
+            if end not in ends:
+                del self._senders[session]
+                sender.close()
+
+    def close(self) -> None:
+        """Close every socket."""
+        self._close_all_but((), ())
+        self._epoll.close()
+
+
+def _any_address(*, ipv6: bool) -> str:
+    return "::" if ipv6 else "0.0.0.0"  # noqa: S104 - a session accepts only packets of its neighbour
+
+
+def _receiver(port: int, *, ipv6: bool) -> socket.socket:
+    address = _any_address(ipv6=ipv6)
+    with opening_udp(address) as sock:
+        if ipv6:
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)  # else "::" is in the way of the receiver for IPv4
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVHOPLIMIT, 1)
+        else:
+            sock.setsockopt(socket.IPPROTO_IP, _IP_RECVTTL, 1)
+        sock.bind((address, port))
+    return sock
+
+
+def _sender(end: BfdEnd, number: int) -> socket.socket:
+    ipv6 = ":" in end.neighbour
+    with opening_udp(end.neighbour) as sock:
+        if ipv6:
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_UNICAST_HOPS, end.ttl)
+        else:
+            sock.setsockopt(socket.IPPROTO_IP, socket.IP_TTL, end.ttl)
+        mark_as_network_control(sock)
+        _bind(sock, end.source or _any_address(ipv6=ipv6), number)
+    return sock
+
+
+def _bind(sock: socket.socket, source: str, number: int) -> None:
+    """Bind to the first free port from ``SOURCE_PORTS[number]`` on: sessions should not share one (RFC 5881 §4)."""
+    count = len(SOURCE_PORTS)
+    for turn in range(count):
+        try:
+            sock.bind((source, SOURCE_PORTS[(number + turn) % count]))
+        except OSError as error:
+            if error.errno != errno.EADDRINUSE or turn == count - 1:
+                raise
+        else:
+            return

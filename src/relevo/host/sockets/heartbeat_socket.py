@@ -1,0 +1,93 @@
+"""The UDP sockets for beats, the messages by which directors tell each other that they are alive (``wire.heartbeat``).
+
+One socket receives from all directors, and each director has its own socket for sending. That socket is connected, so it
+learns from ICMP when the other director's port is closed (udp(7)). Also, packets that wait for a dead neighbour then fill
+only that one socket's buffer.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+from collections.abc import Sequence
+from typing import Final
+
+from relevo.errors import HostError
+from relevo.host.sockets.options import mark_as_network_control, opening_udp
+from relevo.wire import hello
+from relevo.wire.heartbeat import MAX_BEAT, PORT
+
+MAX_READ: Final = 16
+"""Datagrams that are read before timers are looked at again."""
+
+
+class BeatPort:
+    """Exchanges beats between the address ``own`` and the directors at ``others``; ``HostError`` if it cannot be bound."""
+
+    def __init__(self, own: str, others: Sequence[str]) -> None:
+        try:
+            with contextlib.ExitStack() as opened:
+                self._receiver = opened.enter_context(_bound(own, PORT))
+                self._senders = {other: opened.enter_context(_bound(own, 0)) for other in others}
+                self._opened = opened.pop_all()
+        except OSError as error:
+            raise HostError(f"cannot listen to beats at {own}:{PORT}: {error.strerror}") from error
+        self._own = own
+        self._connected: set[str] = set()  # the directors whose sender is connected
+        self._knockers: dict[str, socket.socket] = {}  # by director, from its first ``knock`` until it is heard again
+
+    def fileno(self) -> int:
+        """Return the descriptor, for reading."""
+        return self._receiver.fileno()
+
+    def send(self, address: str, payload: bytes) -> bool:
+        """Send a beat; return True if the port has refused an earlier beat. Other errors count as packet loss."""
+        sender = self._senders[address]
+        try:
+            if address not in self._connected:  # connecting needs a route, which may be missing at the start
+                sender.connect((address, PORT))
+                self._connected.add(address)
+            sender.send(payload)
+        except OSError as error:
+            return isinstance(error, ConnectionRefusedError)
+        return False
+
+    def knock(self, address: str) -> bool:
+        """Send an empty datagram to a director's port for hellos; return True if that port has refused an earlier one.
+
+        A daemon that refuses beats but not knocks is alive, and is only replacing its director process.
+        """
+        try:
+            if address not in self._knockers:
+                self._knockers[address] = _bound(self._own, 0)
+                self._knockers[address].connect((address, hello.PORT))
+            self._knockers[address].send(b"")
+        except OSError as error:
+            return isinstance(error, ConnectionRefusedError)
+        return False
+
+    def receive(self) -> list[tuple[str, bytes]]:
+        """Return the source address and the payload of each waiting datagram."""
+        datagrams = []
+        for _ in range(MAX_READ):
+            try:
+                payload, (source, *_) = self._receiver.recvfrom(MAX_BEAT)
+            except OSError:
+                break
+            datagrams.append((source, payload))
+            if source in self._knockers:  # the socket may still hold a refusal, which is out of date
+                self._knockers.pop(source).close()
+        return datagrams
+
+    def close(self) -> None:
+        """Close the sockets."""
+        self._opened.close()
+        for knock in self._knockers.values():
+            knock.close()
+
+
+def _bound(address: str, port: int) -> socket.socket:
+    with opening_udp(address) as sock:
+        mark_as_network_control(sock)
+        sock.bind((address, port))
+    return sock

@@ -1,0 +1,85 @@
+"""The UDP socket over which directors that work at the same time compare their virtual servers."""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+from collections.abc import Sequence
+from typing import Final
+
+from relevo.errors import HostError
+from relevo.host.files.key_files import key_of
+from relevo.wire.hello import MAX_HELLO, PORT, Hello
+from relevo.wire.signed_hello import decode, encode
+
+MAX_READ: Final = 64
+"""Messages that are read at once: there is one a second from each director."""
+
+
+class DirectorPort:
+    """Bound to this node's address among ``directors``; ``HostError`` if none of the addresses is this node's.
+
+    Messages are signed with the key in ``key_file``, if there is one. ``others`` are the addresses of the other directors.
+    """
+
+    def __init__(self, directors: Sequence[str], key_file: str) -> None:
+        self._key = key_of(key_file) if key_file else b""
+        self._address, self.others = own_and_others(directors)
+        self._socket = socket.socket(_family(self._address), socket.SOCK_DGRAM | socket.SOCK_CLOEXEC)
+        try:
+            self._socket.bind((self._address, PORT))
+        except OSError as error:
+            self._socket.close()
+            raise HostError(f"cannot listen to other directors at {self._address}:{PORT}: {error.strerror}") from error
+        self._socket.setblocking(False)
+
+    def fileno(self) -> int:
+        """Return the descriptor, for reading."""
+        return self._socket.fileno()
+
+    def send(self, hello: Hello) -> None:
+        """Send a message to every other director, as far as it can be reached."""
+        for address in self.others:
+            with contextlib.suppress(OSError):  # a director that misses our messages reports that itself
+                self._socket.sendto(encode(hello, self._key, self._address, address), (address, PORT))
+
+    def receive(self) -> list[tuple[str, Hello | str]]:
+        """Return messages, or why they are refused, with the addresses that they came from; those of strangers are dropped."""
+        messages: list[tuple[str, Hello | str]] = []
+        for _ in range(MAX_READ):
+            try:
+                data, (source, *_) = self._socket.recvfrom(MAX_HELLO + 1)  # one more: a longer message is refused, not cut off
+            except OSError:
+                break
+            if data and source in self.others:  # an empty one asks whether this port is open (``beat_port``)
+                messages.append((source, decode(data, self._key, source, self._address)))
+        return messages
+
+    def close(self) -> None:
+        """Close the socket."""
+        self._socket.close()
+
+
+def own_and_others(directors: Sequence[str]) -> tuple[str, list[str]]:
+    """Return this node's address among ``directors``, and the others of its IP version; ``HostError`` if it has none."""
+    own = next(filter(_is_own, directors), None)
+    if own is None:
+        raise HostError("no address of `directors` is one of this node", hint="write the addresses of all, this one's too")
+    return own, [other for other in directors if other != own and _family(other) == _family(own)]
+
+
+def _family(address: str) -> socket.AddressFamily:
+    return socket.AF_INET6 if ":" in address else socket.AF_INET
+
+
+def _is_own(address: str) -> bool:
+    """Whether this node has an address, judged by its route. A bind would prove nothing: ``ip_nonlocal_bind`` allows any."""
+    try:
+        with socket.socket(_family(address), socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as probe:
+            if ":" not in address and not address.startswith("127."):
+                # Unbound, a secondary address would get the primary one as its source. Bound to a foreign one, connect fails.
+                probe.bind((address, 0))
+            probe.connect((address, PORT))  # sends nothing: the kernel looks for a route, and takes its source address (udp(7))
+            return bool(probe.getsockname()[0] == address)
+    except OSError:
+        return False

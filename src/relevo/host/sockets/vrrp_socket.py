@@ -1,0 +1,247 @@
+"""The sockets that send and receive VRRP adverts. ``open_port`` returns one of two classes with the same methods:
+
+    RawPort           adverts as IP protocol 112, or 51 with an authentication header: multicast, or unicast to peers
+    UdpPort           adverts in UDP to peers, for networks that drop these protocols
+
+Receiving never blocks. Sending returns an error text instead of raising: the state machine decides what a failure means.
+"""
+
+from __future__ import annotations
+
+import socket
+import struct
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+
+from relevo.errors import HostError
+from relevo.host.sockets.options import enlarge_buffer, mark_as_network_control, opening_udp
+from relevo.host.sockets.socket_filter import limit_senders
+from relevo.model.link import Link
+from relevo.node.flood_guard import SAMPLE
+from relevo.node.vrrp.effects import PortSpec
+from relevo.wire import ah
+from relevo.wire.ip import decode_ipv4
+from relevo.wire.vrrp import PROTOCOL, TTL, Envelope
+
+MAX_PACKET: Final = 2048
+"""Receive buffer in bytes: more than an advert with 255 IPv4 addresses and the IP header, or with 90 IPv6 ones."""
+QUEUE: Final = 1 << 21
+"""Bytes of the receive queue, for the adverts of a thousand routers at once: the kernel counts about 800 for each. After three
+lost adverts a live master is taken for dead."""
+_ANCILLARY: Final = 256
+"""Bytes for the ancillary data of an IPv6 packet: its destination and its hop limit."""
+_IN6_ADDRESS: Final = 16
+"""Bytes at the beginning of ``struct in6_pktinfo`` that are the address; the index of the interface follows."""
+_IP_MULTICAST_ALL: Final = 49
+_IPV6_FREEBIND: Final = 78
+"""Linux 4.15; needs no privilege."""
+_INTEGER: Final = struct.Struct("@i")
+
+
+class Arrived(msgspec.Struct, frozen=True):
+    """A received packet; ``envelope`` is ``None`` if the IP header is broken."""
+
+    payload: bytes
+    envelope: Envelope | None
+
+
+def open_port(spec: PortSpec) -> RawPort | UdpPort:
+    """Open the socket that ``spec`` describes; ``HostError`` on failure."""
+    if spec.udp_port:
+        return UdpPort(spec.source, spec.udp_port)
+    assert spec.link is not None, "only UDP needs no link"
+    return RawPort(spec, spec.link)
+
+
+class RawPort:
+    """Protocol 112, or AH, on the link of ``spec``; needs CAP_NET_RAW. Without a group, adverts are unicast."""
+
+    def __init__(self, spec: PortSpec, link: Link) -> None:
+        self._ipv6 = ":" in spec.source
+        receive4 = _receive_ah if spec.ah else _receive4
+        self._receive = _receive6 if self._ipv6 else receive4
+        # Two sockets: the sender is bound to ``spec.source``, and such a socket receives no multicast (raw_v4_match() in
+        # net/ipv4/raw.c). With a macvlan, adverts also leave and arrive by different links.
+        self._receiver = _raw_socket(spec, link)
+        sending_link = spec.sender or link
+        self._sending_index = sending_link.index
+        self._sender = _raw_socket(spec, sending_link)
+        try:
+            prepare_receiver = _prepare_receiver6 if self._ipv6 else _prepare_receiver4
+            prepare_receiver(spec, link, self._receiver)
+            enlarge_buffer(self._receiver, socket.SO_RCVBUF, QUEUE)
+            prepare_sender = _prepare_sender6 if self._ipv6 else _prepare_sender4
+            prepare_sender(spec, self._sender)
+            mark_as_network_control(self._sender)
+            # The kernel queues incoming packets at the sender too (raw(7)). They are never read, so make the queue minimal.
+            self._sender.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 0)
+            self._sender.bind(self._socket_address(spec.source))
+        except OSError as error:
+            self.close()
+            raise HostError(f"cannot open a VRRP socket on {link.name} for {spec.source}: {error.strerror}") from error
+
+    def _socket_address(self, address: str) -> tuple[str, int] | tuple[str, int, int, int]:
+        """Return a socket address. Raw sockets have no port; a link-local IPv6 address needs the index of its link."""
+        return (address, 0, 0, self._sending_index) if self._ipv6 else (address, 0)
+
+    def fileno(self) -> int:
+        """Descriptor to poll for packets."""
+        return self._receiver.fileno()
+
+    def send(self, packet: bytes, destination: str) -> str:
+        """Send one packet; return an empty string or the error."""
+        try:
+            self._sender.sendto(packet, self._socket_address(destination))
+        except OSError as error:
+            return error.strerror or str(error)
+        return ""
+
+    def receive(self) -> Arrived | None:
+        """Return one packet, ``None`` if none is pending."""
+        try:
+            return self._receive(self._receiver)
+        except OSError:
+            return None
+
+    def limit(self, senders: Sequence[str] | None) -> str:
+        """Pass only ``senders`` and a sample of other packets; ``None`` removes the filter. Return the error, if any."""
+        return _limit(self._receiver, senders)
+
+    def close(self) -> None:
+        """Close both sockets."""
+        self._receiver.close()
+        self._sender.close()
+
+
+class UdpPort:
+    """Adverts over UDP unicast, for networks that drop protocol 112; shared by the routers with the same ``source``."""
+
+    def __init__(self, source: str, port: int) -> None:
+        self.source = source
+        self._port = port
+        try:
+            with opening_udp(source) as sock:
+                mark_as_network_control(sock)
+                sock.bind((source, port))
+        except OSError as error:
+            raise HostError(f"cannot bind UDP {self.source}:{self._port} for VRRP: {error.strerror}") from error
+        self._socket = sock
+
+    def fileno(self) -> int:
+        """Descriptor to poll for packets."""
+        return self._socket.fileno()
+
+    def send(self, packet: bytes, destination: str) -> str:
+        """Send one packet; return an empty string or the error."""
+        try:
+            self._socket.sendto(packet, (destination, self._port))
+        except OSError as error:
+            return error.strerror or str(error)
+        return ""
+
+    def receive(self) -> Arrived | None:
+        """Return one packet, ``None`` if none is pending."""
+        try:
+            data, (source, *_) = self._socket.recvfrom(MAX_PACKET)
+        except OSError:
+            return None
+        return Arrived(data, Envelope(source, self.source))
+
+    def limit(self, senders: Sequence[str] | None) -> str:
+        """Pass only ``senders`` and a sample of other packets; ``None`` removes the filter. Return the error, if any."""
+        return _limit(self._socket, senders)
+
+    def close(self) -> None:
+        """Close the socket."""
+        self._socket.close()
+
+
+def _prepare_receiver4(spec: PortSpec, link: Link, receiver: socket.socket) -> None:
+    if spec.group:
+        receiver.setsockopt(socket.IPPROTO_IP, _IP_MULTICAST_ALL, 0)  # or it also gets the groups that other sockets have joined
+        membership = struct.pack("=4s4si", socket.inet_aton(spec.group), bytes(4), link.index)  # struct ip_mreqn, ip(7)
+        receiver.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, membership)
+
+
+def _prepare_sender4(spec: PortSpec, sender: socket.socket) -> None:
+    if spec.ah:
+        # The digest covers the IP header with its identification field, so ``wire.ah`` builds the header instead of the kernel.
+        sender.setsockopt(socket.IPPROTO_IP, socket.IP_HDRINCL, 1)
+    if spec.borrowed:  # IP_FREEBIND would let it bind, and the route look-up would still refuse the source
+        sender.setsockopt(socket.IPPROTO_IP, socket.IP_TRANSPARENT, 1)
+    sender.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_TTL, TTL)
+    sender.setsockopt(socket.IPPROTO_IP, socket.IP_TTL, spec.ttl or 1)  # ``unicast_ttl`` may be 0, which the kernel refuses
+    # Without this our receiver would get our own adverts. The option belongs to the sending socket (ip(7)).
+    sender.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_LOOP, 0)
+
+
+def _prepare_receiver6(spec: PortSpec, link: Link, receiver: socket.socket) -> None:
+    if spec.group:
+        membership = socket.inet_pton(socket.AF_INET6, spec.group) + struct.pack("@I", link.index)
+        receiver.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_JOIN_GROUP, membership)
+    # An IPv6 raw socket never gets the IP header (RFC 3542 §3). These options deliver the fields that ``_receive6`` needs.
+    receiver.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
+    receiver.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVHOPLIMIT, 1)
+
+
+def _prepare_sender6(spec: PortSpec, sender: socket.socket) -> None:
+    if spec.sender is not None:  # a macvlan sends from an address of its base interface, which bind(2) would otherwise refuse
+        sender.setsockopt(socket.IPPROTO_IPV6, _IPV6_FREEBIND, 1)
+    sender.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_HOPS, TTL)
+    sender.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_UNICAST_HOPS, spec.ttl or 1)
+    sender.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_LOOP, 0)
+
+
+def _receive4(sock: socket.socket) -> Arrived:
+    data = sock.recv(MAX_PACKET)
+    packet = decode_ipv4(data)
+    if packet is None:
+        return Arrived(data, None)
+    return Arrived(packet.payload, Envelope(packet.source, packet.destination, packet.ttl))
+
+
+def _receive_ah(sock: socket.socket) -> Arrived:
+    data = sock.recv(MAX_PACKET)
+    unwrapped = ah.unwrap(data)
+    return Arrived(data, None) if unwrapped is None else Arrived(*unwrapped)
+
+
+def _receive6(sock: socket.socket) -> Arrived:
+    """Read an IPv6 packet, with its destination and hop limit from the ancillary data (RFC 3542 §6)."""
+    data, ancillary, _, (source, *_) = sock.recvmsg(MAX_PACKET, _ANCILLARY)
+    destination, hop_limit = "", None
+    for level, kind, value in ancillary:
+        if level != socket.IPPROTO_IPV6:
+            continue
+        if kind == socket.IPV6_PKTINFO and len(value) >= _IN6_ADDRESS:
+            destination = socket.inet_ntop(socket.AF_INET6, value[:_IN6_ADDRESS])
+        elif kind == socket.IPV6_HOPLIMIT and len(value) == _INTEGER.size:
+            (hop_limit,) = _INTEGER.unpack(value)
+    if not destination or hop_limit is None:
+        return Arrived(data, None)
+    return Arrived(data, Envelope(source, destination, hop_limit))
+
+
+def _limit(sock: socket.socket, senders: Sequence[str] | None) -> str:
+    try:
+        limit_senders(sock, senders, SAMPLE)
+    except OSError as error:
+        return error.strerror or str(error)
+    return ""
+
+
+def _raw_socket(spec: PortSpec, link: Link) -> socket.socket:
+    """Return a raw socket that receives and sends on one link only: another LAN may use the same virtual router ids."""
+    family = socket.AF_INET6 if ":" in spec.source else socket.AF_INET
+    protocol = ah.PROTOCOL if spec.ah else PROTOCOL
+    try:
+        sock = socket.socket(family, socket.SOCK_RAW | socket.SOCK_NONBLOCK, protocol)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, link.name.encode())
+    except PermissionError as error:
+        hint = "run as root or with CAP_NET_RAW, or use vrrp_transport udp"
+        raise HostError("cannot open a raw socket for VRRP: not permitted", hint=hint) from error
+    except OSError as error:
+        raise HostError(f"cannot open a raw socket on {link.name}: {error.strerror}") from error
+    return sock

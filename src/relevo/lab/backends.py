@@ -1,0 +1,282 @@
+"""Where the lab's machines are: in network namespaces, or on the loopback network of this one.
+
+``choose_stage`` takes namespaces where the system allows them. They have no names and belong to processes that die with the
+lab, so that a crash leaves nothing behind.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from abc import ABC, abstractmethod
+from collections.abc import Iterator
+from pathlib import Path
+
+from relevo.errors import LabError
+from relevo.lab.adapt_config import Changes
+from relevo.lab.namespaces import (
+    NetworkNamespaces,
+    await_carrier,
+    become_root_of_a_user_namespace,
+    bring_up,
+    index_of,
+    netlink,
+    own_bpf_file_system,
+    unavailable_reason,
+)
+from relevo.lab.topology import CLIENTS, PORT_SHIFT, Host, Service, Topology, prepare_for_packets
+from relevo.model import Endpoint
+from relevo.node.vrrp.reconcile_addresses import virtual_addresses
+from relevo.planes import registry
+
+VRRP_PORT = 3112
+"""UDP port of adverts on the loopback stage."""
+LOOPBACK = "lo"
+LOCALHOST = "127.0.0.1"
+UNUSED_PEER = "127.0.6.255"
+"""Unicast peer of a director that is alone: ``unicast_peer`` needs an address. No machine has this one."""
+
+
+class Stage(ABC):
+    """Provides machines for a topology."""
+
+    name: str
+    description: str
+
+    @abstractmethod
+    def build(self, topology: Topology) -> Topology:
+        """Make the machines; return the topology with the addresses and ports of this stage."""
+
+    @abstractmethod
+    def changes(self, topology: Topology, director: Host) -> Changes:
+        """Return how a director's file must be adapted to this stage."""
+
+    @abstractmethod
+    def inside(self, host: Host) -> contextlib.AbstractContextManager[None]:
+        """Let this thread make sockets and processes on ``host`` while the context lasts."""
+
+    @abstractmethod
+    def set_link(self, host: Host, connected: bool) -> None:
+        """Connect a machine to the LAN, or disconnect it."""
+
+    @abstractmethod
+    def drop_virtual_addresses(self, director: Host) -> None:
+        """Remove what a crashed director has set on its interfaces: a machine that boots does not have it."""
+
+    @abstractmethod
+    def client_address(self, number: int) -> str:
+        """Source address of the client numbered ``number`` (from 0)."""
+
+    @abstractmethod
+    def close(self) -> None:
+        """Remove the machines."""
+
+
+class Loopback(Stage):
+    """All machines are addresses of 127.0.6.0/24; adverts travel in UDP. Works in any container."""
+
+    name = "loopback"
+
+    def __init__(self, reason: str) -> None:
+        self.description = f"loopback addresses ({reason}); VRRP over UDP, ports below 1024 shifted by {PORT_SHIFT}"
+        self.description += ", the proxy plane"
+        self._local_addresses: dict[str, str] = {}
+
+    def build(self, topology: Topology) -> Topology:
+        """Give every machine an address in 127.0.6.0/24, keeping the last number where it is free."""
+        if topology.router is not None:
+            raise LabError("this cluster announces routes, which needs network namespaces")
+        for host in topology.hosts():
+            host.address = self._address(host.address)
+            host.interface = LOOPBACK
+            host.services = [Service(service.kind, self._port(service.port)) for service in host.services]
+        return topology
+
+    def _address(self, address: str) -> str:
+        if address.startswith("127."):
+            return address
+        if address not in self._local_addresses:
+            taken = set(self._local_addresses.values())
+            similar = f"127.0.6.{address.rpartition('.')[2]}"
+            others = (f"127.0.6.{number}" for number in range(1, 255))
+            self._local_addresses[address] = next(local for local in (similar, *others) if local not in taken)
+        return self._local_addresses[address]
+
+    @staticmethod
+    def _port(port: int) -> int:
+        return port + PORT_SHIFT if port < 1024 else port
+
+    def changes(self, topology: Topology, director: Host) -> Changes:
+        """Move addresses and ports; carry adverts in UDP between the directors.
+
+        The network is this machine's own, so a plane in the kernel must stay out of it, whatever the file names.
+        """
+        peers = [other.address for other in topology.directors if other is not director] or [UNUSED_PEER]
+        lines = [f"vrrp_transport udp {VRRP_PORT}", f"unicast_src_ip {director.address}"]
+        lines += ["unicast_peer {", *(f"    {peer}" for peer in peers), "}"]
+        mail_server = f"{director.address} {director.inbox.port}" if director.inbox else ""
+        return Changes(
+            address=self._address_in_file,
+            port=self._port,
+            instance=tuple(lines),
+            mail_server=mail_server,
+            interface=LOOPBACK,
+            proxied=True,
+        )
+
+    def _address_in_file(self, address: str) -> str:
+        """Return the loopback address for one in a file; netmasks, wildcards and multicast groups stay."""
+        if address.startswith(("127.", "255.", "0.", "224.")):
+            return address
+        return self._address(address)
+
+    @contextlib.contextmanager
+    def inside(self, host: Host) -> Iterator[None]:
+        """Do nothing: every machine is this one."""
+        yield
+
+    def set_link(self, host: Host, connected: bool) -> None:
+        """Do nothing: loopback addresses have no links. A crash is only the end of the processes."""
+
+    def drop_virtual_addresses(self, director: Host) -> None:
+        """Do nothing: every machine has all loopback addresses."""
+
+    def client_address(self, number: int) -> str:
+        """Clients are 127.7.0.1 and up."""
+        return f"127.7.{(number + 1) // 256}.{(number + 1) % 256}"
+
+    def close(self) -> None:
+        """Do nothing: no machines were made."""
+
+
+class Namespaces(Stage):
+    """A network namespace for each machine, connected by a bridge."""
+
+    name = "namespaces"
+
+    def __init__(self, how: str = "as root") -> None:
+        self.description = f"network namespaces {how}, a bridge as the LAN, real VRRP"
+        own_bpf_file_system()
+        self._namespaces = NetworkNamespaces()
+        self._topology: Topology | None = None
+
+    def build(self, topology: Topology) -> Topology:
+        """Make a namespace for each machine, with a veth pair to the bridge."""
+        self._topology = topology
+        self._namespaces.make("lan")
+        with self._namespaces.inside("lan"), netlink() as ip:
+            bring_up(ip, "lo")
+            ip.link("add", ifname="br0", kind="bridge", br_mcast_snooping=0)
+            bring_up(ip, "br0")
+        for number, host in enumerate(topology.hosts()):
+            self._namespaces.make(host.name)
+            self._connect(host, number, topology)
+        self._client_network(topology)
+        for host in topology.hosts():
+            self._await_carrier(host)
+        return topology
+
+    def _connect(self, host: Host, number: int, topology: Topology) -> None:
+        port = f"p{number}"
+        with self._namespaces.inside("lan"), netlink() as ip:
+            # The other end is made in the machine's namespace: here, a second "eth0" would be refused.
+            peer = {"ifname": host.interface, "net_ns_fd": self._namespaces.descriptor(host.name)}
+            ip.link("add", ifname=port, kind="veth", peer=peer)
+            ip.link("set", index=index_of(ip, port), master=index_of(ip, "br0"))
+            bring_up(ip, port)
+        with self._namespaces.inside(host.name), netlink() as ip:
+            bring_up(ip, "lo")
+            index = index_of(ip, host.interface)
+            ip.addr("add", index=index, address=host.address, prefixlen=topology.lan.prefixlen)
+            bring_up(ip, host.interface)
+
+    def _client_network(self, topology: Topology) -> None:
+        """Give the client a whole network of addresses, with a route to it on every machine.
+
+        With NAT, a server sees the client's address, and its answers must return through the director: its gateway to the
+        clients is the virtual address, as in LVS-NAT.
+        """
+        configurations = [director.configuration for director in topology.directors if director.configuration is not None]
+        if not all(registry.needs_process(registry.choose(configuration).name) for configuration in configurations):
+            prepare_for_packets(topology)  # a plane with a process answers by itself, and servers need nothing
+        for host in topology.hosts():
+            with self._namespaces.inside(host.name), netlink() as ip:
+                if host is topology.client:  # as "ip route add local" does: all of the network are its own addresses
+                    ip.route("add", dst=str(CLIENTS), type="local", table=255, oif=index_of(ip, "lo"), scope="host")
+                else:
+                    ip.route("add", dst=str(CLIENTS), gateway=host.return_gateway or topology.client.address)
+                if host in topology.directors:
+                    Path("/proc/sys/net/ipv4/ip_forward").write_text("1", encoding="ascii")
+        if topology.router is not None:
+            with self._namespaces.inside(topology.client.name), netlink() as ip:
+                for prefix in topology.announced():
+                    ip.route("add", dst=prefix, gateway=topology.router.address)
+        for host in topology.servers:
+            if host.virtual:
+                self._own_virtual_addresses(host)
+        gateways = sorted({host.return_gateway for host in topology.servers if host.return_gateway})
+        if gateways:
+            self.description += f"; servers route to clients through {' and '.join(gateways)}, as NAT needs it"
+
+    def _own_virtual_addresses(self, host: Host) -> None:
+        """Add the virtual addresses to a server's loopback, without answering ARP for them, as DR needs it."""
+        with self._namespaces.inside(host.name), netlink() as ip:
+            for name, value in (("arp_ignore", "1"), ("arp_announce", "2")):
+                Path(f"/proc/sys/net/ipv4/conf/all/{name}").write_text(value, encoding="ascii")
+            for address in host.virtual:
+                ip.addr("add", index=index_of(ip, "lo"), address=address, prefixlen=32)
+
+    def changes(self, topology: Topology, director: Host) -> Changes:
+        """Send mails to the director's inbox; a file that does so already runs as it is."""
+        if director.inbox is None or director.model.global_defs.mail.server == Endpoint(LOCALHOST, director.inbox.port):
+            return Changes()
+        return Changes(mail_server=f"{LOCALHOST} {director.inbox.port}")
+
+    def inside(self, host: Host) -> contextlib.AbstractContextManager[None]:
+        """Enter the machine's namespace."""
+        return self._namespaces.inside(host.name)
+
+    def set_link(self, host: Host, connected: bool) -> None:
+        """Set the bridge's end of the link up or down, so that the machine has a carrier or none; wait until it has one."""
+        assert self._topology is not None
+        port = f"p{self._topology.hosts().index(host)}"
+        with self._namespaces.inside("lan"), netlink() as ip:
+            ip.link("set", index=index_of(ip, port), state="up" if connected else "down")
+        if connected:
+            self._await_carrier(host)
+
+    def drop_virtual_addresses(self, director: Host) -> None:
+        """Remove them: its kernel would use them until its daemon runs again."""
+        virtual = {declared.address for instance in director.model.vrrp_instances for declared in virtual_addresses(instance)}
+        with self.inside(director), netlink() as ip:
+            for entry in ip.get_addr():
+                address = entry.get_attr("IFA_LOCAL") or entry.get_attr("IFA_ADDRESS")  # IPv6 has the latter alone
+                if address in virtual:
+                    ip.addr("del", index=entry["index"], address=address, prefixlen=entry["prefixlen"])
+
+    def _await_carrier(self, host: Host) -> None:
+        with self.inside(host), netlink() as ip:
+            await_carrier(ip, host.interface)
+
+    def client_address(self, number: int) -> str:
+        """Clients are 10.77.0.1 and up."""
+        return str(CLIENTS[number + 1])
+
+    def close(self) -> None:
+        """Remove the namespaces."""
+        self._namespaces.close()
+
+
+def choose_stage(name: str) -> Stage:
+    """Return the stage of that name; for ``auto``, namespaces where possible, else loopback. ``LabError`` without it."""
+    if name == "loopback":
+        return Loopback("as asked")
+    reason = unavailable_reason()
+    if reason and name == "namespaces":
+        raise LabError(f"no network namespaces here: {reason}", hint="--stage loopback works everywhere")
+    if reason:
+        return Loopback(f"no network namespaces here: {reason}")
+    if os.geteuid() == 0:
+        return Namespaces()
+    become_root_of_a_user_namespace()
+    return Namespaces("in an unprivileged user namespace")

@@ -1,0 +1,105 @@
+"""Takes out of a configuration whatever would reach beyond the lab, whose failures are rehearsals and must alarm nobody.
+
+A network namespace holds packets, but no script: that one can restart a service of this machine, or hand a mail to its
+``sendmail``. So the lab runs no program that a file names, on any stage. ``rewrite`` moves what stays to the lab's own machines.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from ipaddress import IPv6Address
+from typing import Final
+
+import msgspec
+
+from relevo.config.text.diagnostics import Findings
+from relevo.config.text.tree import Statement, parse
+from relevo.config.tools.text_edits import Edits
+from relevo.errors import LabError
+
+_NOTIFY: Final = "notify notify_master notify_backup notify_fault notify_stop"
+OUTWARD: Final = {
+    "": "web net_namespace",
+    "global_defs": (
+        "webhook smtp_security smtp_user smtp_password startup_script shutdown_script fence_script witness without_proof "
+        "notify_fifo notify_fifo_script vrrp_notify_fifo vrrp_notify_fifo_script lvs_notify_fifo lvs_notify_fifo_script "
+        "reload_time_file reload_file state_dump_file stats_dump_file json_dump_file"
+    ),
+    "track_file": "init_file",
+    "vrrp_track_file": "init_file",
+    "vrrp_instance": f"{_NOTIFY} notify_master_rx_lower_pri notify_deleted",
+    "vrrp_sync_group": _NOTIFY,
+    "virtual_server": "discover quorum_up quorum_down",
+    "real_server": "notify_up notify_down",
+    "bgp": "notify",
+}
+"""By block, the keywords that tell or ask others, run programs, or write files that a real daemon on this machine may have."""
+OF_THE_NETWORK: Final = {
+    "": "static_ipaddress static_routes static_rules",
+    "global_defs": "lvs_flush lvs_flush_on_stop lvs_flush_onstop lvs_timeouts lvs_sysctls vrrp_strict directors",
+    "vrrp_instance": "virtual_routes virtual_rules use_vmac use_vmac_addr use_ipvlan vrf no_accept strict_mode",
+}
+"""The same for those that change routes, interfaces, the firewall or IPVS, or name own addresses: they need a namespace."""
+
+
+class Sealed(msgspec.Struct, frozen=True):
+    """The text that the lab runs, and the keywords that it lacks."""
+
+    text: str
+    left_out: frozenset[str]
+
+
+def seal(text: str, *, own_network: bool) -> Sealed:
+    """Seal a text without includes. ``own_network`` says whether its director has a network namespace."""
+    tree = parse(text, "", lambda pattern, including: [], Findings())
+    sealer = _Sealer(Edits(tree.sources[""]), own_network)
+    for statement in tree.statements:
+        sealer.visit(statement, "", tcp=False)
+    return Sealed(sealer.edits.apply(), frozenset(sealer.left_out))
+
+
+class _Sealer:
+    def __init__(self, edits: Edits, own_network: bool) -> None:
+        self.edits = edits
+        self.left_out: set[str] = set()
+        self._own_network = own_network
+        self._tables: tuple[Mapping[str, str], ...] = (OUTWARD,) if own_network else (OUTWARD, OF_THE_NETWORK)
+
+    def visit(self, statement: Statement, block: str, *, tcp: bool) -> None:
+        if self._reaches_out(statement, block):
+            self.edits.remove(statement)
+            self.left_out.add(statement.keyword)
+        elif (block, statement.keyword) == ("real_server", "MISC_CHECK"):
+            self._stand_in(statement, tcp=tcp)
+        else:
+            if not self._own_network and statement.keyword != "smtp_server":  # that one becomes an inbox, wherever it is
+                _refuse_ipv6(statement)
+            tcp = tcp or any(
+                inner.keyword == "protocol" and "TCP" in map(str.upper, inner.args) for inner in statement.block or ()
+            )
+            for inner in statement.block or ():
+                self.visit(inner, statement.keyword, tcp=tcp)
+
+    def _reaches_out(self, statement: Statement, block: str) -> bool:
+        if (block, statement.keyword) == ("", "bgp"):  # only announcements get a router, and a BIRD in place of this machine's
+            return not any(inner.keyword in ("announce", "group") for inner in statement.block or ())
+        return any(statement.keyword in table.get(block, "").split() for table in self._tables)
+
+    def _stand_in(self, check: Statement, *, tcp: bool) -> None:
+        """Ask the lab's server in place of the script, at the same pace: the drill needs a check that notices when it stops."""
+        self.left_out.add("misc_path")
+        self.edits.word(check, 0, "TCP_CHECK" if tcp else "UDP_CHECK")
+        for inner in check.block or ():
+            if inner.keyword in ("misc_path", "misc_timeout", "misc_dynamic", "user"):
+                self.edits.remove(inner)
+
+
+def _refuse_ipv6(statement: Statement) -> None:
+    """Refuse an address that the loopback stage has no stand-in for: packets would go to the real machine."""
+    for word in (statement.keyword, *statement.args):
+        try:
+            address = IPv6Address(word.partition("/")[0])
+        except ValueError:
+            continue
+        if not (address.is_loopback or address.is_unspecified or address.is_multicast):
+            raise LabError(f"the loopback stage has only IPv4, and would reach the real {address}", hint="take that line out")

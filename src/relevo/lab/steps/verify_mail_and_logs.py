@@ -1,0 +1,93 @@
+"""The last steps of the drill: the mails and the logs of the directors must tell all that the steps before have caused."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import time
+from collections import Counter
+from email import message_from_string
+from email.header import decode_header, make_header
+from typing import Final
+
+from relevo.lab.steps.context import Detailed, Step, StepFailed, Steps
+from relevo.lab.steps.expectations import heaviest_server
+from relevo.lab.topology import Host
+
+DELIVERY_S: Final = 5.0
+"""Seconds in which the last expected mail must arrive."""
+SURPLUS_S: Final = 0.5
+"""Seconds after that in which a surplus mail would arrive."""
+
+
+class RecordSteps(Steps):
+    """Steps that read what the directors have written."""
+
+    def steps(self) -> list[Step]:
+        """Return the steps, which every cluster has."""
+        return [Step("every mail arrived, once and in order", self.mails), Step("every transition is in the log", self.logs)]
+
+    def mails(self) -> str | Detailed:
+        """Check that each director mailed every transition of the drill, once and in order."""
+        senders = [director for director in self.files.directors if _sends_mail(director)]
+        total = sum(self._check_mails(director) for director in senders)
+        if not total:
+            return "no mail is configured"
+        listed = [f"{director.name}: {subject}" for director in senders for subject in self._subjects(director)]
+        return Detailed(f"{total} mails, each once and in order", "\n".join(listed))
+
+    def _check_mails(self, director: Host) -> int:
+        """Compare a director's inbox with the groups that are expected; return the number of mails."""
+        groups = self.expected.mails[director.name]
+        count = sum(group.total() for group in groups)
+        with contextlib.suppress(StepFailed):  # the comparison says which are missing
+            self.context.wait("the mails have arrived", lambda: len(self._predictable_subjects(director)) >= count, DELIVERY_S)
+        time.sleep(SURPLUS_S)
+        rest = self._predictable_subjects(director)
+        for group in groups:
+            arrived, rest = rest[: group.total()], rest[group.total() :]
+            if Counter(arrived) != group:
+                raise StepFailed(f"{director.name}: wanted {sorted(group)} next, got {arrived or 'nothing'}")
+        if rest:
+            raise StepFailed(f"{director.name}: {len(rest)} surplus mails: {rest[:3]}")
+        return count
+
+    def _predictable_subjects(self, director: Host) -> list[str]:
+        router_id = self.cluster.snapshot(director).router_id  # the host's name where the file has none
+        subjects = (subject.removeprefix(f"[{router_id}] ") for subject in self._subjects(director))
+        return [subject for subject in subjects if self.expected.is_predictable(subject)]
+
+    def _subjects(self, director: Host) -> list[str]:
+        mails = (message_from_string(record["text"]) for record in self.cluster.inbox(director))
+        return [str(make_header(decode_header(mail["Subject"] or ""))) for mail in mails]
+
+    def logs(self) -> str:
+        """Check that the directors logged the transitions in keepalived's words."""
+        of_masters = [rf"\({re.escape(instance.name)}\) Entering MASTER STATE" for instance in self.files.instances()]
+        of_all = []
+        for service in self.files.drilled_services():
+            stopped = re.escape(self.files.in_logs(heaviest_server(service).endpoint, service))
+            of_all += [f"Removing service {stopped}", f"Adding service {stopped}"]
+        count = 0
+        for director in self.files.directors:
+            was_master = director.name in self.expected.were_master
+            count += self._count_lines(director, of_masters + of_all if was_master else of_all)
+        return f"{count} lines of {len(of_masters) + len(of_all)} kinds"
+
+    def _count_lines(self, director: Host, patterns: list[str]) -> int:
+        """Return how many lines of a director's log match; ``StepFailed`` for a pattern that none matches, or a traceback."""
+        log = self.cluster.log_text(director)
+        if "Traceback" in log:
+            raise StepFailed(f"{director.name} logged a traceback")
+        count = 0
+        for pattern in patterns:
+            lines = re.findall(pattern, log)
+            if not lines:
+                raise StepFailed(f"{director.name} did not log {pattern!r}")
+            count += len(lines)
+        return count
+
+
+def _sends_mail(director: Host) -> bool:
+    mail = director.model.global_defs.mail
+    return bool(mail.recipients) and mail.server is not None

@@ -1,0 +1,136 @@
+"""Decides which servers keep their connections while failed checks have taken them out of the table.
+
+Resetting a connection helps its client only if another server takes over and the failed server stays away. When the link to all
+servers is down, they fail one after the other, and come back one after the other; TCP outlasts that by itself. So a server is
+*spared*, and keeps its connections, until it is clear that the fault is its own::
+
+    the server                its check reports           its connections are reset
+    answers, but fails        refused, status, script     as soon as another server or a sorry server is there
+    does not answer           time-out, unreachable       when it fails again, and another server has passed in between
+
+A server that starts as down (``alpha``) may have connections of a former daemon: it is spared until a check fails.
+
+A server that an administrator removes is never spared. The planes ``ebpf`` and ``proxy`` reset the connections of every removed
+server that is not spared; IPVS resets none.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+import msgspec
+
+from relevo.fsm.check import Failure, Result
+from relevo.fsm.pool import PoolMachine
+from relevo.fsm.pool_entries import at_port
+from relevo.fsm.server_health import ServerHealth
+from relevo.model import Endpoint, Protocol, ServerMode
+from relevo.model.service_table import Spared
+from relevo.node.balancer.checks import CheckKey, CheckRunner
+
+SILENT: Final = frozenset((Failure.TIMEOUT, Failure.UNREACHABLE, Failure.LOCAL))
+"""The failures that a broken link causes too. A failed script is not among them: it may say that a database is no longer the
+primary, and clients must not go on writing to it for another round of checks."""
+
+
+class Absence(msgspec.Struct):
+    """The last failed probe of a spared server."""
+
+    at: float
+    is_silent: bool
+
+
+class Outage(msgspec.Struct):
+    """The spared servers of a pool, and what its other servers have done since."""
+
+    absent: dict[Endpoint, Absence] = {}
+    passed_at: float = 0.0
+    """When a server that takes connections has last passed a probe."""
+    shaken_at: float = 0.0
+    """When a server has last failed while it was up, or has come back: the link may have changed then."""
+
+
+class Outages:
+    """The outages of all pools, by the names of their services."""
+
+    def __init__(self) -> None:
+        self._outages: dict[str, Outage] = {}
+
+    def note(self, pool: PoolMachine, key: CheckKey, result: Result, now: float, *, was_up: bool) -> bool:
+        """Process a result after the pool has; return whether it ends the sparing. ``was_up``: the check was up before."""
+        if result.passed and not self._outages:  # nearly every probe
+            return False
+        health, outage = pool.servers[key.server], self._outages.get(key.service)
+        has_just_failed = was_up and health.failing.keys() == {key.check}
+        if has_just_failed:
+            outage = self._outages.setdefault(key.service, Outage())
+            outage.absent[key.server] = Absence(now, result.failure in SILENT)
+        if outage is None:
+            return False
+        if result.passed is not was_up:
+            outage.shaken_at = now
+        if result.passed:
+            if health.live_weight:
+                outage.passed_at = now
+            if health.passes:
+                self._forget(key.service, key.server)
+            return False
+        first_failing_check = next(iter(health.failing), None)  # of several checks that fail, only this one counts rounds
+        absence = outage.absent.get(key.server)
+        if absence is None or key.check != first_failing_check:
+            return False
+        link_has_worked = outage.shaken_at <= absence.at < outage.passed_at  # since this server's previous failure
+        if link_has_worked:
+            self._forget(key.service, key.server)
+            return True
+        absence.at, absence.is_silent = now, result.failure in SILENT
+        return False
+
+    def configure(self, pools: Mapping[str, PoolMachine]) -> None:
+        """Forget the servers that a reload has removed, and those whose failing checks it has removed."""
+        for name, outage in list(self._outages.items()):
+            servers = pools[name].servers if name in pools else {}
+            for endpoint in [endpoint for endpoint in outage.absent if endpoint not in servers or servers[endpoint].passes]:
+                self._forget(name, endpoint)
+
+    def _forget(self, service: str, server: Endpoint) -> None:
+        absent = self._outages[service].absent
+        absent.pop(server, None)
+        if not absent:
+            del self._outages[service]
+
+    def spared(self, pools: Mapping[str, PoolMachine], runners: Mapping[CheckKey, CheckRunner]) -> Spared:
+        """Return the servers whose connections stay now."""
+        return frozenset(
+            (key, at_port(endpoint, key))
+            for name, pool in pools.items()
+            for endpoint in _spared_of(pool, self._outages.get(name), runners)
+            for key in pool.service.keys
+            if key.protocol is Protocol.TCP  # datagrams lose nothing at another server
+        )
+
+
+def _spared_of(pool: PoolMachine, outage: Outage | None, runners: Mapping[CheckKey, CheckRunner]) -> list[Endpoint]:
+    """Return the spared servers of one pool."""
+    spared = [
+        endpoint for endpoint, health in pool.servers.items() if health.failing and _only_started_as_down(pool, endpoint, runners)
+    ]
+    if outage is not None:
+        has_alternative = pool.live_weight() or pool.uses_sorry
+        spared += [endpoint for endpoint, absence in outage.absent.items() if absence.is_silent or not has_alternative]
+    spared = [endpoint for endpoint in spared if not _is_in_maintenance(pool.servers[endpoint])]
+    # The sorry server also replaces servers that have not failed yet, or are back before the others.
+    if spared and pool.uses_sorry:
+        spared += [endpoint for endpoint, health in pool.servers.items() if health.up]
+    return spared
+
+
+def _only_started_as_down(pool: PoolMachine, server: Endpoint, runners: Mapping[CheckKey, CheckRunner]) -> bool:
+    """Whether none of the checks that keep a server down has had a result yet."""
+    failing = (runners.get(CheckKey(pool.service.name, server, check)) for check in pool.servers[server].failing)
+    return all(runner is not None and runner.machine.last is None for runner in failing)
+
+
+def _is_in_maintenance(health: ServerHealth) -> bool:
+    return health.order is not None and health.order.mode is ServerMode.MAINT

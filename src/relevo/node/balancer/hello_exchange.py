@@ -1,0 +1,168 @@
+"""The exchange of hellos between directors (``directors`` in ``global_defs``).
+
+Each director sends a ``Hello`` every second: its name, its health, its routes and master instances, and digests of its
+configuration and its table. ``Cluster`` builds these hellos, and passes those of the other directors on::
+
+    hello ─▶ roster       which directors are heard, and which are silent
+               └─▶ agreement    whether most of them have other servers than this director, which then withdraws its routes
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from copy import copy
+
+import msgspec
+
+from relevo.fsm.events import Log
+from relevo.fsm.reporting import Hold
+from relevo.model import Configuration
+from relevo.model.reason import Reason
+from relevo.model.service_table import ServiceState
+from relevo.node.balancer.config_consistency import Agreement
+from relevo.node.balancer.peer_table import HELLO_S, Roster
+from relevo.node.vrrp.effects import DirectorChanged
+from relevo.wire.hello import MAX_MASTERS, MAX_NAME, MAX_NAMED, MAX_TEXT, Departure, Hello, shortened
+
+
+class Standing(msgspec.Struct, frozen=True, tag="Standing"):
+    """The health of a director: the level of its worst problem, the number of its problems, and the worst one as text."""
+
+    level: str = ""
+    problems: int = 0
+    worst: str = ""
+    why: Reason | None = None
+    """The worst problem as a value."""
+
+
+class Parting(msgspec.Struct, frozen=True, tag="Parting"):
+    """Why this node has stopped being master, so that its successor can name the cause in its alert."""
+
+    left: tuple[tuple[bytes, Reason, float], ...] = ()
+    """The virtual router ids that it has given up, with the reason and the time."""
+    ending: Reason | None = None
+    """Why its daemon is stopping, if it is."""
+
+
+class HelloTaken(msgspec.Struct, frozen=True, tag=True):
+    """The latest hello of the director at ``address``."""
+
+    address: str
+    hello: Hello
+
+
+class SendHello(msgspec.Struct, frozen=True):
+    """Send this hello to the other directors."""
+
+    hello: Hello
+
+
+Effect = Log | Hold | SendHello | DirectorChanged
+
+
+class Cluster:
+    """This director among the others. They know it by its ``router_id`` or else its ``host``; ``started_at`` is Unix seconds."""
+
+    def __init__(self, host: str = "", started_at: float = 0.0) -> None:
+        self.roster = Roster()
+        self.agreement = Agreement()
+        self._configuration = Configuration()
+        self._next_at: float | None = None  # of the next hello; ``None`` without ``directors``
+
+        # What the hellos say of this director:
+        self._host = host
+        self._started_at = started_at
+        self._number = 0  # of the last hello
+        self.standing = Standing()
+        self.parting = Parting()
+        self.connections = 0
+
+        self.rate = 0.0  # new connections a second
+        self._connections_before = 0  # at the last periodic hello
+
+    @property
+    def name(self) -> str:
+        """The name by which the other directors know this one."""
+        return self._configuration.global_defs.router_id or self._host
+
+    def copy(self) -> Cluster:
+        """Return a copy for ``relevo plan``, which can be reconfigured without affecting this object."""
+        twin = copy(self)  # the roster can be shared: ``configure`` replaces it
+        twin.agreement = self.agreement.copy()
+        return twin
+
+    def configure(self, configuration: Configuration, now: float) -> None:
+        """Use this configuration."""
+        self._configuration = configuration
+        self.roster = self.roster.limited_to(configuration.directors.addresses)
+        if not configuration.directors.addresses:
+            self._next_at = None
+            return
+        self.agreement.configure(configuration)
+        if self._next_at is None:
+            self._next_at = now
+
+    def observe(self, table: Sequence[ServiceState]) -> None:
+        """Update the digest and the connection count from the data plane's table."""
+        if self._next_at is not None:
+            self.agreement.observe(table)
+            self.connections = sum(state.traffic.connections for state in table)
+
+    # -- receiving ---------------------------------------------------------------------------------------------
+
+    def hear(self, address: str, message: Hello | str, now: float) -> Sequence[Effect]:
+        """Process a hello. A string in its place is the reason why it could not be decoded."""
+        if isinstance(message, str):
+            return self.roster.refuse(address, message, now)
+        return self.roster.hear(address, message, self.agreement.services.digest, now)
+
+    def differing(self, now: float) -> str:
+        """Return why this node must withdraw its routes; empty if it need not."""
+        difference = self.agreement.differing((peer.hello for peer in self.roster.peers.values()), now)
+        bgp = self._configuration.bgp
+        return "" if bgp is not None and bgp.announce_differing else difference
+
+    # -- sending -----------------------------------------------------------------------------------------------
+
+    def deadline(self) -> float | None:
+        """Return when ``expire`` must be called next."""
+        return self._next_at
+
+    def expire(self, announced: Sequence[str], now: float, masters: Iterable[str] = ()) -> list[Effect]:
+        """Send the periodic hello, with this node's routes and master instances, and notice directors that have gone silent."""
+        if self._next_at is None or self._next_at > now:
+            return []
+        self._next_at = max(self._next_at + HELLO_S, now)  # a process that was suspended does not make up for missed hellos
+        self.rate = max(0, self.connections - self._connections_before) / HELLO_S
+        self._connections_before = self.connections
+        return [*self.roster.expire(now), SendHello(self._next_hello(announced, masters, now))]
+
+    def part(self, parting: Parting, announced: Sequence[str], masters: Iterable[str], now: float) -> list[SendHello]:
+        """Send a changed ``Parting`` at once: the successor takes over within the skew time, and then sends its alert."""
+        changed = parting != self.parting
+        self.parting = parting
+        if self._next_at is None or not changed:
+            return []
+        return [SendHello(self._next_hello(announced, masters, now))]
+
+    def _next_hello(self, announced: Sequence[str], masters: Iterable[str], now: float) -> Hello:
+        """Return a hello with the next number. Texts and lists are cut to the limits of the format."""
+        self._number += 1
+        return Hello(
+            name=self.name,
+            started_at=self._started_at,
+            number=self._number,
+            services=self.agreement.services.digest,
+            table=self.agreement.table.digest,
+            routes=len(announced),
+            announced=tuple(announced[:MAX_NAMED]),
+            connections=self.connections,
+            level=self.standing.level,
+            problems=self.standing.problems,
+            worst=shortened(self.standing.worst, MAX_TEXT),
+            masters=tuple(shortened(name, MAX_NAME) for name in sorted(masters)[:MAX_MASTERS]),
+            why=self.standing.why,  # ``worst`` has the same as text, for releases that do not know this field
+            departures=tuple(Departure(routers, why, now - at) for routers, why, at in self.parting.left),
+            ending=self.parting.ending,
+            beats=bool(self._configuration.vrrp_instances),
+        )

@@ -1,0 +1,139 @@
+"""The other directors, as their hellos show them: which are heard, which are silent, and which hellos are refused.
+
+    time since its last hello    the director
+    ``SILENT_S``                 is reported as silent (``DirectorChanged``), once
+    ``LOST_S``                   leaves ``peers``, and so loses its vote
+    ``REMEMBERED_S``             is forgotten; until then a replay of one of its hellos is refused
+
+A configured director that has never sent a hello is silent from the moment at which ``await_others`` names it.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterable
+from typing import Final, NamedTuple
+
+import msgspec
+
+from relevo.fsm.events import Log
+from relevo.fsm.reporting import Hold, Incident, Symptom
+from relevo.model.problems import Kind, Mishap
+from relevo.node.vrrp.effects import DirectorChanged
+from relevo.wire.hello import Hello
+
+HELLO_S: Final = 1.0
+"""Seconds between two hellos."""
+SILENT_S: Final = 3.0
+"""About as long as a backup waits for its master."""
+LOST_S: Final = 5.0
+REMEMBERED_S: Final = 600.0
+
+Effect = Log | Hold | DirectorChanged
+
+
+class Peer(NamedTuple):
+    """Another director's last hello. ``rate`` is its new connections a second."""
+
+    hello: Hello
+    heard_at: float
+    rate: float = 0.0
+
+
+class Silence(NamedTuple):
+    """A director sends no hellos. Its ``name`` is empty if it has never sent one."""
+
+    name: str
+    since: float
+
+
+class Roster(msgspec.Struct):
+    """Keeps the other directors by their addresses."""
+
+    peers: dict[str, Peer] = {}
+    silent: dict[str, Silence] = {}
+    refused: Counter[str] = msgspec.field(default_factory=Counter)
+    """The number of refused hellos, by reason."""
+    _lost: dict[str, Peer] = {}
+    _reported: set[str] = set()  # the ``silent`` directors that have been reported
+    _refusal_due: dict[str, float] = {}  # when a director's bad hellos may be reported again
+
+    def limited_to(self, addresses: Collection[str]) -> Roster:
+        """Return the roster for a configuration that lists these directors. This roster stays as it is."""
+        return msgspec.structs.replace(
+            self,
+            peers={address: peer for address, peer in self.peers.items() if address in addresses},
+            silent={address: silence for address, silence in self.silent.items() if address in addresses},
+            _reported=self._reported.intersection(addresses),
+        )
+
+    def await_others(self, addresses: Iterable[str], now: float) -> None:
+        """Expect hellos from these addresses: the configured directors other than this one."""
+        self.silent |= {address: Silence("", now) for address in addresses if address not in self.peers}
+
+    # -- hellos ------------------------------------------------------------------------------------------------
+
+    def hear(self, address: str, hello: Hello, own_services: str, now: float) -> list[Effect]:
+        """Process a hello. ``own_services`` is the digest of this director's configuration."""
+        previous = self.peers.get(address) or self._lost.get(address)
+        # Refuse replays. The start time is compared first, because a restarted daemon counts from 1 again.
+        if previous is not None and (hello.started_at, hello.number) <= (previous.hello.started_at, previous.hello.number):
+            self.refused["old"] += 1
+            return []
+        effects = self._store(address, hello, own_services, now)
+        if self.silent.pop(address, None) is not None and address in self._reported:
+            self._reported.remove(address)
+            effects.append(DirectorChanged(address, hello.name, heard=True))
+        return effects
+
+    def _store(self, address: str, hello: Hello, own_services: str, now: float) -> list[Effect]:
+        """Store a valid hello; log a new director, or a change of its configuration."""
+        previous = self.peers.get(address)
+        if previous is None:
+            self._lost.pop(address, None)
+            self.peers[address] = Peer(hello, now)
+            return [Log(f"director {hello.name} ({address}) is there")]
+        elapsed = now - previous.heard_at
+        rate = max(0, hello.connections - previous.hello.connections) / elapsed if elapsed > 0 else previous.rate
+        self.peers[address] = Peer(hello, now, rate)
+        if hello.services == previous.hello.services:
+            return []
+        verdict = "the same virtual servers as this one" if hello.services == own_services else "other virtual servers"
+        return [Log(f"director {hello.name} ({address}) reads another file now, with {verdict}")]
+
+    def refuse(self, address: str, why: str, now: float) -> list[Effect]:
+        """Count a hello that could not be decoded. If its sender is reported as silent, this is the cause: often a wrong key."""
+        self.refused[why] += 1
+        if address in self._reported and now >= self._refusal_due.get(address, now):
+            self._refusal_due[address] = now + HELLO_S  # rate-limited: any host can send such packets by the thousand
+            name = self.silent[address].name if address in self.silent else ""
+            return [Hold(Kind.DIRECTOR_SILENT, f"director {name or address}", f"it is not understood: {why}", lasts_s=SILENT_S)]
+        if self.refused[why] == 1:
+            return [Incident(f"director {address} is not understood: {why}", kind=Mishap.LEFT_OUT)]
+        return []
+
+    # -- silence -----------------------------------------------------------------------------------------------
+
+    def expire(self, now: float) -> list[Effect]:
+        """Notice the directors whose hellos have stopped."""
+        return [*self._report_silent(now), *self._forget_lost(now)]
+
+    def _report_silent(self, now: float) -> list[DirectorChanged]:
+        for address, peer in self.peers.items():
+            if now - peer.heard_at > SILENT_S:
+                self.silent[address] = Silence(peer.hello.name, peer.heard_at)
+        reports = []
+        for address, silence in self.silent.items():
+            if now - silence.since > SILENT_S and address not in self._reported:
+                self._reported.add(address)
+                reports.append(DirectorChanged(address, silence.name, heard=False))
+        return reports
+
+    def _forget_lost(self, now: float) -> list[Log]:
+        self._lost = {address: peer for address, peer in self._lost.items() if now - peer.heard_at <= REMEMBERED_S}
+        lines: list[Log] = []
+        for address, peer in list(self.peers.items()):
+            if now - peer.heard_at > LOST_S:
+                self._lost[address] = self.peers.pop(address)
+                lines.append(Symptom(f"director {peer.hello.name} ({address}) is not heard any more", kind=Kind.DIRECTOR_SILENT))
+        return lines

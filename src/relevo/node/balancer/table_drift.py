@@ -1,0 +1,35 @@
+"""Tells what somebody else has changed in the plane's table from what the balancer has changed in the desired one."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from relevo.model import ServiceKey
+from relevo.model.service_table import AddService, EditService, Operation, ServiceState
+
+
+def key_of(operation: Operation) -> ServiceKey:
+    """Return the service that an operation is about."""
+    return operation.service.key if isinstance(operation, AddService | EditService) else operation.key
+
+
+class Drift:
+    """Remembers how the last reconciliation left each service: by a hash, as there may be 100 000 servers."""
+
+    def __init__(self) -> None:
+        self._left: dict[ServiceKey, int] = {}
+
+    def note(self, observed: Iterable[ServiceState]) -> None:
+        """Record the table after a reconciliation."""
+        self._left = {state.service.key: _hash(state) for state in observed}
+
+    def undoing(self, operations: Sequence[Operation], observed: Iterable[ServiceState]) -> list[Operation]:
+        """Return the operations on services that are not as they were left."""
+        known = {key_of(operation) for operation in operations} & self._left.keys()
+        states = (state for state in observed if state.service.key in known)
+        moved = known - {state.service.key for state in states if _hash(state) == self._left[state.service.key]}
+        return [operation for operation in operations if key_of(operation) in moved]
+
+
+def _hash(state: ServiceState) -> int:
+    return hash((state.service, frozenset(server.server for server in state.servers)))

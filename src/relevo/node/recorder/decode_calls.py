@@ -1,0 +1,105 @@
+"""Turns the notes of a segment back into the calls of its node, with inputs and decisions as values of their types.
+
+    input 3 …, called at 86400.1 with input 3, decided …   ─▶   Call(at=86400.1, inputs=(PacketReceived(…),), decisions=(…,))
+
+The notes may come from a stranger's file. So only the types in ``INPUTS`` are built, and every field is checked against its type.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, Final, get_args
+
+import msgspec
+
+from relevo.model.routes import Route, Rule
+from relevo.node.balancer.inputs import Input as BalancerInput
+from relevo.node.recorder import balancer, vrrp
+from relevo.node.recorder.records import Called, Decided, Gap, Input, Note, Value
+from relevo.node.vrrp.inputs import Input as DirectorInput
+from relevo.node.vrrp.inputs import RouteFailed
+
+Decision = vrrp.Decision | balancer.Decision
+INPUTS: Final = {
+    kind.__struct_config__.tag: kind
+    for kind in (
+        *get_args(DirectorInput),
+        *get_args(BalancerInput),
+        vrrp.DirectorStart,
+        balancer.BalancerStart,
+        balancer.TableRead,
+    )
+}
+"""The input types by their tag, which is ``Input.kind``. Tags and field names are the recording format and must not change."""
+
+
+class Unreadable(ValueError):
+    """A note has a field of the wrong type, or refers to a value that no note has."""
+
+
+class Call(msgspec.Struct, kw_only=True):
+    """A call of a node at the time ``at``: with inputs, or without any for its timers.
+
+    ``clock``, ``decisions`` and ``taken`` are those of ``Decided``. A call with a ``gap`` stands for all calls of that period.
+    """
+
+    at: float
+    inputs: tuple[Any, ...] = ()
+    clock: float = 0.0
+    decisions: tuple[Decision, ...] = ()
+    taken: tuple[float, ...] = ()
+    gap: Gap | None = None
+    meanwhile: list[Call] = []
+    """The calls within the ``gap`` that have decided something. Only their ``clock`` and ``decisions`` are known."""
+
+
+class Segment(msgspec.Struct, frozen=True):
+    """Consecutive calls of one process. The first one has a snapshot of the node as its input."""
+
+    process: str
+    number: int
+    calls: Sequence[Call]
+
+
+def calls(notes: Iterable[Note]) -> list[Call]:
+    """Return the calls of a segment; ``Unreadable`` if its notes do not fit together."""
+    values: dict[int, Any] = {}
+    made: list[Call] = []
+    try:
+        for note in notes:
+            match note:
+                case Value(number=number, value=value):
+                    values[number] = value
+                case Input(number=number):
+                    values[number] = _observed(note, values)
+                case Called(at=at, inputs=numbers):
+                    made.append(Call(at=at, inputs=tuple(values[number] for number in numbers)))
+                case Decided() if made:
+                    _add_outcome(made[-1], note)
+                case Gap(since=since) if made and made[-1].gap is not None and made[-1].at == since:
+                    made[-1].gap = note  # its end, which says how many inputs there were
+                case Gap(since=since):
+                    made.append(Call(at=since, gap=note))
+    except (KeyError, msgspec.ValidationError) as error:
+        raise Unreadable(f"{type(error).__name__}: {error}") from error
+    return made
+
+
+def _add_outcome(call: Call, outcome: Decided) -> None:
+    decisions = msgspec.convert(outcome.decisions, tuple[Decision, ...])
+    call.clock = call.clock or outcome.clock
+    if call.gap is None:
+        call.decisions += decisions
+        call.taken += tuple(outcome.taken)
+    elif decisions:
+        call.meanwhile.append(Call(at=call.at, clock=outcome.clock, decisions=decisions))
+
+
+def _observed(note: Input, values: Mapping[int, Any]) -> Any:
+    """Return an input as a value of its type."""
+    fields = note.fields | {name: values[number] for name, number in note.shared.items()}
+    if INPUTS[note.kind] is RouteFailed:  # msgspec cannot decode a union of two structs without tags
+        entry = fields["entry"]
+        fields["entry"] = msgspec.convert(entry, Route if "next_hops" in entry else Rule)
+        return RouteFailed(**fields)
+    return msgspec.convert(fields, INPUTS[note.kind], str_keys=True)

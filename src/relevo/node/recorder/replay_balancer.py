@@ -1,0 +1,133 @@
+"""Builds a balancer from a recorded snapshot, and repeats the recorded calls on it.
+
+A snapshot of a running balancer has the states of its checks, not their history. So the new one is configured long ago, and fed
+made-up results until each check is in its recorded state.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from relevo.fsm.check import Failure, Result
+from relevo.fsm.check import State as CheckState
+from relevo.fsm.pool import State as PoolState
+from relevo.model.service_table import (
+    AddServer,
+    AddService,
+    DeleteServer,
+    DeleteService,
+    EditServer,
+    EditService,
+    Operation,
+    ServerState,
+    ServiceState,
+)
+from relevo.node.balancer.balancer import Balancer
+from relevo.node.balancer.inputs import HelloHeard, Input, Leave, Masters, Orders, OthersKnown, ProbeFinished, UseConfiguration
+from relevo.node.recorder.balancer import BalancerStart, Checked, TableRead, as_observed
+from relevo.node.vrrp.effects import LocalAddresses
+from relevo.wire.hello import Hello
+
+SETTLED_S: Final = 75.0
+"""Seconds after which a resumed balancer has caught up with the recorded one: running probes and their retries have ended."""
+LONG_AGO_S: Final = 100_000.0
+"""How long before the snapshot a resumed balancer is configured, so that every slow start is over."""
+
+
+class ReplayedBalancer:
+    """Its decisions are compared from ``settled_at`` on. ``taken`` returns the recorded random numbers, in order."""
+
+    def __init__(self, start: BalancerStart, taken: Callable[[], float]) -> None:
+        self.settled_at = -math.inf
+        self._start = start
+        self._balancer = Balancer(taken, start.name, start.started_at)
+        if start.removed is not None:
+            self._balancer.table.recall(start.removed)
+        self._hellos = 0
+
+    def begin(self, now: float) -> Sequence[Any]:
+        """Bring a resumed balancer to the verdicts of the recorded one."""
+        if self._start.resumed:
+            self.settled_at = max(now, self._start.slow_starts_end_at) + SETTLED_S
+            self._resume(now - LONG_AGO_S)
+            self._balancer.expire(now)
+        return ()
+
+    def _resume(self, now: float) -> None:
+        start, balancer = self._start, self._balancer
+        inputs: list[Input] = [Masters(start.masters), *start.observed, Orders(start.orders), OthersKnown(start.silent)]
+        if start.local is not None:
+            inputs.append(LocalAddresses(start.local, frozenset()))
+        if start.drained:
+            inputs.append(Leave(gone=True))
+        for observed in (*inputs, UseConfiguration(start.configuration)):
+            balancer.receive(observed, now)
+        balancer.routes.states.update(start.routes)
+        known = {checked.key: checked for checked in start.checks}
+        for key in balancer.services.checks.runners:
+            self._lead(known.get(key) or Checked(key, CheckState.UP), now)
+        for name, pool in balancer.pools.items():  # between its two limits, a quorum depends on the past alone
+            pool.state = PoolState.DOWN if name in start.without_quorum else PoolState.UP
+
+    def _lead(self, checked: Checked, now: float) -> None:
+        """Give a check results until it is in its state."""
+        last = checked.last or Result()
+        passed, failed = (last, Result(Failure.LOCAL)) if last.passed else (Result(), last)
+        failures = 0
+        if checked.state in (CheckState.UP, CheckState.RETRYING):
+            self._finish(ProbeFinished(checked.key, passed), now)
+            failures = checked.failures
+        elif checked.state is CheckState.DOWN:
+            failures = self._balancer.services.checks.runners[checked.key].machine.timing.retry + 1
+        for _ in range(failures):
+            self._finish(ProbeFinished(checked.key, failed), now)
+
+    def call(self, inputs: Sequence[Any], now: float) -> Sequence[Any]:
+        """Give the balancer an input, or without any call its timers; return effects, or operations on the table."""
+        if not inputs:
+            return self._balancer.expire(now)
+        (observed,) = inputs
+        match observed:
+            case TableRead(deviation=deviation, shared=shared):
+                table = self._balancer.table
+                return table.operations(_changed(as_observed(table.desired()), deviation), shared=shared)
+            case ProbeFinished():
+                return self._finish(observed, now)
+            case HelloHeard(said=Hello() as hello):
+                self._hellos += 1  # a message counts if its number is above the last one, and the recording has none
+                observed = replace(observed, said=replace(hello, number=self._hellos))
+        return self._balancer.receive(observed, now)
+
+    def _finish(self, finished: ProbeFinished, now: float) -> Sequence[Any]:
+        """Give a result to the check that probes for all equal ones; in the replay that may be another one.
+
+        The probe is marked as running first: without the results that changed nothing, the replay may not have started it.
+        """
+        runner = self._balancer.services.checks.runners.get(finished.key)
+        if runner is None:
+            return ()
+        asking = runner.leader or runner
+        asking.running = True
+        return self._balancer.receive(replace(finished, key=asking.key), now)
+
+
+def _changed(table: Sequence[ServiceState], operations: Iterable[Operation]) -> list[ServiceState]:
+    """Return a table after these operations."""
+    services = {state.service.key: state.service for state in table}
+    servers = {state.service.key: {server.server.endpoint: server for server in state.servers} for state in table}
+    for operation in operations:
+        match operation:
+            case AddService(service=service) | EditService(service=service):
+                services[service.key] = service
+                servers.setdefault(service.key, {})
+            case DeleteService(key=key):
+                del services[key], servers[key]
+            case AddServer(key=key, server=server) | EditServer(key=key, server=server):
+                servers[key][server.endpoint] = ServerState(server=server)
+            case DeleteServer(key=key, endpoint=endpoint):
+                del servers[key][endpoint]
+    return [ServiceState(service=service, servers=tuple(servers[key].values())) for key, service in services.items()]

@@ -1,0 +1,158 @@
+"""The flight recorder of the director, and the snapshot from which a replay continues.
+
+It records every input. Only the virtual servers of a configuration are left out: a director does not look at them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import get_args
+
+import msgspec
+from msgspec.structs import replace
+
+from relevo.fsm.heartbeat import Heard
+from relevo.model import Configuration, Tracked
+from relevo.node.recorder.recorder import Recorder
+from relevo.node.recorder.ring_buffer import Memory
+from relevo.node.vrrp import inputs as see
+from relevo.node.vrrp.effects import DirectorChanged, Effect, GroupChanged, InstanceChanged, SessionChanged
+from relevo.node.vrrp.engine import Director
+from relevo.node.vrrp.inputs import AddressKey, Input, Observation, World
+from relevo.node.vrrp.tracker_values import declared_sources
+from relevo.wire.bfd import SessionState
+
+Decision = InstanceChanged | GroupChanged | SessionChanged | DirectorChanged
+
+
+class Session(msgspec.Struct, frozen=True):
+    """A BFD session in a snapshot. ``neighbour`` is the discriminator of the other end."""
+
+    name: str
+    discriminator: int
+    neighbour: int
+    up: bool
+
+
+class DirectorStart(msgspec.Struct, frozen=True, kw_only=True, tag="DirectorStart"):
+    """The snapshot at the beginning of a segment: the arguments of a ``Director``.
+
+    For a running director (``resumed``) they are those with which a worker would replace it after a crash. BFD needs its
+    ``sessions`` too, because the recorded neighbour does not repeat its handshake. With ``fails`` the system was refusing an
+    operation just then: a replay would retry it at other times, so its decisions are not compared.
+    """
+
+    configuration: Configuration
+    world: World
+    masters: frozenset[str] = frozenset()
+    handed_over: frozenset[str] = frozenset()
+    placed: frozenset[AddressKey] = frozenset()
+    plane_ready: bool = True
+    synced: bool = False
+    observed: tuple[Observation, ...] = ()
+    hold_s: float = 0.0
+    resumed: bool = False
+    sessions: tuple[Session, ...] = ()
+    fails: bool = False
+    directors: tuple[Heard, ...] = ()
+
+    def director(self, draw: Callable[[], float], utc: Callable[[], float]) -> Director:
+        """Create a director from this snapshot."""
+        return Director(
+            self.configuration,
+            self.world,
+            resume=self.masters,
+            handed_over=self.handed_over,
+            placed=self.placed,
+            plane_ready=self.plane_ready,
+            synced=self.synced,
+            sources={(source.kind, source.name): source.value for source in self.observed},
+            hold_s=self.hold_s,
+            draw=draw,
+            utc=utc,
+        )
+
+
+class DirectorRecorder(Recorder):
+    """Passes calls on to its ``director``, and notes them."""
+
+    DECISIONS = frozenset(get_args(Decision))
+
+    def __init__(
+        self,
+        start: DirectorStart,
+        memory: Memory,
+        *,
+        draw: Callable[[], float] = lambda: 0.5,
+        utc: Callable[[], float] = lambda: 0.0,
+    ) -> None:
+        super().__init__(memory, utc)
+        self._start: DirectorStart | None = start
+        self._links = start.world.links  # as they were seen last: the director may wait before a change counts for it
+        self.director = start.director(self.noting(draw), self.noting(utc))
+
+    def start(self, now: float) -> list[Effect]:
+        """Begin with the first configuration."""
+        self.begin(now)
+        self._start = None
+        return self._note_outcome(self.director.start(now))
+
+    def receive(self, observed: Input, now: float) -> list[Effect]:
+        """Process an input."""
+        if isinstance(observed, see.Configure | see.NetworkObserved):
+            self._links = observed.world.links
+        if isinstance(observed, see.Configure):
+            configuration = _without_services(observed.configuration)
+            self._note_call((replace(observed, configuration=configuration),), now, configures=True)
+        else:
+            self._note_call((observed,), now)
+        return self._note_outcome(self.director.receive(observed, now))
+
+    def receive_all(self, inputs: Sequence[Input], now: float) -> list[Effect]:
+        """Process inputs that came together: packets, or answers to effects."""
+        if not inputs:  # a replay would take a call without inputs for one of the timers
+            return []
+        self._note_call(inputs, now)
+        return self._note_outcome(self.director.receive_all(inputs, now))
+
+    def expire(self, now: float) -> list[Effect]:
+        """Process every timer that is due."""
+        self._note_call((), now)
+        return self._note_outcome(self.director.expire(now))
+
+    def state(self, now: float) -> DirectorStart:
+        """Return the snapshot for a new segment."""
+        start = self._start
+        if start is None:
+            start = snapshot(self.director, replace(self.director.world, links=self._links), now)
+        return replace(start, configuration=_without_services(start.configuration))
+
+
+def _without_services(configuration: Configuration) -> Configuration:
+    """Return what a director looks at: there may be ten thousand servers in the rest."""
+    return replace(configuration, virtual_servers=())
+
+
+def snapshot(director: Director, world: World, now: float) -> DirectorStart:
+    """Return the snapshot of a running director."""
+    routers, situation = director.routers.values(), director.situation
+    value = situation.sources.observed(situation.world)
+    sources = sorted(declared_sources(situation.configuration))
+    return DirectorStart(
+        configuration=situation.configuration,
+        world=world,
+        masters=frozenset(router.instance.name for router in routers if router.machine.has_addresses),
+        handed_over=frozenset(router.instance.name for router in routers if router.machine.preemption.suppressed),
+        placed=frozenset(situation.addresses.placed),
+        plane_ready=all(router.machine.preemption.plane_ready for router in routers),
+        synced=any(router.machine.preemption.synced for router in routers),
+        observed=tuple(Observation(kind, value(Tracked(kind, name)), name) for kind, name in sources),
+        hold_s=max(0.0, director.virtual_routers.hold_until - now),
+        resumed=True,
+        directors=tuple(director.second_way.others.directors.values()),
+        fails=any(router.port.fault or router.sending.fault or router.placing.refused for router in routers),
+        sessions=tuple(
+            Session(name, machine.discriminator, machine.remote_discriminator, machine.state is SessionState.UP)
+            for name, machine in director.sessions.machines.items()
+        ),
+    )

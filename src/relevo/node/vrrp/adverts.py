@@ -1,0 +1,158 @@
+"""The adverts of one virtual router as packets: how ours are made, and which ones of others are believed.
+
+::
+
+    advert                                          VRRP 2 with PASS, VRRP 3
+    advert + signature                              ``auth_hmac``: a number that grows, and a digest
+    IP header + authentication header + advert      AH: the same, in a header of its own
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from msgspec.structs import replace
+
+from relevo.fsm.vrrp import State, VrrpMachine
+from relevo.model import AuthHmac
+from relevo.node.vrrp.auth_hmac import Signatures
+from relevo.wire import ah, auth_hmac
+from relevo.wire import vrrp as wire
+from relevo.wire.vrrp import Advert, AdvertRefusal, Envelope
+
+
+class Adverts:
+    """Encodes and decodes for ``machine``, by its declaration and address. ``utc`` returns the seconds since 1970."""
+
+    def __init__(self, machine: VrrpMachine, utc: Callable[[], float]) -> None:
+        self.signatures = Signatures(utc)
+        self.borrows_source = False
+        """Whether the source of adverts is not on this machine, so that another node may send from it too."""
+        self._machine = machine
+        self._encoded: dict[tuple[int, str], bytes] = {}  # by priority and destination: a master says the same again and again
+        self._last: tuple[bytes, Envelope, Advert, State] | None = None  # the last that was accepted, and in which state
+        self._sequence = 0  # the last number of AH that was sent or received: a new master goes on where its predecessor ended
+        self._identification = 0  # in the IP header of the last packet with AH
+        self._trailer = b""  # the signature of the advert that is being sent
+
+    def forget(self) -> None:
+        """Discard encoded and decoded adverts, after a change of the declaration or the source address."""
+        self._encoded.clear()
+        self._last = None
+
+    @property
+    def destinations(self) -> tuple[str, ...]:
+        """The destinations of adverts."""
+        instance = self._machine.instance
+        return instance.unicast_peers or (instance.multicast_group,)
+
+    # -- sending -----------------------------------------------------------------------------------------------
+
+    def packet(self, priority: int, destination: str) -> bytes:
+        """Return the next advert to a destination. Those of one advert are asked for in the order of ``destinations``."""
+        instance = self._machine.instance
+        advert = self._encoded.get((priority, destination))
+        if advert is None:
+            advert = self._encoded[priority, destination] = self._encode(priority, destination)
+        if instance.auth_hmac is not None and instance.auth_hmac.signs:
+            return self._sign(advert, destination, instance.auth_hmac)
+        return self._wrap(advert, destination) if instance.has_ah else advert
+
+    def _encode(self, priority: int, destination: str) -> bytes:
+        instance = self._machine.instance
+        advert = Advert(
+            version=instance.version,
+            virtual_router_id=instance.virtual_router_id,
+            priority=priority,
+            interval_s=instance.advert_interval_s,
+            # With `dual_stack` an instance has addresses of both IP versions, and an advert has room for one.
+            addresses=tuple(virtual.address for virtual in instance.addresses if (":" in virtual.address) is instance.is_ipv6),
+            secret=b"" if instance.has_ah else wire.secret_of(instance),
+            auth_type=wire.auth_type(instance),
+        )
+        covered = self._covered_destination(destination)
+        return wire.encode(advert, self._machine.own_address, covered, pseudo_header=self._has_pseudo_header)
+
+    def _sign(self, advert: bytes, destination: str, settings: AuthHmac) -> bytes:
+        """Return the advert with its signature; the packets to all peers have the same one."""
+        source = self._machine.own_address
+        if destination == self.destinations[0]:
+            self._trailer = self.signatures.sign(advert, source, settings)
+        covered = self._covered_destination(destination)
+        return wire.with_trailer(advert, self._trailer, source, covered, pseudo_header=self._has_pseudo_header)
+
+    def _wrap(self, advert: bytes, destination: str) -> bytes:
+        """Return the packet with the next number in the sequence; the packets to all peers have the same one."""
+        instance = self._machine.instance
+        if destination == self.destinations[0]:
+            self._sequence = self._sequence % ah.MAX_SEQUENCE + 1
+        self._identification = self._identification % 0xFFFF + 1
+        ttl = instance.unicast_ttl if instance.unicast_peers else wire.TTL
+        header = ah.Header(self._machine.own_address, destination, ttl, self._identification, self._sequence)
+        return ah.wrap(advert, header, wire.secret_of(instance))
+
+    # -- receiving ---------------------------------------------------------------------------------------------
+
+    def decode(self, payload: bytes, envelope: Envelope | None) -> Advert | AdvertRefusal:
+        """Decode and check a packet from this router's socket; return the advert or why it is refused."""
+        if envelope is None:
+            return AdvertRefusal.TRUNCATED
+        if self._last is not None:
+            # A master sends the same bytes again and again. The state counts too, because ``_own_source`` depends on it.
+            last_payload, last_envelope, last_advert, last_state = self._last
+            if payload == last_payload and envelope == last_envelope and self._machine.state is last_state:
+                return last_advert
+        return self._decode_anew(payload, envelope)
+
+    def _decode_anew(self, payload: bytes, envelope: Envelope) -> Advert | AdvertRefusal:
+        instance = self._machine.instance
+        # Without AH there is no number: the next one passes the test below.
+        number = ah.verify(payload, envelope, wire.secret_of(instance)) if instance.has_ah else self._sequence + 1
+        if isinstance(number, AdvertRefusal):
+            return number
+        signing, trailer = instance.auth_hmac, b""
+        if signing is not None:
+            payload, trailer = wire.split(payload, envelope, auth_hmac.LENGTH)
+        covered = self._covered(envelope)
+        advert = wire.decode(payload, covered, pseudo_header=self._has_pseudo_header, trailer=trailer)
+        if advert is AdvertRefusal.CHECKSUM and not instance.is_ipv6:  # either kind, so that nodes can change one by one
+            advert = wire.decode(payload, covered, pseudo_header=not self._has_pseudo_header, trailer=trailer)
+        if isinstance(advert, AdvertRefusal):
+            return advert
+        # The numbers come last: an advert that is refused for another reason must not use one up.
+        refusal = wire.admit(advert, envelope, instance, self._own_source(advert), self._machine.master_address)
+        if refusal is None and signing is not None:
+            refusal = self.signatures.refusal(trailer, payload, envelope.source, signing)
+        if refusal is None and number <= self._sequence:
+            refusal = AdvertRefusal.SEQUENCE
+        if refusal is not None:
+            return refusal
+        if instance.has_ah:
+            self._sequence = number
+        elif signing is None:  # signed adverts differ each time
+            self._last = (payload, envelope, advert, self._machine.state)
+        return advert
+
+    def _own_source(self, advert: Advert) -> str:
+        """Return the source by which ``advert`` is one of this router's that the network has brought back; empty for none."""
+        machine = self._machine
+        could_be_ours = machine.has_addresses and advert.priority in (machine.priority, wire.PRIORITY_STOP)
+        return machine.own_address if could_be_ours or not self.borrows_source else ""
+
+    # -- what checksums cover ----------------------------------------------------------------------------------
+
+    @property
+    def _has_pseudo_header(self) -> bool:
+        """Whether checksums cover addresses: not in UDP, where they may be translated on the way."""
+        instance = self._machine.instance
+        return (instance.checksum_with_pseudo_header or instance.is_ipv6) and not instance.transport.udp_port
+
+    def _covered_destination(self, destination: str) -> str:
+        """Return the destination that checksums cover: keepalived before 1.3.7 has the group's in unicast adverts too."""
+        instance = self._machine.instance
+        return instance.multicast_group if instance.old_unicast_checksum else destination
+
+    def _covered(self, envelope: Envelope) -> Envelope:
+        """Return the envelope that the checksum of an advert covers."""
+        instance = self._machine.instance
+        return replace(envelope, destination=instance.multicast_group, ttl=None) if instance.old_unicast_checksum else envelope

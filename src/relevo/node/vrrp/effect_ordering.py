@@ -1,0 +1,119 @@
+"""Collects the effects of one step of the director, and sorts them into the order in which they must be executed.
+
+The parts of a director add effects in any order; only ``_ORDER`` knows their dependencies. As in RFC 9568 §6.4, the advert comes
+before the addresses. Log lines and events come last, so that a notify script finds the addresses of the new state.
+
+A change to MASTER is reported only when it has really worked, which takes a round trip to the worker::
+
+    SendPacket, AddAddress, Log, Confirm ─▶ the worker executes them
+    Confirmed                            ◀─ after it has reported any failures
+    InstanceChanged(MASTER)              ─▶ if the router is still master
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Final, get_args
+
+from relevo.fsm.reporting import Said
+from relevo.fsm.vrrp import State
+from relevo.node.vrrp.effects import (
+    AddAddress,
+    AddLink,
+    AddRoute,
+    Announce,
+    Confirm,
+    DirectorChanged,
+    Effect,
+    GroupChanged,
+    InstanceChanged,
+    InstanceContested,
+    InstanceNoticed,
+    LocalAddresses,
+    LowerLink,
+    RaiseLink,
+    RemoveAddress,
+    RemoveLink,
+    RemoveRoute,
+    SessionChanged,
+    TryAddress,
+)
+
+Change = InstanceChanged | GroupChanged
+
+_ORDER: Final[tuple[tuple[type[Effect], ...], ...]] = (
+    (Announce,),  # for addresses that an earlier step has set
+    (AddLink, RaiseLink),  # adverts leave by these links
+    (),  # sockets and packets: every effect that is not listed here
+    # Before its addresses go: the kernel reports that it leaves their multicast groups, from the virtual hardware address, and
+    # switches would send the new master's packets here until its next advert.
+    (LowerLink,),
+    (TryAddress,),  # a trial must see the addresses before they change
+    (RemoveRoute,),  # before its source address, whose removal would take the route along
+    (AddAddress, RemoveAddress),
+    (AddRoute,),  # after its source address
+    (LocalAddresses,),
+    (RemoveLink,),  # after its addresses are gone
+    (*get_args(Said), InstanceChanged, InstanceNoticed, InstanceContested, SessionChanged, DirectorChanged),
+    (GroupChanged,),  # pipes and scripts hear of a group after its members, as from keepalived
+)
+_PACKETS: Final = _ORDER.index(())
+_RANKS: Final = {kind: rank for rank, kinds in enumerate(_ORDER) for kind in kinds}
+
+
+class EffectBuffer:
+    """The effects of the current step, and the changes to MASTER that wait for their confirmation."""
+
+    def __init__(self) -> None:
+        self.confirmed = False
+        """Set by the director when ``Confirmed`` has arrived."""
+        self._effects: list[Effect] = []
+        # Both by the type of the change and the name of the instance or group:
+        self._held: dict[tuple[type, str], Change] = {}
+        self._reported: dict[tuple[type, str], str] = {}  # the last state reported
+
+    def add(self, effects: Iterable[Effect]) -> None:
+        """Add the effects of a part of the director."""
+        self._effects += effects
+
+    def flush(self, is_master: Callable[[Change], bool]) -> list[Effect]:
+        """Remove and return all effects in order. ``is_master`` tells whether a held change to MASTER still stands."""
+        new_masters = self._release(is_master) if self.confirmed else []
+        self.confirmed = False
+        added, self._effects = self._effects, []
+        effects: list[Effect] = []
+        needs_confirmation = False
+        for effect in added:
+            if isinstance(effect, Confirm):
+                needs_confirmation = True
+            elif not isinstance(effect, Change):
+                effects.append(effect)
+            elif effect.state == State.MASTER:
+                self._hold(effect)
+                needs_confirmation = True
+            elif self._is_new(effect):
+                effects.append(effect)
+        effects.sort(key=lambda effect: _RANKS.get(type(effect), _PACKETS))  # stable: equal ranks keep their order
+        effects += new_masters
+        if needs_confirmation:
+            effects.append(Confirm())
+        return effects
+
+    def _hold(self, change: Change) -> None:
+        key = (type(change), change.name)
+        self._held.pop(key, None)  # so that it moves to the end
+        self._held[key] = change
+
+    def _release(self, is_master: Callable[[Change], bool]) -> list[Change]:
+        """Return the held changes whose routers are still master, and drop the others."""
+        masters = [change for change in self._held.values() if is_master(change)]
+        self._reported.update({(type(change), change.name): change.state for change in masters})
+        self._held.clear()
+        return masters
+
+    def _is_new(self, change: Change) -> bool:
+        """Whether a state differs from the last one reported. After a takeover that failed unreported, it may not."""
+        key = (type(change), change.name)
+        self._held.pop(key, None)
+        previous, self._reported[key] = self._reported.get(key), change.state
+        return previous != change.state

@@ -1,0 +1,127 @@
+"""Schedules gratuitous ARP and unsolicited neighbour advertisements: at takeovers, and when an address or its link changes.
+
+An announcement is never in the same list of effects as the operation that sets its address. It is due at once, and ``expire``
+returns it after the driver has executed the operation, so that a router that fails in between announces nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from heapq import heapify, heappop, heappush
+from typing import ClassVar, Final
+
+import msgspec
+
+from relevo.model.problems import Mishap
+from relevo.node.vrrp.context import Situation
+from relevo.node.vrrp.effects import Announce, Effect
+from relevo.node.vrrp.inputs import AnnouncementFailed, SetAddress, World
+from relevo.node.vrrp.reconcile_addresses import virtual_addresses
+from relevo.node.vrrp.router import Router
+
+MAX_QUEUED: Final = 100_000
+"""Longest queue: a burst of five for each of 20 000 addresses. Further announcements are dropped; the next burst repeats them."""
+
+
+class Queued(msgspec.Struct, frozen=True, order=True):
+    """One announcement. ``number`` orders those that are due at the same time."""
+
+    at: float
+    number: int
+    router: str
+    address: str
+
+
+class Announcements:
+    """The queue of all routers: bursts at the interval of the instance, the earliest first."""
+
+    INPUTS: ClassVar[tuple[type, ...]] = (AnnouncementFailed,)
+
+    def __init__(self, situation: Situation) -> None:
+        self._situation = situation
+        self._queued: list[Queued] = []
+        self._number = 0
+        self._announced: set[str] = set()  # the routers that announce all their addresses in this step, and need no more
+
+    def receive(self, failed: AnnouncementFailed, now: float) -> list[Effect]:
+        """Report an address that could not be announced."""
+        interface, address = failed.interface, failed.address
+        text = f"cannot announce {address} on {interface}: {failed.reason}"
+        return self._situation.warn_once((interface, address), text, Mishap.GONE_ON)
+
+    def deadline(self) -> float | None:
+        """Return when the next announcement is due."""
+        return self._queued[0].at if self._queued else None
+
+    def all(self, router: Router, count: int, now: float) -> None:
+        """Announce every address of a router ``count`` times."""
+        self._announced.add(router.instance.name)
+        self._queue(router, [address.address for address in virtual_addresses(router.instance)], count, now)
+
+    def elsewhere(self, router: Router, now: float) -> None:
+        """Announce the addresses on interfaces that a router's adverts do not leave by."""
+        instance = router.instance
+        advert_link = instance.advert_link or instance.interface  # there the adverts themselves tell the switches
+        apart = (virtual for virtual in virtual_addresses(instance) if (virtual.device or instance.interface) != advert_link)
+        self._queue(router, [virtual.address for virtual in apart], 1, now)
+
+    def link_changed(self, router: Router, former: World, world: World, now: float) -> None:
+        """Announce the addresses of links that got another hardware address, or their carrier back."""
+        if not router.machine.has_addresses:
+            return
+        for address in virtual_addresses(router.instance):
+            name = address.device or router.instance.interface
+            before, link = former.links.get(name), world.links.get(name)
+            if before is None or link is None or not link.up or before == link:
+                continue
+            if before.raised or before.index != link.index:  # else this node has set it up, for a takeover that announces all
+                self._queue(router, [address.address], router.instance.garp.repeat, now)
+
+    def added(self, address: SetAddress, active: Iterable[Router], now: float) -> list[Router]:
+        """Announce an address that a master gets without a takeover; return the routers that have it."""
+        holders = []
+        for router in active:
+            name, garp, declared = router.instance.name, router.instance.garp, virtual_addresses(router.instance)
+            if name in self._announced or all(virtual.address != address.address for virtual in declared):
+                continue
+            self._queue(router, [address.address], garp.repeat, now)
+            if garp.delay_s:
+                self._queue(router, [address.address], garp.repeat, now + garp.delay_s)
+            holders.append(router)
+        return holders
+
+    def begin(self) -> None:
+        """Begin a step of the director: one call of ``receive`` or ``expire``."""
+        self._announced.clear()
+
+    def settle(self) -> None:
+        """Drop the announcements of routers that no longer have their addresses."""
+        if not self._queued:
+            return
+        active = {name for name, router in self._situation.routers.items() if router.machine.has_addresses}
+        kept = [queued for queued in self._queued if queued.router in active]
+        if len(kept) < len(self._queued):
+            heapify(kept)  # a heap without some of its entries is none
+            self._queued = kept
+
+    def expire(self, now: float) -> list[Effect]:
+        """Return the announcements that are due."""
+        routers, world = self._situation.routers, self._situation.world
+        effects: list[Effect] = []
+        while self._queued and self._queued[0].at <= now:
+            queued = heappop(self._queued)
+            router = routers[queued.router]
+            for address in virtual_addresses(router.instance):
+                link = world.links.get(address.device or router.instance.interface)
+                if address.address == queued.address and link is not None and link.up and link.neighbours:
+                    effects.append(Announce(link, address.address))
+        return effects
+
+    def _queue(self, router: Router, addresses: list[str], count: int, at: float) -> None:
+        garp = router.instance.garp
+        for ipv6, interval_s in ((False, garp.interval_s), (True, garp.gna_interval_s)):
+            listed = [address for address in addresses if (":" in address) is ipv6]
+            for turn in range(min(count * len(listed), MAX_QUEUED - len(self._queued))):
+                self._number += 1
+                address = listed[turn % len(listed)]  # every address once, and then all again: each is reached soon
+                heappush(self._queued, Queued(at + turn * interval_s, self._number, router.instance.name, address))

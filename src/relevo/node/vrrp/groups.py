@@ -1,0 +1,65 @@
+"""The sync groups of a node (``vrrp_sync_group``): which routers belong together, and what a member must know of the others.
+
+The members of a group change state together. So a fault of one member is a fault of all, and all wait for a tracker that one of
+them waits for. ``fsm.sync_group`` decides the state of a group, and ``virtual_routers`` passes its orders to the members.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+
+from relevo.fsm.sync_group import Effect, Report, Symbol, SyncGroupMachine
+from relevo.fsm.tracker import Standing
+from relevo.fsm.vrrp import State
+from relevo.model import SyncGroup
+
+
+class Groups:
+    """The state machines of the groups: ``machines`` by the name of the group, and ``of`` by the name of a member."""
+
+    def __init__(self) -> None:
+        self.machines: dict[str, SyncGroupMachine] = {}
+        self.of: dict[str, SyncGroupMachine] = {}
+
+    def configure(self, declared: tuple[SyncGroup, ...], routers: Collection[str]) -> list[SyncGroupMachine]:
+        """Use the declared groups, with those members that are among ``routers``; return the groups that are removed."""
+        former, self.machines, self.of = self.machines, {}, {}
+        for group in declared:
+            members = tuple(name for name in group.members if name in routers)
+            machine = self.machines[group.name] = former.get(group.name) or SyncGroupMachine(group.name, members)
+            machine.set_members(members)
+            self.of.update(dict.fromkeys(members, machine))
+        return [machine for name, machine in former.items() if name not in self.machines]
+
+    def together_with(self, router: str) -> tuple[str, ...]:
+        """Return the members of a router's group, or the router alone if it has no group."""
+        group = self.of.get(router)
+        return (router,) if group is None else group.members
+
+    def failed(self, standings: Mapping[str, Standing]) -> dict[str, set[str]]:
+        """Return the members of each group that have faults of their own."""
+        return {name: {member for member in group.members if standings[member].faults} for name, group in self.machines.items()}
+
+    def others_failed(self, member: str, failed: Mapping[str, set[str]]) -> bool:
+        """Whether another member of the same group has a fault of its own."""
+        group = self.of.get(member)
+        return group is not None and bool(failed[group.name] - {member})
+
+    def is_failing(self, member: str, standings: Mapping[str, Standing]) -> bool:
+        """Whether a tracker with a weight fails in a router or its group: a backup takes all members of a group, or none."""
+        return any(standings[name].failing for name in self.together_with(member))
+
+    def awaited(self, member: str, trackers: Mapping[str, str]) -> str:
+        """Return the tracker that a router or its group waits for, given the ``trackers`` by router; empty if there is none.
+
+        A member that did not wait would make its group master, and lose that with the first fault of another member.
+        """
+        return next((trackers[name] for name in (member, *self.together_with(member)) if trackers.get(name)), "")
+
+
+def judge(group: SyncGroupMachine, now: float, *, has_fault: bool) -> list[Effect]:
+    """Start a new group, and update its FAULT state. For its scripts, a group that starts with a fault was never BACKUP."""
+    started = group.receive(Report(Symbol.START), now) if group.state is State.INIT else []
+    if (group.state is State.FAULT) is has_fault:
+        return started
+    return group.receive(Report(Symbol.FAIL if has_fault else Symbol.RECOVER), now)

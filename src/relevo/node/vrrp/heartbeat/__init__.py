@@ -1,0 +1,1 @@
+"""Heartbeats between nodes: fast takeover, split-brain protection and fencing."""

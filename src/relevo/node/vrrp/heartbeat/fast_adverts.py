@@ -1,0 +1,104 @@
+"""Signs of life that a master sends on the link when its beats (``fsm.heartbeat``) fail, so that no backup takes over.
+
+A backup that misses beats, and gets no advert either, may conclude within half a second that its master is dead.
+
+    when                       the master sends     because
+    beats fail                 adverts in a hurry   the next regular advert would come after the backup has taken over
+    a backup hears no beats    announcements        its firewall may keep out adverts too, but not ARP
+
+Both are ordinary packets, which keepalived and the neighbours treat like any other.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import ClassVar, Final
+
+from relevo.fsm import vrrp
+from relevo.fsm.base import earliest
+from relevo.fsm.vrrp import State
+from relevo.node.vrrp.context import Situation
+from relevo.node.vrrp.effects import Effect
+from relevo.node.vrrp.garp import Announcements
+from relevo.node.vrrp.heartbeat.peers import Others
+from relevo.node.vrrp.inputs import AddressClaimed
+from relevo.node.vrrp.router import Router
+from relevo.node.vrrp.virtual_routers import VirtualRouters
+
+HURRY_S: Final = 0.5
+"""How long a master hurries: until a backup that noticed the failure one beat later has decided too."""
+HURRIED_S: Final = 0.025
+"""Between adverts in a hurry. One that arrives is enough."""
+MISSING: Final = 1.5
+"""Advert intervals after which an advert is missing."""
+
+
+class Signs:
+    """Sends the signs for the routers that are master, and lets those that are backup react to an announcement."""
+
+    INPUTS: ClassVar[tuple[type, ...]] = (AddressClaimed,)
+
+    def __init__(self, situation: Situation, routers: VirtualRouters, announcements: Announcements, others: Others) -> None:
+        self._situation = situation
+        self._routers = routers
+        self._announcements = announcements
+        self._others = others
+        self._hurried: tuple[str, ...] = ()  # the routers that hurry; a copy, as they go on if a reload ends the beats
+        self._hurry_at: float | None = None  # when they send next
+        self._hurry_until = 0.0
+        self._announce_at: float | None = None
+
+    def hurry(self, now: float) -> None:
+        """Have the masters send adverts in a hurry."""
+        self._hurried, self._hurry_at, self._hurry_until = tuple(self._others.numbers), now, now + HURRY_S
+
+    def match(self, now: float) -> None:
+        """Plan the next announcement, if a master needs one."""
+        if self._announce_at is None:
+            self._announce_at = earliest(now + router.instance.advert_interval_s for router in self._unheard_masters())
+
+    def receive(self, claim: AddressClaimed, now: float) -> list[Effect]:
+        """Restart the timer of a backup that gets neither beats nor adverts of its master, but an announcement."""
+        if not claim.announced:  # the kernel of a master whose daemon is dead still answers ARP, but announces nothing
+            return []
+        effects: list[Effect] = []
+        for name in self._others.lost:
+            router = self._situation.routers[name]
+            misses_adverts = now - router.advert_at > MISSING * router.machine.master_interval_s
+            is_its_address = any(virtual.address == claim.address for virtual in router.instance.addresses)
+            if misses_adverts and is_its_address and router.machine.state is State.BACKUP:
+                effects += self._routers.feed(router, vrrp.Order(State.BACKUP), now)  # this restarts a backup's timer
+        return effects
+
+    def deadline(self) -> float | None:
+        """Return when ``expire`` must be called next."""
+        if self._announce_at is None:  # the usual case, and this is called after every input
+            return self._hurry_at
+        return earliest((self._hurry_at, self._announce_at))
+
+    def expire(self, now: float) -> list[Effect]:
+        """Send the signs that are due."""
+        if self._announce_at is not None and self._announce_at <= now:
+            self._announce_at = None
+            for router in self._unheard_masters():
+                self._announcements.all(router, 1, now)
+            self.match(now)
+        return self._hurried_adverts(now)
+
+    def _hurried_adverts(self, now: float) -> list[Effect]:
+        if self._hurry_at is None or self._hurry_at > now:
+            return []
+        self._hurry_at = now + HURRIED_S if now < self._hurry_until else None
+        return [packet for router in self._masters(self._hurried) for packet in router.send(router.machine.priority)]
+
+    def _masters(self, names: Iterable[str]) -> list[Router]:
+        routers = map(self._situation.routers.get, names)
+        return [router for router in routers if router is not None and router.machine.state is State.MASTER]
+
+    def _unheard_masters(self) -> list[Router]:
+        """Return the masters that have a living backup which hears no beats of this node."""
+        return [
+            router
+            for router in self._masters(self._others.numbers)
+            if any(not other.director.hears_us and not other.stance.master for other in self._others.of(router))
+        ]

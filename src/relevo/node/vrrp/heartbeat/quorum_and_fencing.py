@@ -1,0 +1,161 @@
+"""What a node does that has lost other directors, and cannot tell whether they are dead or it is cut off itself.
+
+The configuration chooses:
+
+    without_proof serve   The node serves, as in VRRP: two masters are better than none.
+    without_proof yield   The node is in FAULT unless it has *proof*: it hears most directors, or a witness answers ARP.
+    fence_script          The node takes over from a lost master only after the script has switched that master off.
+
+For each lost director the script goes through these states; any of them ends when the director is heard again::
+
+    fence() ─▶ running ── success ─▶ fenced
+                  └────── failure ─▶ pausing ── FENCE_AGAIN_S ─▶ ``fence`` may run the script again
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import ClassVar, Final, NamedTuple
+
+from relevo.fsm.base import earliest
+from relevo.fsm.faults import Fault, FaultKind
+from relevo.fsm.heartbeat import Heard, Hearing
+from relevo.fsm.reporting import Hold, Release, hold_if
+from relevo.model.problems import Kind, Level
+from relevo.node.vrrp.context import Situation
+from relevo.node.vrrp.effects import Effect, Fence
+from relevo.node.vrrp.heartbeat.reachability_probe import Host, RollCall
+from relevo.node.vrrp.inputs import Fenced
+
+MEETING_S: Final = 0.5
+"""Seconds that directors get to hear each other after a start or a reload."""
+FENCE_AGAIN_S: Final = 5.0
+"""Seconds after which a fence script that has failed may run again."""
+
+
+class _Fencing(NamedTuple):
+    """A run of the fence script. It is still running if it has neither ``succeeded`` nor failed, which sets ``again_at``."""
+
+    succeeded: bool = False
+    again_at: float | None = None
+
+
+class Proof:
+    """Puts a node without proof into FAULT, and runs the fence script. ``directors`` is what is known of the others."""
+
+    INPUTS: ClassVar[tuple[type, ...]] = (Fenced, Heard)
+
+    def __init__(self, situation: Situation, roll_call: RollCall, directors: Mapping[str, Heard]) -> None:
+        self._situation = situation
+        self._roll_call = roll_call
+        self._directors = directors
+        self._meeting_ends_at: float | None = None  # ``None`` when ``MEETING_S`` is over
+        self._fencings: dict[str, _Fencing] = {}  # by the address of the director
+        self._unusable_witnesses = ""  # as last reported
+
+    @property
+    def fences(self) -> bool:
+        """Whether a takeover from a lost master waits for the script."""
+        return self._situation.configuration.directors.fence is not None
+
+    @property
+    def yields(self) -> bool:
+        """Whether this node gives up without proof. A pair without a witness never does: the loss of one would stop both."""
+        declared = self._situation.configuration.directors
+        return declared.yields_without_proof and (len(declared.addresses) > 2 or bool(self._witnesses()))
+
+    # -- without_proof yield -----------------------------------------------------------------------------------
+
+    def configure(self, now: float) -> None:
+        """Give the directors time to meet. A node that is in FAULT for lack of proof stays there: a reload proves nothing."""
+        if self._situation.configuration.directors.yields_without_proof and not self._situation.faults:
+            self._meeting_ends_at = now + MEETING_S
+
+    def witnesses_to_ask(self, *, has_lost: bool) -> list[Host]:
+        """Return the witnesses if their answer may soon be the only proof, or be needed before a lost master is fenced."""
+        return self._witnesses() if self._lacks_majority(Hearing.HEARD) or (has_lost and self.fences) else []
+
+    def match(self) -> list[Effect]:
+        """Give all routers a fault if this node must yield, and report the witnesses that cannot be asked."""
+        witnesses = self._witnesses() if self._situation.configuration.directors.witnesses else []
+        is_alone = self.yields and self._meeting_ends_at is None and self._lacks_majority(Hearing.HEARD, Hearing.DOUBTED)
+        must_yield = is_alone and self._roll_call.answers(witnesses) is False  # ``None``: the answers are not in yet
+        self._situation.faults = (Fault(FaultKind.NO_PROOF),) if must_yield else ()
+        return self._report_unusable(witnesses)
+
+    def _witnesses(self) -> list[Host]:
+        """Return the witnesses that can be asked on the interface of any instance."""
+        interfaces = dict.fromkeys(instance.interface for instance in self._situation.configuration.vrrp_instances)
+        return self._roll_call.witnesses(interfaces)
+
+    def _lacks_majority(self, *counted: Hearing) -> bool:
+        """Whether a majority is required, and this node with the directors in the ``counted`` states is at most half of all."""
+        declared = self._situation.configuration.directors
+        others = sum(self._directors[address].hearing in counted for address in declared.addresses if address in self._directors)
+        return declared.yields_without_proof and 2 * (1 + others) <= len(declared.addresses)
+
+    def _report_unusable(self, witnesses: list[Host]) -> list[Effect]:
+        usable = {address for _, address in witnesses}
+        unusable = " ".join(address for address in self._situation.configuration.directors.witnesses if address not in usable)
+        if unusable == self._unusable_witnesses:
+            return []
+        self._unusable_witnesses = unusable
+        why = f"{unusable} is no other host in the subnet of an own address of an instance's interface" if unusable else ""
+        return [hold_if(Kind.NOT_IN_FORCE, "witness", why)]
+
+    # -- fence_script ------------------------------------------------------------------------------------------
+
+    def fence(self, address: str) -> list[Effect]:
+        """Have the script run for a director, unless it has just run. A node that reaches no witness switches nobody off."""
+        witnesses = self._witnesses()  # of all interfaces: the script is for the whole machine, whichever instance wants it
+        if address in self._fencings or (witnesses and not self._roll_call.answers(witnesses)):
+            return []
+        self._fencings[address] = _Fencing()
+        return [Fence(address)]
+
+    def is_fenced(self, address: str) -> bool:
+        """Whether the script has succeeded since the director was last heard."""
+        return address in self._fencings and self._fencings[address].succeeded
+
+    def forget(self, address: str) -> None:
+        """Discard the run of the script for a director, so that it can be fenced again."""
+        self._fencings.pop(address, None)
+
+    def receive(self, observed: Fenced | Heard, now: float) -> list[Effect]:
+        """Process the result of the script, or news of a director for which it has run."""
+        address, subject = observed.address, f"director {observed.address}"
+        fencing = self._fencings.get(address)
+        if fencing is None:
+            return []
+        match observed:
+            case Heard(hearing=Hearing.HEARD):
+                self.forget(address)
+                return [Release(Kind.NOT_FENCED, subject)]
+            case Fenced(failure=""):
+                self._fencings[address] = fencing._replace(succeeded=True)
+                return [Release(Kind.NOT_FENCED, subject)]
+            case Fenced(failure=failure):
+                self._fencings[address] = fencing._replace(again_at=now + FENCE_AGAIN_S)
+                # The condition lasts until the next result is due, and so ends by itself if the script is no longer needed.
+                lasts_s = 2 * FENCE_AGAIN_S + self._situation.configuration.global_defs.script_timeout_s
+                return [Hold(Kind.NOT_FENCED, subject, failure, Level.CRITICAL, lasts_s=lasts_s)]
+        return []
+
+    # -- time --------------------------------------------------------------------------------------------------
+
+    def deadline(self) -> float | None:
+        """Return when ``expire`` must be called next."""
+        if not self._fencings:  # the usual case, and this is called after every input
+            return self._meeting_ends_at
+        return earliest((self._meeting_ends_at, *(fencing.again_at for fencing in self._fencings.values())))
+
+    def expire(self, now: float) -> list[Effect]:
+        """End the time to meet, and the pauses after failures of the script."""
+        if self._meeting_ends_at is not None and self._meeting_ends_at <= now:
+            self._meeting_ends_at = None
+            self._situation.unsettled = True
+        for address, fencing in list(self._fencings.items()):
+            if fencing.again_at is not None and fencing.again_at <= now:
+                self.forget(address)
+                self._situation.unsettled = True
+        return []

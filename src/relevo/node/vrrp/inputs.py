@@ -1,0 +1,304 @@
+"""The inputs of a director: everything that it learns about the outside world, as immutable values.
+
+The worker process turns each event into one of these values, and executes the effects that come back (``effects.py``)::
+
+    effects = director.receive(NetworkObserved(world), now)
+
+``Input`` at the end lists them all. Recordings and messages between processes identify an input by its ``tag``.
+"""
+
+from __future__ import annotations
+
+from ipaddress import ip_address
+
+import msgspec
+
+from relevo.fsm.heartbeat import Heard
+from relevo.model import Configuration, TrackerKind
+from relevo.model.link import Link
+from relevo.model.reason import Reason
+from relevo.model.routes import Route, Rule
+from relevo.wire.vrrp import Envelope
+
+AddressKey = tuple[int, str, int]
+"""The index of an interface, an address, and its prefix length."""
+
+# -- the network of this host, as the kernel reports it ----------------------------------------------------------------
+
+
+class SetAddress(msgspec.Struct, frozen=True):
+    """An IP address on an interface, with the attributes that a configuration can set (ip-address(8))."""
+
+    index: int
+    """The index of the interface."""
+    address: str
+    prefix_length: int
+    label: str = ""
+    """Empty if there is no label, or if it equals the name of the interface."""
+    broadcast: str = ""
+    scope: int = 0
+    flags: int = 0
+    """Bits of ``wire.rtnetlink.OPTIONS``."""
+    peer: str = ""
+
+    @property
+    def key(self) -> AddressKey:
+        """The fields by which the kernel tells addresses apart."""
+        return (self.index, self.address, self.prefix_length)
+
+
+class ObservedAddress(msgspec.Struct, frozen=True):
+    """An address with the state that the kernel has given it."""
+
+    set: SetAddress
+    secondary: bool = False
+    """Whether the kernel removes it together with the primary address of its subnet."""
+    tentative: bool = False
+    """Whether IPv6 duplicate address detection is still running or has failed. Such an address cannot be used."""
+    marked: bool = False
+    """Whether the kernel says that a Relevo has set it."""
+
+
+class World(msgspec.Struct, frozen=True):
+    """The network of this host at one moment."""
+
+    links: dict[str, Link] = {}
+    """The interfaces by name."""
+    addresses: tuple[ObservedAddress, ...] = ()
+    """Every address, in the kernel's order."""
+    routes: tuple[Route, ...] = ()
+    """Only the routes that Relevo has set; likewise ``rules``."""
+    rules: tuple[Rule, ...] = ()
+
+    def is_up(self, name: str) -> bool:
+        """Whether the interface exists and is up."""
+        link = self.links.get(name)
+        return link is not None and link.up
+
+    def on(self, index: int) -> tuple[SetAddress, ...]:
+        """Return the addresses of the interface with this index."""
+        return tuple(address.set for address in self.addresses if address.set.index == index)
+
+    def usable(self, index: int | None = None) -> tuple[str, ...]:
+        """Return the possible source addresses of the interface with this index, or of all interfaces, the best first."""
+        candidates = []
+        for observed in self.addresses:
+            if not observed.tentative and (index is None or observed.set.index == index):
+                candidates.append(observed.set)
+        # Global scope is 0 and sorts first. Addresses of link scope are a last resort: other programs add and remove them.
+        candidates.sort(key=lambda candidate: candidate.scope)
+        return tuple(candidate.address for candidate in candidates)
+
+
+def own_addresses(world: World, virtual: frozenset[str]) -> tuple[SetAddress, ...]:
+    """Return the host's own addresses: all but the ``virtual`` ones."""
+    return tuple(address.set for address in world.addresses if address.set.address not in virtual)
+
+
+def is_local_everywhere(address: str) -> bool:
+    """Whether ``address`` is a loopback address. Every host has it already, so it is never set on an interface."""
+    return address.startswith("127.") or (":" in address and ip_address(address).is_loopback)
+
+
+# -- orders, and news from the other processes -------------------------------------------------------------------------
+
+
+class Configure(msgspec.Struct, frozen=True, tag="Configure"):
+    """Use this configuration, at the start or after a reload. ``world`` contains the interfaces that it names."""
+
+    configuration: Configuration
+    world: World
+
+
+class HandOverRequested(msgspec.Struct, frozen=True, tag="HandOverRequested"):
+    """``relevo failover``: hand ``instance`` over to another node; with ``back``, allow preemption by priority again."""
+
+    instance: str
+    back: bool = False
+
+
+class StopRequested(msgspec.Struct, frozen=True, tag="StopRequested"):
+    """Stop gracefully; a second request stops immediately."""
+
+
+class Observation(msgspec.Struct, frozen=True, tag="Observation"):
+    """The present value of a tracker: a script, file, process or the like. Repeating a value has no effect."""
+
+    kind: TrackerKind
+    value: int | None
+    """0 for down and 1 for up, or the number in a tracked file; ``None`` if the tracker cannot be observed."""
+    name: str
+
+
+class PlaneReady(msgspec.Struct, frozen=True, tag="PlaneReady"):
+    """Whether the data plane has received its first complete table, and so can serve the virtual addresses."""
+
+    ready: bool = True
+
+
+class Synced(msgspec.Struct, frozen=True, tag="Synced"):
+    """Whether this node has every connection of the masters on other directors."""
+
+    synced: bool
+
+
+class StoodStill(msgspec.Struct, frozen=True, tag="StoodStill"):
+    """The driver woke up much later than it had asked for: it may have missed what came in the last ``seconds``."""
+
+    seconds: float
+
+
+# -- events of the network ---------------------------------------------------------------------------------------------
+
+
+class NetworkObserved(msgspec.Struct, frozen=True, tag="NetworkObserved"):
+    """Interfaces or addresses have changed; ``world`` is the new state."""
+
+    world: World
+
+
+class PacketReceived(msgspec.Struct, frozen=True, tag="PacketReceived"):
+    """A VRRP packet has arrived."""
+
+    routers: frozenset[str]
+    """The names of the virtual routers that share the socket."""
+    payload: bytes
+    envelope: Envelope | None
+    """The fields of its IP header; ``None`` if the header is malformed."""
+
+
+class AddressClaimed(msgspec.Struct, frozen=True, tag="AddressClaimed"):
+    """Another host, with this ``hardware_address``, has used ``address`` on ``interface``."""
+
+    address: str
+    interface: str
+    hardware_address: bytes
+    announced: bool = True
+    """Whether the host has announced the address, rather than merely used it."""
+    asks: bool = False
+    """Whether it has used it to ask for another one, rather than to answer."""
+
+
+class BfdReceived(msgspec.Struct, frozen=True, tag="BfdReceived"):
+    """A BFD packet has arrived from ``source``, with this ``ttl`` in its IP header."""
+
+    source: str
+    ttl: int
+    payload: bytes
+    multihop: bool = False
+
+
+# -- results of the director's effects ---------------------------------------------------------------------------------
+
+
+class PortOpened(msgspec.Struct, frozen=True, tag="PortOpened"):
+    """The socket that ``OpenPort`` asked for is open."""
+
+    router: str
+
+
+class PortFailed(msgspec.Struct, frozen=True, tag="PortFailed"):
+    """The socket that ``OpenPort`` asked for cannot be opened."""
+
+    router: str
+    reason: str
+    hint: str = ""
+
+
+class SendFailed(msgspec.Struct, frozen=True, tag="SendFailed"):
+    """An advert could not be sent to ``destination``."""
+
+    router: str
+    destination: str
+    reason: str
+
+
+class Confirmed(msgspec.Struct, frozen=True, tag="Confirmed"):
+    """The reply to ``Confirm``: all earlier effects have been executed, and their failures have been reported."""
+
+
+class NeighboursListed(msgspec.Struct, frozen=True, tag="NeighboursListed"):
+    """The reply to ``ListNeighbours``: the default gateway if it is on ``interface``, and some hosts there."""
+
+    interface: str
+    gateways: tuple[str, ...]
+    hosts: tuple[str, ...]
+
+
+class Fenced(msgspec.Struct, frozen=True, tag="Fenced"):
+    """The reply to ``Fence``; ``failure`` is empty if the script has succeeded."""
+
+    address: str
+    failure: str = ""
+
+
+class AnnouncementFailed(msgspec.Struct, frozen=True, tag="AnnouncementFailed"):
+    """The gratuitous ARP or neighbour advertisement for an address could not be sent."""
+
+    address: str
+    interface: str
+    reason: str
+
+
+class PeersMissed(msgspec.Struct, frozen=True, tag="PeersMissed"):
+    """Adverts did not reach some unicast peers. ``reasons`` has the cause for each peer's address."""
+
+    reasons: dict[str, Reason]
+
+
+class OperationFailed(msgspec.Struct, frozen=True, tag="OperationFailed"):
+    """The kernel refused to add or remove an address."""
+
+    address: SetAddress
+    adding: bool
+    reason: str
+
+
+class LinkFailed(msgspec.Struct, frozen=True, tag="LinkFailed"):
+    """The kernel refused to create, change or remove the interface ``name``, or, with ``raising``, to set it up."""
+
+    name: str
+    reason: str
+    raising: bool = False
+
+
+class RouteFailed(msgspec.Struct, frozen=True, tag="RouteFailed"):
+    """The kernel refused to add or remove a route or rule."""
+
+    entry: Route | Rule
+    adding: bool
+    reason: str
+
+
+class BfdFailed(msgspec.Struct, frozen=True, tag="BfdFailed"):
+    """Packets of BFD sessions cannot be sent or received."""
+
+    reason: str
+
+
+Input = (
+    Configure
+    | NetworkObserved
+    | Observation
+    | PlaneReady
+    | Synced
+    | StoodStill
+    | PacketReceived
+    | AddressClaimed
+    | Heard
+    | NeighboursListed
+    | Fenced
+    | PortOpened
+    | PortFailed
+    | SendFailed
+    | Confirmed
+    | AnnouncementFailed
+    | PeersMissed
+    | OperationFailed
+    | LinkFailed
+    | RouteFailed
+    | BfdReceived
+    | BfdFailed
+    | HandOverRequested
+    | StopRequested
+)

@@ -1,0 +1,152 @@
+"""Creates, raises, lowers and removes the macvlans and ipvlans of VRRP instances (``use_vmac``, ``use_ipvlan``).
+
+A link exists as long as its instance does, but is up only while the instance holds its addresses. So a backup never sends a frame
+with the virtual MAC address, which would make switches send it the master's packets. That includes the kernel's own multicast
+reports, which keepalived suppresses with nftables.
+
+Adverts are received on the base interface, even those of another master, whose source is the MAC address of our own macvlan. This
+needs the mode VEPA. A private macvlan, which keepalived uses, would divert them from its base.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+from msgspec.structs import replace
+
+from relevo.fsm.faults import Fault, FaultKind
+from relevo.model import Configuration, LinkKind, TrackerKind, VirtualLink, VrrpInstance
+from relevo.model.link import Link
+from relevo.node.vrrp.effects import AddLink, LowerLink, RaiseLink, RemoveLink
+from relevo.node.vrrp.inputs import LinkFailed, World
+from relevo.node.vrrp.netlink_retry import Refusals
+from relevo.node.vrrp.reconcile_addresses import static_network, virtual_addresses
+from relevo.wire import rtnetlink
+
+Operation = AddLink | RaiseLink | LowerLink | RemoveLink
+
+_KINDS: Final = frozenset(LinkKind)
+
+
+class Links:
+    """Reconciles the virtual links with the instances."""
+
+    def __init__(self) -> None:
+        self.made: set[str] = set()  # the links that this node has created or adopted
+        self.refused: Refusals[str] = Refusals()
+        self._not_raised: set[str] = set()  # the links that the kernel has refused to set up
+        self._pending: set[str] = set()  # the links with an operation whose result has not been observed yet
+
+    def observe(self) -> None:
+        """The network has been read again: pending operations have their results, and refused ones may be retried."""
+        self._pending.clear()
+        self.refused.retry()
+
+    def refuse(self, refusal: LinkFailed, now: float) -> None:
+        """Record that the kernel refused an operation, for a retry."""
+        self._pending.discard(refusal.name)
+        if refusal.raising:
+            self._not_raised.add(refusal.name)
+        self.refused.add(refusal.name, refusal.reason, now)
+
+    def operations(self, world: World, wanted: Mapping[str, tuple[VirtualLink, bool]]) -> list[Operation]:
+        """Return the operations that lead to the ``wanted`` links: by name, each with whether it must be up."""
+        operations: list[Operation] = []
+        for name, (link, up) in wanted.items():
+            if name not in self._pending and name not in self.refused:
+                operations += self._match(link, world.links.get(name), world.links.get(link.base), up=up)
+                self.made.add(name)
+        for name in sorted(self.made - wanted.keys()):
+            present = world.links.get(name)
+            if present is not None and present.kind in _KINDS:  # otherwise a foreign interface has taken its name
+                operations.append(RemoveLink(name, present.index))
+            self.made.discard(name)
+            self._forget(name)
+        return operations
+
+    def _forget(self, name: str) -> None:
+        """Forget what the kernel has refused for a link."""
+        self.refused.reasons.pop(name, None)
+        self._not_raised.discard(name)
+
+    def _match(self, link: VirtualLink, present: Link | None, base: Link | None, *, up: bool) -> list[Operation]:
+        """Return the operation that a link needs, if any."""
+        name = link.name
+        operation: Operation
+        if present is None:
+            if base is None:
+                return []
+            operation = AddLink(link, base.index)
+        elif present.kind not in _KINDS:
+            return []  # a foreign interface has this name: ``faults`` reports it
+        elif base is None or not is_same(link, present, base):  # its base has another name, or it is not as configured
+            operation = RemoveLink(name, present.index)
+        elif not present.raised and name in self._not_raised:
+            operation = RaiseLink(name, present.index)  # a trial: the instance must not become master only to fail again
+        else:
+            self._forget(name)
+            if present.raised is up:
+                return []
+            return [RaiseLink(name, present.index) if up else LowerLink(name, present.index)]
+        self._pending.add(name)
+        return [operation]
+
+    def faults(self, instance: VrrpInstance, world: World) -> list[Fault]:
+        """Return the faults of an instance's links. A link that is still being created is no fault."""
+        faults = []
+        for link in instance.virtual_links:
+            present, base = world.links.get(link.name), world.links.get(link.base)
+            if base is None:
+                continue  # the missing base is reported as a fault of its own
+            if link.name in self.refused.reasons:
+                faults.append(Fault(FaultKind.LINK, self.refused.reasons[link.name]))
+            elif present is not None and not is_same(link, present, base) and present.kind not in _KINDS:
+                text = f"interface {link.name} is there already, and is no {link.kind} of ours"
+                faults.append(Fault(FaultKind.LINK, text))
+        return faults
+
+
+def is_same(link: VirtualLink, present: Link, base: Link) -> bool:
+    """Whether an existing interface has the kind, base, mode and MAC address of a configured link."""
+    address = bytes.fromhex(link.hardware_address.replace(":", ""))
+    mode = rtnetlink.MACVLAN_VEPA if link.kind is LinkKind.MACVLAN else 0
+    if address and present.hardware_address != address:  # an ipvlan has none of its own
+        return False
+    return (present.kind, present.base, present.mode) == (link.kind, base.index, mode)
+
+
+def wanted_links(instances: Iterable[tuple[VrrpInstance, bool]]) -> dict[str, tuple[VirtualLink, bool]]:
+    """Return the links of instances by name, each with whether its instance has its addresses now."""
+    return {link.name: (link, up) for instance, up in instances for link in instance.virtual_links}
+
+
+def links_to_observe(configuration: Configuration, world: World) -> dict[str, bool]:
+    """Return the interfaces that the worker must observe, each with whether it is one of our macvlans or ipvlans.
+
+    Those that ``world`` has stay in the result, so that a reload can remove the ones that the configuration no longer has.
+    """
+    ours = {name for name, link in world.links.items() if link.kind}
+    used: set[str] = set()
+    for instance in (static_network(configuration), *configuration.vrrp_instances):
+        ours.update(link.name for link in instance.virtual_links)
+        used.add(instance.interface)
+        used.update(link.base for link in instance.virtual_links)
+        used.update(source.name for source in instance.tracked if source.kind is TrackerKind.INTERFACE)
+        used.update(address.device for address in virtual_addresses(instance))
+        used.update(hop.device for route in instance.routes for hop in route.next_hops)
+    return {name: name in ours for name in ours | used if name}
+
+
+def expected_after(world: World, operation: Operation) -> World:
+    """Return the network as it will be if the operation succeeds. A new link is left out: its index is not known yet."""
+    match operation:
+        case RaiseLink(name=name) | LowerLink(name=name):
+            raised, present = isinstance(operation, RaiseLink), world.links[name]
+            carrier = any(base.up for base in world.links.values() if base.index == present.base)
+            links = {**world.links, name: replace(present, raised=raised, up=raised and carrier)}
+        case RemoveLink(name=name):
+            links = {other: link for other, link in world.links.items() if other != name}
+        case AddLink():
+            return world
+    return replace(world, links=links)

@@ -1,0 +1,257 @@
+"""Passes what arrives from the LAN to the virtual routers: VRRP adverts, and *claims*, the ARP and NDP packets of other hosts.
+
+    advert ─▶ the routers with its virtual router id ─┬─ refused  ─▶ counted, and logged once for each reason
+                                                      └─ accepted ─▶ the router's state machine
+    claim  ─▶ the routers that have its address       ─────────────▶ the router's state machine
+
+Two objects watch this traffic. ``floods`` counts the adverts that are of no use, and filters a socket that gets too many.
+``rivals`` is told of every advert or claim after which a router is still master: two hosts may then have the same address.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+from functools import partial
+from typing import ClassVar, Final
+
+from relevo.fsm import vrrp
+from relevo.fsm.base import earliest
+from relevo.fsm.reporting import Hold, Incident, Release
+from relevo.fsm.vrrp import State
+from relevo.model.problems import Kind, Mishap
+from relevo.node.flood_guard import SAMPLE, FloodGuard
+from relevo.node.vrrp import inputs
+from relevo.node.vrrp.address_conflicts import Rivals
+from relevo.node.vrrp.context import Situation
+from relevo.node.vrrp.effects import Effect, HearClaims, LimitSenders
+from relevo.node.vrrp.inputs import PacketReceived
+from relevo.node.vrrp.reconcile_addresses import virtual_addresses
+from relevo.node.vrrp.router import Router
+from relevo.node.vrrp.unicast_peers import Peers
+from relevo.node.vrrp.virtual_routers import VirtualRouters
+from relevo.wire import vrrp as wire
+from relevo.wire.vrrp import AdvertRefusal
+
+OTHER_CLUSTER_S: Final = 30.0
+"""Another cluster counts as gone so long after its last advert: its interval may be longer than ours."""
+
+
+class Hearing:
+    """The part of the director that receives. ``unknown`` counts the adverts that are for no router here, by reason."""
+
+    INPUTS: ClassVar[tuple[type, ...]] = (inputs.PacketReceived, inputs.AddressClaimed, inputs.PortOpened)
+
+    def __init__(self, situation: Situation, virtual_routers: VirtualRouters, peers: Peers) -> None:
+        self.unknown: Counter[str] = Counter()
+        self.floods = Floods()
+        self.rivals = Rivals(situation)
+        self._situation = situation
+        self._routers = virtual_routers
+        self._peers = peers
+        self._heard = HearClaims(frozenset())  # what the driver was last asked for
+
+    def receive(self, heard: inputs.Input, now: float) -> list[Effect]:
+        """Process an advert, or the claim of another host to an address. A new socket has had no flood yet."""
+        match heard:
+            case inputs.PacketReceived():
+                return self._take_packet(heard, now)
+            case inputs.AddressClaimed():
+                return self._take_claim(heard, now)
+            case inputs.PortOpened(router=name):
+                return self.floods.forget(name)
+        raise AssertionError(heard)
+
+    # -- adverts -----------------------------------------------------------------------------------------------
+
+    def _take_packet(self, packet: inputs.PacketReceived, now: float) -> list[Effect]:
+        routers, router_id = self._situation.routers, wire.virtual_router_id(packet.payload)
+        # Every socket of an interface receives the adverts of all virtual routers: count only ids that no local router uses.
+        if router_id is not None and router_id not in self._routers.by_number:
+            self.unknown[AdvertRefusal.UNKNOWN_ROUTER] += 1
+            return [*self._report_unknown(router_id, packet), *self.floods.take(packet, routers, now, useful=False)]
+        # A packet that is too short to have an id is refused by all routers of its socket.
+        names = packet.routers if router_id is None else self._routers.by_number[router_id]
+        # One id may be in use on several interfaces: only the routers whose socket has received the packet get it.
+        receivers = [routers[name] for name in names if name in packet.routers and name in routers and not routers[name].is_deaf]
+        if not receivers:
+            return []
+
+        source = packet.envelope.source if packet.envelope is not None else "?"
+        effects: list[Effect] = []
+        useful = False  # to any of the receivers
+        for router in receivers:
+            advert = router.adverts.decode(packet.payload, packet.envelope)
+            if isinstance(advert, AdvertRefusal):
+                effects += self._refuse(router, advert, source, now)
+                continue
+            effects += self._accept(router, advert, source, now)
+            # An advert of a lower priority than ours is of use only from the master that a backup follows.
+            useful |= advert.priority >= router.machine.priority or source == router.machine.master_address
+        return [*effects, *self.floods.take(packet, routers, now, useful=useful)]
+
+    def _accept(self, router: Router, advert: wire.Advert, source: str, now: float) -> list[Effect]:
+        """Give a valid advert to a router."""
+        sender_is_master = advert.priority != wire.PRIORITY_STOP
+        router.highest_heard = max(router.highest_heard, advert.priority)
+        if sender_is_master:
+            router.advert_source, router.advert_at = source, now
+        effects = self._routers.feed(router, vrrp.AdvertReceived(advert, source), now)
+        effects += self._peers.hear(source)
+        if router.instance.unicast_peers and source not in router.instance.unicast_peers and not router.had_stranger:
+            router.had_stranger = True
+            text = f"adverts of {source} count, though it is no unicast_peer: check_unicast_src would drop them"
+            effects.append(Incident(f"({router.instance.name}) {text}", kind=Mishap.ADVICE))
+        if sender_is_master and router.machine.state is State.MASTER:  # the machine has had the advert, and has not given way
+            effects += self.rivals.hear_advert(router, source, advert.interval_s, now)
+        elif sender_is_master:
+            router.placing.heard(router.instance, now)
+        return effects + self._check_clock(router, source, now)
+
+    def _refuse(self, router: Router, refusal: AdvertRefusal, source: str, now: float) -> list[Effect]:
+        """Count a refused advert, and log only the first: anybody on the LAN could fill the log with them."""
+        name, is_news = router.instance.name, router.refuse(refusal, source, now)
+        if refusal is AdvertRefusal.OTHER_CLUSTER:  # a condition: it lasts until somebody changes a number
+            why = f"{source} advertises other addresses with it, and is ignored"
+            return self._situation.hold(Hold(Kind.ROUTER_ID_SHARED, name, why, lasts_s=OTHER_CLUSTER_S), now)
+        if not is_news or refusal is AdvertRefusal.OWN:
+            return []
+        text = f"({name}) advert from {source} dropped: {refusal.value.replace('_', ' ')}; further ones are only counted"
+        return [Incident(text, kind=Mishap.LEFT_OUT)]
+
+    def _check_clock(self, router: Router, source: str, now: float) -> list[Effect]:
+        """Warn before a clock differs by so much that signed adverts are dropped: each node would then be master."""
+        signing, name = router.instance.auth_hmac, router.instance.name
+        if signing is None or abs(router.adverts.signatures.skew_s) <= signing.time_window_s / 2:
+            return []
+        window_s = signing.time_window_s
+        text = f"the clock of {source} differs by more than {window_s / 2:g} s; from {window_s} s on its adverts are dropped"
+        lasts_s = 3 + 3 * router.machine.master_interval_s  # adverts renew it, and a few may be lost
+        return self._situation.hold(Hold(Kind.CLOCKS_DIFFER, name, text, lasts_s=lasts_s), now)
+
+    def _report_unknown(self, router_id: int, packet: inputs.PacketReceived) -> list[Effect]:
+        if not self._situation.configuration.global_defs.log_unknown_vrids or packet.envelope is None:
+            return []
+        source = packet.envelope.source
+        text = f"advert of unknown virtual router {router_id} from {source}"
+        return self._situation.warn_once((source, str(router_id)), text, Mishap.LEFT_OUT)
+
+    # -- claims ------------------------------------------------------------------------------------------------
+
+    def _take_claim(self, claim: inputs.AddressClaimed, now: float) -> list[Effect]:
+        """Tell the routers of an address that another host uses it."""
+        situation = self._situation
+        if any(link.hardware_address == claim.hardware_address for link in situation.world.links.values()):
+            return []  # a loop of the network brings back what this node sends
+        effects: list[Effect] = []
+        # Without virtual addresses: an address owner sends from one, and a router that stands in for the owner is no clone.
+        own_addresses = {router.local_source for router in situation.routers.values()} - situation.virtual()
+        if claim.address in own_addresses:
+            effects += self.rivals.hear_claim(Kind.ADDRESS_TAKEN, claim.address, claim, now)
+        for router in situation.routers.values():
+            interface = router.instance.interface
+            placed = {(virtual.address, virtual.device or interface) for virtual in virtual_addresses(router.instance)}
+            if (claim.address, claim.interface) in placed:
+                effects += self._routers.feed(router, vrrp.Claimed(claim.address, claim.hardware_address, claim.announced), now)
+                if router.machine.state is State.MASTER:
+                    effects += self.rivals.hear_claim(Kind.TWO_MASTERS, router.instance.name, claim, now)
+        return effects
+
+    def match_claims(self, asked: frozenset[str]) -> list[Effect]:
+        """Have the driver report claims to the virtual addresses, to the sources of adverts, and to the ``asked`` addresses."""
+        routers = self._situation.routers.values()
+        on_lan = [router.instance for router in routers if not router.instance.transport.udp_port]
+        addresses = frozenset(virtual.address for instance in on_lan for virtual in virtual_addresses(instance))
+        if addresses:
+            addresses |= {router.local_source for router in routers if router.local_source}
+        standing_in = [router.instance for router in routers if router.may_stand_in]
+        borrowed = frozenset(virtual.address for instance in standing_in for virtual in instance.addresses)
+        former, self._heard = self._heard, HearClaims(addresses | asked, borrowed & addresses)
+        return [] if self._heard == former else [self._heard]
+
+    # -- time --------------------------------------------------------------------------------------------------
+
+    def deadline(self) -> float | None:
+        """Return when ``expire`` must be called next."""
+        return earliest((self.floods.deadline(), self.rivals.deadline()))
+
+    def expire(self, now: float) -> list[Effect]:
+        """Listen to everybody again where a flood has ended, and probe for rivals."""
+        return [*self.floods.expire(self._situation.routers, now), *self.rivals.expire(now)]
+
+
+# Gives each socket of adverts a ``FloodGuard``, and turns its findings into a socket filter and a condition.
+#
+# Routers may share a socket, so a socket is known by the set of their names. Effects need a single name, and use the first::
+#
+#     a flood begins          LimitSenders("VI_1", the senders that are still read), Hold(ADVERTS_FLOOD, "VI_1")
+#     the senders change      LimitSenders("VI_1", …)
+#     the flood ends          LimitSenders("VI_1", None), Release(ADVERTS_FLOOD, "VI_1")
+
+
+Socket = frozenset[str]
+"""The names of the routers that share a socket."""
+
+
+class Floods:
+    """The guards of a director's sockets."""
+
+    def __init__(self) -> None:
+        self.guards: dict[Socket, FloodGuard] = {}
+
+    def take(self, packet: PacketReceived, routers: Mapping[str, Router], now: float, *, useful: bool) -> list[Effect]:
+        """Count a packet, and limit the senders of its socket if it is one too many."""
+        if packet.envelope is None or not packet.routers:
+            return []
+        socket, source = packet.routers, packet.envelope.source
+        guard = self.guards.get(socket)
+        if guard is None:
+            adverts_per_s = sum(1 / routers[name].instance.advert_interval_s for name in socket if name in routers)
+            guard = self.guards[socket] = FloodGuard(expected_per_s=2 * adverts_per_s)
+        was_flooded = guard.limited_to is not None
+        # The trusted senders are looked up only in a flood: a socket may have a thousand routers.
+        if not guard.take(source, useful=useful, trusted=partial(_trusted_senders, socket, routers), now=now):
+            return []
+        assert guard.limited_to is not None
+        effects: list[Effect] = [LimitSenders(min(socket), guard.limited_to)]
+        if not was_flooded:
+            senders = ", ".join(guard.limited_to) or "nobody"
+            why = f"the last from {source}: listening to {senders} and one in {SAMPLE} packets of others"
+            effects.append(Hold(Kind.ADVERTS_FLOOD, min(socket), why))
+        return effects
+
+    def deadline(self) -> float | None:
+        """Return when ``expire`` must be called next."""
+        return earliest(guard.deadline for guard in self.guards.values())
+
+    def expire(self, routers: Mapping[str, Router], now: float) -> list[Effect]:
+        """Listen to everybody again where a flood has ended, and drop the guards of sockets whose routers are all gone."""
+        effects: list[Effect] = []
+        for socket, guard in list(self.guards.items()):
+            remaining = [name for name in socket if name in routers]
+            if not remaining:  # the socket is closed, and its filter is gone with it
+                effects += self._drop(socket)
+            elif guard.expire(now):
+                effects += [LimitSenders(min(remaining), None), Release(Kind.ADVERTS_FLOOD, min(socket))]
+        return effects
+
+    def forget(self, router: str) -> list[Effect]:
+        """Count anew when a router has opened its socket. A shared socket may still have a filter, which is removed."""
+        releases: list[Effect] = []
+        for socket in list(self.guards):
+            if router in socket:
+                releases += self._drop(socket)
+        return [LimitSenders(router, None), *releases] if releases else []
+
+    def _drop(self, socket: Socket) -> list[Effect]:
+        """Drop the guard of a socket, and end its condition if it was in a flood."""
+        guard = self.guards.pop(socket)
+        return [] if guard.limited_to is None else [Release(Kind.ADVERTS_FLOOD, min(socket))]
+
+
+def _trusted_senders(socket: Socket, routers: Mapping[str, Router]) -> set[str]:
+    """Return the masters and the unicast peers of the routers of a socket."""
+    senders: set[str] = set()
+    for name in socket & routers.keys():
+        senders.update((routers[name].machine.master_address, *routers[name].instance.unicast_peers))
+    return senders

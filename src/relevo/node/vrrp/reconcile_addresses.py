@@ -1,0 +1,188 @@
+"""Reconciles the IP addresses on the interfaces with the virtual addresses that this node must have.
+
+    desired = wanted_addresses(masters, world)
+    for operation in reconcile(desired, world, ours, left_over(instances, world)):  # AddAddress, RemoveAddress
+        world = expected_after(world, operation)
+
+An address is removed only if this process or its predecessor has added it, or if it is a configured virtual address on its
+configured interface. All other addresses must survive. That needs care in IPv4: when the kernel removes the primary address of a
+subnet, it removes the secondary addresses too, so a removal lists them as ``survivors``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from ipaddress import ip_address, ip_interface
+from typing import Final
+
+from msgspec.structs import replace
+
+from relevo.model import Configuration, VirtualAddress, VrrpInstance
+from relevo.model.configuration import StaticNetwork
+from relevo.model.vrrp import PRIORITY_OWNER
+from relevo.node.vrrp.effects import AddAddress, RemoveAddress
+from relevo.node.vrrp.inputs import AddressKey, ObservedAddress, SetAddress, World, is_local_everywhere
+from relevo.wire import rtnetlink
+
+SCOPES = {"global": 0, "site": 200, "link": 253, "host": 254, "nowhere": 255}
+"""The named scopes of iproute2's ``rt_scopes``. Any other scope is written as a number."""
+
+_OPTIONS: Final = {
+    "home": rtnetlink.HOME,
+    "mngtmpaddr": rtnetlink.MANAGE_TEMPORARY,
+    "noprefixroute": rtnetlink.NO_PREFIX_ROUTE,
+    "autojoin": rtnetlink.AUTO_JOIN,
+}
+
+Operation = AddAddress | RemoveAddress
+
+
+def wanted_addresses(instances: Iterable[VrrpInstance], world: World) -> dict[AddressKey, SetAddress]:
+    """Return the addresses of these instances by ``SetAddress.key``. Of two declarations of an address, the first wins."""
+    desired: dict[AddressKey, SetAddress] = {}
+    for instance in instances:
+        for address in virtual_addresses(instance):
+            resolved = resolve(address, instance, world)
+            if resolved is not None:
+                desired.setdefault(resolved.key, resolved)
+    return desired
+
+
+def left_over(instances: Iterable[VrrpInstance], world: World) -> frozenset[tuple[int, str]]:
+    """Return (interface index, address) of every configured virtual address: a previous run may have left it there.
+
+    An address owner (priority 255) is skipped, because its addresses may be the interface's own.
+    """
+    declared: set[tuple[int, str]] = set()
+    for instance in instances:
+        if instance.priority == PRIORITY_OWNER:
+            continue
+        for address in virtual_addresses(instance):
+            link = world.links.get(address.device or instance.interface)
+            if link is not None:
+                declared.add((link.index, address.address))
+    return frozenset(declared)
+
+
+def set_for_owners(instances: Iterable[VrrpInstance], world: World) -> set[AddressKey]:
+    """Return the keys of those addresses of owners that are not the interface's own: this run or a previous one has set them."""
+    owned = wanted_addresses((instance for instance in instances if instance.priority == PRIORITY_OWNER), world)
+    return {observed.set.key for observed in world.addresses if observed.marked and observed.set.key in owned} if owned else set()
+
+
+def reconcile(
+    desired: dict[AddressKey, SetAddress], world: World, ours: Iterable[AddressKey], declared: frozenset[tuple[int, str]]
+) -> list[Operation]:
+    """Return the operations that lead from the observed to the desired addresses; none if they are equal.
+
+    ``ours`` are the keys of the addresses that this process or its predecessor has added. ``declared`` is from ``left_over``.
+    """
+    ours = frozenset(ours)
+    present = {observed.set.key: observed for observed in world.addresses}
+
+    def is_removable(address: SetAddress) -> bool:
+        return address.key in ours or (address.index, address.address) in declared
+
+    surplus = [observed for key, observed in present.items() if key not in desired and is_removable(observed.set)]
+    kept = [observed for observed in world.addresses if observed not in surplus]
+    # A new address becomes secondary to any address of its subnet that is still there, so it must survive that one's removal.
+    kept += [ObservedAddress(address, secondary=True) for key, address in desired.items() if key not in present]
+
+    # Add before removing, so that an address that moves to another interface is never absent.
+    operations: list[Operation] = []
+    for key, address in desired.items():
+        if key not in present:
+            operations.append(AddAddress(address))
+        elif present[key].set != address and is_removable(address):
+            # An attribute has changed, and the kernel refuses a second address with this key.
+            operations += [removal(present[key], kept), AddAddress(address)]
+    return operations + [removal(observed, kept) for observed in surplus]
+
+
+def removal(removed: ObservedAddress, kept: Iterable[ObservedAddress]) -> RemoveAddress:
+    """Return the operation that removes an address, and saves those of its secondary addresses that are in ``kept``."""
+    primary = removed.set
+    if removed.secondary or ":" in primary.address:  # IPv6 has no secondary addresses
+        return RemoveAddress(primary)
+    subnet = ip_interface(f"{primary.address}/{primary.prefix_length}").network
+    survivors = tuple(
+        observed.set
+        for observed in kept
+        if observed.secondary
+        and observed.set.index == primary.index
+        and observed.set.prefix_length == primary.prefix_length
+        and observed.set.key != primary.key
+        and ip_address(observed.set.address) in subnet
+    )
+    return RemoveAddress(primary, survivors)
+
+
+def expected_after(world: World, operation: Operation) -> World:
+    """Return the network as it will be if the operation succeeds. It is used until the kernel is read again."""
+    key = operation.address.key
+    others = tuple(observed for observed in world.addresses if observed.set.key != key)
+    if isinstance(operation, AddAddress):
+        others += (ObservedAddress(operation.address),)
+    return replace(world, addresses=others)
+
+
+def virtual_addresses(instance: VrrpInstance) -> tuple[VirtualAddress, ...]:
+    """Return all virtual addresses of an instance, without loopback ones."""
+    addresses = (*instance.addresses, *instance.excluded_addresses)
+    return tuple(address for address in addresses if not is_local_everywhere(address.address))
+
+
+def resolve(address: VirtualAddress, instance: VrrpInstance, world: World) -> SetAddress | None:
+    """Return a configured address as the kernel would list it; ``None`` if its interface does not exist."""
+    link = world.links.get(address.device or instance.interface)
+    if link is None:
+        return None
+    ipv6 = ":" in address.address
+    return SetAddress(
+        index=link.index,
+        address=address.address,
+        prefix_length=address.prefix_length,
+        label="" if ipv6 or address.label == link.name else address.label,
+        broadcast="" if ipv6 else _broadcast(address),
+        scope=0 if ipv6 else _scope(address.scope),
+        flags=_flags(address),
+        peer=address.peer,
+    )
+
+
+def _flags(address: VirtualAddress) -> int:
+    deprecated = rtnetlink.DEPRECATED if address.deprecated else 0
+    return deprecated | sum(_OPTIONS[option] for option in address.options)
+
+
+def _broadcast(address: VirtualAddress) -> str:
+    """Return the broadcast address; ``+`` and ``-`` set and clear the host bits (ip-address(8))."""
+    if address.broadcast not in ("+", "-"):
+        return address.broadcast
+    network = ip_interface(f"{address.address}/{address.prefix_length}").network
+    return str(network.broadcast_address if address.broadcast == "+" else network.network_address)
+
+
+def _scope(name: str) -> int:
+    return SCOPES.get(name, int(name) if name.isdecimal() else 0)
+
+
+def static_network(configuration: Configuration) -> VrrpInstance:
+    """Return the static addresses, routes and rules as a pseudo-instance, which the caller treats as always master."""
+    static = configuration.static
+    return VrrpInstance(
+        name="static",
+        interface="",
+        virtual_router_id=1,  # unused: the instance has no state machine, and sends no adverts
+        excluded_addresses=static.addresses,
+        routes=static.routes,
+        rules=static.rules,
+    )
+
+
+def with_static_last(world: World, static: StaticNetwork) -> World:
+    """Sort the static addresses last, so that an interface's own address is preferred as the source of adverts."""
+    if not static.addresses:
+        return world
+    static_ips = {address.address for address in static.addresses}
+    return replace(world, addresses=tuple(sorted(world.addresses, key=lambda observed: observed.set.address in static_ips)))

@@ -1,0 +1,142 @@
+"""Reconciles the kernel's routes and policy rules with ``virtual_routes`` and ``virtual_rules`` of the active instances.
+
+    for operation in routes.operations(world, active, instances):  # RemoveRoute first, then AddRoute
+        world = expected_after(world, operation)
+
+A route is added as soon as the kernel can accept it: its interfaces are up, and its source address exists. The kernel deletes the
+route when either goes, and other programs may delete it too; the next call then adds it again.
+
+The kernel lists a route with more than was declared, such as the interface of its gateway. So entries are compared by
+``is_same``, never by ``==``.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable
+from typing import Final
+
+from msgspec.structs import replace
+
+from relevo.model import Configuration, VrrpInstance
+from relevo.model.routes import DEFAULT_METRIC_IPV6, NextHop, Route, Rule
+from relevo.node.vrrp.effects import AddRoute, RemoveRoute
+from relevo.node.vrrp.inputs import World
+from relevo.node.vrrp.netlink_retry import Refusals
+from relevo.node.vrrp.reconcile_addresses import static_network
+
+Entry = Route | Rule
+Operation = AddRoute | RemoveRoute
+
+_KINDS_WITH_HOPS: Final = ("unicast", "local", "broadcast", "multicast")
+"""The other kinds of routes, such as blackhole, have no next hop to compare."""
+
+
+class Routes:
+    """Remembers the entries that this node has added, so that it can remove them when a reload drops their declaration."""
+
+    def __init__(self) -> None:
+        self.refused: Refusals[Entry] = Refusals()
+        self._placed: dict[Entry, None] = {}  # an ordered set
+
+    def operations(self, world: World, active: Iterable[VrrpInstance], instances: Iterable[VrrpInstance]) -> list[Operation]:
+        """Return the operations after which the kernel has the entries of the ``active`` instances, and none of the others."""
+        desired = [entry for entry in entries_of(active) if is_possible(entry, world)]
+        present: list[Entry] = [*world.routes, *world.rules]
+        if not desired and not self._placed and not present:
+            return []
+        # The entries of all configured instances count as ours: a former process may have left them behind.
+        managed = _Index([*self._placed, *entries_of(instances)])
+        in_kernel, to_keep = _Index(present), _Index(desired)
+
+        surplus = []
+        for entry in present:
+            if (entry in managed or managed.has_lost_source(entry)) and entry not in to_keep:
+                surplus.append(entry)
+        missing = [entry for entry in desired if entry not in in_kernel]
+        # An entry stays in ``_placed`` until the kernel no longer lists it, so that a failed removal is repeated.
+        self._placed = dict.fromkeys([*desired, *(entry for entry in self._placed if entry in in_kernel)])
+
+        # Reversed, so that a rule goes before the routes of its table: else it would pass packets on to the next rule.
+        operations: list[Operation] = [*map(RemoveRoute, reversed(surplus)), *map(AddRoute, missing)]
+        return [operation for operation in operations if operation.entry not in self.refused]
+
+
+def expected_after(world: World, operation: Operation) -> World:
+    """Return the network as it will be if the operation succeeds. It is used until the kernel is read again."""
+    entry = operation.entry
+    if isinstance(entry, Rule):
+        others = tuple(rule for rule in world.rules if rule != entry)
+        return replace(world, rules=(*others, entry) if isinstance(operation, AddRoute) else others)
+    routes = tuple(route for route in world.routes if not is_same(route, entry))
+    return replace(world, routes=(*routes, entry) if isinstance(operation, AddRoute) else routes)
+
+
+def entries_of(instances: Iterable[VrrpInstance]) -> list[Entry]:
+    """Return the routes of the instances, then their rules, which refer to the tables of the routes."""
+    routes: list[Entry] = []
+    rules: list[Entry] = []
+    for instance in instances:
+        routes += instance.routes
+        rules += instance.rules
+    return routes + rules
+
+
+def has_routes(configuration: Configuration) -> bool:
+    """Whether a configuration has routes or rules."""
+    instances = (static_network(configuration), *configuration.vrrp_instances)
+    return any(instance.routes or instance.rules for instance in instances)
+
+
+def is_possible(entry: Entry, world: World) -> bool:
+    """Whether the kernel would accept the entry now."""
+    if isinstance(entry, Rule):
+        return True
+    if entry.source and entry.source not in world.usable():
+        return False
+    return all(world.is_up(hop.device) for hop in entry.next_hops if hop.device)
+
+
+def is_same(first: Entry, second: Entry) -> bool:
+    """Whether two entries are the same to the kernel, which fills in what a declaration leaves out."""
+    if isinstance(first, Rule) or isinstance(second, Rule):
+        return first == second
+    if _identity(first) != _identity(second) or dict(first.metrics) != dict(second.metrics):
+        return False
+    if first.kind not in _KINDS_WITH_HOPS:
+        return True
+    return len(first.next_hops) == len(second.next_hops) and all(map(_is_same_hop, first.next_hops, second.next_hops))
+
+
+def _identity(route: Route) -> tuple[object, ...]:
+    metric = route.metric or (DEFAULT_METRIC_IPV6 if route.is_ipv6 else 0)
+    return route.destination, route.kind, route.table, route.tos, route.source, metric
+
+
+def _is_same_hop(first: NextHop, second: NextHop) -> bool:
+    if first.device and second.device and first.device != second.device:  # a hop without a device matches any
+        return False
+    return (first.gateway, first.weight) == (second.gateway, second.weight)
+
+
+class _Index:
+    """A set of entries whose ``in`` uses ``is_same``. It groups them, so that a look-up does not compare with all."""
+
+    def __init__(self, entries: Iterable[Entry]) -> None:
+        self._groups: defaultdict[tuple[object, ...], list[Entry]] = defaultdict(list)
+        for entry in entries:
+            self._group(entry).append(entry)
+
+    def __contains__(self, entry: Entry) -> bool:
+        return any(is_same(entry, member) for member in self._group(entry))
+
+    def has_lost_source(self, route: Entry) -> bool:
+        """Whether ``route`` is a member but for its source address: when an IPv6 address goes, Linux only clears that field."""
+        if not isinstance(route, Route) or not route.is_ipv6 or route.source:
+            return False
+        return any(isinstance(member, Route) and is_same(route, replace(member, source="")) for member in self._group(route))
+
+    def _group(self, entry: Entry) -> list[Entry]:
+        if isinstance(entry, Route):
+            return self._groups[entry.destination, entry.table, entry.kind]
+        return self._groups[entry.priority, entry.ipv6]

@@ -1,0 +1,87 @@
+"""The present values of trackers, as the director knows them.
+
+A source is something that instances can track: a script, a file, a process, a BFD session or a virtual server. Its value comes
+as an ``Observation``: 0 or 1 for down and up, or the number in a file. Interfaces are tracked too, but read from the ``World``.
+What a value does to a priority is decided in ``fsm.tracker``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from relevo.model import Configuration, Tracked, TrackerKind, VrrpInstance
+from relevo.node.vrrp.inputs import Observation, World
+
+SourceKey = tuple[TrackerKind, str]
+
+_AWAITED: Final = frozenset((TrackerKind.SCRIPT, TrackerKind.FILE, TrackerKind.PROCESS, TrackerKind.BFD))
+"""Kinds whose first value comes soon, so that an instance can wait for it. That of a virtual server may take too long."""
+_NAMES: Final = {
+    TrackerKind.SCRIPT: "vrrp_script",
+    TrackerKind.FILE: "track_file",
+    TrackerKind.PROCESS: "vrrp_track_process",
+    TrackerKind.BFD: "bfd_instance",
+}
+
+
+class Sources:
+    """Values by kind and name. A source that is missing here has no value yet; ``None`` stands for one that never has."""
+
+    def __init__(self, values: Mapping[SourceKey, int | None]) -> None:
+        self._values: dict[SourceKey, int | None] = dict(values)
+        self._declared: frozenset[SourceKey] = frozenset()
+
+    def configure(self, configuration: Configuration) -> None:
+        """Forget the sources that the configuration does not declare."""
+        self._declared = declared_sources(configuration)
+        self._values = {key: value for key, value in self._values.items() if key in self._declared}
+
+    def take(self, observation: Observation) -> None:
+        """Process an observation; one of a source that a reload removed is ignored."""
+        key = (observation.kind, observation.name)
+        if key in self._declared:  # a result may be on its way while a reload removes its source
+            self._values[key] = observation.value
+
+    def observed(self, world: World) -> Callable[[Tracked], int | None]:
+        """Return the function that looks up a value; interfaces are those of ``world``."""
+
+        def value(tracked: Tracked) -> int | None:
+            if tracked.kind is TrackerKind.INTERFACE:
+                return int(world.is_up(tracked.name))
+            return self._values.get((tracked.kind, tracked.name))
+
+        return value
+
+    def awaited(self, instance: VrrpInstance) -> str:
+        """Return the source whose first value decides whether the instance has a fault; empty if all of those are known.
+
+        Until then the instance does not start: it must not become master and leave again at once (keepalived waits for scripts).
+        """
+        for tracked in instance.tracked:
+            key = (tracked.kind, tracked.name)
+            # A tracker without a weight is a fault when it is down. One with a weight may forbid to preempt a failing master.
+            decides = tracked.weight == 0 or instance.preempt_failing_master
+            if decides and tracked.kind in _AWAITED and key not in self._values:
+                return f"{_NAMES[tracked.kind]} {tracked.name}"
+        return ""
+
+
+def declared_sources(configuration: Configuration) -> frozenset[SourceKey]:
+    """Return the sources whose values come as observations: the declared ones, and the virtual servers that are tracked."""
+    declared = configuration.trackers
+    return frozenset(
+        (
+            *((TrackerKind.SCRIPT, script.name) for script in declared.scripts),
+            *((TrackerKind.FILE, file.name) for file in declared.files),
+            *((TrackerKind.PROCESS, process.name) for process in declared.processes),
+            *((TrackerKind.BFD, session.name) for session in configuration.bfd_sessions),
+            *((TrackerKind.SERVICE, name) for name in tracked_services(configuration)),
+        )
+    )
+
+
+def tracked_services(configuration: Configuration) -> frozenset[str]:
+    """Return the names of the virtual servers that an instance tracks."""
+    tracked = (source for instance in configuration.vrrp_instances for source in instance.tracked)
+    return frozenset(source.name for source in tracked if source.kind is TrackerKind.SERVICE)

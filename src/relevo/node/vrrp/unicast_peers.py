@@ -1,0 +1,106 @@
+"""Notices unicast peers that receive no adverts, and so could not take over.
+
+A backup sends nothing, so a master can learn of its absence only from the network. A host without a VRRP daemon answers adverts
+with an ICMP error (RFC 1122 §3.2.2.1, RFC 4443 §3.4), and a host that is gone does not answer ARP. A firewall may drop such
+errors, so their absence proves nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import ClassVar, Final
+
+import msgspec
+
+from relevo.fsm.base import earliest
+from relevo.model import Configuration
+from relevo.model.reason import Reason, Why
+from relevo.node.vrrp.effects import DirectorChanged, ProbePeer
+from relevo.node.vrrp.inputs import PeersMissed
+
+PATIENCE_S: Final = 5.0
+"""Seconds for which errors must continue before a peer is reported: a restart of its daemon takes less."""
+QUIET_S: Final = 10.0
+"""Seconds of adverts without an error after which a peer counts as back. ARP failures come every 4 s."""
+PROBE_S: Final = 10.0
+"""Seconds between two probes of each peer: by itself the kernel trusts a neighbour entry for 45."""
+
+
+class Missing(msgspec.Struct):
+    """A peer for which adverts cause errors, from ``since`` until ``last_at``."""
+
+    reason: Reason
+    since: float
+    last_at: float
+    told: bool = False
+    """Whether it has been reported as missing."""
+
+
+class Peers:
+    """The errors of unicast peers. ``advertised_to`` returns the peers that get adverts now, with the index of their link."""
+
+    INPUTS: ClassVar[tuple[type, ...]] = (PeersMissed,)
+
+    def __init__(self, advertised_to: Callable[[], Mapping[str, int]]) -> None:
+        self._advertised_to = advertised_to
+        self._errors: dict[str, Missing] = {}
+        self._quiet_s = QUIET_S
+        self._directors: frozenset[str] = frozenset()  # these send hellos, which tell more than errors do
+        self._probe_at: float | None = None
+
+    @property
+    def missing(self) -> dict[str, Missing]:
+        """The peers that have been reported as missing."""
+        return {address: peer for address, peer in self._errors.items() if peer.told}
+
+    def configure(self, configuration: Configuration, now: float) -> None:
+        """Use this configuration."""
+        unicast = any(instance.unicast_peers for instance in configuration.vrrp_instances)
+        self._probe_at = (self._probe_at or now) if unicast else None
+        self._directors = frozenset(configuration.directors.addresses)
+        intervals = (instance.advert_interval_s for instance in configuration.vrrp_instances)
+        self._quiet_s = max(QUIET_S, 3 * max(intervals, default=0.0))  # errors come no more often than adverts
+
+    def receive(self, missed: PeersMissed, now: float) -> list[DirectorChanged | ProbePeer]:
+        """Record the errors of adverts; report each peer whose errors have lasted for ``PATIENCE_S``."""
+        return [effect for address, reason in missed.reasons.items() for effect in self._fail(address, reason, now)]
+
+    def _fail(self, address: str, reason: Reason, now: float) -> list[DirectorChanged | ProbePeer]:
+        if address in self._directors:
+            return []
+        peer = self._errors.setdefault(address, Missing(reason, now, now))
+        peer.reason, peer.last_at = reason, now
+        if peer.told or now - peer.since < PATIENCE_S:
+            return []
+        peer.told = True
+        return [DirectorChanged(address, "", heard=False, reason=reason)]
+
+    def hear(self, address: str) -> list[DirectorChanged]:
+        """Take it that a peer has sent an advert: it runs. That a firewall refuses those of this node stays true."""
+        peer = self._errors.get(address)
+        if peer is None or peer.reason.kind == Why.PROHIBITED:
+            return []
+        del self._errors[address]
+        return [DirectorChanged(address, "", heard=True)] if peer.told else []
+
+    def deadline(self) -> float | None:
+        """Return when ``expire`` must be called next."""
+        return earliest((self._probe_at, *(peer.last_at + self._quiet_s for peer in self._errors.values())))
+
+    def expire(self, now: float) -> list[DirectorChanged | ProbePeer]:
+        """Probe the peers, and forget errors that have ended.
+
+        A peer is reported as back only if it still gets adverts: otherwise the lack of errors means nothing.
+        """
+        if (due := self.deadline()) is None or due > now:
+            return []
+        advertised_to = self._advertised_to()
+        probes: list[ProbePeer] = []
+        if self._probe_at is not None and self._probe_at <= now:
+            self._probe_at = now + PROBE_S
+            probes = [ProbePeer(address, link) for address, link in advertised_to.items() if address not in self._errors]
+        ended = {address: peer for address, peer in self._errors.items() if peer.last_at + self._quiet_s <= now}
+        for address in ended:
+            del self._errors[address]
+        returned = (address for address, peer in ended.items() if peer.told and address in advertised_to)
+        return [*probes, *(DirectorChanged(address, "", heard=True) for address in returned)]

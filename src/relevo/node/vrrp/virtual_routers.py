@@ -1,0 +1,399 @@
+"""All virtual routers and sync groups of a node: gives inputs to their state machines, and turns the results into effects.
+
+A router's transition is reported to its sync group, whose orders may change the state of other members in the same step. So
+everything that follows from one input has happened when ``feed`` returns::
+
+    feed(outside, an advert of a higher priority)
+        outside: MASTER → BACKUP
+        its group: MASTER → BACKUP, and orders the others to follow
+            feed(inside, Order(BACKUP))
+                inside: MASTER → BACKUP
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable
+from heapq import heapify, heappop, heappush
+from typing import ClassVar
+
+from msgspec.structs import replace
+
+from relevo.fsm import sync_group, vrrp
+from relevo.fsm.events import Log
+from relevo.fsm.reporting import Hold
+from relevo.fsm.sync_group import SyncGroupMachine
+from relevo.fsm.vrrp import State
+from relevo.model import Configuration, VrrpInstance
+from relevo.model.diff import changes
+from relevo.model.problems import Kind
+from relevo.node.vrrp import inputs
+from relevo.node.vrrp.context import Situation
+from relevo.node.vrrp.effects import (
+    ClosePort,
+    Confirm,
+    Effect,
+    GroupChanged,
+    InstanceChanged,
+    InstanceContested,
+    InstanceNoticed,
+    TryAddress,
+    state_name,
+)
+from relevo.node.vrrp.garp import Announcements
+from relevo.node.vrrp.groups import Groups
+from relevo.node.vrrp.reconcile_addresses import virtual_addresses
+from relevo.node.vrrp.router import Router, identity_change
+from relevo.wire.vrrp import PRIORITY_STOP
+
+
+class VirtualRouters:
+    """The part of the director that owns the VRRP machines.
+
+    After a crash of the worker, ``resume`` names the instances that were master, and ``handed_over`` those that must not preempt.
+    """
+
+    INPUTS: ClassVar[tuple[type, ...]] = (
+        inputs.Observation,
+        inputs.PlaneReady,
+        inputs.Synced,
+        inputs.StoodStill,
+        inputs.PortOpened,
+        inputs.PortFailed,
+        inputs.SendFailed,
+        inputs.HandOverRequested,
+    )
+
+    def __init__(
+        self,
+        situation: Situation,
+        announcements: Announcements,
+        *,
+        resume: frozenset[str],
+        handed_over: frozenset[str],
+        plane_ready: bool,
+        synced: bool,
+        utc: Callable[[], float],
+    ) -> None:
+        self.groups = Groups()
+        self.by_number: dict[int, tuple[str, ...]] = {}
+        """The names of the routers for each virtual router id, by which an advert finds them."""
+        self.hold_until = 0.0
+        """No router becomes master before this time."""
+        self._situation = situation
+        self._announcements = announcements
+        self.resume = resume
+        """The instances that were master before a crash, and have not started again yet."""
+        self._handed_over = handed_over
+        self._plane_ready = plane_ready
+        self._synced = synced
+        self._utc = utc
+        self._schedule = Schedule()
+        self._on_trial: set[str] = set()  # the routers that have retried a failed operation, and wait for ``confirm``
+
+    def has_addresses(self, router: Router) -> bool:
+        """Whether a router must hold its addresses now. A resuming master keeps them while its socket is being opened."""
+        return router.machine.has_addresses or router.instance.name in self.resume
+
+    def is_master(self, change: InstanceChanged | GroupChanged) -> bool:
+        """Whether the router or group of a change is master now."""
+        if isinstance(change, GroupChanged):
+            group = self.groups.machines.get(change.name)
+            return group is not None and group.state is State.MASTER
+        router = self._situation.routers.get(change.name)
+        return router is not None and router.machine.state is State.MASTER
+
+    def advertised_to(self) -> dict[str, int]:
+        """Return the unicast peers to which this node sends adverts now, each with the index of the link."""
+        peers: dict[str, int] = {}
+        for router in self._situation.routers.values():
+            if router.machine.state is State.MASTER and router.spec is not None and router.spec.link is not None:
+                peers |= dict.fromkeys(router.instance.unicast_peers, router.spec.link.index)
+        return peers
+
+    # -- inputs ------------------------------------------------------------------------------------------------
+
+    def receive(self, observed: inputs.Input, now: float) -> list[Effect]:
+        """Process the result of a socket operation, a hand-over, or news of a tracker, the plane or the synchronisation."""
+        match observed:
+            case inputs.Observation():
+                self._situation.sources.take(observed)
+                return []
+            case inputs.PlaneReady(ready=ready):
+                self._plane_ready = ready
+                return self._feed_all(vrrp.SetPlaneReady(ready), now)
+            case inputs.Synced(synced=synced):
+                self._synced = synced
+                return self._feed_all(vrrp.SetSynced(synced), now)
+            case inputs.StoodStill(seconds=seconds):
+                return self._feed_all(vrrp.Away(seconds), now)
+            case inputs.HandOverRequested():
+                return self._hand_over(observed, now)
+            case inputs.PortOpened(router=name) | inputs.PortFailed(router=name) | inputs.SendFailed(router=name):
+                router = self._situation.routers.get(name)  # a reload may have removed it meanwhile
+                return [] if router is None else self._socket_result(router, observed, now)
+        raise AssertionError(observed)
+
+    def _feed_all(self, event: vrrp.Input, now: float) -> list[Effect]:
+        return [effect for router in self._situation.routers.values() for effect in self.feed(router, event, now)]
+
+    def _socket_result(
+        self, router: Router, answer: inputs.PortOpened | inputs.PortFailed | inputs.SendFailed, now: float
+    ) -> list[Effect]:
+        effects: list[Effect] = []
+        match answer:
+            case inputs.PortOpened():
+                router.opened = router.spec is not None  # the socket may have been closed again meanwhile
+                router.port.end()
+            case inputs.PortFailed(reason=reason, hint=hint):
+                router.spec, router.opened = None, False
+                router.port.begin(f"{reason} ({hint})" if hint else reason, now)
+            case inputs.SendFailed(destination=destination, reason=reason):
+                router.failed(destination, reason, now)
+                # Reported as a condition, because a failure to one of several peers, or with dont_track_primary, is no FAULT.
+                why = f"cannot send adverts to {destination}: {reason}"
+                lasts_s = 3 + 3 * router.instance.advert_interval_s
+                if router.machine.state is State.MASTER:  # not for a backup's last word: its virtual link is down on purpose
+                    effects = self._situation.hold(Hold(Kind.CANNOT_SEND, router.instance.name, why, lasts_s=lasts_s), now)
+        self.arm(router)
+        return effects
+
+    def _hand_over(self, request: inputs.HandOverRequested, now: float) -> list[Effect]:
+        """Hand an instance over, or allow preemption again; the members of a sync group stay together."""
+        members = self.groups.together_with(request.instance)
+        order = vrrp.Restore() if request.back else vrrp.HandOver()
+        routers = [self._situation.routers[name] for name in members if name in self._situation.routers]
+        return [effect for router in routers for effect in self.feed(router, order, now)]
+
+    def confirm(self) -> bool:
+        """Count the trials as successful, unless a failure was reported; return whether there were any."""
+        tried, self._on_trial = self._on_trial, set()
+        for name in tried & self._situation.routers.keys():
+            self._situation.routers[name].confirm()
+        return bool(tried)
+
+    def stop(self, now: float) -> list[Effect]:
+        """Stop every router: the first time gracefully, the second time at once."""
+        self.resume = frozenset()  # their machines have not started, so only their addresses have to go
+        running = [router for router in self._situation.routers.values() if router.machine.state is not State.INIT]
+        return [effect for router in running for effect in self.feed(router, vrrp.Stop(), now)]
+
+    # -- time --------------------------------------------------------------------------------------------------
+
+    def arm(self, router: Router) -> None:
+        """Put a router's next deadline into the schedule, which saves asking each of a thousand routers."""
+        self._schedule.set(router.instance.name, router.deadline())
+
+    def deadline(self) -> float | None:
+        """Return when ``expire`` must be called next."""
+        return self._schedule.earliest()
+
+    def expire(self, now: float) -> list[Effect]:
+        """Run the timers and retries that are due."""
+        effects: list[Effect] = []
+        placed = self._situation.addresses.placed
+        for router in [self._situation.routers[name] for name in self._schedule.due(now)]:
+            self._situation.unsettled |= router.retry(now)
+            if router.probes or router.placing.tries:
+                self._on_trial.add(router.instance.name)
+                self._situation.unsettled = True
+                effects.append(Confirm())
+            if router.probes:
+                effects += router.send(PRIORITY_STOP)  # harmless as a trial: a master answers priority 0, and stays master
+            if router.placing.tries:  # a trial ends by removing the address, so skip those that are in place
+                effects += (TryAddress(address) for address in router.placing.refused if address.key not in placed)
+            effects += self._execute(router, router.machine.expire(now), now)
+        return effects
+
+    # -- configuration -----------------------------------------------------------------------------------------
+
+    def configure(self, previous: Configuration, configuration: Configuration, now: float) -> list[Effect]:
+        """Apply a configuration. Unchanged instances are not touched; changed ones keep their state where possible."""
+        routers = self._situation.routers
+        instances = changes(previous.vrrp_instances, configuration.vrrp_instances)
+        for instance in instances.added:
+            router = routers[instance.name] = Router(instance, grouped=False, utc=self._utc)
+            router.machine.since = now
+            router.machine.hold_until = self.hold_until
+            router.machine.was_announced = self._has_leftover_address(instance)
+            router.machine.preemption.suppressed = instance.name in self._handed_over
+        effects: list[Effect] = []
+        for removed in self.groups.configure(configuration.sync_groups, routers):
+            effects += self.report(removed, sync_group.Symbol.STOP, "", now)  # first, so that it reacts to no deleted member
+        for instance in instances.removed:
+            effects += self._delete(instance.name, now)
+        # Keep the order of the file, as keepalived does: logs and notify scripts then follow that order.
+        self._situation.routers = {instance.name: routers[instance.name] for instance in configuration.vrrp_instances}
+        self._index_by_router_id(configuration)
+        for instance in configuration.vrrp_instances:
+            router, grouped = routers[instance.name], instance.name in self.groups.of
+            if router.instance != instance or router.machine.grouped is not grouped:
+                effects += self._change(router, instance, grouped, now)
+        for instance in instances.added:
+            effects += self.feed(routers[instance.name], vrrp.SetSynced(self._synced), now)
+            effects += self.feed(routers[instance.name], vrrp.SetPlaneReady(self._plane_ready), now)
+        for group in self.groups.machines.values():
+            effects += self.unite(group, now)
+        return effects
+
+    def _has_leftover_address(self, instance: VrrpInstance) -> bool:
+        """Whether a previous daemon has left one of the virtual addresses on its configured interface."""
+        world = self._situation.world
+        for address in virtual_addresses(instance):
+            link = world.links.get(address.device or instance.interface)
+            if link is not None and any(present.address == address.address for present in world.on(link.index)):
+                return True
+        return False
+
+    def _index_by_router_id(self, configuration: Configuration) -> None:
+        names = defaultdict(list)
+        for instance in configuration.vrrp_instances:
+            names[instance.virtual_router_id].append(instance.name)
+        self.by_number = {router_id: tuple(sharing) for router_id, sharing in names.items()}
+
+    def _delete(self, name: str, now: float) -> list[Effect]:
+        """Stop a router that the new configuration does not have, and remove its addresses at once."""
+        router = self._situation.routers[name]
+        effects: list[Effect] = []
+        for _ in range(2):  # the first stop waits for a successor, the second does not
+            if router.machine.state is not State.INIT:
+                effects += self.feed(router, vrrp.Stop(), now)
+        self.resume -= {name}
+        self._schedule.set(name, None)
+        del self._situation.routers[name]
+        return [*(_as_deletion(effect, name) for effect in effects), ClosePort(name)]
+
+    def _change(self, router: Router, instance: VrrpInstance, grouped: bool, now: float) -> list[Effect]:
+        effects: list[Effect] = []
+        reason = identity_change(router.instance, instance)
+        if reason is not None:
+            effects += self.feed(router, vrrp.Restart(reason), now)  # priority 0 is sent with the old identity
+            router.port.end()
+            router.sending.end()
+        router.instance = instance
+        router.placing.forget()
+        router.adverts.forget()
+        return [*effects, *self.feed(router, vrrp.Reconfigure(instance, grouped), now)]
+
+    def unite(self, group: SyncGroupMachine, now: float) -> list[Effect]:
+        """Bring a group and its members into one state."""
+        masters = [name for name in group.members if self._situation.routers[name].machine.state is State.MASTER]
+        return self.carry_orders(group, group.unite(masters), now)
+
+    # -- effects of machines -----------------------------------------------------------------------------------
+
+    def feed(self, router: Router, event: vrrp.Input, now: float) -> list[Effect]:
+        """Give a router's machine an input; return all effects, including those in its sync group."""
+        return self._execute(router, router.machine.receive(event, now), now)
+
+    def _execute(self, router: Router, machine_effects: Iterable[vrrp.Effect], now: float) -> list[Effect]:
+        """Translate a machine's effects into the director's."""
+        name = router.instance.name
+        effects: list[Effect] = []
+        self.arm(router)
+        for effect in machine_effects:
+            match effect:
+                case vrrp.SendAdvert(priority=priority):
+                    effects += router.send(priority)
+                case vrrp.Announce(count=count, elsewhere=False):
+                    self._announcements.all(router, count, now)
+                case vrrp.Announce():
+                    self._announcements.elsewhere(router, now)
+                case vrrp.Deferral():
+                    self._situation.unsettled = True
+                case vrrp.LowerPriority():
+                    effects.append(InstanceNoticed(name, "MASTER_RX_LOWER_PRI", router.machine.priority))
+                case vrrp.Contested(reason=reason):
+                    effects.append(InstanceContested(name, reason))
+                case Log():
+                    effects.append(effect)
+                case vrrp.Transition():
+                    effects += self._report_transition(router, effect, now)
+                case vrrp.AskGroup(wish=asks):
+                    symbol = sync_group.Symbol.ASK if asks else sync_group.Symbol.WITHDRAW
+                    effects += self.report(self.groups.of.get(name), symbol, name, now)
+        return effects
+
+    def _report_transition(self, router: Router, transition: vrrp.Transition, now: float) -> list[Effect]:
+        """Report a change of state, and tell the sync group, whose other members then follow."""
+        name, after = router.instance.name, transition.after
+        group = self.groups.of.get(name)
+        self._situation.unsettled = True
+        change = InstanceChanged(name, state_name(after), router.machine.priority, transition.reason)
+        if after is State.MASTER:
+            return [change, *self.report(group, sync_group.Symbol.MASTER, name, now)]
+        if after is State.BACKUP and transition.before is State.MASTER:
+            return [change, *self.report(group, sync_group.Symbol.BACKUP, name, now)]
+        if after is State.BACKUP and group is not None:
+            return [change, *self.unite(group, now)]  # it may have joined a group that is master
+        return [change]
+
+    def report(self, group: SyncGroupMachine | None, symbol: sync_group.Symbol, member: str, now: float) -> list[Effect]:
+        """Tell a group what has happened to a member, and carry out its orders."""
+        if group is None:
+            return []
+        return self.carry_orders(group, group.receive(sync_group.Report(symbol, member), now), now)
+
+    def carry_orders(self, group: SyncGroupMachine, orders: Iterable[sync_group.Effect], now: float) -> list[Effect]:
+        """Pass a group's orders to its members."""
+        effects: list[Effect] = []
+        for order in orders:
+            match order:
+                case sync_group.OrderMember(name=name, state=state):
+                    effects += self.feed(self._situation.routers[name], vrrp.Order(state), now)
+                case sync_group.GroupTransition(after=after):
+                    if after is not State.INIT:
+                        effects.append(Log(f"VRRP_Group({group.name}) Syncing instances to {after} state"))
+                    effects.append(GroupChanged(group.name, state_name(after)))
+        return effects
+
+
+def _as_deletion(effect: Effect, name: str) -> Effect:
+    """Turn the report of a router's stop into that of its deletion, for ``notify_deleted``."""
+    if isinstance(effect, InstanceChanged) and (effect.name, effect.state) == (name, "STOP"):
+        return replace(effect, state="DELETED")
+    return effect
+
+
+# When each of many things is due: a node looks at those that are, and at no others.
+
+
+class Schedule:
+    """Deadlines by name. Each name has one at the most."""
+
+    def __init__(self) -> None:
+        self._at: dict[str, float] = {}
+        self._heap: list[tuple[float, str]] = []  # also deadlines that are no longer valid
+
+    def set(self, name: str, at: float | None) -> None:
+        """Set the deadline of a name; ``None`` removes it."""
+        if self._at.get(name) == at:
+            return
+        if at is None:
+            self._at.pop(name, None)
+            return
+        self._at[name] = at
+        heappush(self._heap, (at, name))
+        # An entry in the middle of a heap cannot be removed cheaply. A backup sets its timer anew with each advert, so that the
+        # former entries would pile up until they are due.
+        if len(self._heap) > 2 * len(self._at) + 64:
+            self._heap = [(due, name) for name, due in self._at.items()]
+            heapify(self._heap)
+
+    def earliest(self) -> float | None:
+        """Return the earliest deadline."""
+        while self._heap:
+            at, name = self._heap[0]
+            if self._at.get(name) == at:
+                return at
+            heappop(self._heap)
+        return None
+
+    def due(self, now: float) -> list[str]:
+        """Remove and return the names whose deadline has come, the earliest first."""
+        names = []
+        while (at := self.earliest()) is not None and at <= now:
+            _, name = heappop(self._heap)
+            del self._at[name]
+            names.append(name)
+        return names

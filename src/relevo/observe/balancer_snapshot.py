@@ -1,0 +1,200 @@
+"""Builds the snapshots of virtual servers, real servers and checks.
+
+Each has two sources: health, orders and checks come from the balancer's pools, weights and counters from the data plane's table.
+A server that the plane lacks has weight 0 and no traffic. This module only reads; a new field is declared in ``snapshot``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+import msgspec
+from msgspec import UNSET
+
+from relevo.fsm import pool as pooling
+from relevo.fsm.pool import PoolMachine
+from relevo.fsm.server_health import ServerHealth
+from relevo.model import Endpoint, Protocol, RealServer, ServiceKey, VirtualServer
+from relevo.model.diff import check_names
+from relevo.model.reason import Reason, Why
+from relevo.model.service_table import ServerEntry, ServerState, ServiceEntry, ServiceState
+from relevo.node.balancer.balancer import Balancer
+from relevo.node.balancer.checks import CheckKey, CheckRunner
+from relevo.observe.snapshot import CheckSnapshot, ServerSnapshot, ServiceSnapshot
+
+# They stand in for what the plane lacks: all counters are 0, and nobody reads their addresses.
+_NO_SERVICE: Final = ServiceState(service=ServiceEntry(key=ServiceKey(Protocol.TCP, Endpoint("::"))))
+_NO_SERVER: Final = ServerState(server=ServerEntry(endpoint=Endpoint("::"), weight=0))
+
+
+class ServiceView(msgspec.Struct, frozen=True):
+    """``observed`` is the plane's table by service; ``offset`` converts monotonic times to Unix seconds."""
+
+    balancer: Balancer
+    observed: Mapping[ServiceKey, ServiceState]
+    offset: float
+
+    def services(self) -> tuple[ServiceSnapshot, ...]:
+        """Return a snapshot of each service; for a group, one of each member."""
+        pools = self.balancer.pools.values()
+        return tuple(self._service(pool, key) for pool in pools for key in pool.service.keys)
+
+    def _service(self, pool: PoolMachine, key: ServiceKey) -> ServiceSnapshot:
+        service, sorry = pool.service, pool.service.sorry_server
+        state = self.observed.get(key) or _NO_SERVICE
+        waits = service.name in self.balancer.services.first_round.awaited
+        return ServiceSnapshot(
+            name=service.name,
+            protocol=key.protocol.value,
+            address=key.endpoint.address,
+            port=key.endpoint.port,
+            mark=key.mark,
+            group=service.group,
+            scheduler=service.scheduler,
+            scheduler_flags=service.scheduler_flags,
+            one_packet=service.one_packet,
+            persistence_timeout_s=service.persistence_timeout_s,
+            persistence_granularity=service.persistence_granularity,
+            up=pool.state is pooling.State.UP,
+            since_at=pool.since + self.offset,
+            quorum=service.quorum,
+            live_weight=pool.live_weight(),
+            uses_sorry_server=pool.uses_sorry,
+            sorry_server=str(_with_port(sorry, key)) if sorry else "",
+            waits=waits,
+            listening=state.listening,
+            refused=state.refused,
+            shield=state.shield,
+            connections=state.traffic.connections,  # not the sum of its servers, of which some are gone
+            bytes_in=state.traffic.bytes_in,
+            bytes_out=state.traffic.bytes_out,
+            servers=tuple(self._servers(pool, key, state, waits)),
+        )
+
+    def _servers(self, pool: PoolMachine, key: ServiceKey, state: ServiceState, waits: bool) -> Iterator[ServerSnapshot]:
+        """Yield the real servers, then the sorry server if the plane has it."""
+        service = pool.service
+        in_plane = {entry.server.endpoint: entry for entry in state.servers}
+        in_pool = {_with_port(declared, key): health for declared, health in pool.servers.items()}
+        preferred = preferred_server(service.scheduler, in_plane)
+        for endpoint, health in in_pool.items():
+            entry = in_plane.get(endpoint)
+            yield self._server(service, endpoint, health, entry, why_unused(pool, health, entry, preferred, waits=waits))
+        if service.sorry_server is None:
+            return
+        endpoint = _with_port(service.sorry_server, key)
+        if endpoint in in_plane and endpoint not in in_pool:  # a real server can be the sorry server too
+            stand_in = ServerHealth(RealServer(endpoint=endpoint, forwarding=service.forwarding), since=pool.since)
+            unused = None if pool.uses_sorry else Reason(Why.STANDS_BY)  # ``sorry_server_inhibit`` keeps it in the plane
+            yield self._server(service, endpoint, stand_in, in_plane[endpoint], unused, sorry=True)
+
+    def _server(
+        self,
+        service: VirtualServer,
+        endpoint: Endpoint,
+        health: ServerHealth,
+        observed: ServerState | None,
+        unused: Reason | None,
+        *,
+        sorry: bool = False,
+    ) -> ServerSnapshot:
+        server, order = health.server, health.order
+        # Checks go by the declared endpoint, which may have no port.
+        names = [CheckKey(service.name, server.endpoint, name) for name, _ in check_names(server)]
+        runners = [self.balancer.services.checks.runners.get(name) for name in names]
+        state = observed or _NO_SERVER
+        return ServerSnapshot(
+            address=endpoint.address,
+            port=endpoint.port,
+            up=health.up,
+            in_plane=observed is not None,
+            weight=state.server.weight,
+            declared_weight=server.weight,
+            forwarding=server.forwarding.value,
+            active=state.active,
+            inactive=state.inactive,
+            persistent=state.persistent,
+            connections=state.traffic.connections,
+            bytes_in=state.traffic.bytes_in,
+            bytes_out=state.traffic.bytes_out,
+            since_at=health.since + self.offset,
+            sorry=sorry,
+            source=server.source,
+            order=str(order) if order else "",
+            ordered_by=order.by if order else "",
+            ordered_at=order.at if order else None,
+            order_reason=order.reason if order else "",
+            kept=health.kept_since is not None,
+            grows=health.grows_at() is not None,
+            unused=unused or UNSET,
+            checks=tuple(self._check(runner) for runner in runners if runner is not None),
+        )
+
+    def _check(self, runner: CheckRunner) -> CheckSnapshot:
+        machine = runner.machine
+        last = machine.last
+        result = "" if last is None else last.reason or last.detail or "ok"
+        if machine.hindrance is not None:
+            result = Reason(Why.HINDERED, (machine.hindrance.detail,))
+        return CheckSnapshot(
+            kind=runner.check.name,
+            target=runner.check.target,
+            up=machine.up,
+            state=machine.state.value,
+            failures=machine.failures,
+            last_result=str(result),
+            why=result if isinstance(result, Reason) else UNSET,
+            last_at=None if machine.last_at is None else machine.last_at + self.offset,
+            awaited=runner.is_awaited,
+            certificate=None if last is None else last.certificate,
+        )
+
+
+def _with_port(server: Endpoint, service: ServiceKey) -> Endpoint:
+    """Return a server as the plane has it: without a port it has that of its service, in a group that of each member."""
+    return Endpoint(server.address, server.port or service.endpoint.port)
+
+
+# Why a server that is in service gets no new connections. Every face shows the one reason that the snapshot has of it.
+
+
+def preferred_server(scheduler: str, observed: Mapping[Endpoint, ServerState]) -> ServerState | None:
+    """Return a server that gets connections before any of less weight does; ``None`` where the scheduler spreads them."""
+    if scheduler not in ("fo", "ovf"):
+        return None
+    with_room = (state for state in observed.values() if not state.overloaded)
+    if scheduler == "ovf":
+        with_room = (state for state in with_room if state.active <= state.server.weight)
+    return max(with_room, key=lambda state: state.server.weight, default=None)
+
+
+def why_unused(
+    pool: PoolMachine, health: ServerHealth, observed: ServerState | None, preferred: ServerState | None, *, waits: bool
+) -> Reason | None:
+    """Return the cause that somebody would have to remove first; ``None`` for a server that is used, or out of service."""
+    if not health.up:
+        return None
+    if observed is not None and observed.server.weight:
+        return _passed_over(pool.service.scheduler, observed, preferred)
+    if not health.weight:
+        if health.order is not None:
+            return Reason(Why.ORDERED, (health.order.told(),))
+        if not health.server.weight:
+            return Reason(Why.DECLARED_WITHOUT_WEIGHT)
+        return Reason(Why.CHECKED_WITHOUT_WEIGHT, (", ".join(dict.fromkeys(check.kind for check in health.weights)),))
+    if waits:
+        return Reason(Why.AWAITS_CHECKS)
+    if pool.uses_sorry:
+        return Reason(Why.SORRY_INSTEAD, (str(pool.live_weight()), str(pool.service.quorum + pool.service.hysteresis)))
+    return Reason(Why.NOT_IN_PLANE)
+
+
+def _passed_over(scheduler: str, observed: ServerState, preferred: ServerState | None) -> Reason | None:
+    """Return why the plane picks others although the server has weight."""
+    if observed.overloaded:
+        return Reason(Why.OVERLOADED, (str(observed.server.upper_threshold),))
+    # Of equal weights the planes do not all pick the same one.
+    if preferred is not None and preferred.server.weight > observed.server.weight:
+        return Reason(Why.OUTWEIGHED, (scheduler, str(preferred.server.endpoint)))
+    return None

@@ -1,0 +1,63 @@
+"""Snapshots of the directors that work at the same time as this one: what each says of itself in its last message.
+
+``now`` and the times of the balancer are monotonic; ``offset`` makes Unix seconds of them.
+"""
+
+from __future__ import annotations
+
+from msgspec import UNSET
+
+from relevo.node.balancer.balancer import Balancer
+from relevo.node.balancer.peer_table import SILENT_S
+from relevo.observe.snapshot import DirectorPeerSnapshot, SilentDirectorSnapshot
+
+
+def silent(balancer: Balancer, now: float, offset: float) -> tuple[SilentDirectorSnapshot, ...]:
+    """Return the directors that should be heard and are not."""
+    return tuple(
+        SilentDirectorSnapshot(address=address, name=name, since_at=since + offset)
+        for address, (name, since) in sorted(balancer.cluster.roster.silent.items())
+        if now - since > SILENT_S
+    )
+
+
+def members(balancer: Balancer, now: float, offset: float) -> tuple[DirectorPeerSnapshot, ...]:
+    """Return this director and all that are heard; none without ``directors``."""
+    if not balancer.configuration.directors.addresses:
+        return ()
+    cluster, announced = balancer.cluster, balancer.routes.announced()
+    own = DirectorPeerSnapshot(
+        name=cluster.name,
+        services=cluster.agreement.services.digest,
+        table=cluster.agreement.table.digest,
+        routes=len(announced),
+        announced=tuple(announced),
+        connections=cluster.connections,
+        rate=cluster.rate,
+        level=cluster.standing.level,
+        problems=cluster.standing.problems,
+        worst=cluster.standing.worst,
+        why=cluster.standing.why or UNSET,
+        masters=tuple(sorted(balancer.table.masters)),
+        heard_at=now + offset,
+    )
+    others = (
+        DirectorPeerSnapshot(
+            name=peer.hello.name,
+            address=address,
+            services=peer.hello.services,
+            table=peer.hello.table,
+            routes=peer.hello.routes,
+            announced=peer.hello.announced,
+            connections=peer.hello.connections,
+            rate=peer.rate,
+            level=peer.hello.level,
+            problems=peer.hello.problems,
+            worst=peer.hello.worst,
+            why=peer.hello.why or UNSET,
+            masters=peer.hello.masters,
+            heard_at=peer.heard_at + offset,
+        )
+        for address, peer in sorted(cluster.roster.peers.items())
+    )
+    return (own, *others)

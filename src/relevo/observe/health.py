@@ -1,0 +1,323 @@
+"""The verdict on a node: its problems, worst first, each with its reason and the command that says more.
+
+    2 problems: 1 critical, 1 warning
+    CRITICAL TCP 192.0.2.80:80 is down: 2 of 2 servers fail: TCP_CHECK: connection refused, for 12 s
+      relevo explain 192.0.2.80:80
+    WARNING director lb2 is silent: if this node fails, it may not take over, for 4 min 0 s
+      relevo cluster status
+
+``shown`` derives conditions from the state in a snapshot; ``verdict`` adds those that the daemon holds (``model.condition``).
+A state that is configured, or ordered by an administrator, is no problem. A new rule is a function in the list of ``shown``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from relevo.model.condition import Condition
+from relevo.model.problems import MAILS, WEBHOOK_ALERTS, Kind, Level
+from relevo.model.reason import Reason, Why, in_words, several
+from relevo.model.service_table import SyncRole, SyncState
+from relevo.observe.certificates import unfit
+from relevo.observe.explain import MAX_NAMED, worst_check
+from relevo.observe.problem_grouping import MANY, together
+from relevo.observe.service_names import title
+from relevo.observe.snapshot import InstanceSnapshot, MailSnapshot, ServerSnapshot, ServiceSnapshot, Snapshot
+from relevo.wire.hello import MAX_NAME, shortened
+
+HANDED_OVER_S: Final = 5.0
+"""Seconds after which no other director says any more that it is master of an instance that has moved here."""
+ORDERED_OUT: Final = ("drain", "maint")
+"""Orders for a server after which nobody misses it."""
+_FAILS: Final = {"interface": "interface_down", "script": "script_failed", "process": "process_missing", "bfd": "bfd_down"}
+"""The reason for a tracker that is down, by its kind. A file has a number, no failure; a virtual server is a problem itself."""
+
+
+class Verdict(msgspec.Struct, frozen=True, kw_only=True):
+    """``level`` is that of the worst problem; those come first, and the latest of them before older ones."""
+
+    level: Level
+    problems: tuple[Condition, ...] = ()
+    unchecked: int = 0
+    """Servers that get clients before their first check. That is no problem, and nobody knows them to be well."""
+
+
+def verdict(snapshot: Snapshot) -> Verdict:
+    """Return the problems of a node."""
+    held = {(condition.kind, condition.subject): condition for condition in snapshot.conditions}
+    derived = []
+    for condition in shown(snapshot):
+        derived.append(_completed(condition, held.pop((condition.kind, condition.subject), None), snapshot))
+    problems = together([*derived, *held.values()])
+    problems.sort(key=lambda problem: (problem.level is not Level.CRITICAL, -(problem.since_at or 0.0)))
+    unchecked = sum(any(check.awaited for check in server.checks) for server in snapshot.balancer.servers)
+    return Verdict(level=problems[0].level if problems else Level.OK, problems=tuple(problems), unchecked=unchecked)
+
+
+def shown(snapshot: Snapshot) -> Iterator[Condition]:
+    """Yield the conditions that the state of a node shows, each subject by itself."""
+    for rule in (_node, _bgp, _starting, _cluster, _instances, _services, _hindered, _denied, _attacked, _certificates):
+        yield from rule(snapshot)
+
+
+def _completed(condition: Condition, held: Condition | None, snapshot: Snapshot) -> Condition:
+    """Add to a condition what the daemon knows of it besides: since when it lasts, and the reason of whoever holds it too."""
+    if held is not None:
+        why = several(reason for reason in (condition.why, held.why) if reason)
+        condition = replace(condition, why=why, reason=str(why), since_at=held.since_at)
+    if condition.since_at is None:
+        return replace(condition, since_at=snapshot.noticed_at.get(f"{condition.kind} {condition.subject}"))
+    return condition
+
+
+# -- the node itself --------------------------------------------------------------------------------------------------
+
+
+def _node(snapshot: Snapshot) -> Iterator[Condition]:
+    # A worker that does not answer leaves its side of the snapshot empty, though the file configures something.
+    works = any(worker.role in ("director", "balancer") for worker in snapshot.workers)
+    if not (works or snapshot.director.instances or snapshot.balancer.services or snapshot.bgp.routes):
+        yield Condition.of(Level.WARNING, Kind.NOTHING_CONFIGURED, snapshot.file, ask=f"relevo check {snapshot.file}")
+    for worker in snapshot.workers:
+        if not worker.answered:
+            yield Condition.of(Level.CRITICAL, Kind.PROCESS_SILENT, f"process {worker.role}")
+    plane, error = snapshot.balancer.plane, snapshot.balancer.plane_error
+    if error:
+        yield Condition.of(Level.CRITICAL, Kind.PLANE_FAILED, f"data plane {plane}", error, ask="relevo doctor")
+    if snapshot.reload_error:
+        ask = f"relevo check {snapshot.file}"
+        yield Condition.of(Level.WARNING, Kind.RELOAD_REFUSED, snapshot.file, snapshot.reload_error, ask=ask)
+    if snapshot.state_error:
+        yield Condition.of(Level.WARNING, Kind.STATE_NOT_KEPT, "state folder", snapshot.state_error)
+    yield from _alerts(MAILS, snapshot.mail)
+    yield from _alerts(WEBHOOK_ALERTS, snapshot.webhook)
+    for source in snapshot.sources:
+        if source.problem:
+            yield Condition.of(Level.WARNING, Kind.SOURCE_UNUSABLE, f"{source.source} of {source.service}", source.problem)
+
+
+def _alerts(subject: str, queue: MailSnapshot) -> Iterator[Condition]:
+    if queue.waiting and queue.last_error:  # without an error it is on its way
+        why = Reason(Why.OF, (Reason(Why.ALERTS_WAIT, (str(queue.waiting),)), queue.last_error))
+        yield Condition.of(Level.WARNING, Kind.ALERTS_STUCK, subject, why, ask="relevo alert test")
+
+
+def _bgp(snapshot: Snapshot) -> Iterator[Condition]:
+    if snapshot.bgp.error:
+        yield Condition.of(Level.CRITICAL, Kind.ROUTES_FAIL, snapshot.bgp.daemon, snapshot.bgp.error)
+    for route in snapshot.bgp.routes:
+        if route.reason in ("different", "flapping"):  # the other reasons are meant, or are problems themselves
+            ask = f"relevo explain {route.prefix}"
+            yield Condition.of(Level.WARNING, Kind.ROUTE_UNHEARD, route.prefix, route.detail, since_at=route.since_at, ask=ask)
+
+
+def _starting(snapshot: Snapshot) -> Iterator[Condition]:
+    """Yield what has had no time to fail: nothing is known to be wrong with it, and that is not "all is well"."""
+    for router in snapshot.director.instances:
+        cause = router.why.kind if router.why else ""
+        no_master_yet = router.state == "BACKUP" and cause == Why.STARTED and not router.master_address
+        if no_master_yet or (router.state == "INIT" and cause != Why.STOPPED):
+            why = Reason(Why.NO_MASTER_HEARD) if no_master_yet else router.why or router.reason
+            ask = f"relevo explain {router.name}"
+            yield Condition.of(Level.WARNING, Kind.STARTING, router.name, why, since_at=router.since_at, ask=ask)
+    for service in snapshot.balancer.services:
+        if service.waits:
+            why = Reason(Why.AWAITS_CHECKS)
+            yield Condition.of(Level.WARNING, Kind.STARTING, title(service), why, since_at=service.since_at, ask=_ask(service))
+
+
+# -- other directors, and synchronisation with them -------------------------------------------------------------------
+
+
+def _cluster(snapshot: Snapshot) -> Iterator[Condition]:
+    balancer, ask = snapshot.balancer, "relevo cluster status"
+    if balancer.sync is not None:
+        yield from _synchronisation(balancer.sync)
+    for silent in balancer.silent_directors:
+        name = f"director {silent.name or silent.address}"
+        yield Condition.of(Level.WARNING, Kind.DIRECTOR_SILENT, name, since_at=silent.since_at, ask=ask)
+    for peer in snapshot.director.missing_peers:
+        name, why = f"director {peer.address}", peer.why or peer.reason
+        yield Condition.of(Level.WARNING, Kind.BACKUP_UNREACHABLE, name, why, since_at=peer.since_at)
+    for director in balancer.directors[1:]:  # the first is this node
+        if director.services != balancer.directors[0].services:
+            yield Condition.of(Level.WARNING, Kind.DIRECTORS_DIFFER, f"director {director.name}", ask=ask)
+
+
+def _synchronisation(sync: SyncState) -> Iterator[Condition]:
+    ask = "relevo sync status"
+    if sync.problem:
+        yield Condition.of(Level.WARNING, Kind.SYNC_FAILS, "synchronisation", sync.problem, ask=ask)
+    elif sync.in_sync is False and SyncRole.MASTER not in sync.roles:  # None: the plane cannot know
+        behind = [director.address for director in sync.directors if director.missing_here]
+        why = Reason(Why.CONNECTIONS_MISSING, (_first_names(behind),)) if behind else Reason(Why.NO_MASTER_HEARD)
+        yield Condition.of(Level.WARNING, Kind.SYNC_INCOMPLETE, "synchronisation", why, ask=ask)
+
+
+# -- virtual routers --------------------------------------------------------------------------------------------------
+
+
+def _instances(snapshot: Snapshot) -> Iterator[Condition]:
+    for router in snapshot.director.instances:
+        ask = f"relevo explain {router.name}"
+        if router.state == "FAULT":
+            # Clients feel nothing as long as another node has the addresses.
+            level = Level.WARNING if router.master_address or _other_masters(router, snapshot) else Level.CRITICAL
+            why = router.why or "; ".join(router.faults) or router.reason
+            yield Condition.of(level, Kind.INSTANCE_FAULT, router.name, why, since_at=router.since_at, ask=ask)
+        if rival := _rival_by_adverts(router, snapshot.taken_at) or _rival_by_hellos(router, snapshot):
+            yield Condition.of(Level.CRITICAL, Kind.TWO_MASTERS, router.name, rival, ask=ask)
+        # A tracker with a weight moves the address only if another node outranks this one then, and may preempt.
+        down = [tracker for tracker in router.trackers if tracker.value == 0 and not tracker.reverse]
+        failures = [Reason(_FAILS[tracker.kind], (tracker.name,)) for tracker in down if tracker.kind in _FAILS]
+        if failures and router.state != "FAULT":
+            yield Condition.of(Level.WARNING, Kind.TRACKER_FAILS, router.name, several(failures), ask=ask)
+
+
+def _rival_by_adverts(router: InstanceSnapshot, now: float) -> Reason | None:
+    """Return who else sends adverts while this node is master, and why they are dropped; ``None`` if nobody does."""
+    last = router.dropped
+    # A master sends at its own pace, which may be the very thing that differs. One stray packet counts for seconds.
+    if router.state != "MASTER" or last is None or now - last.at > max(HANDED_OVER_S, 3.5 * last.pace_s):
+        return None
+    return Reason(Why.OF, (Reason(Why.ADVERTS_DROPPED, (last.source,)), last.reason))
+
+
+def _rival_by_hellos(router: InstanceSnapshot, snapshot: Snapshot) -> Reason | None:
+    """Return the directors that say that they are master too, though neither hears the other's adverts.
+
+    For a moment both may be right: who has taken over is heard before the former master has said that it is none.
+    """
+    if router.state != "MASTER" or snapshot.taken_at - router.since_at < HANDED_OVER_S:
+        return None
+    names = _other_masters(router, snapshot)
+    return Reason(Why.MASTER_TOO, (_first_names(names),)) if names else None
+
+
+def _other_masters(router: InstanceSnapshot, snapshot: Snapshot) -> list[str]:
+    """Return the other directors that say that they are master of an instance."""
+    name = shortened(router.name, MAX_NAME)  # as a hello has it
+    return [director.name for director in snapshot.balancer.directors[1:] if name in director.masters]
+
+
+# -- virtual servers --------------------------------------------------------------------------------------------------
+
+
+def _services(snapshot: Snapshot) -> Iterator[Condition]:
+    """Yield the services that lack servers. Many that lack the same hosts get one reason, and so become one problem."""
+    by_cause: dict[tuple[Kind, tuple[str, ...]], list[tuple[Condition, ServiceSnapshot]]] = {}
+    for service in snapshot.balancer.services:
+        if condition := _service_condition(service):
+            hosts = set() if service.listening else {server.address for server in _failing(service)}
+            by_cause.setdefault((condition.kind, tuple(sorted(hosts))), []).append((condition, service))
+    for (_, addresses), affected in by_cause.items():
+        if not addresses or len(affected) < MANY:
+            yield from (condition for condition, _ in affected)
+            continue
+        why = Reason(Why.HOSTS_FAIL, (_first_names(addresses),))
+        _, first_service = affected[0]
+        if check := worst_check(_failing(first_service)[0]):  # one failed check stands for all
+            why = Reason(Why.OF, (why, check))
+        yield from (replace(condition, why=why, reason=str(why)) for condition, _ in affected)
+
+
+def _service_condition(service: ServiceSnapshot) -> Condition | None:
+    if service.waits:  # its servers are down because they have not been checked yet
+        return None
+    failing = _failing(service)
+    listen_error = service.listening
+    if listen_error or not (service.up or service.uses_sorry_server):
+        level, kind = Level.CRITICAL, Kind.SERVICE_DOWN
+    elif not service.up:
+        level, kind = Level.CRITICAL, Kind.SERVICE_ON_SORRY_SERVER
+    elif failing:
+        level, kind = Level.WARNING, Kind.SERVERS_DOWN
+    else:
+        return None
+    # Servers that fail explain a service that is down; one that is up and lacks clients has its reason in the plane.
+    why = listen_error if listen_error and (service.up or not failing) else _why_failing(service, failing)
+    since_at = max((server.since_at for server in failing), default=None) if service.up else service.since_at
+    return Condition.of(level, kind, title(service), why, since_at=since_at, ask=_ask(service))
+
+
+def _failing(service: ServiceSnapshot) -> list[ServerSnapshot]:
+    return [server for server in service.real_servers if not server.up and server.order not in ORDERED_OUT]
+
+
+def _why_failing(service: ServiceSnapshot, failing: list[ServerSnapshot]) -> Reason:
+    """Count the servers that are out, and name those that fail: ``1 of 2 servers fail: 10.0.0.2:80 TCP_CHECK: …``."""
+    total = len(service.real_servers)
+    if not total:
+        return Reason(Why.NO_SERVERS)
+    counts = []
+    if failing:
+        counts.append(Reason(Why.SERVERS_FAIL, (str(len(failing)), str(total))))
+    if ordered := sum(server.order in ORDERED_OUT for server in service.real_servers):
+        counts.append(Reason(Why.SERVERS_ORDERED_OUT, (str(ordered),)))
+    if not counts:  # all servers are in, and still miss the quorum
+        return Reason(Why.TOO_LITTLE_WEIGHT)
+    head = Reason(Why.AND, tuple(counts)) if len(counts) > 1 else counts[0]
+    by_result: dict[Reason | None, list[str]] = {}  # a rack that fails has one reason, and not hundreds
+    for server in failing:
+        by_result.setdefault(worst_check(server), []).append(server.endpoint)
+    if len(failing) == total > 1 and len(by_result) == 1:  # where all fail in the same way, their names say nothing more
+        details = [result for result in by_result if result is not None]
+    else:
+        named = [(_first_names(endpoints), result) for result, endpoints in by_result.items()][:MAX_NAMED]
+        details = [in_words(names) if result is None else Reason(Why.WHO, (names, result)) for names, result in named]
+    return Reason(Why.OF, (head, several(details))) if details else head
+
+
+def _hindered(snapshot: Snapshot) -> Iterator[Condition]:
+    """Yield the checks that this node cannot run; equal ones of several services once."""
+    hindered = {f"{check.kind} {check.target}": check for check in snapshot.balancer.checks if check.is_hindered}
+    for subject, check in hindered.items():
+        yield Condition.of(Level.WARNING, Kind.CHECK_NOT_RUN, subject, check.why or None)
+
+
+def _denied(snapshot: Snapshot) -> Iterator[Condition]:
+    for service in snapshot.balancer.services:
+        version = "IPv6" if ":" in service.address else "IPv4"
+        if version in snapshot.balancer.everybody_denied:
+            why = Reason(Why.ALL_DENIED, (version,))
+            yield Condition.of(Level.CRITICAL, Kind.EVERYBODY_DENIED, title(service), why, ask="relevo access")
+
+
+def _attacked(snapshot: Snapshot) -> Iterator[Condition]:
+    for service in snapshot.balancer.services:
+        shield = service.shield
+        if shield is None:
+            continue
+        if shield.above and shield.up:  # one that is always up (0) is as configured
+            why = f"{shield.strangers_per_s} SYNs a second of unknown clients"
+            since_at = shield.since_at
+            yield Condition.of(Level.WARNING, Kind.UNDER_ATTACK, title(service), why, since_at=since_at, ask=_ask(service))
+        if shield.offenders:
+            why = _first_names([f"{offender.source} {offender.refused} times" for offender in shield.offenders])
+            yield Condition.of(Level.WARNING, Kind.SOURCES_LIMITED, title(service), why, ask=_ask(service))
+
+
+def _certificates(snapshot: Snapshot) -> Iterator[Condition]:
+    for certificate in unfit(snapshot):
+        why, shown_by = certificate.why, _first_names(certificate.shown_by)
+        yield Condition.of(
+            Level.CRITICAL if certificate.felt else Level.WARNING,
+            Kind.CERTIFICATE_ENDS,
+            f"certificate {certificate.name}",
+            Reason(Why.SHOWN_BY, (why, shown_by)) if shown_by else why,
+            since_at=certificate.since_at,
+            ask=certificate.ask,
+        )
+
+
+def _ask(service: ServiceSnapshot) -> str:
+    """Return the command that explains a virtual server. One with a firewall mark has no address by which it could be named."""
+    return f"relevo explain '{service.name}'" if service.mark else f"relevo explain {service.endpoint}"
+
+
+def _first_names(names: Sequence[str]) -> str:
+    return ", ".join(names[:MAX_NAMED]) + (", …" if len(names) > MAX_NAMED else "")

@@ -1,0 +1,87 @@
+"""What the changes of a file mean for clients: what happens, what does not, and what nobody can know from this node.
+
+The operations of a reload (``node.plan``) are what this node does. They do not say how other nodes and servers answer to that,
+and most settings make none. So each setting that differs is judged by its rule, and one without a rule is not known:
+
+    happens     [192.0.2.80]:tcp:80 10.0.0.1:80 HTTP_GET: asked once, and failed (status: 500): the server is out of …
+    harmless    global_defs mail recipients: clients notice nothing of it
+    not known   VI_1 advert_interval_s: all nodes must agree on advert_int: until they do, two may be master
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any
+
+import msgspec
+
+from relevo.model import RealServer
+from relevo.model.diff import changed_fields
+from relevo.model.plan import Certainty, Consequence, Do, Step
+from relevo.model.reason import Reason, Why
+from relevo.observe.reload_impact import checks
+from relevo.observe.reload_impact.change import Change, Rule, Situation, not_known
+from relevo.observe.reload_impact.rules import FILE_RULES, RULES
+
+
+def of_settings(situation: Situation) -> Iterator[Consequence]:
+    """Yield the consequences of every setting that differs."""
+    for rule, change in _changes(situation.former, situation.new, "", ()):
+        yield from rule(change, situation)
+
+
+def of_file(purpose: str, path: str, situation: Situation) -> Iterable[Consequence]:
+    """Return the consequences of another content in a file that the configuration names."""
+    return FILE_RULES.get(purpose, not_known)(Change(path, None, None, ()), situation)
+
+
+def together(consequences: Iterable[Consequence], steps: Sequence[Step]) -> list[Consequence]:
+    """Return one consequence for all subjects that have the same, the gravest first. ``steps`` are those of the same reload."""
+    operations_break = any(step.breaks for step in steps)
+    subjects: dict[tuple[Certainty, Reason], dict[str, None]] = {}
+    for consequence in consequences:
+        # Which setting made an operation that breaks something is not known: a weight may cost the quorum.
+        if not (operations_break and consequence.why.kind == Why.CONNECTIONS_STAY):
+            subjects.setdefault((consequence.certainty, consequence.why), {}).update(dict.fromkeys(consequence.subjects))
+    # Settings that are harmless each may end an outage, as a lower quorum does. One that is lost has its operation that breaks.
+    gaining = dict.fromkeys(step.name for step in steps if step.do is Do.CHANGE_QUORUM and not step.breaks)
+    if gaining and all(certainty is Certainty.HARMLESS for certainty, _ in subjects):
+        subjects[Certainty.HAPPENS, Reason(Why.QUORUM_RETURNS)] = gaining
+    # A server may leave by settings that are harmless each, as for a new check with ``alpha``, and get a connection before that.
+    leaving = dict.fromkeys(step.name for step in steps if step.do is Do.DELETE_SERVER)
+    if leaving and all(certainty is Certainty.HARMLESS for certainty, _ in subjects):
+        subjects[Certainty.HAPPENS, Reason(Why.SERVER_LEAVES)] = leaving
+    merged = (Consequence(certainty, tuple(names), why) for (certainty, why), names in subjects.items())
+    return sorted(merged, key=lambda consequence: list(Certainty).index(consequence.certainty))
+
+
+def _changes(before: Any, after: Any, subject: str, within: tuple[msgspec.Struct, ...]) -> Iterator[tuple[Rule, Change]]:
+    """Yield the settings in which two declarations differ, each with its rule."""
+    rules, within, changed = RULES[type(after)], (*within, after), changed_fields(before, after)
+    for field in filter(changed.__contains__, after.__struct_fields__):
+        for name, former, new in _pairs(before, after, field):
+            whole = f"{subject} {name}".lstrip()
+            if type(former) is type(new) and type(new) in RULES:
+                yield from _changes(former, new, whole, within)
+            else:
+                yield rules.get(field, not_known), Change(whole, former, new, within)
+
+
+def _pairs(before: Any, after: Any, field: str) -> Iterator[tuple[str, Any, Any]]:
+    """Yield a field with both values; of a list of declarations those that differ, as a reload finds them again."""
+    former, new = _declarations(before, field), _declarations(after, field)
+    if former is None or new is None:
+        yield field, getattr(before, field), getattr(after, field)
+    else:
+        yield from ((name, former.get(name), new.get(name)) for name in former | new if former.get(name) != new.get(name))
+
+
+def _declarations(owner: Any, field: str) -> dict[str, Any] | None:
+    match field:
+        case "vrrp_instances" | "sync_groups" | "virtual_servers":
+            return {declaration.name: declaration for declaration in getattr(owner, field)}
+        case "real_servers":
+            return {str(server.endpoint): server for server in owner.real_servers}
+        case "checks" if isinstance(owner, RealServer):
+            return checks.by_name(owner)
+    return None

@@ -1,0 +1,121 @@
+"""The rule of each setting of the model. One that is not named here is "not known", and so is one that is added to the model.
+
+A type that has rules is compared field by field. The rule of a field that holds such values is for one that comes or goes.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from relevo.model import checks as check
+from relevo.model.configuration import Configuration, Directors, DumpFiles, GlobalDefs, Mail
+from relevo.model.plan import Certainty
+from relevo.model.process import ReloadSettings
+from relevo.model.reason import Why
+from relevo.model.services import RealServer, VirtualServer
+from relevo.model.trackers import Trackers
+from relevo.model.vrrp import Authentication, SyncGroup, VrrpInstance, VrrpNotify
+from relevo.model.web import Web
+from relevo.observe.reload_impact import checks, routers, services
+from relevo.observe.reload_impact.change import Rule, always, unnoticed
+
+script: Final = always(Certainty.NOT_KNOWN, Why.SCRIPT_NOT_RUN)
+access: Final = always(Certainty.NOT_KNOWN, Why.KEEPS_OUT)
+web: Final = always(Certainty.HARMLESS, Why.WEB_RESTARTS)
+synchronisation: Final = always(Certainty.NOT_KNOWN, Why.SYNC_MUST_AGREE)
+directors: Final = always(Certainty.NOT_KNOWN, Why.DIRECTORS_MUST_AGREE)
+
+
+def _all(rule: Rule, fields: str) -> dict[str, Rule]:
+    return dict.fromkeys(fields.split(), rule)
+
+
+def _asked(fields: str = "") -> dict[str, Rule]:
+    return _all(checks.asked, f"connect connect_timeout_s bind device fwmark proxy_protocol {fields}")
+
+
+RULES: Final[dict[type, dict[str, Rule]]] = {
+    Configuration: {
+        "vrrp_instances": routers.comes_or_goes,
+        "bfd_sessions": routers.tracked,
+        "virtual_servers": services.service_comes_or_goes,
+        "tls": checks.asked,
+        "web": web,
+    },
+    GlobalDefs: {
+        **_all(unnoticed, "router_id no_email_faults no_checker_emails log_unknown_vrids"),
+        **_all(script, "script_user script_group script_timeout_s enable_script_security"),
+        **_all(access, "deny_file allow_file"),
+        "lvs_sync_daemon": synchronisation,
+    },
+    Mail: _all(unnoticed, "recipients sender server connect_timeout_s helo_name security user password_file webhook"),
+    DumpFiles: _all(unnoticed, "state stats json"),
+    ReloadSettings: _all(unnoticed, "time_file repeat marker"),
+    Directors: _all(directors, "addresses key_file witnesses yields_without_proof fence"),
+    Web: _all(web, "listen sockets certificate key read_token write_token host_names keepalived_metrics"),
+    # -- VRRP
+    VrrpInstance: {
+        **_all(routers.election, "priority preempt preempt_delay_s preempt_when_synced_s"),
+        **_all(unnoticed, "starts_as_master smtp_alert promote_secondaries"),
+        **_all(always(Certainty.NOT_KNOWN, Why.ADDRESSES_MUST_AGREE), "addresses excluded_addresses"),
+        "advert_interval_s": routers.interval,
+        **_all(routers.tracked, "tracked preempt_failing_master"),
+        "interface": routers.shared("interface"),
+        "virtual_router_id": routers.shared("virtual_router_id"),
+        "version": routers.shared("version"),
+        "authentication": routers.shared("auth_type, auth_pass"),
+        "auth_hmac": routers.shared("auth_hmac"),
+        "source_address": routers.shared("unicast_src_ip, unicast_peer"),
+        "unicast_peers": routers.shared("unicast_peer"),
+        "check_unicast_src": routers.shared("unicast_src_ip, unicast_peer"),
+        "multicast_group": routers.shared("mcast_dst_ip"),
+        "transport": routers.shared("vrrp_transport"),
+        "checksum_with_pseudo_header": routers.shared("v3_checksum_as_v2"),
+        "old_unicast_checksum": routers.shared("old_unicast_checksum"),
+        **_all(routers.shared("unicast_ttl, min_ttl, max_ttl"), "unicast_ttl peer_limits"),
+    },
+    Authentication: {"type": routers.shared("auth_type"), "password": routers.shared("auth_pass")},
+    VrrpNotify: _all(script, "master backup fault stop any deleted lower_priority"),
+    SyncGroup: {"smtp_alert": unnoticed},
+    Trackers: _all(routers.tracked, "scripts files processes"),
+    # -- services
+    VirtualServer: {
+        "real_servers": services.server_comes_or_goes,
+        "scheduler": services.scheduler,
+        **_all(services.moves_clients, "persistence_timeout_s persistence_granularity"),
+        **_all(services.rehearsed, "quorum hysteresis"),
+        **_all(services.default_forwarding, "forwarding tunnel"),
+        "delay_loop_s": services.inherited,
+        **_all(script, "quorum_up quorum_down"),
+        "shield": access,
+        "smtp_alert": unnoticed,
+    },
+    RealServer: {
+        "weight": services.weight,
+        "checks": checks.comes_or_goes,
+        "forwarding": services.method,
+        "tunnel": services.forwarding,
+        **_all(script, "notify_up notify_down"),
+        "smtp_alert": unnoticed,
+    },
+    check.CheckTiming: _all(checks.asked, "delay_loop_s retry delay_before_retry_s warmup_s alpha log_all_failures"),
+    check.TcpCheck: _asked(),
+    check.PingCheck: _asked(),
+    check.HttpCheck: _asked("urls enable_sni sni_name verify http_protocol virtualhost"),
+    check.SmtpCheck: _asked("helo_name"),
+    check.DnsCheck: _asked("domain record_type"),
+    check.UdpCheck: _asked("payload require_reply reply ignored min_reply_length max_reply_length"),
+    check.AgentCheck: _asked("send"),
+    check.MiscCheck: _all(checks.asked, "script timeout_s dynamic"),
+}
+
+FILE_RULES: Final[dict[str, Rule]] = {
+    "web": web,
+    "mail": unnoticed,
+    "SSL": checks.asked,
+    "access": access,
+    "auth_hmac": routers.shared("auth_hmac"),
+    "lvs_sync_key": synchronisation,
+    "directors_key": directors,
+}
+"""For a file that the configuration names and that has another content now, by what it is for."""

@@ -1,0 +1,109 @@
+"""Snapshots of the VRRP side of a node: copies what its machines know into frozen values that can leave the process.
+
+Nothing is judged here (``verdict`` does that), and nothing of the director is changed. The machines count monotonic seconds,
+and people read a clock: so every point in time gets ``offset`` added, and no duration does.
+"""
+
+from __future__ import annotations
+
+from relevo.fsm.bfd import BfdMachine
+from relevo.fsm.tracker import share_of
+from relevo.node.vrrp.engine import Director
+from relevo.node.vrrp.router import Router
+from relevo.observe.snapshot import (
+    BfdSnapshot,
+    DirectorSnapshot,
+    DroppedSnapshot,
+    GroupSnapshot,
+    InstanceSnapshot,
+    MissingPeerSnapshot,
+    TrackerSnapshot,
+)
+
+
+def director_snapshot(director: Director, offset: float, realtime: str) -> DirectorSnapshot:
+    """Return the snapshot of a director. ``offset`` converts its monotonic times to Unix seconds."""
+    return DirectorSnapshot(
+        instances=tuple(_instance(router, _trackers(director, router), offset) for router in director.routers.values()),
+        groups=tuple(
+            GroupSnapshot(name=group.name, state=group.state.value, members=group.members)
+            for group in director.virtual_routers.groups.machines.values()
+        ),
+        sessions=tuple(_session(machine, offset) for machine in director.sessions.machines.values()),
+        missing_peers=tuple(
+            MissingPeerSnapshot(address=address, reason=str(peer.reason), why=peer.reason, since_at=peer.since + offset)
+            for address, peer in director.peers.missing.items()
+        ),
+        refused_bfd={str(reason): count for reason, count in director.sessions.refused.items()},
+        unknown_adverts=dict(director.hearing.unknown),
+        realtime=realtime,
+    )
+
+
+def _session(machine: BfdMachine, offset: float) -> BfdSnapshot:
+    return BfdSnapshot(
+        name=machine.session.name,
+        neighbour=machine.session.neighbour,
+        state=machine.state.name,
+        reason=machine.reason,
+        since_at=machine.since + offset,
+        detection_s=machine.detection_s,
+    )
+
+
+def _instance(router: Router, trackers: tuple[TrackerSnapshot, ...], offset: float) -> InstanceSnapshot:
+    instance, machine = router.instance, router.machine
+    counters, dropped = machine.counters, router.dropped
+    return InstanceSnapshot(
+        name=instance.name,
+        state=machine.state.value,
+        reason=str(machine.reason),  # for programs that read a text; ``why`` is the same as a value, which can be translated
+        why=machine.reason,
+        since_at=machine.since + offset,
+        waiting=machine.waiting.value if machine.waiting is not None else "",
+        interface=instance.interface,
+        virtual_router_id=instance.virtual_router_id,
+        version=instance.version,
+        priority=machine.priority,
+        base_priority=instance.priority,
+        advert_interval_s=instance.advert_interval_s,
+        master_down_s=machine.master_down_s(),
+        # Those that adverts name come first: ``advertised`` says where the excluded ones begin.
+        addresses=tuple(map(str, instance.all_addresses)),
+        advertised=len(instance.addresses),
+        own_address=machine.own_address,
+        master_address=machine.master_address,
+        master_priority=machine.master_priority,
+        master_hardware_address=machine.master_hardware_address,
+        faults=tuple(map(str, machine.faults)),
+        trackers=trackers,
+        adverts_sent=counters.adverts_sent,
+        adverts_received=counters.adverts_received,
+        became_master=counters.became_master,
+        released_master=counters.released_master,
+        priority_zero_sent=counters.priority_zero_sent,
+        priority_zero_received=counters.priority_zero_received,
+        address_list_mismatches=counters.address_list_mismatches,
+        unanswered=counters.unanswered,
+        latest_advert_s=counters.latest_advert_s,
+        refused={str(reason): count for reason, count in counters.refused.items()},
+        dropped=None if dropped is None else DroppedSnapshot(dropped.source, dropped.reason, dropped.at + offset, dropped.pace_s),
+    )
+
+
+def _trackers(director: Director, router: Router) -> tuple[TrackerSnapshot, ...]:
+    """Return what an instance tracks. Each share is computed by the function that gives the machine its priority."""
+    observed = director.situation.sources.observed(director.world)
+    shares = [share_of(tracked, observed(tracked)) for tracked in router.instance.tracked]
+    return tuple(
+        TrackerSnapshot(
+            kind=share.tracked.kind.value,
+            name=share.tracked.name,
+            weight=share.tracked.weight,
+            reverse=share.tracked.reverse,
+            value=share.value,
+            contribution=share.weight,
+            fault=share.fault is not None,
+        )
+        for share in shares
+    )

@@ -1,0 +1,238 @@
+"""The deny and allow lists of the eBPF plane: one longest-prefix-match map, consulted for packets that have no connection yet.
+
+    relevo access deny 198.51.100.0/24     ``change``: the entry has the source ``COMMAND``, and no file overrides it
+    deny_file /etc/relevo/denied           ``read``, at every reload: the entries have the source ``FILE``
+
+A file is read to its end before the map changes, so one that is no list or has no room changes nothing. Then only the difference
+is written: a prefix that stays denied is never let in meanwhile, and keeps its count of packets.
+"""
+
+from __future__ import annotations
+
+import struct
+import threading
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from heapq import nlargest
+from itertools import islice, starmap
+from socket import IPPROTO_TCP
+from typing import Final
+
+import msgspec
+
+from relevo.errors import PlaneError
+from relevo.host.files.prefix_lists import Tally, prefixes_in
+from relevo.model.access_lists import Access, AccessChange, AccessPart, Ended, Listing, Listings, ListRead
+from relevo.planes.ebpf.instance import Instance
+from relevo.planes.ebpf.layout import MAPPED, Connection, ConnectionFlag, SettingFlag, TcpState, signed
+from relevo.planes.ebpf.prefixes import ADDRESS_BITS, IPV4_OFFSET, KEY, canonical, parse_keys, text_of
+
+VALUE: Final = struct.Struct("<IIQ")
+"""``struct listing``: access, source, matched packets."""
+DENIED, ALLOWED = 1, 2  # ``enum access``
+COMMAND, FILE = 0, 1  # the source of an entry; every number but ``COMMAND`` means a file
+NUMBERS: Final = {Access.DENY: DENIED, Access.ALLOW: ALLOWED}
+ACCESS_OF: Final = {number: access for access, number in NUMBERS.items()}
+BATCH: Final = 16_384
+"""Prefixes in one system call."""
+EVERYBODY: Final = {"IPv4": (IPV4_OFFSET, int.from_bytes(MAPPED + bytes(4))), "IPv6": (0, 0)}
+"""The prefix that covers each IP version, as length and address."""
+PIECES_BITS: Final = 8
+"""``everybody_denied`` notices prefixes up to this length that together cover everything, as 0.0.0.0/1 and 128.0.0.0/1 do."""
+
+
+class Reading(msgspec.Struct):
+    """A file that is being read in parts: its canonical keys so far, and the counts of its valid and invalid lines."""
+
+    keys: set[bytes] = set()
+    tally: Tally = msgspec.field(default_factory=Tally)
+
+
+class AccessLists:
+    """The map of one instance. With a million prefixes its methods take seconds: run them in a thread."""
+
+    def __init__(self, instance: Instance) -> None:
+        self._instance = instance
+        self._map = instance.maps["listings"]
+        self._busy = threading.Lock()
+        self._readings: dict[Access, Reading] = {}
+        self._counts: Counter[int] | None = None  # the entries by ``enum access``; ``None`` until they are first counted
+        self.everybody_denied: tuple[str, ...] = ()  # the IP versions of which no client is let in
+
+    def counts(self) -> tuple[int, int]:
+        """Return how many prefixes were denied, and how many allowed, at the last count."""
+        counted = self._counts or Counter()
+        return counted[DENIED], counted[ALLOWED]
+
+    def _counted(self) -> Counter[int]:
+        """Return ``_counts``. The first call scans the map, which a previous daemon may have filled."""
+        counts = self._counts
+        if counts is None:
+            counts = Counter(access for _, access, _, _ in self._entries())
+            self._set_counts(counts)
+        return counts
+
+    def _entries(self) -> Iterator[tuple[bytes, int, int, int]]:
+        """Yield the key, access, source and packet count of every entry."""
+        for keys, values in self._map.batches(BATCH):
+            for place, (access, source, packets) in enumerate(VALUE.iter_unpack(values)):
+                yield keys[place * KEY.size : (place + 1) * KEY.size], access, source, packets
+
+    def _set_counts(self, counts: Counter[int]) -> None:
+        """Keep the counts of a changed map, switch the programs' look-up off if it is empty, and renew ``everybody_denied``."""
+        self._counts = counts
+        self._instance.set_flag(SettingFlag.LISTINGS, on=bool(counts.total()))
+        versions = [version for version, everybody in EVERYBODY.items() if self._is_all_denied(*everybody, PIECES_BITS)]
+        if versions and counts[ALLOWED]:  # denying all but an allow list is a policy, not a mistake to warn of
+            allowed = (key for key, access, _, _ in self._entries() if access == ALLOWED)
+            excepted = {"IPv6" if ":" in text_of(key) else "IPv4" for key in allowed}
+            versions = [version for version in versions if version not in excepted]
+        self.everybody_denied = tuple(versions)
+
+    def _is_all_denied(self, length: int, network: int, halvings: int) -> bool:
+        """Whether a prefix is denied as a whole, or both its halves are, down to ``halvings`` levels."""
+        if self._access_of(KEY.pack(length, network.to_bytes(16))) == DENIED:
+            return True
+        upper_half = network | 1 << (ADDRESS_BITS - length - 1)
+        return halvings > 0 and all(self._is_all_denied(length + 1, half, halvings - 1) for half in (network, upper_half))
+
+    def _access_of(self, key: bytes) -> int | None:
+        """Return the access of the longest listed prefix that covers ``key``."""
+        value = self._map.lookup(key)
+        return None if value is None else VALUE.unpack(value)[0]
+
+    # -- changes -----------------------------------------------------------------------------------------------
+
+    def change(self, request: AccessChange) -> None:
+        """Apply ``relevo access``. An invalid prefix, or lack of room, raises ``PlaneError`` before anything is changed."""
+        forgotten = parse_keys(request.forget)
+        listed = dict.fromkeys(parse_keys(request.deny), Access.DENY) | dict.fromkeys(parse_keys(request.allow), Access.ALLOW)
+        with self._busy:
+            counts = self._counted()
+            if counts.total() + len(listed) > self._map.max_entries:  # only then is it worth seconds to know which are new
+                present = {canonical(key) for key, _, _, _ in self._entries()}
+                self._require_room(len(present.difference(forgotten).union(listed)))
+            for key in (*forgotten, *listed):
+                self._forget(key, counts)
+            for key, access in listed.items():
+                self._store([key], access, COMMAND)
+                counts[NUMBERS[access]] += 1
+            self._set_counts(counts)
+
+    def _forget(self, key: bytes, counts: Counter[int]) -> None:
+        access = self._access_of(key)  # this may find a shorter prefix; then ``delete`` finds nothing
+        if access is not None and self._map.delete(key):
+            counts[access] -= 1
+
+    def _require_room(self, prefixes: int) -> None:
+        if prefixes > self._map.max_entries:
+            raise PlaneError(f"no more than {self._map.max_entries:,} prefixes can be listed: what was listed before counts")
+
+    def _store(self, keys: Iterable[bytes], access: Access, source: int) -> None:
+        value = VALUE.pack(NUMBERS[access], source, 0)
+        for batch in _batches(keys):
+            self._map.update_many(b"".join(batch), value * len(batch), len(batch))
+
+    def read(self, part: AccessPart) -> ListRead:
+        """Note the prefixes in one part of a file. After the last part, replace the file's list and return a summary."""
+        with self._busy:
+            reading = Reading() if part.first else self._readings.pop(part.access)
+            reading.keys.update(map(canonical, starmap(KEY.pack, prefixes_in(part.lines, reading.tally))))
+            self._require_room(len(reading.keys))
+            if not part.last:
+                self._readings[part.access] = reading
+                return ListRead()
+            if reading.tally.is_no_list:
+                self._counted()  # the list stays, but one of a previous daemon has yet to be counted
+            else:
+                self._replace(part.access, reading.keys)
+            return _report(part, reading.tally)
+
+    def _replace(self, access: Access, unwritten: set[bytes]) -> None:
+        """Make the map agree with a file. ``unwritten`` begins as the file's keys, and loses those that need no writing."""
+        counts: Counter[int] = Counter()  # of the entries that stay
+        # Deleted after the loop: the kernel continues a listing from the last key that it has returned.
+        stale = []  # no longer in the file
+        overruled = []  # denied by the other file, and allowed by this one: allowing wins
+        file_access = NUMBERS[access]
+        for key, entry_access, source, _ in self._entries():
+            prefix = canonical(key)
+            from_file = source != COMMAND
+            if from_file and entry_access == file_access and prefix not in unwritten:
+                stale.append(key)
+            elif from_file and entry_access == DENIED and file_access == ALLOWED and prefix in unwritten:
+                overruled.append(key)
+            else:
+                unwritten.discard(prefix)
+                counts[entry_access] += 1
+        self._require_room(counts.total() + len(unwritten))
+
+        room = self._map.max_entries - counts.total() - len(stale) - len(overruled)
+        self._counts = None  # not known if the kernel refuses one of these calls
+        self._delete(overruled)
+        # As far as there is room, new prefixes are stored before stale ones are deleted: they may cover the same clients.
+        keys = iter(unwritten)
+        self._store(islice(keys, room), access, FILE)
+        self._delete(stale)
+        self._store(keys, access, FILE)
+        counts[file_access] += len(unwritten)
+        self._set_counts(counts)
+
+    def _delete(self, keys: Iterable[bytes]) -> None:
+        for batch in _batches(keys):
+            self._map.delete_many(b"".join(batch), len(batch))
+
+    # -- queries and connections -------------------------------------------------------------------------------
+
+    def listings(self, limit: int) -> Listings:
+        """Return the counts, and the ``limit`` prefixes that have matched the most packets."""
+        with self._busy:
+            busiest = nlargest(limit, self._entries(), key=lambda entry: entry[3]) if limit else []
+            counts = self._counted()
+        return Listings(
+            denied=counts[DENIED],
+            allowed=counts[ALLOWED],
+            everybody_denied=self.everybody_denied,
+            first=tuple(
+                Listing(prefix=text_of(key), access=ACCESS_OF[access], packets=packets, from_file=source != COMMAND)
+                for key, access, source, packets in busiest
+            ),
+        )
+
+    def is_denied(self, address: bytes) -> bool:
+        """Whether the client with this address (16 bytes) is denied."""
+        return self._access_of(KEY.pack(ADDRESS_BITS, address)) == DENIED
+
+    def end_connections(self) -> Ended:
+        """Delete the connections of denied clients; return how many were open."""
+        denied: dict[bytes, bool] = {}  # most clients have many connections, and each look-up is a system call
+        ended: Counter[bytes] = Counter()
+        now = self._instance.jiffies()
+        for place, entry in self._instance.entries():
+            client = bytes(entry.client.bytes)
+            if client not in denied:
+                denied[client] = self.is_denied(client)
+            if denied[client] and self._instance.delete(place, entry.client_port) and _is_open(entry, now):
+                ended[client] += 1
+        return Ended(clients=len(ended), connections=ended.total())
+
+
+def _is_open(entry: Connection, now: int) -> bool:
+    """Whether a client would notice the deletion of a connection."""
+    if entry.flags & ConnectionFlag.TEMPLATE or signed(entry.expires - now) <= 0:
+        return False
+    return entry.protocol != IPPROTO_TCP or entry.state not in (TcpState.TIME_WAIT, TcpState.CLOSE)
+
+
+def _batches(keys: Iterable[bytes]) -> Iterator[list[bytes]]:
+    remaining = iter(keys)
+    while batch := list(islice(remaining, BATCH)):
+        yield batch
+
+
+def _report(part: AccessPart, tally: Tally) -> ListRead:
+    if tally.is_no_list:
+        return ListRead(mistakes=f"{tally.mistakes()}; as no line is right, what it had before counts")
+    verb = "denied" if part.access is Access.DENY else "always allowed"
+    mistakes = tally.mistakes() and f"{tally.mistakes()}; the other lines count"
+    return ListRead(f"{part.file}: {tally.prefixes} prefixes are {verb}" if part.file else "", mistakes)

@@ -1,0 +1,402 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Opens connections: checks the packet, picks a server (by template, else by the scheduler), and inserts the entry. */
+#pragma once
+#include "parse.h"
+#include "schedule.h"
+#include "service.h"
+#include "tcp_state.h"
+
+#define FTP_DATA be16(20)
+
+/* GO_ON if the packet may open a connection, else the reason why not. */
+INLINE enum reason may_open(const struct packet *p, const struct service *service)
+{
+	if (service->flags & SERVICE_CLOSED)
+		return PASS_CLOSED;
+	if (p->quoted)
+		return PASS_NO_CONNECTION;
+	if (p->source_port == FTP_DATA)
+		return PASS_FTP_DATA;
+	if (p->fragment == LATER_FRAGMENT)
+		return DROP_FRAGMENT;
+	if (p->protocol != IPPROTO_TCP)
+		return GO_ON;
+	if (p->tcp_flags & TCP_RST)
+		return PASS_NO_CONNECTION;
+	if (!(p->tcp_flags & TCP_SYN) && !(p->flags & SETTING_SLOPPY_TCP))
+		return PASS_NO_CONNECTION;
+	return GO_ON;
+}
+
+/* Fills in the key of the template of `p`'s client. */
+INLINE void describe_template(const struct packet *p, const struct service *service, struct connection *t)
+{
+	__builtin_memset(t, 0, sizeof(*t));
+	t->client.half[0] = p->source.half[0] & service->mask.half[0];
+	t->client.half[1] = p->source.half[1] & service->mask.half[1];
+	t->virtual = service->address;
+	t->virtual_port = service->port;
+	t->protocol = service->protocol;
+	t->flags = CONNECTION_TEMPLATE;
+}
+
+/* Whether a template's server can still be used. */
+INLINE int usable(const struct packet *p, const struct connection *t, const struct server *s)
+{
+	if (s->generation != t->generation || s->is_spared)
+		return 0;
+	return s->weight || !(p->flags & SETTING_EXPIRE_QUIESCENT);
+}
+
+/*
+ * Template lookup: returns the server of the client's template, or 0 when there is no template or its server was removed. The
+ * template's slot + 1 is left in the scratch's `fresh.master`. A template whose server was removed is deleted.
+ */
+GLOBAL __u32 lookup_template(__u32 service_number)
+{
+	struct service *service = service_at(service_number);
+	struct settings *settings = the_settings();
+	struct scratch *work = the_scratch(0);
+	struct packet *p = the_packet();
+	struct connection *t;
+	__u32 number, place;
+	struct server *s;
+
+	if (!service || !settings || !work || !p)
+		return 0;
+	describe_template(p, service, &work->template);
+	place = find(settings, p, &work->template, template_hash(settings, &work->template), TEMPLATE, 0);
+	t = at_place(place);
+	if (!t)
+		return 0;
+	number = t->server;
+	s = bpf_map_lookup_elem(&servers, &number);
+	if (!s || !usable(p, t, s)) {
+		delete(place, 0, 0);
+		return 0;
+	}
+	t->expires = p->now + service->persistence;
+	ADD(t->master, 1);
+	work->fresh.master = place + 1;
+	return number;
+}
+
+/* Inserts a template for the client and its server. Returns its slot, or NOWHERE. */
+GLOBAL __u32 insert_template(__u32 service_number, __u32 server_number)
+{
+	struct service *service = service_at(service_number);
+	struct server *s = bpf_map_lookup_elem(&servers, &server_number);
+	struct scratch *work = the_scratch(0);
+	struct packet *p = the_packet();
+
+	if (!service || !s || !work || !p)
+		return NOWHERE;
+	describe_template(p, service, &work->fresh);
+	work->fresh.server = server_number;
+	work->fresh.generation = s->generation;
+	work->fresh.expires = p->now + service->persistence;
+	work->fresh.master = 1;
+	return insert(p->now, 0);
+}
+
+/*
+ * Whether the packet repeats the SYN of `former`, whose entry it has just ended: the client has sent that SYN and a reset, nothing else.
+ * It does so when the server still has an earlier connection of the local port in TIME_WAIT, and acknowledges that one (RFC 9293
+ * §3.5.1). The reset has ended it, so this port of this server is the one that is sure to work.
+ */
+INLINE int repeats(const struct packet *p, const struct connection *former)
+{
+	return former->flags & CONNECTION_FULLNAT && former->state == STATE_CLOSE && former->packets == 2 && matches_forward(former, p);
+}
+
+/* Gives the scratch's `fresh` and `translation` a local address and port, by the upper and the lower half of `choice`. */
+GLOBAL int name_port(__u32 choice)
+{
+	struct settings *settings = the_settings();
+	struct scratch *work = the_scratch(0);
+	struct server *s = work ? bpf_map_lookup_elem(&servers, &work->fresh.server) : 0;
+
+	if (!s || !settings || !settings->local_port_count)
+		return 0;
+	if (s->snat_count)
+		work->fresh.snat_address = (__u16)(s->snat_first + (choice >> 16) % s->snat_count);
+	else if (!(work->fresh.flags & CONNECTION_OWN_ADDRESS))
+		return 0;
+	work->fresh.local_port = be16((__u16)(settings->local_port_first + (choice & 0xffff) % settings->local_port_count));
+	translation_of(&work->fresh, s, &work->translation);
+	return 1;
+}
+
+/*
+ * How readily the connection that has a port gives it up, as `rank_of` says; its slot is left in the scratch. TCP keeps its port until a
+ * second after its end. A question keeps it for a second or until it is answered: else the answer would go to another client.
+ */
+GLOBAL __u32 rank_of_port(__u32 choice)
+{
+	struct scratch *work = the_scratch(0);
+	struct packet *p = the_packet();
+	__u32 *place, rank;
+
+	if (!work || !p || !name_port(choice))
+		return 0;
+	place = bpf_map_lookup_elem(&translations, &work->translation);
+	if (!place)
+		return VACANT << IDLE_BITS;
+	work->place = *place;
+	rank = rank_of(work->place, p->now);
+	return (p->protocol == IPPROTO_TCP ? rank >> IDLE_BITS == OVER : rank >> IDLE_BITS != IN_HANDSHAKE) ? rank : 0;
+}
+
+enum taking { REFUSED, RESERVED, MAP_FULL };
+#define E2BIG 7
+
+/* Reserves a port for the scratch's `fresh`, and ends the connection that gives it up. Returns an enum taking. */
+GLOBAL int take_port(__u32 choice)
+{
+	struct scratch *work = the_scratch(0);
+	__u32 rank = rank_of_port(choice), nowhere = NOWHERE;
+	struct connection *e;
+	int error;
+
+	if (!work || !rank)
+		return REFUSED;
+	if (rank != VACANT << IDLE_BITS) {
+		e = at_place(work->place);
+		if (!e || !delete(work->place, e->client_port, 0) || !name_port(choice)) /* deleting uses `translation` too */
+			return REFUSED;
+	}
+	error = bpf_map_update_elem(&translations, &work->translation, &nowhere, BPF_NOEXIST);
+	return !error ? RESERVED : error == -E2BIG ? MAP_FULL : REFUSED;
+}
+
+#define ROOM_TRIES 16 /* random buckets */
+
+/* Deletes a connection with a local port that has ended. `translations` is full long before the table, which has twice the room. */
+GLOBAL int free_translation(__u32 now)
+{
+	struct settings *settings = the_settings();
+	int i;
+
+	for (i = 0; settings && i < ROOM_TRIES; i++) {
+		__u64 weakest = weakest_in(first_choice(settings, bpf_get_prandom_u32()), now);
+		struct connection *e = at_place(weakest);
+
+		if (e && e->flags & CONNECTION_FULLNAT && weakest >> 32 >= JUST_OVER << IDLE_BITS)
+			return delete(weakest, e->client_port, 0);
+	}
+	return 0;
+}
+
+#define PORT_TRIES 24 /* random ports tried at a time: with nine of ten in use, one time in thirteen none of them is unused */
+
+/*
+ * Chooses an unused port if it meets one, else the one that has rested longest: the server keeps a closed connection in TIME_WAIT for a
+ * minute, and may take a SYN from its port for an old segment.
+ */
+GLOBAL __u32 choose_port(void)
+{
+	__u64 best = 0;
+	int i;
+
+	for (i = 0; i < PORT_TRIES && best >> 32 != VACANT << IDLE_BITS; i++) {
+		__u32 choice = bpf_get_prandom_u32();
+		__u64 candidate = (__u64)rank_of_port(choice) << 32 | choice;
+
+		if (candidate > best)
+			best = candidate;
+	}
+	return best;
+}
+
+/*
+ * Reserves a port towards its server for the scratch's `fresh`: of one of the server's SNAT addresses or, with CONNECTION_OWN_ADDRESS, of
+ * the client. Returns 0 when none is free.
+ */
+INLINE int reserve_port(const struct settings *settings, const struct packet *p, const struct server *s, const struct connection *former)
+{
+	int taking;
+
+	if (repeats(p, former))
+		taking = take_port((former->snat_address - s->snat_first) << 16 | (__u16)(be16(former->local_port) - settings->local_port_first));
+	else
+		taking = take_port(choose_port());
+	if (taking == MAP_FULL)
+		free_translation(p->now);
+	return taking == RESERVED || take_port(choose_port()) == RESERVED; /* another CPU may have chosen the same port */
+}
+
+/*
+ * Whether the scratch's `fresh` would look to its server like another connection: the client uses one port for two virtual addresses
+ * or ports that share a server. The server's packets could not be told apart.
+ */
+GLOBAL int has_double(__u32 server_number)
+{
+	struct server *s = bpf_map_lookup_elem(&servers, &server_number);
+	struct settings *settings = the_settings();
+	struct scratch *work = the_scratch(0);
+	struct packet *p = the_packet();
+	struct packet answer = {};
+
+	if (!s || !settings || !work || !p)
+		return 0;
+	answer.source = s->address;
+	answer.source_port = server_port(&work->fresh, s);
+	answer.destination = work->fresh.client;
+	answer.destination_port = work->fresh.client_port;
+	answer.protocol = work->fresh.protocol;
+	answer.now = p->now;
+	return find_reverse(settings, &answer, 0) != NOWHERE || find_translation(&answer) != NOWHERE;
+}
+
+/* Fills in the connection of `p` to server `number`. */
+INLINE void describe(const struct settings *settings, const struct packet *p, const struct service *service, struct connection *c,
+		     __u32 number, const struct server *s)
+{
+	__builtin_memset(c, 0, sizeof(*c));
+	c->client = p->source;
+	c->virtual = p->destination;
+	c->client_port = p->source_port;
+	c->virtual_port = p->destination_port;
+	c->protocol = p->protocol;
+	c->server = number;
+	c->generation = s->generation;
+	c->packets = 1;
+	/* A socket of this node takes a client's packets as they are, unless it is one of the other IP version. */
+	if (s->forwarding == FORWARDING_DR || s->forwarding == FORWARDING_TUN || (s->is_local && !crosses(p, &s->address)))
+		c->flags |= CONNECTION_NO_OUTPUT;
+	else if (s->forwarding == FORWARDING_FULLNAT)
+		c->flags |= CONNECTION_FULLNAT;
+	if (p->origin == HERE)
+		c->flags |= CONNECTION_FROM_HERE;
+	if (service->flags & SERVICE_ANY_PORT || (service->port && service->port != p->destination_port))
+		c->flags |= CONNECTION_KEEP_PORT;
+	if (p->protocol == IPPROTO_TCP) {
+		enum tcp_view view = c->flags & CONNECTION_NO_OUTPUT ? VIEW_INPUT_ONLY : VIEW_INPUT;
+
+		c->state = next_tcp_state(settings, STATE_NONE, p->tcp_flags, view);
+		if (is_active_state(c->state))
+			c->flags |= CONNECTION_ACTIVE;
+	} else {
+		c->state = STATE_UDP;
+	}
+	c->expires = expiry(settings, c->state, p->now);
+}
+
+/* Inserts the packet's connection to a server, controlled by the template in slot `master` - 1 (0: none). */
+GLOBAL int insert_connection(__u32 service_number, __u32 server_number, __u32 master)
+{
+	struct server *s = bpf_map_lookup_elem(&servers, &server_number);
+	struct service *service = service_at(service_number);
+	struct settings *settings = the_settings();
+	struct scratch *work = the_scratch(0);
+	struct packet *p = the_packet();
+	__u32 place, fullnat;
+
+	if (!s || !service || !settings || !work || !p)
+		return DROP_ORPHAN;
+	describe(settings, p, service, &work->fresh, server_number, s);
+	work->fresh.master = master;
+	if (!(work->fresh.flags & (CONNECTION_NO_OUTPUT | CONNECTION_FULLNAT)) && has_double(server_number))
+		work->fresh.flags |= CONNECTION_FULLNAT | CONNECTION_OWN_ADDRESS;
+	fullnat = work->fresh.flags & CONNECTION_FULLNAT;
+	if (fullnat && !reserve_port(settings, p, s, &work->former))
+		return DROP_NO_LOCAL_PORT;
+	place = insert(p->now, 0);
+	if (fullnat) {
+		translation_of(&work->fresh, s, &work->translation);
+		if (place == NOWHERE)
+			bpf_map_delete_elem(&translations, &work->translation);
+		else
+			bpf_map_update_elem(&translations, &work->translation, &place, BPF_EXIST);
+	}
+	if (place == NOWHERE)
+		return DROP_TABLE_FULL;
+	work->place = place;
+	count_connection(server_number);
+	if (unlikely(p->flags & SETTING_LIMITS) && is_answered(&work->fresh))
+		note_end(&work->fresh);
+	if (unlikely(p->flags & SETTING_SYNC))
+		maybe_sync(place, 0);
+	return GO_ON;
+}
+
+/* The server of the SYN that the packet repeats, if it still takes connections of the service; else 0. */
+GLOBAL __u32 former_server(__u32 service_number)
+{
+	struct scratch *work = the_scratch(0);
+	struct packet *p = the_packet();
+	struct server *s;
+
+	if (!work || !p || !repeats(p, &work->former))
+		return 0;
+	s = bpf_map_lookup_elem(&servers, &work->former.server);
+	if (!s || s->generation != work->former.generation || s->service != service_number || !s->weight || s->overloaded)
+		return 0;
+	return work->former.server;
+}
+
+/* The server for a new connection: that of the client's template, else the scheduler's pick; 0 when there is none. */
+INLINE __u32 choose(const struct packet *p, struct service *service, __u32 service_number, struct scratch *work, __u32 *master)
+{
+	__u32 number = 0, place;
+
+	if (service->persistence) {
+		number = lookup_template(service_number);
+		*master = work->fresh.master;
+	} else if (unlikely(work->former.state == STATE_CLOSE)) {
+		number = former_server(service_number);
+	}
+	if (number)
+		return number;
+	number = pick(service, service_number, p);
+	*master = 0;
+	if (!number) {
+#ifndef RELEVO_XDP /* TC sends the refusal, and so it sees the packet too */
+		ADD(service->refused, 1);
+#endif
+		return 0;
+	}
+	if (service->persistence) {
+		place = insert_template(service_number, number);
+		if (place == NOWHERE)
+			count(COUNT_TEMPLATE_FULL);
+		*master = place + 1; /* NOWHERE + 1 is 0: no template */
+	}
+	return number;
+}
+
+/* Opens a connection for the packet. Its server and slot are left in the scratch's `fresh.server` and `place`. */
+GLOBAL int open_connection(__u32 service_number)
+{
+	struct service *service = service_at(service_number);
+	struct scratch *work = the_scratch(0);
+	struct packet *p = the_packet();
+	__u32 master = 0, number, inserted;
+	enum reason reason;
+
+	if (!service || !work || !p)
+		return PASS_NOT_OURS;
+	reason = may_open(p, service);
+	if (reason != GO_ON)
+		return reason;
+	number = choose(p, service, service_number, work, &master);
+	if (!number)
+		return service->flags & SERVICE_RESET && p->protocol == IPPROTO_TCP ? REFUSED_WITH_RESET : REFUSED_NO_DESTINATION;
+	work->fresh.server = number;
+	work->place = NOWHERE;
+	if (service->flags & SERVICE_ONE_PACKET && p->protocol == IPPROTO_UDP) {
+		count_connection(number);
+		reason = GO_ON;
+		inserted = 0;
+	} else {
+		reason = insert_connection(service_number, number, master);
+		inserted = reason == GO_ON;
+	}
+	if (!inserted && master) {
+		struct connection *t = at_place(master - 1);
+
+		if (t && t->master)
+			ADD(t->master, -1);
+	}
+	return reason;
+}

@@ -1,0 +1,85 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Limits for each source of a service: new connections a second, by a bucket of tokens, and open ones (source_state.h). */
+#pragma once
+#include "connection_create.h"
+#include "source_state.h"
+
+#define CENSUS_LIFE 30 /* seconds after which a count is no longer believed: the daemon does not run */
+
+/* Takes a token. Returns whether there was one. */
+INLINE int take_token(struct source *s, const struct limit *l, __u32 now, __u32 hz)
+{
+	__u64 most = (__u64)l->burst * hz, tokens = s->tokens + (__u64)(now - s->refilled) * l->rate;
+
+	if (tokens > most)
+		tokens = most;
+	s->refilled = now;
+	s->tokens = tokens < hz ? tokens : tokens - hz;
+	return tokens >= hz;
+}
+
+/* Open connections of a source: those of the last whole census, and what was opened and ended since that began. */
+INLINE __u32 open_connections(struct source *s, const struct census *c)
+{
+	struct share *last = share_of(s, c->done);
+	__s32 found = last->open + last->opened - last->ended;
+
+	if (c->begun != c->done) {
+		last = share_of(s, c->begun);
+		found += last->opened - last->ended;
+	}
+	return found > 0 ? found : 0;
+}
+
+/* GO_ON if the packet's source may open a connection to a service, else the reason why not. */
+GLOBAL int exceeds_limit(__u32 service_number)
+{
+	struct limit *l = bpf_map_lookup_elem(&limits, &service_number);
+	struct service *service = service_at(service_number);
+	struct settings *settings = the_settings();
+	struct census *c = the_census();
+	struct packet *p = the_packet();
+	int reason = GO_ON, lasts;
+	struct source *s;
+
+	if (!l || !service || !settings || !c || !p || !(service->flags & SERVICE_LIMITED) || p->allowed || may_open(p, service) != GO_ON)
+		return GO_ON;
+	s = source_of(service_number, l, &p->source, p->now, settings->hz);
+	if (!s)
+		return GO_ON;
+	lasts = !(service->flags & SERVICE_ONE_PACKET) || p->protocol != IPPROTO_UDP;
+	if (lasts && l->open && p->now - c->at < CENSUS_LIFE * settings->hz && open_connections(s, c) >= l->open)
+		reason = DROP_SOURCE_OPEN;
+	else if (l->rate && !take_token(s, l, p->now, settings->hz))
+		reason = DROP_SOURCE_RATE;
+	if (reason == GO_ON) {
+		if (lasts)
+			ADD(share_of(s, c->begun)->opened, 1);
+		return GO_ON;
+	}
+	ADD(s->refused, 1);
+	ADD(l->refused, 1);
+	l->refused_at = p->now;
+	return reason;
+}
+
+/* Counts the connection in slot `place` in the present census, if it is open. */
+GLOBAL int count_open(__u32 place, __u32 now)
+{
+	const struct connection *e = at_place(place);
+	struct settings *settings = the_settings();
+	struct census *c = the_census();
+	struct source *s;
+	struct limit *l;
+	__u32 service;
+
+	if (!e || !settings || !c || !is_open(settings, e, now))
+		return 0;
+	l = limit_of(e, &service);
+	if (!l)
+		return 0;
+	s = source_of(service, l, &e->client, now, settings->hz);
+	if (s)
+		share_of(s, c->begun)->open += 1;
+	return 0;
+}

@@ -1,0 +1,103 @@
+"""Turns the eBPF programs' counters of dropped packets into metrics, and into events for the administrator.
+
+The counters outlive the daemon in the map ``reasons``. ``counts`` is always that map: a count for each number of ``Reason``.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Sequence
+from typing import Final
+
+from relevo.planes.interface import PlaneEvent
+
+# Why a packet was not simply forwarded: the names of ``bpf/reasons.h``, in its order; a test compares the two.
+
+
+class Reason(enum.IntEnum):
+    """``enum reason``. Metrics and ``status`` show the names in lower case, so they do not change."""
+
+    GO_ON = 0
+    PASS_NOT_IP = 1
+    PASS_NOT_OURS = 2
+    PASS_MALFORMED = 3
+    PASS_MARTIAN = 4
+    PASS_PROTOCOL = 5
+    PASS_NO_CONNECTION = 6
+    PASS_CLOSED = 7
+    PASS_FTP_DATA = 8
+    PASS_LOCAL = 9
+    PASS_SLOW = 10
+    PASS_FILTERS = 11
+    REFUSED_NO_DESTINATION = 12
+    REFUSED_TTL = 13
+    REFUSED_TOO_BIG = 14
+    REFUSED_ORPHAN = 15
+    REFUSED_WITH_RESET = 16
+    REFUSED_STRANGER = 17
+    DROP_TABLE_FULL = 18
+    DROP_NO_LOCAL_PORT = 19
+    DROP_NO_ROUTE = 20
+    DROP_FORWARDING_OFF = 21
+    DROP_FRAGMENT = 22
+    DROP_REWRITE = 23
+    DROP_ORPHAN = 24
+    DROP_REPLY_LIMIT = 25
+    DROP_TOO_BIG = 26
+    DROP_FILTERED = 27
+    DROP_NOT_YET = 28
+    DROP_PROOF = 29
+    DROP_DENIED = 30
+    DROP_SOURCE_RATE = 31
+    DROP_SOURCE_OPEN = 32
+    DROP_LATE = 33
+    AGAIN_HELD = 34
+    AGAIN_RELEASED = 35
+    AGAIN_CUT = 36
+    AGAIN_LATE = 37
+    AGAIN_FROM_STACK = 38
+    COUNT_EVICTED = 39
+    COUNT_SYNC_LOST = 40
+    COUNT_TEMPLATE_FULL = 41
+
+
+REPORTED_DROPS: Final = {
+    Reason.DROP_TABLE_FULL: "new connections dropped, the table is full: raise connection_table_size",
+    Reason.DROP_NO_LOCAL_PORT: "new connections dropped, no local port is left: give lb_kind FULLNAT a local_address_group",
+    Reason.DROP_FORWARDING_OFF: "packets dropped, neither their interface nor lo may forward: set net.ipv4.ip_forward",
+    Reason.DROP_NO_ROUTE: "packets dropped, there is no route to their server or client",
+    Reason.DROP_LATE: "packets dropped that the firewall let in late or in fragments: more came than the daemon sends on",
+    Reason.COUNT_SYNC_LOST: "connections not synced or synced late, the sync ring was full",
+    Reason.COUNT_TEMPLATE_FULL: "persistence templates not made, the table is full: raise connection_table_size",
+}
+"""The log texts of the drop counters that an administrator can act on."""
+FELT_DROPS: Final = (Reason.DROP_TABLE_FULL, Reason.DROP_NO_LOCAL_PORT, Reason.DROP_FORWARDING_OFF)
+"""The drops that certainly affect real clients. A packet without a route may have a forged source."""
+
+
+class Drops:
+    """Remembers what this daemon has reported of the counters."""
+
+    def __init__(self) -> None:
+        self._reported: dict[Reason, int] = {}  # each counter of ``REPORTED_DROPS`` at its last event
+        self._filtered = 0  # the highest count of packets dropped by the firewall
+
+    def counters(self, counts: Sequence[int]) -> dict[str, int]:
+        """Return the counters that are not 0, by their names in metrics."""
+        by_reason = dict(enumerate(counts))
+        # A packet that the firewall still holds counts as dropped until it is let pass. But a metric's counter must never fall.
+        self._filtered = max(self._filtered, counts[Reason.DROP_FILTERED] - counts[Reason.AGAIN_LATE])
+        by_reason[Reason.DROP_FILTERED] = self._filtered
+        return {Reason(number).name.lower(): count for number, count in by_reason.items() if count}
+
+    def new_events(self, counts: Sequence[int]) -> list[PlaneEvent]:
+        """Return an event for each counter of ``REPORTED_DROPS`` that has grown since the last call."""
+        if not self._reported:  # earlier drops were reported by the previous daemon
+            self._reported = {reason: counts[reason] for reason in REPORTED_DROPS}
+        events = []
+        for reason, reported in self._reported.items():
+            if counts[reason] > reported:
+                text = f"{counts[reason] - reported} {REPORTED_DROPS[reason]}"
+                events.append(PlaneEvent(text, about=reason.name.lower(), felt=reason in FELT_DROPS))
+                self._reported[reason] = counts[reason]
+        return events

@@ -1,0 +1,163 @@
+"""Configures and reads the flood protection of the eBPF plane. A service's shield has two optional parts:
+
+    guard    ``syn_proof``: during a SYN flood, a new client must first prove that it owns its address   (``bpf/syn_challenge.h``)
+    limit    ``src_conn_rate``, ``src_conn_cur``: limits for each source prefix                           (``bpf/source_limit.h``)
+
+The eBPF programs raise and lower a guard by themselves, so it also works while no daemon runs. This module only writes their
+settings into memory-mapped maps and reads their counters. Times in the maps are 32-bit jiffies, which wrap around.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import secrets
+import time
+from collections import defaultdict
+from heapq import nlargest
+from typing import Final
+
+from relevo.model import Shield
+from relevo.model.service_table import Offender, ShieldState
+from relevo.planes.ebpf.instance import Instance
+from relevo.planes.ebpf.layout import Guard, Limit, ServiceFlag, ShieldKeys, Source, SourceKey
+from relevo.planes.ebpf.map_entries import mask_bytes
+from relevo.planes.ebpf.mmap_array import Slots
+from relevo.planes.ebpf.prefixes import IPV4_OFFSET, KEY, text_of
+
+KEY_LIFE_S: Final = 3600.0
+"""Seconds after which the key of the challenges is replaced. A client that is being challenged just then is challenged again."""
+HOLD_S: Final = 60
+"""``SHIELD_HOLD``: seconds for which a guard stays up after the rate of SYNs was last above its threshold."""
+LATELY_S: Final = 60.0
+"""Seconds for which the status names the sources that were refused."""
+MAX_OFFENDERS: Final = 5
+BATCH: Final = 4096
+"""Entries of the map of sources that one system call reads."""
+
+
+class Shields:
+    """The shields of all services. ``number`` is always the index of a service in the maps."""
+
+    def __init__(self, instance: Instance) -> None:
+        self._instance = instance
+        self._guards = Slots(instance.maps["guards"], Guard)
+        self._limits = Slots(instance.maps["limits"], Limit)
+        self._keys = ShieldKeys.from_buffer(instance.maps["shield_keys"].mapped())
+        self._renewed_at: float | None = None  # ``None``: the key is a previous daemon's, of unknown age
+        self._times: dict[tuple[int, str], tuple[int, float]] = {}  # the cache of ``_unix_time``
+        self._offenders: dict[int, tuple[Offender, ...]] = {}  # the most refused sources of each service
+
+    # -- settings ----------------------------------------------------------------------------------------------
+
+    def write(self, number: int, old_flags: int, shield: Shield, *, ipv6: bool) -> ServiceFlag:
+        """Write the settings of a service's shield; return the flags that the service needs for it."""
+        flags = ServiceFlag(0)
+        if shield.syn_proof is not None:
+            self._write_guard(number, old_flags, shield.syn_proof)
+            flags |= ServiceFlag.SYN_PROOF
+        if shield.src_conn_rate or shield.src_conn_cur:
+            limit = self._limits[number]
+            if not old_flags & ServiceFlag.LIMITED:
+                ctypes.memset(ctypes.byref(limit), 0, ctypes.sizeof(limit))
+            limit.mask.bytes[:] = mask_bytes(shield.src_prefix_v6 if ipv6 else shield.src_prefix_v4, ipv6)
+            limit.burst, limit.rate, limit.open = shield.src_conn_burst, shield.src_conn_rate, shield.src_conn_cur
+            flags |= ServiceFlag.LIMITED
+        return flags
+
+    def _write_guard(self, number: int, old_flags: int, above: int) -> None:
+        guard = self._guards[number]
+        if not old_flags & ServiceFlag.SYN_PROOF or guard.above != above:  # other edits must not lower a raised guard
+            ctypes.memset(ctypes.byref(guard), 0, ctypes.sizeof(guard))
+            guard.since = guard.began = self._instance.jiffies()
+            guard.above = above
+            guard.up = above == 0  # a threshold of 0 keeps the guard up permanently
+        self.renew_keys()
+
+    def read(self, number: int, flags: int, *, ipv6: bool) -> Shield:
+        """Read the settings of a service's shield back from the maps."""
+        syn_proof = int(self._guards[number].above) if flags & ServiceFlag.SYN_PROOF else None
+        if not flags & ServiceFlag.LIMITED:
+            return Shield(syn_proof=syn_proof)
+        limit = self._limits[number]
+        length = _prefix_length(limit)
+        prefix = {"src_prefix_v6": length} if ipv6 else {"src_prefix_v4": length - IPV4_OFFSET}
+        return Shield(
+            syn_proof=syn_proof,
+            src_conn_rate=int(limit.rate),
+            src_conn_burst=int(limit.burst),
+            src_conn_cur=int(limit.open),
+            **prefix,
+        )
+
+    def renew_keys(self) -> None:
+        """Replace the key of the challenges if it is an hour old, or left by a previous daemon."""
+        now = time.monotonic()
+        if self._renewed_at is None or now - self._renewed_at >= KEY_LIFE_S:
+            self._renewed_at = now
+            self._keys.key[0], self._keys.key[1] = secrets.randbits(64), secrets.randbits(64)
+
+    # -- status ------------------------------------------------------------------------------------------------
+
+    def state(self, number: int, flags: int) -> ShieldState | None:
+        """Return the state and counters of a service's shield; ``None`` if it has no shield."""
+        if not flags & (ServiceFlag.SYN_PROOF | ServiceFlag.LIMITED):
+            return None
+        guard, limit = self._guards[number], self._limits[number]
+        until, now = guard.until, self._instance.jiffies()  # in this order: a flood moves ``until`` on
+        guarded = bool(flags & ServiceFlag.SYN_PROOF)
+        # The programs run only when a SYN arrives. Until the next one, an expired guard still has ``up``, and its rate is stale.
+        longest = HOLD_S * self._instance.settings.hz  # an ``until`` further ahead is in the past: jiffies wrap around
+        is_held = not guard.above or (until - now) & 0xFFFFFFFF <= longest
+        up = guarded and bool(guard.up) and is_held
+        has_fresh_rate = guarded and self._age_s(guard.began, now) < 2
+        has_refused = bool(flags & ServiceFlag.LIMITED and limit.refused)
+        return ShieldState(
+            up=up,
+            above=int(guard.above) if guarded else None,
+            since_at=self._unix_time(number, "up", guard.since, now) if up else None,
+            strangers_per_s=int(guard.rate) if has_fresh_rate else 0,
+            asked=int(guard.asked) if guarded else 0,
+            proven=int(guard.proven) if guarded else 0,
+            refused=int(limit.refused) if has_refused else 0,
+            refused_at=self._unix_time(number, "refused", limit.refused_at, now) if has_refused else None,
+            offenders=self._offenders.get(number, ()) if self.refuses(number, flags) else (),
+        )
+
+    def refuses(self, number: int, flags: int) -> bool:
+        """Whether a service has refused a source within ``LATELY_S``."""
+        if not flags & ServiceFlag.LIMITED:
+            return False
+        limit = self._limits[number]
+        return bool(limit.refused) and self._age_s(limit.refused_at, self._instance.jiffies()) < LATELY_S
+
+    def look_for_offenders(self) -> None:
+        """Find the most refused sources of each service. With a hundred thousand sources this takes a tenth of a second."""
+        refusals: defaultdict[int, list[tuple[int, bytes]]] = defaultdict(list)
+        for keys, values in self._instance.maps["sources"].batches(BATCH):
+            for index in range(len(values) // ctypes.sizeof(Source)):
+                refused = Source.from_buffer_copy(values, index * ctypes.sizeof(Source)).refused
+                if refused:
+                    key = SourceKey.from_buffer_copy(keys, index * ctypes.sizeof(SourceKey))
+                    refusals[key.service].append((refused, bytes(key.client.bytes)))
+        self._offenders = {number: self._worst(number, sources) for number, sources in refusals.items()}
+
+    def _worst(self, number: int, sources: list[tuple[int, bytes]]) -> tuple[Offender, ...]:
+        length = _prefix_length(self._limits[number])
+        worst = nlargest(MAX_OFFENDERS, sources)
+        return tuple(Offender(source=text_of(KEY.pack(length, client)), refused=refused) for refused, client in worst)
+
+    def _age_s(self, jiffies: int, now: int) -> float:
+        return float(((now - jiffies) & 0xFFFFFFFF) / self._instance.settings.hz)
+
+    def _unix_time(self, number: int, event: str, jiffies: int, now: int) -> float:
+        """Convert the time of an event to Unix seconds, once: a new conversion would give a slightly different result."""
+        cached_jiffies, moment = self._times.get((number, event), (None, 0.0))
+        if cached_jiffies != jiffies:
+            moment = time.time() - self._age_s(jiffies, now)
+            self._times[number, event] = jiffies, moment
+        return moment
+
+
+def _prefix_length(limit: Limit) -> int:
+    """Return the length of a limit's mask, out of 128 bits."""
+    return int.from_bytes(bytes(limit.mask.bytes), "big").bit_count()

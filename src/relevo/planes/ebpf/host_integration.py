@@ -1,0 +1,194 @@
+"""Fits the eBPF plane to its host, and keeps it so while the host changes. Each concern has a module of its own:
+
+    attach        the programs are attached to every interface
+    filters       the firewall decides on new connections
+    policies      packets to networks that IPsec guards go through the kernel's stack
+    forwarding    ``lo`` has the sysctls that the programs need
+    local_ports   FULLNAT has ports that the kernel gives to nobody else
+
+The kernel announces most changes by netlink. For the others, such as rules of iptables, ``review`` runs every few seconds.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+import time
+from collections.abc import Callable, Iterable
+from ipaddress import IPv4Network, IPv6Network
+from typing import Final
+
+from relevo.host.network.netlink import ROUTE, XFRM, ask_once
+from relevo.host.network.netlink_monitor import Changes
+from relevo.planes.ebpf import loopback_sysctls
+from relevo.planes.ebpf.attach import Attacher
+from relevo.planes.ebpf.instance import Instance
+from relevo.planes.ebpf.layout import mapped
+from relevo.planes.ebpf.local_ports import LocalPorts
+from relevo.planes.ebpf.netfilter import Filters
+from relevo.planes.ebpf.syscall import Map
+from relevo.planes.ebpf.table import Table
+from relevo.planes.interface import PlaneEvent
+from relevo.planes.threads import in_thread
+from relevo.wire import xfrm
+
+# Multicast groups of rtnetlink.
+LINK_CHANGES: Final = 0x1  # RTMGRP_LINK
+ADDRESS_CHANGES: Final = 0x10 | 0x40 | 0x100 | 0x400  # RTMGRP_IPV4_IFADDR, IPV4_ROUTE, IPV6_IFADDR, IPV6_ROUTE
+
+
+class Surroundings:
+    """The host of an instance. Callers of ``review`` and ``follow`` hold the plane's lock, ``busy``. Events go to ``report``."""
+
+    def __init__(
+        self, instance: Instance, table: Table, hooks: str, busy: asyncio.Lock, report: Callable[[list[PlaneEvent]], None]
+    ) -> None:
+        self._table = table
+        self._busy = busy
+        self._report = report
+        self._last_events: list[PlaneEvent] = []  # of the last ``follow``
+        self.attacher = Attacher(instance, hooks)
+        self._filters = Filters(instance)
+        self._policies = Policies(instance.maps["policies"], instance.maps["neighbours"])
+        self._any_source = loopback_sysctls.AnySource()
+        self._local_ports = LocalPorts()
+        self._addresses = Changes(ROUTE, ADDRESS_CHANGES, self._on_address_change)
+        self._addresses_changed = False
+        self._links = Changes(ROUTE, LINK_CHANGES, self._on_link_change)
+        self._links_changed = False
+        self._attaching: asyncio.Task[None] | None = None
+
+    async def review(self) -> None:
+        """Bring everything up to date: the host's settings, the attachments, and what the table knows of the node's addresses."""
+        await self.follow()  # first: the choice of hooks depends on ``Filters.missing``
+        self._links.follow()
+        await self._attach()
+        if self._addresses_changed:
+            self._addresses_changed = False
+            await in_thread(self._table.follow_addresses)
+
+    async def follow(self) -> None:
+        """Set on the host what the table needs there, and subscribe to the host's changes."""
+        self._policies.follow()
+        self._addresses.follow()
+        self._any_source.accept()
+        families = self._table.families()
+        events = loopback_sysctls.allow_look_ups(families)
+        events += await self._filters.follow(marks=self._table.has_marks, ipv6=6 in families)
+        if self._table.replaces_clients:
+            ports, event = self._local_ports.claim()
+            self._table.use_local_ports(ports)
+            if event is not None:
+                events.append(event)
+        # A problem (``about``) is repeated while it lasts; a line for the log is given once.
+        self._report([event for event in events if event.about or event not in self._last_events])
+        self._last_events = events
+
+    def _on_address_change(self) -> None:
+        self._addresses_changed = True
+
+    def _on_link_change(self) -> None:
+        """Attach without waiting for ``review``: the connections of a recreated interface stall until it has the program."""
+        self._links_changed = True
+        if self._attaching is None or self._attaching.done():
+            self._attaching = asyncio.create_task(self._attach_while_changing())
+
+    async def _attach_while_changing(self) -> None:
+        while self._links_changed:
+            async with self._busy:
+                begun = time.monotonic()
+                if self._links_changed:  # ``review`` may have attached while this task waited for the lock
+                    with contextlib.suppress(OSError):  # the next ``review`` meets the error again, and raises it
+                        await self._attach()
+            await asyncio.sleep(time.monotonic() - begun)  # where containers come and go, half the time is left for the table
+
+    async def _attach(self) -> None:
+        self._links_changed = False
+        # Without a program behind the firewall, only filters of ``tc`` can set firewall marks, and must run before ours.
+        behind_filters = self._table.has_marks and bool(self._filters.missing)
+        self._report(await in_thread(self.attacher.audit, behind_filters=behind_filters))
+
+    async def _stop_attaching(self) -> None:
+        self._links.close()
+        if self._attaching is not None and self._attaching.cancel():
+            await asyncio.wait({self._attaching})
+
+    async def close(self) -> None:
+        """Stop following the host. The programs stay attached, and the sysctls set."""
+        await self._stop_attaching()
+        self._filters.close()
+        self._policies.close()
+        self._addresses.close()
+
+    async def leave(self) -> None:
+        """Stop following the host, put its sysctls back, and detach all programs."""
+        await self._stop_attaching()
+        self._filters.detach()
+        await self.close()
+        self._any_source.restore()
+        self._local_ports.restore()
+        loopback_sysctls.restore()
+        await in_thread(self.attacher.detach)
+
+
+def local_address_towards(address: str) -> str:
+    """Return the source address of this node's packets to ``address``; the unspecified address without a route.
+
+    For an address of this node it is that address, also where the kernel would take the first one of its interface.
+    """
+    family = socket.AF_INET6 if ":" in address else socket.AF_INET
+    with socket.socket(family, socket.SOCK_DGRAM) as probe:
+        if family == socket.AF_INET:
+            with contextlib.suppress(OSError):  # only an address of this node names an interface; bind(2) may take any
+                probe.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton(address))
+                return address
+        try:
+            probe.connect((address, 9))  # sends nothing: the kernel only looks the route up, for any port
+        except OSError:
+            return "::" if ":" in address else "0.0.0.0"  # noqa: S104 - not a listening address
+        return str(probe.getsockname()[0])
+
+
+# Tells the programs of IPsec policies: packets to a network that one of them guards go through the kernel's stack.
+
+
+_LISTED: Final = b"\1\0\0\0"
+"""The value of every network: the programs only look whether there is one."""
+
+
+class Policies:
+    """The map ``policies``, in step with those of this network namespace. ``neighbours`` are the programs' cached routes."""
+
+    def __init__(self, policies: Map, neighbours: Map) -> None:
+        self._policies, self._neighbours = policies, neighbours
+        self._changes = Changes(XFRM, xfrm.POLICY_CHANGES, self._read)
+
+    def follow(self) -> None:
+        """Follow the policies while the running loop runs."""
+        self._changes.follow()
+
+    def _read(self) -> None:
+        with contextlib.suppress(OSError):  # a kernel may be without IPsec
+            self._store(xfrm.guarded_networks(ask_once(XFRM, xfrm.list_policies)))
+
+    def _store(self, networks: Iterable[IPv4Network | IPv6Network]) -> None:
+        guarded = {_key(network) for network in networks}
+        present = set(self._policies.keys())
+        for key in present - guarded:
+            self._policies.delete(key)
+        for key in guarded - present:
+            self._policies.update(key, _LISTED)
+        if guarded != present:  # what the programs remember for a tenth of a second would leave in clear
+            for place in range(self._neighbours.max_entries):
+                self._neighbours.update(place.to_bytes(4, "little"), bytes(self._neighbours.value_size))
+
+    def close(self) -> None:
+        """Stop following the policies."""
+        self._changes.close()
+
+
+def _key(network: IPv4Network | IPv6Network) -> bytes:
+    """Return ``struct policy_key``."""
+    bits = network.prefixlen + (96 if network.version == 4 else 0)
+    return bits.to_bytes(4, "little") + mapped(network.network_address.packed)

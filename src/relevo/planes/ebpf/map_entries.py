@@ -1,0 +1,185 @@
+"""Converts services and servers between the model and the structs of the eBPF programs (``bpf/layout.h``).
+
+A daemon that starts reads its table back from the maps, with ``service_entry`` and ``server_entry``. So every field must survive
+the round trip unchanged: otherwise the service would be edited after each restart.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections import Counter
+from ipaddress import IPv4Address
+from typing import Any, Final
+
+import msgspec
+
+from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, Shield, Tunnel
+from relevo.model.service_table import ServerEntry, ServiceEntry, Traffic
+from relevo.planes.ebpf.layout import (
+    SchedulerNumber,
+    ServerValue,
+    ServiceFlag,
+    ServiceKeyValue,
+    ServiceValue,
+    TunnelNumber,
+    address_text,
+    filter_bit,
+    packed,
+    port_from,
+    port_to,
+)
+from relevo.planes.ebpf.requirements import SCHEDULERS, TUNNEL_KINDS
+
+NUMBERS: Final = {name: SchedulerNumber[name.upper()] for name in SCHEDULERS}
+NAMES: Final = {number: name for name, number in NUMBERS.items()}
+PROTOCOLS: Final = {Protocol.TCP: 6, Protocol.UDP: 17}
+PROTOCOL_OF: Final = {number: protocol for protocol, number in PROTOCOLS.items()}
+FORWARDINGS: Final = {Forwarding.NAT: 0, Forwarding.DR: 1, Forwarding.TUN: 2, Forwarding.FULLNAT: 3}
+FORWARDING_OF: Final = {number: forwarding for forwarding, number in FORWARDINGS.items()}
+TUNNELS: Final = {kind: TunnelNumber[kind.name] for kind in TUNNEL_KINDS}
+TUNNEL_OF: Final = {number: kind for kind, number in TUNNELS.items()}
+TABLED: Final = frozenset((SchedulerNumber.SH, SchedulerNumber.DH, SchedulerNumber.MH))
+"""Schedulers that read a hash table."""
+
+_COUNTERS: Final = struct.Struct("<5Q")
+COUNTER_NAMES: Final = ("connections", "packets_in", "packets_out", "bytes_in", "bytes_out")
+
+
+def known_scheduler(name: str) -> SchedulerNumber:
+    """Return the number of a scheduler; wlc for one that this plane lacks."""
+    return NUMBERS.get(name, SchedulerNumber.WLC)
+
+
+class Server(msgspec.Struct, eq=False):
+    """A server of a service."""
+
+    entry: ServerEntry
+    number: int
+    """Its slot in ``servers``."""
+    value: ServerValue
+    """The slot's memory in the map: a change to it takes effect with the next packet."""
+    last_weight: int
+    """Its last weight above 0, by which it keeps its share of a Maglev table while it is drained."""
+
+
+class Service(msgspec.Struct, eq=False):
+    """A service and its servers, newest first."""
+
+    entry: ServiceEntry
+    number: int
+    """Its slot in ``services``."""
+    value: ServiceValue
+    servers: list[Server] = []
+    written: list[int] = []
+    """The slots of the servers in the list that the programs read."""
+    dirty: bool = False
+    """Whether that list must be written again."""
+    spared: dict[Endpoint, Server] = {}
+    """Removed servers that still have their slots, and so their connections."""
+
+    def with_spared(self) -> list[Server]:
+        """Return all servers that may have connections."""
+        return [*self.servers, *self.spared.values()]
+
+    def find(self, endpoint: Endpoint) -> Server | None:
+        return next((server for server in self.servers if server.entry.endpoint == endpoint), None)
+
+
+class AddressFilter:
+    """A Bloom filter with one hash function. The programs consult it first, and skip packets whose address has no bit."""
+
+    def __init__(self, bits: Any) -> None:
+        self._bits = bits
+        self._held: Counter[int] = Counter()  # how many addresses share each bit
+
+    def add(self, address: str) -> None:
+        """Set the bit of an address."""
+        bit = filter_bit(packed(address))
+        self._held[bit] += 1
+        self._bits[bit >> 3] |= 1 << (bit & 7)
+
+    def discard(self, address: str) -> None:
+        """Remove an address; clear its bit when no other address has it."""
+        bit = filter_bit(packed(address))
+        self._held[bit] -= 1
+        if self._held[bit] <= 0:
+            del self._held[bit]
+            self._bits[bit >> 3] &= ~(1 << (bit & 7)) & 0xFF
+
+
+def counter_value(value: int) -> int:
+    """Read a 32-bit counter, clamped at 0: one CPU may count the end of a connection before another has counted its start."""
+    return value if value < 1 << 31 else 0
+
+
+def traffic_of(every_cpu: bytes) -> Traffic:
+    """Return the sum of the ``Counters`` of every CPU."""
+    sums = map(sum, zip(*_COUNTERS.iter_unpack(every_cpu), strict=True))
+    return Traffic(**dict(zip(COUNTER_NAMES, sums, strict=True)))
+
+
+def family_of(key: ServiceKey) -> int:
+    """Return the IP version for a service's key: 4 or 6 for a firewall mark, and 0 otherwise, as the address shows it."""
+    if not key.mark:
+        return 0
+    return 6 if key.is_ipv6 else 4
+
+
+def key_bytes(key: ServiceKey) -> bytes:
+    """Return ``struct service_key``."""
+    value = ServiceKeyValue(family=family_of(key))
+    if key.mark:
+        value.address.bytes[:8] = key.mark.to_bytes(8, "little")
+    else:
+        value.port, value.protocol = port_to(key.endpoint.port), PROTOCOLS[key.protocol]
+        value.address.bytes[:] = packed(key.endpoint.address)
+    return bytes(value)
+
+
+def mask_bytes(prefix: int, ipv6: bool) -> bytes:
+    """Return a netmask of 16 bytes. An IPv4 address is mapped into IPv6, so its bits are the last 32."""
+    bits = prefix if ipv6 else 96 + prefix
+    return ((1 << 128) - (1 << (128 - bits))).to_bytes(16, "big")
+
+
+def is_ipv6(value: ServiceValue) -> bool:
+    return value.family == 6 if value.family else ":" in address_text(bytes(value.address.bytes))
+
+
+def service_entry(value: ServiceValue, hz: int, shield: Shield) -> ServiceEntry:
+    """Read a service back from its slot."""
+    address = address_text(bytes(value.address.bytes))
+    prefix_length = int.from_bytes(bytes(value.mask.bytes), "big").bit_count()
+    scheduler = {SchedulerNumber.SH: "sh", SchedulerNumber.MH: "mh"}.get(value.scheduler, "")
+    flags = []
+    if value.flags & ServiceFlag.FALLBACK:
+        flags.append(f"{scheduler}-fallback")
+    if value.flags & ServiceFlag.HASH_PORT:
+        flags.append(f"{scheduler}-port")
+    if value.family:  # a firewall mark, stored in place of the address
+        key = ServiceKey.of_mark(int(IPv4Address(address)), ipv6=value.family == 6)
+    else:
+        key = ServiceKey(PROTOCOL_OF[value.protocol], Endpoint(address, port_from(value.port)))
+    return ServiceEntry(
+        key=key,
+        scheduler=NAMES[value.scheduler],
+        scheduler_flags=tuple(flags),
+        one_packet=bool(value.flags & ServiceFlag.ONE_PACKET),
+        refuses_by_reset=bool(value.flags & ServiceFlag.RESET),
+        persistence_timeout_s=value.persistence // hz,
+        persistence_granularity=prefix_length if key.is_ipv6 else prefix_length - 96,
+        shield=shield,
+    )
+
+
+def server_entry(value: ServerValue, local_addresses: tuple[str, ...]) -> ServerEntry:
+    """Read a server back from its slot."""
+    return ServerEntry(
+        endpoint=Endpoint(address_text(bytes(value.address.bytes)), port_from(value.port)),
+        weight=value.weight,
+        forwarding=FORWARDING_OF[value.forwarding],
+        tunnel=Tunnel(TUNNEL_OF[TunnelNumber(value.tunnel)], port_from(value.tunnel_port)),
+        local_addresses=local_addresses,
+        upper_threshold=value.upper,
+        lower_threshold=value.lower,
+    )

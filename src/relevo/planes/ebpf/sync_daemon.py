@@ -1,0 +1,364 @@
+"""Synchronisation daemon of the eBPF plane: sends this node's connections, and imports those of other directors.
+
+    programs → ring → ``Exporter`` → ``SyncPeers`` → socket      as master
+    socket → ``SyncPeers`` → ``SyncImport`` → table              as backup
+
+It sends version 1 of IPVS's sync protocol and reads versions 0 and 1, so the other director may use the kernel's IPVS.
+``SyncPeers`` takes part only with ``lvs_sync_key``. Messages are then numbered, acknowledged and authenticated, and all others
+are refused.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+import secrets
+import time
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from relevo.errors import HostError
+from relevo.fsm import sync_states
+from relevo.fsm.sync_peers import SyncPeers
+from relevo.host.files.key_files import key_of
+from relevo.host.sockets.sync_socket import SyncReceiver, SyncSender, interface_index
+from relevo.model.service_table import SyncPeer, SyncRole, SyncState, SyncTask
+from relevo.node.flood_guard import SAMPLE, FloodGuard
+from relevo.planes.ebpf.control_calls import SyncExport
+from relevo.planes.ebpf.instance import Instance
+from relevo.planes.ebpf.sync_export import Exporter
+from relevo.planes.ebpf.sync_import import SyncImport
+from relevo.planes.ebpf.table import Table
+from relevo.wire import ipvs_sync, sync_messages
+from relevo.wire.sync_messages import Message
+
+RECEIVE_LIMIT: Final = 32
+"""Datagrams read in one turn of the event loop."""
+ACK_TIMEOUT_S: Final = 1.0
+"""How long a hand-over waits for the other directors to acknowledge all entries."""
+ACK_POLL_S: Final = 0.005
+WINDOW_S: Final = 0.05
+WINDOW_MESSAGES: Final = 120
+"""Without a key, the most datagrams read in each ``WINDOW_S``: one and a half times the rate of a hand-over of a million
+connections. A datagram of thirty entries takes 0.3 ms."""
+
+
+def _new_guard() -> FloodGuard:
+    """Return a flood guard that limits only forged messages: a sender with the key may send at any rate."""
+    return FloodGuard(sender_per_s=math.inf)
+
+
+class Synchroniser:
+    """Runs the synchronisation of one eBPF instance, from ``match`` to ``close``, on the running event loop.
+
+    ``in_sync`` is called with each change of ``SyncPeers.in_sync``.
+    """
+
+    def __init__(self, instance: Instance, table: Table, task: SyncTask, in_sync: Callable[[bool], None]) -> None:
+        self.task = task
+        self._in_sync = in_sync
+        self._interface_index = 0
+        self._open_problem = self._send_problem = self._sync_problem = ""
+        # Sending.
+        self._exporter = Exporter(instance, self._assemble, self._send)
+        self._sender: SyncSender | None = None
+        self._sent_at: float | None = None
+        # Receiving.
+        self._import = SyncImport(instance, table)
+        self._receivers: list[SyncReceiver] = []
+        self._received_at: float | None = None
+        self._entries_received = 0
+        self._window_at, self._window_messages = 0.0, 0  # the rate limit without a key
+        # Only with a key.
+        self._key = b""
+        self._peers: SyncPeers | None = None
+        self._guard = _new_guard()
+        self._timer: asyncio.TimerHandle | None = None  # for the next deadline of ``_peers``
+        self._sync_task: asyncio.Task[None] | None = None  # sends the whole table
+
+    # -- sockets -----------------------------------------------------------------------------------------------
+
+    @property
+    def problem(self) -> str:
+        """Why synchronisation does not work now; empty when it does."""
+        return self._open_problem or self._send_problem or self._sync_problem
+
+    def match(self, task: SyncTask) -> str:
+        """Open and close sockets to suit ``task``; return the current problem, or an empty string.
+
+        It is called every few seconds, so it also notices an interface that was created anew, on which the old sockets are dead.
+        """
+        index = interface_index(task.interface)
+        if self._open_problem or index != self._interface_index or _socket_settings(task) != _socket_settings(self.task):
+            self._close_sockets()
+        self.task, self._interface_index = task, index
+        self._open_problem = ""
+        try:
+            self._match_peers()
+            if self._guard.expire(time.monotonic()):
+                self._limit_senders()
+            # With a key, both roles need both sockets: a backup sends hellos and requests, and a master receives them.
+            self._match_sender(SyncRole.MASTER in task.roles or bool(task.key_file))
+            self._match_receiver(SyncRole.BACKUP in task.roles or bool(task.key_file))
+        except OSError as error:
+            self._open_problem = f"{task.interface}: {error.strerror or error}"
+        except HostError as error:
+            self._open_problem = f"{error}" + (f" ({error.hint})" if error.hint else "")
+        else:
+            self._match_roles()
+        return self.problem
+
+    def _match_sender(self, needed: bool) -> None:
+        if needed and self._sender is None:
+            task = self.task
+            self._sender = SyncSender(task.interface, task.group, task.port, task.ttl, task.peers)
+        elif not needed and self._sender is not None:
+            self._close_sender()
+
+    def _match_receiver(self, needed: bool) -> None:
+        task = self.task
+        if not needed:
+            self._close_receivers()
+        elif not self._receivers:  # a kernel may send by several ports (sync_ports)
+            for port in range(task.port, min(task.port + task.ports, 65_536)):
+                receiver = SyncReceiver(task.interface, task.group, port, task.peers)
+                self._receivers.append(receiver)
+                asyncio.get_running_loop().add_reader(receiver.fileno(), self._receive, receiver)
+
+    def _match_roles(self) -> None:
+        self._exporter.switch(on=SyncRole.MASTER in self.task.roles)
+        if self._peers is not None:
+            roles = sync_states.SetRoles(SyncRole.MASTER in self.task.roles, SyncRole.BACKUP in self.task.roles)
+            self._perform(self._peers.receive(roles, time.monotonic()))
+
+    def _close_sender(self) -> None:
+        if self._exporter.is_on:  # otherwise the ring may hold a crashed worker's entries, which wait for the next sender
+            self._exporter.switch(on=False)
+        if self._sender is not None:
+            self._sender.close()
+            self._sender = None
+
+    def _close_receivers(self) -> None:
+        while self._receivers:
+            receiver = self._receivers.pop()
+            asyncio.get_running_loop().remove_reader(receiver.fileno())
+            receiver.close()
+        self._guard = _new_guard()
+
+    def _close_sockets(self) -> None:
+        self._close_sender()
+        self._close_receivers()
+
+    def close(self) -> None:
+        """Send the entries left in the ring, and stop."""
+        self._close_sockets()
+        self._exporter.close()
+        self._drop_peers()
+
+    # -- sending -----------------------------------------------------------------------------------------------
+
+    def _assemble(self, entries: Sequence[bytes]) -> list[bytes]:
+        length = self.task.max_length or ipvs_sync.MAX_LENGTH
+        if self._peers is not None:
+            length -= sync_messages.OVERHEAD
+        return list(ipvs_sync.assemble(self.task.sync_id, entries, length))
+
+    def _send(self, message: bytes) -> None:
+        if self._peers is None:
+            self._send_datagram(message)
+        else:
+            self._perform(self._peers.receive(sync_states.SendEntries(message), time.monotonic()))
+
+    def _send_datagram(self, datagram: bytes) -> None:
+        if self._sender is None:
+            return
+        try:
+            self._sender.send(datagram)
+            self._sent_at, self._send_problem = time.time(), ""
+        except OSError as error:  # the interface may be down: the entries are lost, as with IPVS
+            self._send_problem = f"{self.task.interface}: {error.strerror or error}"
+
+    async def complete(self) -> int:
+        """Send every connection, half-open ones too, before a hand-over; return how many entries were sent.
+
+        With a key, peers that have acknowledged everything get only the connections that they lack. This then waits for their
+        acknowledgements, for ``ACK_TIMEOUT_S`` at most.
+        """
+        peers = self._peers
+        if peers is None:
+            return await self._exporter.send_table(SyncExport.HALF_OPEN)
+        before = self._exporter.entries_sent
+        self._perform(peers.receive(sync_states.PrepareHandover(), time.monotonic()))
+        while self._sync_task is not None and peers is self._peers:
+            await asyncio.wait({self._sync_task})
+        until = time.monotonic() + ACK_TIMEOUT_S
+        while not peers.all_acked and peers is self._peers and time.monotonic() < until:
+            await asyncio.sleep(ACK_POLL_S)
+        return self._exporter.entries_sent - before
+
+    # -- receiving ---------------------------------------------------------------------------------------------
+
+    def _receive(self, receiver: SyncReceiver) -> None:
+        entries: list[ipvs_sync.Entry] = []
+        with contextlib.suppress(OSError):  # the interface is gone: the next ``match`` reopens the socket
+            for datagram, source in receiver.receive(RECEIVE_LIMIT):
+                self._window_messages += 1
+                messages = [datagram] if self._peers is None else self._verified(self._peers, datagram, source)
+                for message in messages:
+                    received = ipvs_sync.decode(message, self.task.sync_id)
+                    self._import.refused.update(reason.value for reason in received.refused)
+                    entries += received.entries
+        if entries and SyncRole.BACKUP in self.task.roles:
+            self._received_at = time.time()
+            self._entries_received += len(entries)
+            self._import.receive(entries, time.monotonic())
+        if self._peers is None:
+            self._pause_if_flooded(receiver)
+
+    def _pause_if_flooded(self, receiver: SyncReceiver) -> None:
+        """Rate-limit unauthenticated datagrams, which any host can forge. In the pause the kernel queues or drops them."""
+        loop = asyncio.get_running_loop()
+        now = loop.time()
+        if now - self._window_at >= WINDOW_S:
+            self._window_at, self._window_messages = now, 0
+        elif self._window_messages >= WINDOW_MESSAGES:
+            loop.remove_reader(receiver.fileno())
+            loop.call_at(self._window_at + WINDOW_S, self._resume, receiver)
+
+    def _resume(self, receiver: SyncReceiver) -> None:
+        if receiver in self._receivers:
+            asyncio.get_running_loop().add_reader(receiver.fileno(), self._receive, receiver)
+
+    def _verified(self, peers: SyncPeers, datagram: bytes, source: str) -> list[bytes]:
+        """Verify a datagram; return the IPVS sync messages to import."""
+        message = sync_messages.verify(datagram, self._key)
+        verified = isinstance(message, Message)
+        if self._guard.take(source, useful=verified, trusted=lambda: self.task.peers, now=time.monotonic()):
+            self._limit_senders()
+        if not isinstance(message, Message):
+            self._import.refused[message.value] += 1
+            return []
+        return self._perform(peers.receive(sync_states.MessageReceived(message, source), time.monotonic()))
+
+    def _limit_senders(self) -> None:
+        """Set or clear the socket filter that the flood guard asks for: each forged message would cost a digest."""
+        for receiver in self._receivers:
+            with contextlib.suppress(OSError):
+                receiver.limit(self._guard.limited_to, SAMPLE)
+
+    def table_changed(self, *, added: bool) -> None:
+        """Follow a change of the table, timeouts or sysctls. ``added``: entries that waited for a server may now have it."""
+        if added:
+            self._import.table_changed(time.monotonic())
+        else:
+            self._import.forget_targets()
+
+    # -- directors that share a key ----------------------------------------------------------------------------
+
+    def _match_peers(self) -> None:
+        key = key_of(self.task.key_file) if self.task.key_file else b""  # a reload may have changed it
+        if key == self._key and (self._peers is None or self._peers.sync_id == self.task.sync_id):
+            return
+        self._drop_peers()
+        self._guard = _new_guard()
+        self._limit_senders()
+        self._key = key
+        if key:
+            session = secrets.token_bytes(sync_messages.SESSION_BYTES)
+            self._peers = SyncPeers(session, self.task.sync_id, time.monotonic())
+            self._schedule_peers(self._peers)
+
+    def _drop_peers(self) -> None:
+        """Forget all peers, and cancel the sync that is being sent to them."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        if self._sync_task is not None:
+            self._sync_task.cancel()
+            self._sync_task = None
+        if self._peers is not None and self._peers.in_sync:
+            self._in_sync(False)
+        self._peers = None
+
+    def _schedule_peers(self, peers: SyncPeers) -> None:
+        pause = peers.deadline() - time.monotonic()
+        self._timer = asyncio.get_running_loop().call_later(pause, self._expire, peers)
+
+    def _expire(self, peers: SyncPeers) -> None:
+        self._perform(peers.expire(time.monotonic()))
+        self._schedule_peers(peers)
+
+    def _perform(self, effects: Sequence[sync_states.Effect]) -> list[bytes]:
+        """Execute the effects of ``SyncPeers``; return the IPVS sync messages to import."""
+        messages = []
+        for effect in effects:
+            match effect:
+                case sync_states.Send(message=message):
+                    self._send_datagram(sync_messages.authenticate(message, self._key))
+                case sync_states.Import(ipvs_message=ipvs_message):
+                    messages.append(ipvs_message)
+                case sync_states.StartSync(full=full, half_open=half_open):
+                    selection = (SyncExport.HALF_OPEN if half_open else 0) | (0 if full else SyncExport.UNSYNCED)
+                    self._sync_task = asyncio.create_task(self._run_sync(SyncExport(selection)), name="synchronisation: resync")
+                case sync_states.InSync(in_sync=in_sync):
+                    self._in_sync(in_sync)
+                case sync_states.Refused(reason=reason):
+                    self._import.refused[reason.value] += 1
+        return messages
+
+    async def _run_sync(self, selection: SyncExport) -> None:
+        """Send the table and report ``SyncComplete``. A director that lacks messages afterwards requests a resync itself."""
+        peers, done = self._peers, False
+        try:
+            await self._exporter.send_table(selection)
+            done, self._sync_problem = self._exporter.is_on, ""
+        except OSError as error:
+            self._sync_problem = f"cannot send all connections: {error.strerror or error}"
+        if peers is not None and peers is self._peers:  # otherwise the key has changed, and that machine is gone
+            self._sync_task = None
+            self._perform(peers.receive(sync_states.SyncComplete(done), time.monotonic()))
+
+    # -- state -------------------------------------------------------------------------------------------------
+
+    def state(self, local: int | None, received: int | None) -> SyncState:
+        """Return the state. ``local`` and ``received`` are numbers of connections, which the caller counts in the table."""
+        task, peers = self.task, self._peers
+        return SyncState(
+            roles=tuple(role for role in SyncRole if role in task.roles),
+            interface=task.interface,
+            sync_id=task.sync_id,
+            group="" if task.peers else task.group,
+            peers=task.peers,
+            port=task.port,
+            local=local,
+            received=received,
+            waiting=self._import.waiting(time.monotonic()),
+            entries_sent=self._exporter.entries_sent,
+            entries_received=self._entries_received,
+            last_sent_at=self._sent_at,
+            last_received_at=self._received_at,
+            refused=dict(self._import.refused),
+            in_sync=None if peers is None else peers.in_sync,
+            directors=() if peers is None else _directors(peers),
+            problem=self.problem,
+        )
+
+
+def _directors(peers: SyncPeers) -> tuple[SyncPeer, ...]:
+    to_unix_time = time.time() - time.monotonic()
+    return tuple(
+        SyncPeer(
+            address=peer.source,
+            state=peer.state.value,
+            heard_at=peer.heard_at + to_unix_time,
+            missing_here=peer.batches.lag,
+            missing_there=max(0, peers.sent - peer.acked),
+        )
+        for peer in peers.peers.values()
+    )
+
+
+def _socket_settings(task: SyncTask) -> tuple[object, ...]:
+    """Return the settings that need new sockets when they change."""
+    return (task.interface, task.group, task.port, task.ports, task.ttl, task.peers)

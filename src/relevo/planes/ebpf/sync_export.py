@@ -1,0 +1,122 @@
+"""Sends the entries that the programs write to the sync ring: as packets come, or all of the table for a director that lacks it.
+
+The programs decide which connection is due (``bpf/sync_export.h``). Here entries only become messages, and wait for their turn.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from relevo.planes.ebpf.control_calls import SyncExport
+from relevo.planes.ebpf.instance import Instance
+from relevo.planes.ebpf.layout import SettingFlag
+from relevo.planes.ebpf.ring_buffer import Ring
+from relevo.planes.threads import in_thread
+
+BATCH_S: Final = 0.02
+"""Entries wait so long to be sent together. A crash loses those younger than this."""
+READ_LIMIT: Final = 2048
+"""Entries put into messages at once, which keeps the event loop busy for some milliseconds."""
+BURST_MESSAGES: Final = 16
+BURST_PAUSE_S: Final = 0.01
+"""The whole table is sent in bursts: a receiver's socket buffer may have room for hardly a hundred messages."""
+
+
+class Exporter:
+    """Empties the ring of an instance while it is on. ``assemble`` makes messages of entries, ``send`` sends one."""
+
+    def __init__(
+        self, instance: Instance, assemble: Callable[[Sequence[bytes]], list[bytes]], send: Callable[[bytes], None]
+    ) -> None:
+        self._instance = instance
+        self._assemble, self._send = assemble, send
+        self._ring = Ring(instance.maps["sync_ring"])
+        self._left_over = bool(instance.settings.flags & SettingFlag.SYNC)  # set by a worker that crashed
+        self._timer: asyncio.TimerHandle | None = None
+        self._whole_table = asyncio.Lock()
+        self.is_on = False
+        self.entries_sent = 0
+
+    def switch(self, *, on: bool) -> None:
+        """Start or stop the programs writing entries to the ring."""
+        if on and not self.is_on:
+            if not self._left_over:
+                self._ring.skip()  # entries from before it was switched off: their connections may have ended since
+            self._instance.set_flag(SettingFlag.SYNC, on=True)
+            self._watch()
+        elif not on and (self.is_on or self._left_over):
+            self._instance.set_flag(SettingFlag.SYNC, on=False)  # first: then the ring has an end
+            while self._send_some():
+                pass
+            self._unwatch()
+        self.is_on, self._left_over = on, False
+
+    def close(self) -> None:
+        """Send the entries left in the ring, and stop."""
+        self.switch(on=False)
+        self._ring.close()
+
+    # -- as packets come ---------------------------------------------------------------------------------------
+
+    def _watch(self) -> None:
+        asyncio.get_running_loop().add_reader(self._ring.descriptor, self._wait_for_more)
+
+    def _unwatch(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        asyncio.get_running_loop().remove_reader(self._ring.descriptor)
+
+    def _wait_for_more(self) -> None:
+        """The ring has entries: read it after ``BATCH_S``, when there are enough for a message."""
+        self._unwatch()
+        self._timer = asyncio.get_running_loop().call_later(BATCH_S, self._export)
+
+    def _export(self) -> None:
+        """Send the entries in the ring, ``READ_LIMIT`` at a time, so that other tasks can run in between."""
+        self._timer = None
+        if self._send_some():
+            self._timer = asyncio.get_running_loop().call_later(0, self._export)
+        elif self.is_on:
+            self._watch()
+
+    def _send_some(self) -> bool:
+        """Send up to ``READ_LIMIT`` entries; return whether there may be more."""
+        entries = self._ring.read(READ_LIMIT)
+        for message in self._messages(entries):
+            self._send(message)
+        return len(entries) >= READ_LIMIT
+
+    def _messages(self, entries: Sequence[bytes]) -> list[bytes]:
+        self.entries_sent += len(entries)
+        return self._assemble(entries)
+
+    # -- the whole table ---------------------------------------------------------------------------------------
+
+    async def send_table(self, which: SyncExport) -> int:
+        """Send the entries of the table that ``which`` selects; return how many were sent, with those of packets meanwhile."""
+        async with self._whole_table:
+            if not self.is_on:
+                return 0
+            self._unwatch()
+            before = self.entries_sent
+            try:
+                await self._send_in_bursts()
+                bucket: int | None = 0
+                while bucket is not None and self.is_on:
+                    # Half of the ring is left to packets, whose entries would else be lost.
+                    bucket = await in_thread(self._instance.export_connections, bucket, self._ring.room // 2, which)
+                    await self._send_in_bursts()
+            finally:
+                if self.is_on:
+                    self._watch()
+            return self.entries_sent - before
+
+    async def _send_in_bursts(self) -> None:
+        while entries := self._ring.read(READ_LIMIT):
+            for number, message in enumerate(self._messages(entries), 1):
+                self._send(message)
+                if number % BURST_MESSAGES == 0:
+                    await asyncio.sleep(BURST_PAUSE_S)

@@ -1,0 +1,194 @@
+"""The Python side of ``relay.c``, which moves the bytes of the proxy's TCP connections in this process and thread.
+
+``CompiledMover`` and ``CompiledRelay`` implement the interfaces of ``mover.py``; ``relay.py`` does the same in Python alone.
+So that one call of the library serves many connections, the two sides exchange three kinds of records:
+
+    clients   C ─▶ Python   the connections that ``relevo_accept`` has accepted
+    orders    Python ─▶ C   the server that ``relevo_connect`` shall connect each client to
+    reports   C ─▶ Python   the state of relays that have changed or that ``count`` asks about, and the bytes moved
+
+A function that fills a buffer returns the number of records. Both sides name a relay by its client's descriptor.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import platform
+import socket
+import struct
+from typing import Final
+
+from relevo.model import Endpoint
+from relevo.planes.proxy.objects import MACHINES, object_file
+from relevo.planes.proxy.relay_interface import Owner
+from relevo.planes.servers import Server
+from relevo.planes.table import Assignment
+
+# The records, and how many of each the buffers hold. These and the states must agree with relay.c.
+_CLIENT: Final = struct.Struct("@iIQQ")  # descriptor, port, the two halves of the address
+_MAX_CLIENTS: Final = 64
+_ORDER: Final = struct.Struct("@i28s??110p")  # descriptor, server's address, delays ACKs, eager, preface with its length
+_REPORT: Final = struct.Struct("@iB?HQQd")  # descriptor, state, needs ACK, detail, bytes up, bytes down, time of the last data
+_MAX_REPORTS: Final = 1024
+
+_EVENT, _CONNECTING, _CONNECTED, _HALF_CLOSED, _FAILED, _ENDED = range(6)  # the states of a report
+
+_POINTER, _INT, _DOUBLE = ctypes.c_void_p, ctypes.c_int, ctypes.c_double
+_FUNCTIONS: Final = {
+    "relevo_open": (_POINTER, _INT, _POINTER, _POINTER),
+    "relevo_wait": (_INT, _POINTER, _DOUBLE, _DOUBLE),
+    "relevo_review": (_INT, _POINTER, _POINTER),
+    "relevo_accept": (_INT, _POINTER, _INT, _INT),
+    "relevo_connect": (_INT, _POINTER, _POINTER, _INT),
+    "relevo_server": (_INT, _POINTER, _INT),
+    "relevo_disconnect": (None, _POINTER, _INT),
+    "relevo_reset": (_INT, _POINTER, _INT),
+    "relevo_close": (None, _POINTER),
+}
+"""The type of each function's result, then those of its arguments."""
+
+
+def load() -> ctypes.CDLL:
+    """Return the compiled relay, with its functions declared; ``OSError`` says why this process cannot have it."""
+    machine = platform.machine()
+    path = object_file(machine)
+    if machine not in MACHINES:
+        raise OSError(f"there is none for {machine}")
+    if not path.exists():
+        raise OSError("it was not built: make bpf")
+    library = ctypes.CDLL(str(path))
+    for name, (result, *arguments) in _FUNCTIONS.items():
+        function = getattr(library, name, None)
+        if function is None:
+            raise OSError(f"it has no {name}: make bpf")
+        function.restype, function.argtypes = result, arguments
+    return library
+
+
+class CompiledRelay:
+    """A client, and its connection to a server."""
+
+    __slots__ = ("address", "assignment", "client", "closed", "connect_by", "connected", "mover", "port", "seen", "tried")
+
+    assignment: Assignment
+    connect_by: float
+
+    def __init__(self, mover: CompiledMover, client: int, address: int, port: int, now: float) -> None:
+        self.mover = mover
+        self.client = client
+        self.address = address
+        self.port = port
+        self.seen = now
+        self.tried: tuple[Server, ...] = ()
+        self.connected = self.closed = False
+
+    def connect(self, server: Server, preface: bytes) -> None:
+        """Have the next ``flush`` begin to connect to a server."""
+        if not server.sockaddr:
+            server.sockaddr = _sockaddr(server.entry.endpoint)
+        delays_acks = server.bytes_out > 0 and not server.needs_ack  # all it has said so far were answers
+        eager = self.assignment.service.scheduler.counts_connections
+        self.mover.relays[self.client] = self
+        self.mover.orders.append(_ORDER.pack(self.client, server.sockaddr, delays_acks, eager, preface))
+
+    def disconnect(self) -> None:
+        self.mover.library.relevo_disconnect(self.mover.handle, self.client)
+
+    def turn_away(self) -> None:
+        self.closed = True
+        self.mover.relays.pop(self.client, None)
+        self.mover.library.relevo_reset(self.mover.handle, self.client)
+
+    def abort(self) -> None:
+        if not self.closed:
+            self.mover.read_reports(self.mover.library.relevo_reset(self.mover.handle, self.client))
+
+    def descriptors(self) -> tuple[int, int]:
+        return self.client, self.mover.library.relevo_server(self.mover.handle, self.client)
+
+
+class CompiledMover:
+    """The relays of one epoll set."""
+
+    def __init__(self, owner: Owner, library: ctypes.CDLL, epoll: int) -> None:
+        self.owner = owner
+        self.library = library
+        self.relays: dict[int, CompiledRelay] = {}  # by the client's descriptor
+        self._wait = library.relevo_wait
+        # The library keeps pointers to these two buffers, so they must live as long as ``handle``.
+        reports = ctypes.create_string_buffer(_MAX_REPORTS * _REPORT.size)
+        clients = ctypes.create_string_buffer(_MAX_CLIENTS * _CLIENT.size)
+        self._reports, self._clients = memoryview(reports).cast("B"), memoryview(clients).cast("B")
+        self.orders: list[bytes] = []  # they wait for ``flush``
+        self.handle = _POINTER(library.relevo_open(epoll, reports, clients))
+        if not self.handle:
+            raise MemoryError
+
+    def accept(self, listener: socket.socket, limit: int) -> list[CompiledRelay]:
+        count = self.library.relevo_accept(self.handle, listener.fileno(), limit)
+        if count < 0:
+            raise OSError(-count, os.strerror(-count))
+        now = self.owner.now
+        clients = _CLIENT.iter_unpack(self._clients[: count * _CLIENT.size])
+        return [CompiledRelay(self, client, high << 64 | low if high else low, port, now) for client, port, high, low in clients]
+
+    def flush(self) -> None:
+        """Begin to connect the relays that asked for it."""
+        while self.orders:
+            orders, self.orders = self.orders[:_MAX_REPORTS], self.orders[_MAX_REPORTS:]  # each may have a report
+            self.read_reports(self.library.relevo_connect(self.handle, b"".join(orders), len(orders)))
+
+    def wait(self, limit_s: float) -> list[tuple[int, int]]:
+        """Let the library move bytes until it has something to report; return the events of Python's descriptors."""
+        owner = self.owner
+        count = self._wait(self.handle, owner.clock(), limit_s)
+        owner.now = owner.clock()
+        return self.read_reports(count)
+
+    def read_reports(self, count: int) -> list[tuple[int, int]]:
+        """Act on the first ``count`` reports; return the events of epoll among them, as descriptor and mask."""
+        events = []
+        owner, now, relays = self.owner, self.owner.now, self.relays
+        for client, state, needs_ack, detail, up, down, seen in _REPORT.iter_unpack(self._reports[: count * _REPORT.size]):
+            if state == _EVENT:
+                events.append((client, detail))
+                continue
+            relay = relays[client]
+            if up or down:
+                server = relay.assignment.server
+                server.bytes_in += up
+                server.bytes_out += down
+            if needs_ack:
+                relay.assignment.server.needs_ack = True
+            if state == _ENDED:
+                del relays[client]
+                relay.closed = True
+                owner.forget(relay)
+            elif state == _FAILED:
+                owner.connect_failed(relay, detail)
+            else:
+                relay.seen = seen if seen < now else now  # the library has a clock of its own; min() takes ten times as long
+                relay.connected = state != _CONNECTING
+                if state == _HALF_CLOSED:
+                    owner.half_closed(relay)
+        return events
+
+    def count(self) -> None:
+        """Have the library report every relay that was used since its last report."""
+        cursor = ctypes.c_int(0)  # each call fills the buffer and moves this on; -1 after the last relay
+        while cursor.value >= 0:
+            self.read_reports(self.library.relevo_review(self.handle, ctypes.byref(cursor)))
+
+    def close(self) -> None:
+        """Free the memory of the library, whose relays have ended."""
+        self.library.relevo_close(self.handle)
+
+
+def _sockaddr(endpoint: Endpoint) -> bytes:
+    """Return a ``struct sockaddr_in`` or ``sockaddr_in6``."""
+    # The family is in the host's byte order, the rest in the network's. Flow label, scope and padding are zeros.
+    address, port = endpoint.address, endpoint.port
+    if ":" in address:
+        return struct.pack("=H", socket.AF_INET6) + struct.pack("!H4x16s4x", port, socket.inet_pton(socket.AF_INET6, address))
+    return struct.pack("=H", socket.AF_INET) + struct.pack("!H4s8x", port, socket.inet_aton(address))

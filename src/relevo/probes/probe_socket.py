@@ -1,0 +1,265 @@
+"""The socket side of one health probe: it connects, adds the PROXY header, does TLS, and carries the bytes of an ``Exchange``.
+
+The exchange is the protocol, such as HTTP, and has no socket. The engine calls ``Conversation.on`` for each epoll event:
+
+    epoll      conversation                                         exchange
+    ─────      ────────────                                         ────────
+               open: socket, bind, connect
+    writable   PROXY header, if declared; TLS handshake, if needed  opened     ─▶  bytes to send
+    readable   receive, decrypt                                     received   ─▶  bytes to send, the next exchange, or a result
+    readable   the server has closed the stream                     closed     ─▶  a result
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import select
+import socket
+import ssl
+import struct
+from typing import Any, Final, Generic, TypeVar
+
+from relevo.fsm.check import Failure, Result
+from relevo.model import Endpoint
+from relevo.model.certificate import Certificate
+from relevo.model.checks import NetworkCheck
+from relevo.probes.probe_protocol import READ_SIZE, Exchange, Opening, Step, Transport
+from relevo.probes.tls import Tls, TlsContexts
+from relevo.wire.proxy_protocol import header
+
+MAX_DATAGRAM: Final = 65_536
+MAX_UNSENT: Final = 1 << 20
+"""The most bytes that may wait for a server that does not read."""
+
+_IN, _OUT, _FAILED = select.EPOLLIN, select.EPOLLOUT, select.EPOLLERR | select.EPOLLHUP
+
+Outcome = Result | Exchange[Any] | None
+"""The result of an event: the probe's result, another exchange to run next, or ``None`` to keep waiting."""
+
+K = TypeVar("K")
+
+
+class Conversation(Generic[K]):
+    """One exchange on its non-blocking socket. The engine reads and sets the public attributes."""
+
+    __slots__ = (
+        "_connecting", "_contexts", "_sock", "_tls", "_unsent", "allowed_again", "certificate", "descriptor", "ended", "ends_at",
+        "exchange", "has_more", "interest", "key",
+    )  # fmt: skip
+
+    def __init__(
+        self, key: K, exchange: Exchange[Any], ends_at: float, contexts: TlsContexts, certificate: Certificate | None
+    ) -> None:
+        self._contexts = contexts
+        self.certificate = certificate  # of the server's certificates so far, the one that expires first
+        self.key = key
+        self.exchange = exchange
+        self.ends_at = ends_at  # the timeout
+        self.descriptor = -1
+        self.interest = _OUT  # the epoll events to wait for: a socket becomes writable when it is connected
+        self.ended = False
+        self.has_more = False  # the last read has filled the buffer, so more may be waiting
+        self.allowed_again = False  # the engine has already extended the timeout once
+        self._connecting = True
+        self._sock: socket.SocketType | None = None
+        self._unsent = b""
+        self._tls: Tls | None = None
+
+    def open(self) -> None:
+        """Open the socket and begin to connect; ``OSError`` on failure."""
+        check: NetworkCheck = self.exchange.check
+        self._sock = sock = _socket(self.exchange.opening, ":" in check.connect.address)
+        self.descriptor = sock.fileno()
+        if check.fwmark:
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, check.fwmark)
+        if check.device:  # before `bind`, which looks for an address in the table of the device's VRF
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, check.device.encode())
+        if check.bind is not None:
+            # A probe closes first, so its port stays in TIME_WAIT for a minute.
+            if check.bind.port:
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            else:  # let `connect` choose the port: `bind` would take one that is free for all servers, of only 28 000 a minute
+                sock.setsockopt(socket.IPPROTO_IP, socket.IP_BIND_ADDRESS_NO_PORT, 1)
+            sock.bind((check.bind.address, check.bind.port))
+        # Datagram sockets connect too: only then does the kernel report ICMP errors, and drop packets of other hosts.
+        # `connect_ex` saves the exception that `connect` raises for every connection in progress.
+        error = sock.connect_ex((check.connect.address, check.connect.port))
+        if error not in (0, errno.EINPROGRESS):
+            raise OSError(error, os.strerror(error))
+
+    def on(self, events: int) -> Outcome:
+        """Handle epoll events; ``OSError`` if the connection fails."""
+        if self._connecting:
+            return self._connected(events)  # if data is readable too, epoll reports that again: it is level-triggered
+        if self._unsent and events & _OUT:
+            self._send(b"")
+        if events & (_IN | _FAILED):
+            return self._receive()
+        return None
+
+    def close(self) -> None:
+        """Close the socket. The kernel sends a FIN, or a reset if unread data is left."""
+        self.ended, self.has_more = True, False
+        if self._sock is not None:
+            self._sock.close()
+            self._sock = None
+
+    def _connected(self, events: int) -> Outcome:
+        if events & _FAILED:  # otherwise there is no error, and the system call is saved
+            assert self._sock is not None
+            error = self._sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+            if error:
+                raise OSError(error, os.strerror(error))
+        self._connecting = False
+        self.interest = _IN
+        opening = self.exchange.opening
+        if self.exchange.check.proxy_protocol:  # before TLS begins: the header is not encrypted
+            self._send_proxy_header(stream=opening.transport is Transport.STREAM)
+        if opening.tls:
+            context = self._contexts.context(verify=opening.verify, named=bool(opening.server_name))
+            self._tls = Tls(context, opening.server_name)
+            return self._shake_hands()
+        return self._advance(self.exchange.opened())
+
+    def _send_proxy_header(self, *, stream: bool) -> None:
+        """Send the PROXY header: on a stream at once, otherwise in front of the first datagram.
+
+        It names the probe's own address as the client, because some servers reject ``UNKNOWN`` (proxy-protocol.txt, 2.1).
+        """
+        assert self._sock is not None
+        check: NetworkCheck = self.exchange.check
+        address, port = self._sock.getsockname()[:2]
+        local = Endpoint(address.partition("%")[0], port)  # a link-local address comes with its interface: fe80::1%eth0
+        self._unsent = header(check.proxy_protocol, local, check.connect, stream=stream)
+        if stream:
+            self._send(b"")
+
+    def _receive(self) -> Outcome:
+        assert self._sock is not None
+        stream = self.exchange.opening.transport is Transport.STREAM
+        try:
+            data = self._sock.recv(READ_SIZE if stream else MAX_DATAGRAM)
+        except BlockingIOError:
+            self.has_more = False
+            return None
+        self.has_more = len(data) == READ_SIZE
+        if self._tls is not None:
+            return self._receive_encrypted(data)
+        if not data and stream:  # an empty datagram is a reply, not the end
+            return self._advance(self.exchange.closed())
+        return self._advance(self.exchange.received(data))
+
+    def _receive_encrypted(self, data: bytes) -> Outcome:
+        assert self._tls is not None
+        self._tls.feed(data)
+        if not self._tls.ready:
+            return self._shake_hands()
+        while plaintext := self._tls.read():  # read everything: epoll does not see the bytes that TLS has buffered
+            outcome = self._advance(self.exchange.received(plaintext))
+            if outcome is not None:
+                return outcome
+        if self._tls.ended:
+            return self._advance(self.exchange.closed())
+        # Up to TLS 1.2 a server may request a renegotiation before it replies, and then waits for our side of the handshake.
+        self._send(b"")
+        return None
+
+    def _shake_hands(self) -> Outcome:
+        assert self._tls is not None
+        ready = self._tls.shake_hands()
+        self._send(b"")
+        if not ready:
+            return None
+        certificate = self._tls.certificate
+        if self.certificate is None or (certificate is not None and certificate.ends_at < self.certificate.ends_at):
+            self.certificate = certificate
+        return self._advance(self.exchange.opened())
+
+    def _advance(self, step: Step) -> Outcome:
+        """Send the bytes that the exchange has returned, or pass its outcome on."""
+        if not isinstance(step, bytes):
+            return step
+        if step:
+            self._send(step)
+        return None
+
+    def _send(self, data: bytes) -> None:
+        """Queue ``data`` and send as much as possible. Without data, this flushes the queue and pending TLS records."""
+        assert self._sock is not None
+        if self._tls is not None:
+            data = self._tls.write(data)
+        self._unsent += data
+        if len(self._unsent) > MAX_UNSENT:
+            raise OSError(errno.ENOBUFS, "the server does not read")
+        if self._unsent:
+            try:
+                self._unsent = self._unsent[self._sock.send(self._unsent) :]
+            except BlockingIOError:
+                pass
+        self.interest = _IN | _OUT if self._unsent else _IN
+
+
+_STREAM, _DATAGRAM = socket.SOCK_STREAM | socket.SOCK_NONBLOCK, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK
+_RESET: Final = struct.pack("ii", 1, 0)  # SO_LINGER on, 0 s: close sends RST
+
+
+def _socket(opening: Opening, ipv6: bool) -> socket.SocketType:
+    """Open a socket of the C type, without the Python wrapper ``socket.socket``: there are thousands a second."""
+    family = socket.AF_INET6 if ipv6 else socket.AF_INET
+    if opening.transport is Transport.DATAGRAM:
+        return socket.SocketType(family, _DATAGRAM)
+    if opening.transport is Transport.ECHO:
+        return socket.SocketType(family, _DATAGRAM, socket.IPPROTO_ICMPV6 if ipv6 else socket.IPPROTO_ICMP)
+    sock = socket.SocketType(family, _STREAM)
+    if not opening.server_first:
+        # Delay the handshake's last ACK, so that the request or the FIN carries it: one packet less. Not if the server speaks
+        # first, because it would learn of the connection 0.2 s late (TCP_DELACK_MAX).
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)
+    if opening.unseen:
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
+    return sock
+
+
+_LACKING: Final = {
+    errno.EADDRNOTAVAIL: "this node has no free port for it, or not the address to ask from",
+    errno.EAGAIN: "this node has no free port for it",  # of a datagram socket
+    errno.EADDRINUSE: "its bind_port is in use",
+    errno.ENODEV: "this node lacks the interface of its bind_if",
+    **dict.fromkeys((errno.EMFILE, errno.ENFILE), "this node has no free descriptor for it"),
+    **dict.fromkeys((errno.ENOMEM, errno.ENOBUFS, errno.ENOSPC), "this node has no memory for it"),
+}
+"""Errors of opening a socket that say nothing about the server. keepalived too asks again later, and keeps the verdict
+(socket_bind_connect() in core/layer4.c)."""
+_LOCAL: Final = (errno.ENETUNREACH, errno.ENETDOWN)
+"""This node lacks a route or a link. That fails the check, as in keepalived: no client would reach the server either."""
+_UNREACHABLE: Final = (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.ENETDOWN, errno.EHOSTDOWN)
+
+
+def failed(error: OSError) -> Result:
+    """Return the result of a connection that failed."""
+    match error:  # Python picks the subclass by the number: OSError(ECONNREFUSED, …) is a ConnectionRefusedError
+        case ConnectionRefusedError():
+            return Result(Failure.REFUSED)
+        case ssl.SSLCertVerificationError():
+            return Result(Failure.TLS, f"certificate: {error.verify_message}")
+        case ssl.SSLError():
+            return Result(Failure.TLS, error.reason or "handshake failed")
+        case ConnectionError():
+            return Result(Failure.RESET)
+        case TimeoutError():
+            return Result(Failure.TIMEOUT, "the kernel gave up")
+        case OSError() if error.errno in _UNREACHABLE:
+            return Result(Failure.UNREACHABLE, error.strerror or "", local=error.errno in _LOCAL)
+        case _:
+            return Result(Failure.LOCAL, error.strerror or str(error))
+
+
+def cannot_ask(error: OSError, exchange: Exchange[Any]) -> Result:
+    """Return the result of a probe whose socket could not be opened."""
+    if isinstance(error, PermissionError) and exchange.opening.transport is Transport.ECHO:
+        return Result.not_asked("net.ipv4.ping_group_range does not allow echo requests")
+    if isinstance(error, PermissionError) and exchange.check.fwmark:
+        return Result.not_asked("a fwmark needs CAP_NET_ADMIN, which this data plane does not have")
+    lacking = _LACKING.get(error.errno or 0)
+    return Result.not_asked(lacking) if lacking else failed(error)

@@ -1,0 +1,136 @@
+"""A simulated machine as the LAN sees it: its kernel, its cables, and the sockets of its virtual routers.
+
+It decides nothing. It models what Linux does with an advert on its way out and in, so that a director meets the errors and the
+silences that it would meet there. ``relevo.sim.host`` puts a director on it.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+
+from relevo.model.link import Link
+from relevo.node.flood_guard import SAMPLE
+from relevo.node.vrrp.effects import PortSpec, SendPacket
+from relevo.node.vrrp.inputs import PacketReceived, PortFailed, PortOpened, is_local_everywhere
+from relevo.sim.kernel import Kernel
+from relevo.sim.lan import Member, Simulation
+from relevo.wire import ah
+from relevo.wire.vrrp import TTL, Envelope
+
+
+class Station(Member):
+    """A test may set ``firewall`` and ``paused_at``, and change or replace ``kernel``, while the clock stands."""
+
+    def __init__(self, name: str, simulation: Simulation) -> None:
+        self.name = name
+        self.simulation = simulation
+        self.kernel = Kernel()
+        self.firewall = False  # whether its firewall rejects outgoing adverts
+        self.paused_at: float | None = None  # since when the whole machine stands still: not even its kernel answers
+        self._cables: dict[str, str] = {}  # link → LAN segment
+        self._ports: dict[str, PortSpec] = {}  # router → its open socket
+        self._senders: dict[str, tuple[str, ...] | None] = {}  # router → the senders that its filter passes during a flood
+        self._filtered: Counter[str] = Counter()  # router → packets of other senders
+
+    # -- cables and addresses -----------------------------------------------------------------------------------
+
+    def attach(self, link: str, segment: str) -> None:
+        """Plug a link into a LAN segment. The cable stays when the link is removed and created again."""
+        self._cables[link] = segment
+        self.simulation.segment(segment)
+
+    def has(self, address: str) -> bool:
+        """Whether an address is this machine's, with a carrier or without."""
+        return self.paused_at is None and (self._link_with(address) is not None or is_local_everywhere(address))
+
+    def answers(self, address: str) -> bool:
+        """Whether it answers ARP for an address: that takes a carrier."""
+        return self._segment_with(address) is not None
+
+    def _link_with(self, address: str) -> Link | None:
+        for present in self.kernel.addresses:
+            if present.set.address == address:
+                return self.kernel.link_at(present.set.index)
+        return None
+
+    def _segment_with(self, address: str) -> str | None:
+        """Return where an address can send and receive now; ``None`` if nowhere."""
+        link = self._link_with(address)
+        return self._segment(link) if link is not None and link.up and self.paused_at is None else None
+
+    def _segment_at(self, name: str) -> str | None:
+        """Return where the link of this name sends now; ``None`` if it is gone, or has no carrier."""
+        link = self.kernel.links.get(name)
+        return self._segment(link) if link is not None and link.up else None
+
+    def _segment(self, link: Link) -> str:
+        """Return the segment of a link; for a macvlan, that of its base."""
+        base = next((lower.name for lower in self.kernel.links.values() if lower.index == link.base), link.name)
+        return self._cables.get(base, "")
+
+    # -- sockets ------------------------------------------------------------------------------------------------
+
+    def _open(self, router: str, spec: PortSpec) -> PortOpened | PortFailed:
+        if not spec.borrowed and not self.has(spec.source):
+            return PortFailed(router, f"cannot bind {spec.source}: Cannot assign requested address")
+        self._ports[router] = spec
+        return PortOpened(router)
+
+    def _close(self, *routers: str) -> None:
+        for router in routers:
+            self._ports.pop(router, None)
+            self._senders.pop(router, None)  # a filter ends with its socket
+
+    def _send(self, packet: SendPacket) -> str:
+        """Send an advert; return an empty string, or the error of sendto(2)."""
+        spec = self._ports.get(packet.router)
+        if spec is None:
+            return ""
+        if self.firewall:
+            return "Operation not permitted"
+        if not spec.borrowed and not self.has(spec.source):
+            return "Cannot assign requested address"
+        outgoing = spec.sender or spec.link or self._link_with(spec.source)
+        if outgoing is None:  # UDP on the loopback
+            self.simulation.carry(self, "", packet.destination, spec.source, packet.payload)
+            return ""
+        link = self.kernel.links.get(outgoing.name)
+        if link is None or link.index != outgoing.index:
+            return "No such device"
+        if not link.raised:
+            return "Network is down"
+        if link.up:  # without carrier, Linux takes the packet and drops it
+            self.simulation.carry(self, self._segment(link), packet.destination, spec.source, packet.payload)
+        return ""
+
+    def _read(self, segment: str, source: str, destination: str, payload: bytes) -> Iterator[PacketReceived]:
+        """Yield a packet once for each socket that gets it."""
+        for router, spec in list(self._ports.items()):  # a copy: the packet may make the director open or close sockets
+            if not self._passes_filter(router, source) or not self._receives(spec, segment, source, destination):
+                continue
+            if spec.ah:
+                advert, envelope = ah.unwrap(payload) or (payload, None)  # the director counts a malformed header
+            else:
+                advert, envelope = payload, Envelope(source, destination, TTL)
+            yield PacketReceived(frozenset((router,)), advert, envelope)
+
+    def _passes_filter(self, router: str, source: str) -> bool:
+        """The filter of ``LimitSenders`` passes a sample of the others, by which the director sees whether the flood goes on."""
+        senders = self._senders.get(router)
+        if senders is None or source in senders:
+            return True
+        self._filtered[router] += 1
+        return self._filtered[router] % SAMPLE == 0
+
+    def _receives(self, spec: PortSpec, segment: str, source: str, destination: str) -> bool:
+        if (":" in source) is not (":" in spec.source):  # another IP version
+            return False
+        if spec.link is None:  # UDP
+            link = self._link_with(spec.source)
+            return destination == spec.source and (link is None or link.up)
+        link = self.kernel.links.get(spec.link.name)
+        # A socket is bound to the index of its link: it receives nothing from a new link of the same name.
+        if link is None or link.index != spec.link.index or not link.up or self._cables.get(link.name) != segment:
+            return False
+        return destination == spec.group or (not spec.group and self.has(destination))

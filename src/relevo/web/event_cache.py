@@ -1,0 +1,102 @@
+"""The web worker's copy of the daemon's latest events.
+
+    browser, browser, script that waits ─▶ News ── Events(after=7, wait_s=25) ──▶ daemon
+
+One long poll of the daemon serves all clients that wait for the next event. Each run of the daemon numbers its events from 1, so
+a number means something only together with ``started_at``, the time at which that run began.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from typing import Final
+
+from relevo.api import schema
+from relevo.errors import ControlError
+from relevo.observe.event_history import EXPLAINED, Event
+from relevo.web.daemon_client import Daemon, ask
+
+WAIT_S: Final = 25.0
+"""Seconds that the daemon is asked to wait for an event."""
+FIRST_WAIT_S: Final = 1.0
+"""Seconds that a page waits for the first answer of the daemon."""
+RETRY_S: Final = 1.0
+"""Seconds after which a daemon that did not answer is asked again."""
+RECENT: Final = 1000
+"""Events that are kept here. The API's lists come from the daemon, which keeps more."""
+_WHOLE_HISTORY: Final = schema.Events(limit=RECENT, since_at=0.0)
+"""Because it names a time, this request also gets the events that former runs of the daemon have kept."""
+
+
+class News:
+    """The latest events. Polling begins with the first client: most nodes never have one."""
+
+    def __init__(self, daemon: Daemon) -> None:
+        self.started_at = 0.0  # 0 until the daemon has answered
+        self._daemon = daemon
+        self._recent: deque[Event] = deque(maxlen=RECENT)
+        self._arrival = asyncio.Event()
+        self._polling: asyncio.Task[None] | None = None
+
+    async def latest(self) -> list[Event]:
+        """Return the latest events, the oldest first."""
+        if not self.started_at:
+            await self.after(number=None, started_at=None, wait_s=FIRST_WAIT_S)
+        return list(self._recent)
+
+    async def after(self, number: int | None, started_at: float | None, wait_s: float) -> tuple[float, list[Event]]:
+        """Return the daemon's ``started_at``, and the events after ``number``; without a number, the last event.
+
+        If there is no such event, wait for one. After ``wait_s`` the list is empty.
+        """
+        if self._polling is None:
+            self._polling = asyncio.create_task(self._poll(), name="events")
+        try:
+            async with asyncio.timeout(wait_s):
+                while not (events := self._events_after(number, started_at)):
+                    await self._arrival.wait()
+        except TimeoutError:
+            events = []
+        return self.started_at, events
+
+    def _events_after(self, number: int | None, started_at: float | None) -> list[Event]:
+        if number is None:
+            return list(self._recent)[-1:]
+        has_restarted = started_at not in (None, self.started_at) or number > self._last_number()
+        last_seen = 0 if has_restarted else number
+        return [event for event in self._recent if event.number > last_seen]
+
+    def _last_number(self) -> int:
+        return self._recent[-1].number if self._recent else 0
+
+    async def _poll(self) -> None:
+        """Fetch the history, and then each new event, for ever."""
+        self._start_over(await self._ask_until_answered(_WHOLE_HISTORY))
+        while True:
+            request = schema.Events(after=self._last_number(), started_at=self.started_at, wait_s=WAIT_S)
+            answer = await self._ask_until_answered(request)
+            if any(event.state == EXPLAINED for event in answer.events):  # the daemon has given earlier events a better reason
+                self._start_over(await self._ask_until_answered(_WHOLE_HISTORY))
+            elif answer.started_at != self.started_at:
+                self._start_over(answer)
+            else:
+                self._add(answer.events)
+
+    async def _ask_until_answered(self, request: schema.Events) -> schema.EventList:
+        while True:
+            try:
+                return await ask(self._daemon, request)
+            except ControlError:
+                await asyncio.sleep(RETRY_S)
+
+    def _start_over(self, answer: schema.EventList) -> None:
+        self.started_at = answer.started_at
+        self._recent.clear()
+        self._add(answer.events)
+
+    def _add(self, events: list[Event]) -> None:
+        if events:
+            self._recent += events
+            self._arrival.set()  # wakes the clients that wait; later clients wait for a fresh ``asyncio.Event``
+            self._arrival = asyncio.Event()

@@ -1,0 +1,125 @@
+"""The wiring of the cluster as a drawing: which machine hangs on which network, with which address.
+
+     192.0.2.x
+    ━━━━━┯━━━━━━━━━━━━━━━━━┯━━━━━━━━━
+     192.0.2.1         192.0.2.2
+     lb1               192.0.2.80 (VI_1)
+
+It is derived from the snapshot alone, and so shows only the machines that this node forwards to, or hears adverts of.
+"""
+
+from __future__ import annotations
+
+from ipaddress import ip_address
+from typing import Final
+
+import msgspec
+
+from relevo.observe.service_names import title
+from relevo.observe.snapshot import InstanceSnapshot, Snapshot
+
+BOX, GAP, ROW = 150, 20, 130
+"""Width of a machine (as in ``wiring.html``), space between two, and height of a network with its machines."""
+MAX_LINES: Final = 4
+"""Lines below the title for which a machine has room."""
+MAX_MACHINES: Final = 12
+"""Machines of a network that are drawn; the last box stands for the others."""
+
+
+class Machine(msgspec.Struct):
+    """A box with an address as its ``name``, and ``lines`` below that. ``kind`` is its CSS class; ``_lay_out`` sets x and y."""
+
+    name: str
+    lines: list[str]
+    kind: str
+    x: int = 0
+    y: int = 0
+
+
+class Network(msgspec.Struct):
+    """A line with machines below it."""
+
+    name: str
+    machines: list[Machine] = []
+    y: int = 0
+
+
+class Wiring(msgspec.Struct, frozen=True):
+    """The drawing. The text below it explains each kind of ``forwarding`` in use, and names the ``gateways`` for NAT."""
+
+    networks: list[Network]
+    width: int
+    height: int
+    forwarding: list[str]
+    gateways: list[str]
+
+
+def wiring(snapshot: Snapshot) -> Wiring:
+    """Draw what the snapshot knows: this node, the masters it hears, the virtual addresses and the real servers."""
+    by_name: dict[str, Network] = {}
+    for machine in (*_directors(snapshot), *_real_servers(snapshot)):
+        name = _network_of(machine.name)
+        by_name.setdefault(name, Network(name)).machines.append(machine)
+    networks = list(by_name.values())
+    for row, network in enumerate(networks):
+        _lay_out(network, row)
+    most_machines = max((len(network.machines) for network in networks), default=1)
+    is_proxied = snapshot.balancer.plane == "proxy"  # it opens connections of its own, whatever ``lb_kind`` says
+    return Wiring(
+        networks=networks,
+        width=GAP + most_machines * (BOX + GAP),
+        height=GAP + len(networks) * ROW,
+        forwarding=sorted({"proxy" if is_proxied else server.forwarding for server in snapshot.balancer.servers}),
+        gateways=[address for router in snapshot.director.instances for address in _virtual_addresses(router)] or ["?"],
+    )
+
+
+def _directors(snapshot: Snapshot) -> list[Machine]:
+    """Return a box for each address of this node, and for each other node that is master of an instance."""
+    own: dict[str, Machine] = {}
+    masters: dict[str, Machine] = {}
+    for router in snapshot.director.instances:
+        virtual = [f"{address} ({router.name})" for address in _virtual_addresses(router)]
+        if router.own_address:  # an interface in FAULT may have none
+            here = own.setdefault(router.own_address, Machine(router.own_address, [snapshot.router_id], "here"))
+            here.lines += virtual if router.state == "MASTER" else [f"{router.name}: {router.state}"]
+        if router.state != "MASTER" and router.master_address:
+            master = masters.setdefault(router.master_address, Machine(router.master_address, [], "director"))
+            master.lines += virtual
+    return [*own.values(), *masters.values()]
+
+
+def _real_servers(snapshot: Snapshot) -> list[Machine]:
+    """Return a box for each address of a real server, with a line for each virtual server that it serves."""
+    machines: dict[str, Machine] = {}
+    for service in snapshot.balancer.services:
+        _, _, without_protocol = title(service).rpartition(" ")
+        for server in service.servers:
+            if server.address not in machines:
+                machines[server.address] = Machine(server.address, [], "sorry" if server.sorry else "server")
+            machines[server.address].lines.append(without_protocol)
+    return list(machines.values())
+
+
+def _virtual_addresses(router: InstanceSnapshot) -> list[str]:
+    return [address.partition("/")[0] for address in router.addresses]
+
+
+def _network_of(address: str) -> str:
+    """Name the network of an address. It is taken to be a /24 or a /64, since the daemon does not know the masks of others."""
+    parsed = ip_address(address)
+    if parsed.version == 4:
+        return f"{address.rpartition('.')[0]}.x"
+    return ":".join(parsed.exploded.split(":")[:4]) + "::x"
+
+
+def _lay_out(network: Network, row: int) -> None:
+    """Give a network and its machines their coordinates, and leave out the machines and lines that have no room."""
+    left_out = len(network.machines) - MAX_MACHINES
+    if left_out > 0:
+        network.machines[MAX_MACHINES - 1 :] = [Machine(f"+ {left_out + 1}", [], "server")]
+    network.y = GAP + row * ROW
+    for place, machine in enumerate(network.machines):
+        machine.x, machine.y = GAP + place * (BOX + GAP), network.y + GAP
+        if len(machine.lines) > MAX_LINES:
+            machine.lines[MAX_LINES - 1 :] = ["…"]

@@ -1,0 +1,891 @@
+"""Hosts as people have them, each with a client, a director and a server. Every plane does what ``host_features`` says."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import fcntl
+import json
+import os
+import select
+import socket
+import stat
+import struct
+import subprocess
+import threading
+import time
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+
+import pytest
+from pyroute2.netlink.exceptions import NetlinkError
+from scapy.layers.inet import IP, UDP
+from scapy.layers.l2 import Dot1Q, Ether
+from scripts.host_features import FEATURES, Feature, Way
+
+from relevo.host.network.host_network_survey import packet_rules
+from relevo.host.sockets.address_conflict_listener import ClaimListener
+from relevo.lab.namespaces import await_carrier, bring_up, index_of, netlink
+from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
+from relevo.model.service_table import AddServer, AddService, Operation, ServerEntry, ServiceEntry
+from relevo.planes.ebpf import syscall
+from relevo.planes.ebpf.requirements import why_unfiltered
+from relevo.planes.interface import Refused
+from tests.conformance.netfilter_queue import Queue
+from tests.conformance.selftest import CLIENT, DIRECTOR, GATEWAY, KIND, PORT, SERVER, VIRTUAL, Stage
+from tests.ebpf.rig import classifier, marker
+
+WAIT_S: Final = 1.3
+"""A SYN that was lost comes again after a second."""
+PATIENCE_S: Final = 12.0
+"""For what must succeed in the end: an emulated machine is slow."""
+SECOND_CLIENT: Final = "10.0.0.9"
+TUN: Final = "vpn0"
+OWN_TUN: Final = "/run/relevo-test-tun"
+FTP, DATA_PORT = 21, 50_021
+ALL_FRAMES, IPV4_FRAMES = 3, 0x0800
+BAN_OF_CLIENT: Final = (f"ip saddr {CLIENT[4]} drop", f"-s {CLIENT[4]} -j DROP")
+SOME_RULE: Final = ("ip saddr 192.0.2.1 drop", "-s 192.0.2.1 -j DROP")
+BULK: Final = 200_000
+SHAPER: Final = "tbf rate 1gbit burst 1m latency 1s"
+SILENCE_S: Final = 0.5
+"""Without a datagram, of twenty a second: they no longer arrive."""
+
+Apply = Callable[..., list[Refused]]
+Socket = socket.socket
+
+
+class Lacks(AssertionError):
+    """The plane does not do what the host is built for; any other failure is one of the test."""
+
+
+def decide(does: bool) -> None:
+    """End the test unless the plane does it."""
+    if not does:
+        raise Lacks
+
+
+def carries(sender: Socket, receiver: Socket) -> bool:
+    """Whether many full segments arrive as they were sent."""
+    data = os.urandom(BULK)
+    threading.Thread(target=sender.sendall, args=(data,), daemon=True).start()
+    with receiver.makefile("rb") as reader:
+        return reader.read(BULK) == data
+
+
+class Host:
+    """The stage of one test: NAT through a director that forwards. ``apply`` changes the table of the plane there, ``follow`` has
+    it notice what has changed on the host.
+    """
+
+    def __init__(self, stage: Stage, apply: Apply, *, packets: bool, follow: Callable[[], object] = lambda: None) -> None:
+        self.stage, self.apply, self.follow = stage, apply, follow
+        self.packets = packets
+        """Whether the plane forwards packets; else it terminates connections."""
+        self._open: list[Callable[[], object]] = []
+        self._translates = False
+        self.patience_s = PATIENCE_S
+        stage.forward(1)
+        stage.address("client", "br0", SECOND_CLIENT, 24)
+        self.listen("server")
+
+    def listen(self, space: str, port: int = PORT, address: str = "") -> Socket:
+        """Serve in a namespace: a connection gets the name of the namespace."""
+        with self.stage.inside(space):
+            listener = socket.socket()
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        listener.bind((address, port))
+        listener.listen(64)
+
+        def serve() -> None:
+            with contextlib.suppress(OSError):
+                while True:
+                    accepted, _ = listener.accept()
+                    with accepted:
+                        accepted.sendall(space.encode())
+
+        threading.Thread(target=serve, daemon=True).start()
+        self._open += [lambda: listener.shutdown(socket.SHUT_RDWR), listener.close]
+        return listener
+
+    def serve(self, server: str = SERVER[4], port: int = PORT, **fields: Any) -> None:
+        """A virtual service with a server."""
+        forwarding, server_port = fields.pop("forwarding", Forwarding.NAT), fields.pop("server_port", PORT)
+        key = fields.pop("key", ServiceKey(Protocol.TCP, Endpoint(VIRTUAL[4], port)))
+        if forwarding is Forwarding.NAT and not self._translates:
+            self.stage.reply_through_the_director()
+            self._translates = True
+        entry = ServerEntry(endpoint=Endpoint(server, server_port), forwarding=forwarding)
+        operations: tuple[Operation, ...] = (AddService(ServiceEntry(key=key, **fields)), AddServer(key, entry))
+        decide(self.apply(*operations) == [])
+
+    def ask(self, port: int = PORT, source: tuple[str, int] = ("", 0), *, space: str = "client", limit_s: float = WAIT_S) -> str:
+        """Return who answers at the virtual address; empty when nobody does."""
+        with self.stage.inside(space):
+            client = socket.socket()
+        with client:
+            client.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            client.settimeout(limit_s)
+            client.bind(source)
+            try:
+                client.connect((VIRTUAL[4], port))
+                return client.recv(99).decode()
+            except OSError:
+                return ""
+
+    def serves(self, *arguments: Any, **fields: Any) -> bool:
+        """Whether a client gets its answer, at the latest after some tries."""
+        ends = time.monotonic() + self.patience_s
+        while not (answered := bool(self.ask(*arguments, **fields))) and time.monotonic() < ends:
+            time.sleep(0.05)
+        return answered
+
+    @contextlib.contextmanager
+    def connection(self, server: str = SERVER[4]) -> Iterator[tuple[Socket, Socket]]:
+        """A service of TCP; yield both ends of a connection."""
+        listener, client = self.socket("server"), self.socket("client")
+        listener.bind(("", PORT + 1))
+        listener.listen()
+        self.serve(server, server_port=PORT + 1)
+        client.connect((VIRTUAL[4], PORT))
+        with listener.accept()[0] as accepted:
+            accepted.settimeout(PATIENCE_S)
+            yield client, accepted
+
+    def datagrams(self, family: int = 4, **fields: Any) -> tuple[Socket, Socket]:
+        """A service of UDP; return a client that is connected to it, and its server."""
+        self.serve(SERVER[family], key=ServiceKey(Protocol.UDP, Endpoint(VIRTUAL[family], PORT)), **fields)
+        client, server = (self.socket(space, socket.SOCK_DGRAM, family) for space in ("client", "server"))
+        server.bind((SERVER[family], PORT))
+        client.connect((VIRTUAL[family], PORT))
+        return client, server
+
+    def socket(self, space: str, kind: int = socket.SOCK_STREAM, family: int = 4) -> Socket:
+        """A socket in a namespace, until the end of the test."""
+        with self.stage.inside(space):
+            made = socket.socket(KIND[family], kind)
+        made.settimeout(self.patience_s)
+        self._open.append(made.close)
+        return made
+
+    def falls_silent(self, client: Socket, server: Socket) -> bool:
+        """Whether the datagrams of a client that never pauses cease to arrive."""
+        heard = begun = time.monotonic()
+        while time.monotonic() - heard < SILENCE_S:
+            if heard - begun > self.patience_s:
+                return False
+            client.send(b"again")
+            time.sleep(0.05)
+            if select.select([server], [], [], 0)[0]:
+                server.sendto(*server.recvfrom(99))
+                heard = time.monotonic()
+        return True
+
+    @contextlib.contextmanager
+    def queue(self, allows: Callable[[bytes], bool] = lambda _: True) -> Iterator[Queue]:
+        """A program in user space decides on every packet to the virtual address."""
+        self.run("director", *f"iptables-legacy -A INPUT -d {VIRTUAL[4]} -j NFQUEUE".split())
+        with self.stage.inside("director"):
+            queue = Queue(allows)
+        with contextlib.closing(queue):
+            self.follow()
+            yield queue
+
+    def run(self, space: str, *command: str, text: str = "") -> None:
+        """Run a command in a namespace."""
+        with self.stage.inside(space):
+            done = subprocess.run(command, input=text, capture_output=True, text=True, check=False)
+        assert done.returncode == 0, (command, done.stderr)
+
+    def shell(self, space: str, lines: str) -> None:
+        """Run commands in a namespace, and have the plane notice what they change."""
+        self.run(space, "sh", "-ec", lines.replace("iptables ", "iptables-legacy "))
+        self.follow()
+
+    def needs(self, kind: str) -> None:
+        """Skip the test unless the kernel has such interfaces."""
+        with self.stage.inside("server"), netlink() as ip:
+            try:
+                ip.link("add", ifname="tried", kind=kind)
+            except NetlinkError as error:
+                if error.code == errno.EOPNOTSUPP:
+                    pytest.skip(f"this kernel has no {kind}")
+
+    def sent(self, interface: str) -> int:
+        """Return the bytes that have passed the queue of one of the director's interfaces."""
+        with self.stage.inside("director"):
+            return int(json.loads(subprocess.check_output(["tc", "-j", "-s", "qdisc", "show", "dev", interface]))[0]["bytes"])
+
+    @contextlib.contextmanager
+    def rules(self, hook: str, *rules: tuple[str, str]) -> Iterator[None]:
+        """Rules on the director: each as nftables and as iptables have it. The first is used where the kernel has it."""
+        priority = -150 if hook == "prerouting" else 0
+        lines = (f"type filter hook {hook} priority {priority}; policy accept;", *(rule for rule, _ in rules))
+        try:
+            self.run("director", "nft", "-f", "-", text="\n".join(("table ip t {", "chain c {", *lines, "}", "}", "")))
+            end = ("nft", "delete", "table", "ip", "t")
+        except AssertionError:  # a kernel without it: user-mode Linux
+            table = "mangle" if hook == "prerouting" else "filter"
+            for _, rule in rules:
+                self.run("director", *f"iptables-legacy -t {table} -A {hook.upper()} {rule}".split())
+            end = ("iptables-legacy", "-t", table, "-F", hook.upper())
+        self.follow()
+        yield
+        self.run("director", *end)
+        self.follow()
+
+    def vpn(self, space: str, near: str, far: str) -> None:
+        """Join director and ``space`` by a device without Ethernet header, as VPNs have it."""
+        ends = []
+        for name, address in (("director", near), (space, far)):
+            with self.stage.inside(name), netlink() as ip:
+                end = os.open(tun_device(), os.O_RDWR)
+                fcntl.ioctl(end, 0x400454CA, struct.pack("16sH22x", TUN.encode(), 0x1001))  # TUNSETIFF, a tun without header
+                ip.addr("add", index=index_of(ip, TUN), address=address, prefixlen=24)
+                bring_up(ip, TUN)
+            ends.append(end)
+        ending = threading.Event()
+
+        def join() -> None:
+            while not ending.is_set():
+                for end in select.select(ends, [], [], 0.1)[0]:
+                    with contextlib.suppress(OSError):
+                        os.write(ends[1 - ends.index(end)], os.read(end, 1 << 16))
+            for end in ends:
+                os.close(end)
+
+        thread = threading.Thread(target=join, daemon=True)
+        thread.start()
+        self._open += [ending.set, thread.join]
+        self.follow()
+
+    def close(self) -> None:
+        for close in self._open:
+            with contextlib.suppress(OSError):
+                close()
+
+
+def tun_device() -> str:
+    """Return the device file of tun interfaces; a small system has none."""
+    if os.path.exists("/dev/net/tun"):
+        return "/dev/net/tun"
+    subprocess.run(["modprobe", "tun"], check=False)
+    if not os.path.exists(OWN_TUN):
+        os.mknod(OWN_TUN, stat.S_IFCHR | 0o600, os.makedev(10, 200))
+    return OWN_TUN
+
+
+# -- the hosts ---------------------------------------------------------------------------------------------------------
+
+
+def banned(host: Host, hook: str) -> None:
+    host.serve()
+    assert host.serves()
+    with host.rules(hook, BAN_OF_CLIENT):
+        decide(not host.ask(source=(CLIENT[4], 0)))
+        assert host.serves(source=(SECOND_CLIENT, 0))
+    assert host.serves(source=(CLIENT[4], 0))
+
+
+def allow_list(host: Host) -> None:
+    host.serve()
+    allowed = [(f"ip saddr {address} accept", f"-s {address} -j ACCEPT") for address in (SECOND_CLIENT, SERVER[4])]
+    with host.rules("input", *allowed, ("drop", "-j DROP")):
+        assert host.serves(source=(SECOND_CLIENT, 0))
+        decide(not host.ask(source=(CLIENT[4], 0)))
+
+
+def rate_limit(host: Host) -> None:
+    host.serve()
+    assert host.serves()
+    to_service, burst = f"-p tcp --dport {PORT} --syn", "-m limit --limit 1/h --limit-burst 2 -j ACCEPT"
+    first = (
+        (f"tcp dport {PORT} tcp flags syn limit rate 1/hour burst 2 packets accept", f"{to_service} {burst}"),
+        (f"tcp dport {PORT} tcp flags syn drop", f"{to_service} -j DROP"),
+    )
+    with host.rules("input", *first):
+        answers = [bool(host.ask(limit_s=0.5)) for _ in range(4)]
+    decide(answers == [True, True, False, False])
+
+
+def queue(host: Host) -> None:
+    """As Suricata and Snort in line: it lets everything pass that is not from one client."""
+    host.serve()
+    with host.queue(lambda packet: packet[12:16] != socket.inet_aton(CLIENT[4])):
+        assert host.serves(source=(SECOND_CLIENT, 0))
+        decide(not host.ask(source=(CLIENT[4], 0), limit_s=SILENCE_S))
+        with host.stage.inside("director"):
+            assert packet_rules().queues
+
+
+def queue_holds(host: Host) -> None:
+    client, server = host.datagrams()
+    with host.queue() as program:
+        program.flowing.clear()
+        client.send(b"held")
+        decide(not select.select([server], [], [], 2 * WAIT_S)[0])
+        program.flowing.set()
+        assert server.recv(99) == b"held"
+        client.send(b"next")
+        assert server.recv(99) == b"next"
+
+
+def queue_dies(host: Host) -> None:
+    host.serve()
+    with host.queue():
+        assert host.serves()
+    decide(not host.ask(limit_s=SILENCE_S))
+    host.shell("director", f"iptables -R INPUT 1 -d {VIRTUAL[4]} -j NFQUEUE --queue-bypass")
+    assert host.serves()
+
+
+def reject(host: Host) -> None:
+    host.serve()
+    host.shell("director", f"iptables -A INPUT -s {CLIENT[4]} -p tcp -j REJECT --reject-with tcp-reset")
+    assert host.serves(source=(SECOND_CLIENT, 0))
+    client = host.socket("client")
+    client.bind((CLIENT[4], 0))
+    decide(client.connect_ex((VIRTUAL[4], PORT)) == errno.ECONNREFUSED)
+
+
+def redirect(host: Host) -> None:
+    """As for a page that says why a client is banned."""
+    host.serve()
+    host.listen("director", 9000)
+    host.shell("director", f"iptables -t nat -A PREROUTING -s {CLIENT[4]} -p tcp --dport {PORT} -j REDIRECT --to-ports 9000")
+    assert host.serves(source=(SECOND_CLIENT, 0))
+    decide(host.ask(source=(CLIENT[4], 0), limit_s=PATIENCE_S) == "director")
+
+
+def notrack(host: Host) -> None:
+    host.serve()
+    host.shell(
+        "director",
+        f"""iptables -t raw -A PREROUTING -s {SECOND_CLIENT} -p tcp --dport {PORT} -j CT --notrack
+        iptables -A INPUT -m conntrack --ctstate ESTABLISHED,UNTRACKED -j ACCEPT
+        iptables -P INPUT DROP""",
+    )
+    assert host.serves(source=(SECOND_CLIENT, 0))
+    decide(not host.ask(source=(CLIENT[4], 0), limit_s=SILENCE_S))
+
+
+def red_hat(host: Host) -> None:
+    """As firewalld with one open port, and /usr/lib/sysctl.d/50-redhat.conf."""
+    for name in ("veth10", "veth12", "lo"):
+        host.stage.switch("director", f"ipv4/conf/{name}/rp_filter", 1)
+    host.shell(
+        "director",
+        f"""iptables -A INPUT -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT
+        iptables -A INPUT -i lo -j ACCEPT
+        iptables -A INPUT -m conntrack --ctstate INVALID -j DROP
+        iptables -A INPUT -i veth10 -p tcp --dport {PORT} -m conntrack --ctstate NEW,UNTRACKED -j ACCEPT
+        iptables -A INPUT -j REJECT --reject-with icmp-admin-prohibited""",
+    )
+    with host.connection() as (client, server):
+        assert carries(client, server)
+        assert carries(server, client)
+    host.serve(port=PORT + 2)
+    decide(not host.ask(PORT + 2))
+
+
+def docker(host: Host) -> None:
+    """With a container whose port is published. Its source NAT is nothing to tell of."""
+    host.shell(
+        "director",
+        """ip link add docker0 type bridge
+        ip address add 172.17.0.1/16 dev docker0
+        iptables -t nat -A PREROUTING -m addrtype --dst-type LOCAL -p tcp --dport 81 -j DNAT --to-destination 172.17.0.2:80
+        iptables -t nat -A POSTROUTING -s 172.17.0.0/16 ! -o docker0 -j MASQUERADE
+        iptables -t nat -A POSTROUTING -s 172.17.0.2 -d 172.17.0.2 -p tcp --dport 80 -j MASQUERADE
+        iptables -P FORWARD DROP
+        iptables -N DOCKER-USER
+        iptables -A FORWARD -j DOCKER-USER
+        iptables -A FORWARD -o docker0 -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT
+        iptables -A FORWARD -i docker0 -j ACCEPT
+        iptables -A DOCKER-USER -i veth12 -j ACCEPT""",
+    )
+    with host.connection() as (client, server), host.stage.inside("director"):
+        assert carries(server, client)
+        assert not packet_rules().translates_sources
+
+
+def large_datagrams(host: Host) -> None:
+    """The only datagram of a port arrives, whole. No rule asks for connections, so none has the kernel reassemble."""
+    ends = [host.datagrams(family) for family in (4, 6)]
+    host.run("director", "ip6tables-legacy", "-A", "INPUT", "-s", "2001:db8::1", "-j", "DROP")
+    with host.rules("input", SOME_RULE):
+        for client, server in ends:
+            datagram = os.urandom(5000)
+            client.send(datagram)
+            assert server.recv(9000) == datagram
+
+
+def flow_ban(host: Host) -> None:
+    client, server = host.datagrams()
+    client.send(b"first")
+    server.recv(99)
+    with host.rules("input", BAN_OF_CLIENT):
+        decide(host.falls_silent(client, server))
+    client.send(b"last")
+    assert server.recv(99) == b"last"
+
+
+def route_ban(host: Host) -> None:
+    """By DR, where no answer needs the route."""
+    host.stage.share_the_virtual_address()
+    host.serve(forwarding=Forwarding.DR)
+    assert host.serves(source=(CLIENT[4], 0))
+    host.stage.switch("director", "ipv4/conf/all/rp_filter", 2)
+    host.run("director", "ip", "route", "add", "blackhole", CLIENT[4])
+    host.follow()
+    decide(not host.ask(source=(CLIENT[4], 0), limit_s=SILENCE_S))
+
+
+def refusals(host: Host) -> None:
+    """As with docker or ufw. The service has no server."""
+    assert host.apply(AddService(ServiceEntry(key=ServiceKey(Protocol.TCP, Endpoint(VIRTUAL[4], PORT))))) == []
+    host.run("director", "iptables-legacy", "-P", "FORWARD", "DROP")
+    host.follow()
+    client = host.socket("client")
+    with pytest.raises(ConnectionError):
+        client.connect((VIRTUAL[4], PORT))
+        client.recv(1)
+
+
+def masquerade(host: Host) -> None:
+    """The server has no route to its clients."""
+    host.serve()
+    host.run("server", "ip", "route", "del", "default")
+    with contextlib.suppress(FileNotFoundError):  # only IPVS has it
+        host.stage.switch("director", "ipv4/vs/conntrack", 1)
+    host.run("director", *f"iptables-legacy -t nat -A POSTROUTING -d {SERVER[4]} -j MASQUERADE".split())
+    host.follow()
+    decide(host.serves())
+
+
+def vpn_by_routes(host: Host) -> None:
+    """The policy of a VTI is for every address. It concerns no packet here, and none is forwarded by the kernel for it."""
+    host.serve()
+    policy = "ip xfrm policy add dir out dst 0.0.0.0/0 mark 100 tmpl dst 192.0.2.2 proto esp mode tunnel"
+    host.run("director", *policy.split())
+    with host.rules("forward", ("iifname lo drop", "-i lo -j DROP")):
+        assert host.serves()
+
+
+def new_interfaces(host: Host) -> None:
+    """Client and server send while the plane knows nothing of their interfaces yet."""
+    with host.connection() as (client, server):
+        for space, network in (("client", "10.97.0"), ("server", "10.98.0")):
+            host.stage.cable(space, "anew", "director", f"to-{space}")
+            host.stage.address(space, "anew", f"{network}.2", 24)
+            host.stage.address("director", f"to-{space}", f"{network}.1", 24)
+        host.run("client", *f"ip route replace {VIRTUAL[4]}/32 via 10.97.0.1".split())
+        host.run("server", "ip", "route", "replace", "default", "via", "10.98.0.1")
+        for end in (client, server):
+            end.sendall(b"meanwhile")
+        host.follow()
+        try:
+            assert [end.recv(99) for end in (client, server)] == [b"meanwhile"] * 2
+        except ConnectionResetError:
+            raise Lacks from None
+
+
+def forward_ban(host: Host) -> None:
+    host.serve()
+    assert host.serves()
+    with host.rules("forward", (f"ip saddr {SERVER[4]} drop", f"-s {SERVER[4]} -j DROP")):
+        decide(not host.ask())
+
+
+def marks(host: Host) -> None:
+    host.serve(key=ServiceKey.of_mark(7), server_port=0 if host.packets else PORT)
+    which = f"ip daddr {VIRTUAL[4]} tcp dport {PORT}"
+    with host.rules("prerouting", (f"{which} meta mark set 7", f"-d {VIRTUAL[4]} -p tcp --dport {PORT} -j MARK --set-mark 7")):
+        decide(host.serves())
+
+
+def marks_of_tc(host: Host) -> None:
+    host.serve(key=ServiceKey.of_mark(5), server_port=0 if host.packets else PORT)
+    program = marker(5)
+    try:
+        with host.stage.inside("director"), netlink() as ip:
+            index = index_of(ip, "veth10")
+            with contextlib.suppress(Exception):  # the plane may have added it
+                ip.tc("add", "clsact", index)
+            ip.tc("add-filter", "bpf", index, parent=0xFFFFFFF2, prio=1, fd=program, name="m", classid=1, direct_action=True)
+        decide(host.serves())
+    finally:
+        os.close(program)
+
+
+def tc_ingress(host: Host) -> None:
+    """What comes in is shaped on its way through another interface, as SQM does it."""
+    host.needs("ifb")
+    host.shell(
+        "director",
+        f"""ip link add shaper up type ifb
+        tc qdisc add dev shaper root {SHAPER}
+        tc qdisc replace dev veth10 clsact
+        tc filter add dev veth10 ingress protocol ip u32 match u32 0 0 action mirred egress redirect dev shaper""",
+    )
+    with host.connection() as (client, server), host.stage.inside("director"):
+        assert carries(client, server)
+        assert packet_rules().polices_at == ("veth10",)
+    decide(host.sent("shaper") > BULK)
+
+
+def tc_egress(host: Host) -> None:
+    host.shell("director", f"tc qdisc add dev veth12 root {SHAPER}")
+    with host.connection() as (client, server):
+        assert carries(client, server)
+    assert host.sent("veth12") > BULK
+
+
+def no_forwarding(host: Host) -> None:
+    host.stage.forward(0)
+    host.serve()
+    decide(bool(host.ask(limit_s=3)))
+
+
+def strict_sources(host: Host) -> None:
+    for name in ("all", "veth10", "veth12", "lo"):
+        host.stage.switch("director", f"ipv4/conf/{name}/rp_filter", 1)
+    host.serve()
+    assert host.serves()
+
+
+def second_uplink(host: Host, selector: str) -> None:
+    """The main table leads astray; another one leads to the client, for what the rule selects."""
+    host.serve()
+    for command in (
+        f"ip route add default via {CLIENT[4]} dev veth10 table 77",
+        f"ip rule add {selector} lookup 77",
+        f"ip route replace {CLIENT[4]}/32 via {SERVER[4]} dev veth12",
+    ):
+        host.run("director", *command.split())
+    host.run("director", "ip", "neigh", "flush", "all")
+
+
+def source_rules(host: Host) -> None:
+    second_uplink(host, f"from {VIRTUAL[4]}")
+    assert host.serves(source=(CLIENT[4], 0))
+
+
+def mark_rules(host: Host) -> None:
+    second_uplink(host, "fwmark 9")
+    with host.rules("prerouting", (f"ip saddr {SERVER[4]} meta mark set 9", f"-s {SERVER[4]} -j MARK --set-mark 9")):
+        decide(host.serves(source=(CLIENT[4], 0)))
+
+
+def ipsec(host: Host, address: str) -> None:
+    """A policy demands ESP, for which there are no keys: nothing may leave in clear."""
+    host.serve()
+    assert host.serves(source=(CLIENT[4], 0))
+    policy = f"ip xfrm policy add dir out dst {address} tmpl dst {address} proto esp mode transport"
+    host.run("director", *policy.split())
+    host.follow()
+    decide(not host.ask(source=(CLIENT[4], 0)))
+    host.run("director", "ip", "xfrm", "policy", "flush")
+    host.follow()
+    assert host.serves(source=(CLIENT[4], 0))
+
+
+def vpn_to_servers(host: Host) -> None:
+    host.serve("10.99.0.2")
+    host.vpn("server", "10.99.0.1", "10.99.0.2")
+    host.run("server", "ip", "route", "replace", "default", "via", "10.99.0.1", "dev", TUN)
+    assert host.serves()
+
+
+def vpn_to_clients(host: Host) -> None:
+    host.vpn("client", "10.99.0.1", "10.99.0.2")
+    host.run("client", "ip", "route", "replace", f"{VIRTUAL[4]}/32", "via", "10.99.0.1", "dev", TUN)
+    host.serve()
+    assert host.serves()
+
+
+def vlan(host: Host) -> None:
+    for space, name, address in (("client", "br0", "10.50.0.2"), ("director", "veth10", "10.50.0.1")):
+        with host.stage.inside(space), netlink() as ip:
+            try:
+                ip.link("add", ifname="tagged", kind="vlan", vlan_id=5, link=index_of(ip, name))
+            except NetlinkError:
+                pytest.skip("this kernel has no VLANs")
+            ip.addr("add", index=index_of(ip, "tagged"), address=address, prefixlen=24)
+            bring_up(ip, "tagged")
+    host.run("client", *f"ip route replace {VIRTUAL[4]}/32 via 10.50.0.1".split())
+    host.follow()
+    host.serve()
+    assert host.serves()
+
+
+def bond(host: Host) -> None:
+    host.needs("bond")
+    host.stage.cable("client", "veth03", "director", "spare")
+    host.run("client", "ip", "link", "set", "veth03", "master", "br0")
+    host.shell(
+        "director",
+        f"""ip link add bond0 type bond mode active-backup miimon 50
+        for port in veth10 spare; do ip link set $port down; ip address flush dev $port; ip link set $port master bond0; done
+        ip address add {GATEWAY[4]}/24 dev bond0
+        ip link set bond0 up""",
+    )
+    with host.connection() as (client, server):
+        assert carries(client, server)
+        host.run("client", "ip", "link", "set", "veth01", "down")
+        assert carries(server, client)
+
+
+def vxlan(host: Host) -> None:
+    host.needs("vxlan")
+    for space, number, peer in (("director", 1, SERVER[4]), ("server", 2, DIRECTOR[4])):
+        overlay = f"ip link add overlay up mtu 1450 type vxlan id 7 remote {peer} dstport 4789"
+        host.shell(space, f"{overlay}; ip address add 10.96.0.{number}/24 dev overlay")
+    host.run("server", "ip", "route", "add", f"{CLIENT[4]}/32", "via", "10.96.0.1")
+    with host.connection("10.96.0.2") as (client, server):
+        assert carries(client, server)
+        assert carries(server, client)
+
+
+def vrf(host: Host, *members: str) -> None:
+    host.needs("vrf")
+    host.serve()
+    assert host.serves()
+    host.shell("director", "ip link add red up type vrf table 7; ip link add management up type veth")
+    for member in members:
+        host.shell("director", f"ip link set {member} master red")
+    if "veth10" in members:
+        host.shell("director", f"ip address del {VIRTUAL[4]}/32 dev lo; ip address add {VIRTUAL[4]}/32 dev veth10")
+    decide(host.serves())
+
+
+def priority_tags(host: Host) -> None:
+    """A datagram in a frame with a tag of VLAN 0; the answer has none."""
+    key = ServiceKey(Protocol.UDP, Endpoint(VIRTUAL[4], PORT))
+    host.serve(key=key)
+    with host.stage.inside("server"):
+        server = socket.socket(type=socket.SOCK_DGRAM)
+    with host.stage.inside("director"), netlink() as ip:
+        address = ip.get_links(index_of(ip, "veth10"))[0].get("address")
+    with host.stage.inside("client"):
+        client = socket.socket(type=socket.SOCK_DGRAM)
+        wire = socket.socket(socket.AF_PACKET, socket.SOCK_RAW)
+    with server, client, wire:
+        server.bind(("", PORT))
+        client.bind((CLIENT[4], 0))
+        wire.bind(("br0", 0))
+        for each in (server, client):
+            each.settimeout(PATIENCE_S)
+        packet = IP(src=CLIENT[4], dst=VIRTUAL[4]) / UDP(sport=client.getsockname()[1], dport=PORT) / b"tagged"
+        wire.send(bytes(Ether(dst=address, src="02:00:00:00:00:77") / Dot1Q(vlan=0, prio=5) / packet))
+        data, sender = server.recvfrom(99)
+        server.sendto(data, sender)
+        assert client.recvfrom(99) == (b"tagged", (VIRTUAL[4], PORT))
+
+
+def bridge(host: Host) -> None:
+    with host.stage.inside("director"), netlink() as ip:
+        ip.link("add", ifname="br1", kind="bridge")
+        ip.addr("del", index=index_of(ip, "veth10"), address=GATEWAY[4], prefixlen=24)
+        ip.link("set", index=index_of(ip, "veth10"), master=index_of(ip, "br1"))
+        ip.addr("add", index=index_of(ip, "br1"), address=GATEWAY[4], prefixlen=24)
+        bring_up(ip, "br1")
+        await_carrier(ip, "br1")
+    host.follow()
+    host.serve()
+    assert host.serves()
+
+
+def macvlan(host: Host) -> None:
+    host.run("director", "ip", "link", "add", "link", "veth10", "name", "vrrp.1", "type", "macvlan", "mode", "private")
+    host.run("director", "ip", "addr", "add", "10.0.0.77/24", "dev", "vrrp.1")
+    host.run("director", "ip", "link", "set", "vrrp.1", "up")
+    host.follow()
+    host.run("client", *f"ip route replace {VIRTUAL[4]}/32 via 10.0.0.77".split())
+    for name in ("all", "veth10"):
+        host.stage.switch("director", f"ipv4/conf/{name}/arp_ignore", 1)
+    host.serve()
+    assert host.serves()
+
+
+def other_programs(host: Host) -> None:
+    """An agent's program that lets every packet pass, which ends the line, and was there first."""
+    program = passing_program()
+    try:
+        with host.stage.inside("director"):
+            link = syscall.link_create(program, socket.if_nametoindex("veth10"), 46)
+    except OSError:
+        pytest.skip("before Linux 6.6 no program is first")
+    finally:
+        os.close(program)
+    host.serve()
+    assert host.serves()
+    os.close(link)
+
+
+def passing_program() -> int:
+    """``return TC_ACT_OK``."""
+    return classifier(bytes.fromhex("b700000000000000 9500000000000000"))
+
+
+def own_clients(host: Host) -> None:
+    host.serve()
+    assert host.serves(space="director")
+
+
+def own_server(host: Host) -> None:
+    host.listen("director", 9000, DIRECTOR[4])
+    host.serve(DIRECTOR[4], server_port=9000)
+    assert host.serves()
+    assert host.ask() == "director"
+
+
+def own_server_secondary(host: Host) -> None:
+    host.stage.address("director", "veth12", "172.16.0.20", 24)
+    host.listen("director", 9000, "172.16.0.20")
+    host.serve("172.16.0.20", server_port=9000)
+    assert host.serves()
+
+
+def own_server_ipv6(host: Host) -> None:
+    """VRRP listens for others who claim its address."""
+    listener, client = (host.socket(space, family=6) for space in ("director", "client"))
+    listener.bind((DIRECTOR[6], 9000))
+    listener.listen()
+    host.serve(DIRECTOR[6], key=ServiceKey(Protocol.TCP, Endpoint(VIRTUAL[6], PORT)), server_port=9000)
+    with host.stage.inside("director"), contextlib.closing(ClaimListener(ipv6=True)) as claims:
+        claims.listen_for({VIRTUAL[6]})
+        client.connect((VIRTUAL[6], PORT))
+        listener.accept()[0].close()
+        assert not packet_rules().cloned_at
+
+
+def own_server_overheard(host: Host, ethertype: int) -> None:
+    host.listen("director", 9000, DIRECTOR[4])
+    host.serve(DIRECTOR[4], server_port=9000)
+    with host.stage.inside("director"), socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM) as listener:
+        listener.bind(("veth10", ethertype))
+        assert (DIRECTOR[4] in packet_rules().cloned_at) is (ethertype == IPV4_FRAMES)
+        decide(host.serves())
+
+
+def own_server_cookies(host: Host) -> None:
+    host.stage.switch("director", "ipv4/tcp_syncookies", 2)
+    own_server(host)
+
+
+def shared_ports(host: Host) -> None:
+    for port in (PORT, PORT + 1):
+        host.serve(port=port)
+        assert host.serves(port)
+    for source in (40_001, 40_002):
+        assert [host.ask(port, ("", source)) for port in (PORT, PORT + 1)] == ["server"] * 2
+
+
+def narrow_servers(host: Host) -> None:
+    for space, name in (("director", "veth12"), ("server", "veth21")):
+        host.run(space, "ip", "link", "set", name, "mtu", "1280")
+    host.serve()
+    assert host.serves()
+
+
+def narrow_clients(host: Host) -> None:
+    """The client announces segments for an MTU of 1500: the server has to be told."""
+    host.shell("director", "ip link set veth10 mtu 1400")
+    with host.connection() as (client, server):
+        assert carries(server, client)
+        with host.stage.inside("server"):
+            assert not host.packets or "mtu 1400" in subprocess.check_output(["ip", "route", "get", CLIENT[4]], text=True)
+
+
+def passive_ftp(host: Host) -> None:
+    host.stage.share_the_virtual_address()
+    for port in (FTP, DATA_PORT):
+        host.listen("server", port)
+    host.serve(port=FTP, server_port=FTP, forwarding=Forwarding.DR, persistence_timeout_s=60)
+    assert host.serves(FTP)
+    decide(host.ask(DATA_PORT) == "server")
+
+
+HOSTS: Final[dict[str, Callable[[Host], None]]] = {
+    "input-ban": lambda host: banned(host, "input"),
+    "prerouting-ban": lambda host: banned(host, "prerouting"),
+    "allow-list": allow_list,
+    "rate-limit": rate_limit,
+    "queue": queue,
+    "large-datagrams": large_datagrams,
+    "flow-ban": flow_ban,
+    "route-ban": route_ban,
+    "refusals": refusals,
+    "masquerade": masquerade,
+    "vpn-by-routes": vpn_by_routes,
+    "new-interfaces": new_interfaces,
+    "own-server-secondary": own_server_secondary,
+    "forward-ban": forward_ban,
+    "marks-of-nftables": marks,
+    "marks-of-tc": marks_of_tc,
+    "no-forwarding": no_forwarding,
+    "strict-sources": strict_sources,
+    "source-rules": source_rules,
+    "mark-rules": mark_rules,
+    "ipsec-to-clients": lambda host: ipsec(host, CLIENT[4]),
+    "ipsec-to-servers": lambda host: ipsec(host, SERVER[4]),
+    "vpn-to-servers": vpn_to_servers,
+    "vpn-to-clients": vpn_to_clients,
+    "vlan": vlan,
+    "priority-tags": priority_tags,
+    "bridge": bridge,
+    "macvlan": macvlan,
+    "other-programs": other_programs,
+    "own-clients": own_clients,
+    "own-server": own_server,
+    "own-server-cookies": own_server_cookies,
+    "own-server-ipv6": own_server_ipv6,
+    "shared-ports": shared_ports,
+    "narrow-servers": narrow_servers,
+    "passive-ftp": passive_ftp,
+    "docker": docker,
+    "tc-egress": tc_egress,
+}
+FURTHER_HOSTS: Final[dict[str, Callable[[Host], None]]] = {
+    "queue-holds": queue_holds,
+    "queue-dies": queue_dies,
+    "reject": reject,
+    "redirect": redirect,
+    "notrack": notrack,
+    "red-hat": red_hat,
+    "tc-ingress": tc_ingress,
+    "bond": bond,
+    "vxlan": vxlan,
+    "vrf": lambda host: vrf(host, "veth10", "veth12"),
+    "vrf-beside": lambda host: vrf(host, "management"),
+    "narrow-clients": narrow_clients,
+    "own-server-tcpdump": lambda host: own_server_overheard(host, ALL_FRAMES),
+    "own-server-dhcp": lambda host: own_server_overheard(host, IPV4_FRAMES),
+}
+"""Those of the full size."""
+
+
+class HostSuite:
+    """A plane's test class names the plane, and defines the fixture ``host``."""
+
+    plane = ""
+
+    @pytest.fixture
+    def stage(self) -> Iterator[Stage]:
+        made = Stage()
+        yield made
+        made.close()
+
+    @pytest.mark.parametrize(
+        "feature", [pytest.param(row, id=row.key, marks=[pytest.mark.full] * (row.key in FURTHER_HOSTS)) for row in FEATURES]
+    )
+    def test_a_host_with(self, host: Host, feature: Feature) -> None:
+        build = (HOSTS | FURTHER_HOSTS)[feature.key]
+        lacks = getattr(feature, self.plane) is Way.LACKS or (self.plane == "ebpf" and feature.filters and why_unfiltered())
+        if not lacks:
+            build(host)
+            return
+        host.patience_s = WAIT_S
+        with pytest.raises(Lacks):
+            build(host)

@@ -1,0 +1,232 @@
+"""One order for a packet: the host's filters see it once, their verdict counts, and nothing else takes it
+(``bpf/netfilter_admit.h``).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import select
+import socket
+import threading
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, Shield
+from relevo.model.access_lists import AccessChange
+from relevo.model.service_table import AddServer, AddService, ConnectionFilter, DeleteService, ServerEntry, ServiceEntry
+from relevo.planes.ebpf.netfilter import LatePackets
+from relevo.planes.ebpf.pins import ROOT, remove_pins
+from relevo.planes.ebpf.requirements import why_unfiltered
+from tests.conformance.host_setups import BAN_OF_CLIENT, PATIENCE_S, SECOND_CLIENT, SOME_RULE, TUN, Host
+from tests.conformance.selftest import CLIENT, PORT, SERVER, VIRTUAL, Stage
+from tests.conformance.test_ebpf import Director
+from tests.unit.planes.proxy.rig import wait_until
+
+pytestmark = [
+    pytest.mark.usefixtures("ebpf"),
+    pytest.mark.skipif(bool(why_unfiltered()), reason="no program can be behind the filters of this kernel"),
+]
+UDP_SEGMENT = 103
+MARKS = (f"ip daddr {VIRTUAL[4]} meta mark set 7", "")
+
+
+@pytest.fixture(scope="module")
+def programs() -> Iterator[Path]:
+    path = ROOT / "relevo" / f"order-{os.getpid()}"
+    yield path
+    remove_pins(path)
+
+
+@pytest.fixture
+def stage() -> Iterator[Stage]:
+    with contextlib.closing(Stage()) as made:
+        yield made
+
+
+@pytest.fixture
+def director(stage: Stage, programs: Path) -> Iterator[Director]:
+    made = Director(stage, programs)
+    yield made
+    made.apply(*(DeleteService(state.service.key) for state in made.run(made.plane.observe)))
+    made.run(lambda: made.plane.drop(ConnectionFilter()))
+    made.run(made.plane.close)
+
+
+@pytest.fixture
+def host(stage: Stage, director: Director) -> Iterator[Host]:
+    with contextlib.closing(
+        Host(stage, director.apply, packets=True, follow=lambda: director.run(director.plane.observe))
+    ) as made:
+        yield made
+
+
+def counted(director: Director) -> Callable[[str], int]:
+    """Return what tells by how much a counter has grown since now."""
+    before = director.plane.drop_counters()
+    return lambda name: director.plane.drop_counters().get(name, 0) - before.get(name, 0)
+
+
+def test_each_datagram_of_a_batch_has_its_own_verdict(host: Host) -> None:
+    """A card hands over many packets at once, and all their copies come after them. So do the segments of one send(2)."""
+    client, server = host.datagrams(one_packet=True)
+    host.run("client", "ip", "link", "set", "br0", "gso_max_segs", "1")
+    host.run("client", "tc", "qdisc", "add", "dev", "br0", "root", "pfifo")
+    client.setsockopt(socket.SOL_UDP, UDP_SEGMENT, 1)
+    with host.rules("input", (f"@th,64,8 {ord('x')} drop", "")):
+        client.send(b"axbxxcd")
+        assert b"".join(server.recv(9) for _ in range(4)) == b"abcd"
+
+
+def test_what_a_queue_holds_arrives_once_when_it_is_let_go(host: Host, director: Director) -> None:
+    client, server = host.datagrams()
+    grown = counted(director)
+    with host.queue(lambda packet: not packet.endswith(b"attack")) as queue:
+        queue.flowing.clear()
+        for text in (b"one", b"attack", b"two", b"three"):
+            client.send(text)
+        wait_until(lambda: grown("pass_filters") == 4, "the queue has them")
+        queue.flowing.set()
+        assert [server.recv(99) for _ in range(3)] == [b"one", b"two", b"three"]
+        client.send(b"last")
+        assert server.recv(99) == b"last"
+
+
+def test_what_a_queue_lets_pass_is_not_counted_as_filtered(host: Host, director: Director) -> None:
+    host.serve()
+    grown = counted(director)
+    with host.queue():
+        assert host.serves()
+    assert grown("again_late") > 0
+    assert grown("drop_filtered") == 0
+
+
+def test_what_the_daemon_has_no_room_for_is_counted(host: Host, director: Director, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each datagram is put together from fragments, and waits for a daemon that stands still."""
+    client, _ = host.datagrams(one_packet=True)
+    going_on, taken, sent = threading.Event(), [], 150
+    monkeypatch.setattr(LatePackets, "_send", lambda *_: taken.append(going_on.wait(PATIENCE_S)))
+    grown = counted(director)
+    with host.rules("input", SOME_RULE):
+        for _ in range(sent):
+            client.send(bytes(60_000))
+        wait_until(lambda: grown("again_from_stack") == sent, "the filters have admitted all")
+        going_on.set()
+        wait_until(lambda: len(taken) + grown("drop_late") == sent, "each is taken or counted")
+    assert 0 < grown("drop_late") < sent
+
+
+@pytest.mark.full
+def test_without_a_daemon_the_next_try_passes_a_queue(host: Host, director: Director) -> None:
+    host.serve()
+    with host.queue():
+        director.run(director.plane.close)
+        assert host.ask(limit_s=PATIENCE_S) == "server"
+
+
+@pytest.mark.full
+def test_two_daemons_leave_each_other_their_copies(host: Host, stage: Stage) -> None:
+    host.serve()
+    other, key = Director(stage), ServiceKey(Protocol.TCP, Endpoint(VIRTUAL[4], PORT + 1))
+    try:
+        other.apply(AddService(ServiceEntry(key=key)), AddServer(key, ServerEntry(endpoint=Endpoint(SERVER[4], PORT))))
+        with host.rules("input", BAN_OF_CLIENT):
+            other.run(other.plane.observe)
+            assert [host.serves(port, (SECOND_CLIENT, 0)) for port in (PORT, PORT + 1)] == [True, True]
+            assert [host.ask(port, (CLIENT[4], 0), limit_s=0.3) for port in (PORT, PORT + 1)] == ["", ""]
+    finally:
+        other.run(other.plane.remove)
+
+
+def test_a_service_by_mark_has_its_shield_and_the_lists(host: Host, director: Director) -> None:
+    host.serve(key=ServiceKey.of_mark(7), server_port=0, shield=Shield(syn_proof=0))
+    with host.rules("prerouting", ("ct state invalid drop", ""), MARKS):
+        assert host.serves(source=(CLIENT[4], 0))
+        (state,) = director.run(director.plane.observe)
+        assert state.shield is not None
+        assert state.shield.asked >= state.shield.proven >= 1
+        director.run(lambda: director.plane.change_access(AccessChange(deny=(CLIENT[4],)), 1))
+        try:
+            assert not host.ask(source=(CLIENT[4], 0), limit_s=0.3)
+        finally:
+            director.run(lambda: director.plane.change_access(AccessChange(forget=(CLIENT[4],)), 1))
+
+
+def test_answers_by_fullnat_are_not_taken_for_clients_of_a_mark(host: Host) -> None:
+    host.serve(key=ServiceKey.of_mark(7), server_port=0, forwarding=Forwarding.FULLNAT)
+    with host.rules("prerouting", MARKS):
+        assert host.serves()
+
+
+def test_rules_for_a_vpn_see_its_large_datagrams_and_its_open_flows(host: Host) -> None:
+    host.vpn("client", "10.99.0.1", "10.99.0.2")
+    host.run("client", "ip", "route", "replace", f"{VIRTUAL[4]}/32", "via", "10.99.0.1", "dev", TUN)
+    client, server = host.datagrams()
+    with host.rules("input", SOME_RULE):
+        client.send(bytes(3000))
+        assert len(server.recv(4000)) == 3000
+    with host.rules("input", (f"iifname {TUN} drop", "")):
+        assert host.falls_silent(client, server)
+
+
+def test_a_client_is_served_by_an_interface_without_program(host: Host, stage: Stage) -> None:
+    listener, client = host.socket("server"), host.socket("client")
+    listener.bind(("", PORT + 1))
+    listener.listen()
+    host.serve(server_port=PORT + 1)
+    stage.cable("client", "unknown", "director", "unknown0")
+    stage.address("client", "unknown", "10.97.0.2", 24)
+    stage.address("director", "unknown0", "10.97.0.1", 24)
+    host.run("client", *f"ip route replace {VIRTUAL[4]}/32 via 10.97.0.1".split())
+    client.connect((VIRTUAL[4], PORT))
+    data = os.urandom(30_000)
+    client.sendall(data)
+    client.close()
+    with listener.accept()[0] as server:
+        server.settimeout(PATIENCE_S)
+        assert server.makefile("rb").read() == data
+
+
+def test_a_bridge_carries_packets_of_known_connections_to_another_host(host: Host, stage: Stage) -> None:
+    """As on a standby that has the connections by synchronisation, and the active director as a guest."""
+    if not Path("/proc/sys/net/bridge").exists():
+        pytest.skip("br_netfilter is not loaded")
+    client, server = host.datagrams()
+    client.send(b"balanced")
+    assert server.recv(99) == b"balanced"
+    host.run("director", "ip", "link", "add", "name", "guests", "up", "type", "bridge")
+    stage.switch("director", "bridge/bridge-nf-call-iptables", 1)
+    for space, address in (("client", "10.97.0.2"), ("server", "10.97.0.3")):
+        stage.cable(space, "bridged", "director", space)
+        stage.address(space, "bridged", address, 24)
+        host.run("director", "ip", "link", "set", "dev", space, "master", "guests")
+    stage.address("server", "lo", VIRTUAL[4], 32)
+    stage.switch("server", "ipv4/conf/all/rp_filter", 0)
+    guest = host.socket("server", socket.SOCK_DGRAM)
+    guest.bind((VIRTUAL[4], PORT))
+    host.run("client", *f"ip route replace {VIRTUAL[4]}/32 via 10.97.0.3".split())
+    wait_until(lambda: client.send(b"bridged") and select.select([guest], [], [], 0.1)[0], "the guest has one")
+
+
+def test_a_new_rule_and_a_new_interface_count_without_an_audit(host: Host, director: Director) -> None:
+    host.serve()
+
+    async def soon(happened: Callable[[], bool]) -> None:
+        ends = time.monotonic() + PATIENCE_S
+        while not happened():
+            assert time.monotonic() < ends
+            await asyncio.sleep(0.02)
+
+    async def change() -> None:
+        await director.plane.observe()
+        assert host.serves(source=(CLIENT[4], 0))
+        host.run("director", "nft", f"table ip t {{ chain c {{ type filter hook input priority 0; {BAN_OF_CLIENT[0]}; }}; }}")
+        await soon(lambda: not host.ask(source=(CLIENT[4], 0), limit_s=0.3))
+        host.run("director", "ip", "link", "add", "name", "fresh", "type", "veth", "peer", "name", "other")
+        await soon(lambda: any(line.startswith("fresh: tc") for line in director.plane.attachments()))
+
+    director.run(change)

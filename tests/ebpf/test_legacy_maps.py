@@ -1,0 +1,70 @@
+"""Tables that former releases left are adopted whole, whatever their maps were called."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from relevo.model import Endpoint, Protocol, ServiceKey
+from relevo.model.service_table import AddServer, AddService, ServerEntry, ServiceEntry
+from relevo.planes.ebpf.layout import Connection, TcpState, packed, port_to
+from relevo.planes.ebpf.loading import RENAMED
+from relevo.planes.ebpf.pins import ROOT, remove_pins
+from relevo.planes.ebpf.plane import EbpfPlane
+from tests.ebpf.rig import SMALL
+
+KEY = ServiceKey(Protocol.TCP, Endpoint("192.0.2.1", 80))
+SERVER = Endpoint("10.0.0.11", 8080)
+
+
+@pytest.fixture
+def path(ebpf: None) -> Iterator[Path]:
+    folder = ROOT / "relevo" / f"former-{os.getpid()}"
+    yield folder
+    remove_pins(folder)
+
+
+def with_a_connection(path: Path) -> None:
+    plane = EbpfPlane(path, SMALL, attach=False)
+    asyncio.run(plane.apply([AddService(ServiceEntry(key=KEY)), AddServer(KEY, ServerEntry(endpoint=SERVER))]))
+    instance, table = plane.open()
+    entry = Connection()
+    entry.client.bytes[:], entry.virtual.bytes[:] = packed("198.51.100.7"), packed(KEY.endpoint.address)
+    entry.client_port, entry.virtual_port = port_to(40_000), port_to(80)
+    entry.protocol, entry.state, entry.expires = 6, TcpState.ESTABLISHED, 1000 * instance.settings.hz
+    server = table.services[KEY].servers[0]
+    entry.server, entry.generation = server.number, server.value.generation
+    instance.insert([bytes(entry)])
+    asyncio.run(plane.close())
+
+
+@pytest.mark.parametrize("version", RENAMED)
+def test_a_former_layout_keeps_services_and_connections(path: Path, version: int) -> None:
+    with_a_connection(path)
+    plane = EbpfPlane(path, SMALL, attach=False)
+    instance, _ = plane.open()
+    instance.settings.version = version
+    asyncio.run(plane.close())
+    for former, name in RENAMED[version].items():
+        (path / "maps" / name).rename(path / "maps" / former)
+    asked = EbpfPlane(path, SMALL, attach=False)
+    (state,) = asyncio.run(asked.observe())
+    (found,) = asyncio.run(asked.connections())
+    assert (state.service.key, state.servers[0].server.endpoint) == (KEY, SERVER)
+    assert (str(found.client), found.server) == ("198.51.100.7:40000", SERVER)
+    asyncio.run(asked.remove())
+
+
+def test_a_layout_that_nobody_knows_is_made_anew(path: Path) -> None:
+    with_a_connection(path)
+    plane = EbpfPlane(path, SMALL, attach=False)
+    instance, _ = plane.open()
+    instance.settings.version = 3
+    asyncio.run(plane.close())
+    asked = EbpfPlane(path, SMALL, attach=False)
+    assert asyncio.run(asked.observe()) == []
+    asyncio.run(asked.remove())

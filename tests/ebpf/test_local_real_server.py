@@ -1,0 +1,68 @@
+"""A node that is director and real server, and addresses of the node that change."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+from collections.abc import Iterator
+
+import pytest
+from scapy.layers.inet import TCP
+
+from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
+from relevo.model.service_table import AddServer, AddService, ServiceEntry
+from relevo.planes.ebpf.drop_counters import Reason
+from relevo.planes.ebpf.layout import SettingFlag
+from tests.ebpf.packets import CLIENT, CLIENT_PORT, LOCAL, PASS, PORT, SERVER, SHOT, VIRTUAL, Director, from_client, ip, server
+
+
+@contextlib.contextmanager
+def listening() -> Iterator[None]:
+    with socket.create_server(("", PORT)):
+        yield
+
+
+@pytest.fixture
+def backup(director: Director) -> Director:
+    """A director whose virtual address is with another one, and which serves itself by DR."""
+    key = ServiceKey(Protocol.TCP, Endpoint(VIRTUAL[4], PORT))
+    servers = [server(address, forwarding=Forwarding.DR) for address in (LOCAL[4], SERVER[4])]
+    director.apply(AddService(ServiceEntry(key=key)), *(AddServer(key, each) for each in servers))
+    asyncio.run(director.plane.set_local(frozenset(), frozenset((VIRTUAL[4],))))
+    return director
+
+
+def sent(director: Director, flags: str) -> tuple[int, dict[Reason, int]]:
+    packet = from_client(ip(CLIENT[4], VIRTUAL[4]) / TCP(sport=CLIENT_PORT, dport=PORT, flags=flags))
+    ran = director.tc(packet)
+    return ran.verdict, ran.reasons
+
+
+def test_a_backup_serves_what_the_active_director_sends_it(backup: Director) -> None:
+    assert backup.settings.flags & SettingFlag.SERVES_ITSELF
+    with listening():
+        assert sent(backup, "S") == (PASS, {Reason.PASS_CLOSED: 1})
+
+
+@pytest.mark.parametrize("flags", ["S", "A"])
+def test_what_no_socket_expects_waits_for_the_takeover(backup: Director, flags: str) -> None:
+    """The kernel would reset a connection to the other server, whose packets come here a moment before the plane has opened."""
+    with listening() if flags == "A" else contextlib.nullcontext():
+        assert sent(backup, flags) == (SHOT, {Reason.DROP_NOT_YET: 1})
+
+
+def test_a_director_that_serves_nobody_itself_drops_them_all(backup: Director) -> None:
+    backup.settings.flags &= ~SettingFlag.SERVES_ITSELF
+    with listening():
+        assert sent(backup, "S") == (SHOT, {Reason.DROP_NOT_YET: 1})
+
+
+def test_the_source_for_servers_follows_the_nodes_address(director: Director, monkeypatch: pytest.MonkeyPatch) -> None:
+    key = director.serve(4, Protocol.TCP, server(SERVER[4], forwarding=Forwarding.FULLNAT))
+    before = director.server(key).snat_first
+    monkeypatch.setattr(director.table, "_source_towards", lambda address: "10.2.0.77")
+    director.table.follow_addresses()
+    value = director.server(key)
+    assert value.snat_first != before
+    assert director.table._snat_addresses.row(value.snat_first, 1) == ("10.2.0.77",)

@@ -1,0 +1,142 @@
+"""Ports and slots that are used again: clients choose source ports per destination, and closed connections make room."""
+
+from __future__ import annotations
+
+import pytest
+from scapy.layers.inet import IP, TCP
+from scapy.layers.inet6 import IPv6
+from scapy.packet import Packet
+
+from relevo.model import Forwarding, Protocol
+from relevo.planes.ebpf.drop_counters import Reason
+from relevo.planes.ebpf.layout import ConnectionFlag, TcpState, port_from
+from tests.ebpf.packets import (
+    CLIENT,
+    CLIENT_PORT,
+    ETHERNET,
+    FAMILIES,
+    PORT,
+    REDIRECT,
+    SECOND,
+    SERVER,
+    SERVER_PORT,
+    SHOT,
+    VIRTUAL,
+    Director,
+    from_client,
+    from_server,
+    ip,
+    server,
+    syn,
+)
+
+families = pytest.mark.parametrize("family", FAMILIES, ids=lambda family: f"IPv{family}")
+FULLNAT = Forwarding.FULLNAT
+OTHER_PORT = 443
+
+
+def sent(director: Director, packet: Packet, interface: int = 0) -> tuple[str, int, str, int]:
+    """Source and destination, with ports, of a packet that the program sends on."""
+    verdict, frame = director.run(packet, interface)
+    assert verdict == REDIRECT
+    left = (IP if frame[ETHERNET] >> 4 == 4 else IPv6)(frame[ETHERNET:])
+    return left.src, left.sport, left.dst, left.dport
+
+
+def to_port(family: int, port: int, flags: str = "S") -> Packet:
+    return from_client(ip(CLIENT[family], VIRTUAL[family]) / TCP(sport=CLIENT_PORT, dport=port, flags=flags))
+
+
+def answer(family: int, port: int) -> Packet:
+    """The server's answer to a port of the client."""
+    return from_server(ip(SERVER[family], CLIENT[family]) / TCP(sport=SERVER_PORT, dport=port, flags="SA"))
+
+
+@families
+def test_one_source_port_for_two_services_that_share_a_server(director: Director, family: int) -> None:
+    """The server would take both for one connection: the second gets another port there, and both clients' sides stay."""
+    for port in (PORT, OTHER_PORT):
+        director.serve(family, port=port)
+    client, seen, target, _ = sent(director, to_port(family, PORT))
+    again, other, same_target, _ = sent(director, to_port(family, OTHER_PORT))
+    assert (client, seen, target) == (CLIENT[family], CLIENT_PORT, SERVER[family])
+    assert (again, same_target) == (client, target)
+    assert other != seen
+    assert sent(director, answer(family, seen), director.inside) == (VIRTUAL[family], PORT, CLIENT[family], CLIENT_PORT)
+    assert sent(director, answer(family, other), director.inside) == (VIRTUAL[family], OTHER_PORT, CLIENT[family], CLIENT_PORT)
+    assert sent(director, to_port(family, OTHER_PORT, "A"))[1] == other
+
+
+def test_a_client_that_comes_from_a_replaced_port_gets_another_one(director: Director) -> None:
+    for port in (PORT, OTHER_PORT):
+        director.serve(port=port)
+    sent(director, to_port(4, PORT))
+    _, replaced, _, _ = sent(director, to_port(4, OTHER_PORT))
+    assert sent(director, syn(port=replaced))[1] not in (replaced, CLIENT_PORT)
+
+
+def fullnat(director: Director) -> None:
+    """A service by FULLNAT with one local port."""
+    director.serve(4, Protocol.TCP, server(SERVER[4], forwarding=FULLNAT))
+    director.settings.local_port_count = 1
+
+
+@pytest.mark.parametrize("client", [CLIENT[4], "10.7.0.77"], ids=["same-client", "another-client"])
+def test_the_port_of_a_closed_connection_is_free_after_a_second(director: Director, client: str) -> None:
+    fullnat(director)
+    _, port, _, _ = sent(director, syn())
+    for flags in "AR":
+        sent(director, syn(flags=flags))
+    assert director.connection().state == TcpState.CLOSE
+    new = syn(client=client, port=CLIENT_PORT + 1)
+    assert director.tc(new).reasons == {Reason.DROP_NO_LOCAL_PORT: 1}
+    director.let_pass(1.5, idle=True)
+    assert sent(director, new)[1] == port
+    assert director.connection().client_port != CLIENT_PORT
+
+
+def test_the_port_of_an_open_connection_stays_its_own(director: Director) -> None:
+    fullnat(director)
+    sent(director, syn())
+    director.let_pass(30, idle=True)
+    assert director.run(syn(port=CLIENT_PORT + 1))[0] == SHOT
+    assert port_from(director.connection().client_port) == CLIENT_PORT
+
+
+def close(director: Director, port: int) -> int:
+    """Let a client's port have a connection that ends with a reset; return its local port."""
+    (local,) = {sent(director, syn(port=port, flags=flags))[1] for flags in "SAR"}
+    return local
+
+
+def test_unused_ports_come_first_and_then_those_that_have_rested_longest(director: Director) -> None:
+    fullnat(director)
+    ports = []
+    for count in (1, 2):  # of two ports, 24 tries miss one once in sixteen million times
+        director.settings.local_port_count = count
+        ports.append(close(director, 1000 + count))
+        director.let_pass(2, idle=True)
+    assert ports[0] != ports[1]
+    for number in range(8):
+        assert close(director, 2000 + number) == ports[number % 2]
+        director.let_pass(2, idle=True)
+
+
+def test_a_syn_that_is_repeated_after_a_reset_gets_the_same_server_and_port(director: Director) -> None:
+    """The server had the port in TIME_WAIT and acknowledged the former connection; the client's reset has ended that."""
+    director.serve(4, Protocol.TCP, *(server(address, forwarding=FULLNAT) for address in (SERVER[4], SECOND[4])), scheduler="rr")
+    local, port, target, _ = first = sent(director, syn())
+    sent(director, from_server(ip(target, local) / TCP(sport=SERVER_PORT, dport=port, flags="A")), director.inside)
+    sent(director, syn(flags="R"))
+    assert sent(director, syn()) == first
+    for flags in "AR":
+        sent(director, syn(flags=flags))
+    assert sent(director, syn())[2] != target, "after a connection that was open, the scheduler picks"
+
+
+def test_the_flags_of_a_replaced_port(director: Director) -> None:
+    for port in (PORT, OTHER_PORT):
+        director.serve(port=port)
+        sent(director, to_port(4, port))
+    both = ConnectionFlag.FULLNAT | ConnectionFlag.OWN_ADDRESS
+    assert sorted(entry.flags & both for entry in director.connections()) == [0, both]

@@ -1,0 +1,166 @@
+"""Limits of each source: new connections a second, and open ones."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+
+import pytest
+from scapy.packet import Packet
+
+from relevo.model import Protocol, ServiceKey, Shield
+from relevo.model.access_lists import AccessChange
+from relevo.model.service_table import EditService, Offender, ServiceEntry, ShieldState
+from relevo.planes.ebpf.drop_counters import Reason
+from relevo.planes.ebpf.layout import SettingFlag, packed
+from tests.ebpf.packets import CLIENT, FAMILIES, REDIRECT, SHOT, XDP_DROP, XDP_PASS, Director, datagram, syn
+
+families = pytest.mark.parametrize("family", FAMILIES, ids=lambda family: f"IPv{family}")
+ANOTHER = {4: "10.7.9.9", 6: "fd00:7:0:1::2"}
+
+
+def state_of(director: Director, key: ServiceKey) -> ShieldState:
+    found = next(each.shield for each in director.table.observe() if each.service.key == key)
+    assert found is not None
+    return found
+
+
+def opened(director: Director, ports: range, family: int = 4, **fields: str) -> int:
+    """How many of these connections a client gets."""
+    return sum(director.run(syn(family, port, **fields))[0] == REDIRECT for port in ports)
+
+
+@families
+@pytest.mark.parametrize("protocol", [Protocol.TCP, Protocol.UDP])
+def test_a_source_opens_as_many_at_once_as_it_may_and_others_are_not_concerned(
+    director: Director, family: int, protocol: Protocol
+) -> None:
+    key = director.serve(family, protocol, shield=Shield(src_conn_rate=3, src_conn_burst=5))
+
+    def first(port: int, client: str = "") -> Packet:
+        return (syn if protocol is Protocol.TCP else datagram)(family, port, client=client)
+
+    verdicts = [director.run(first(1000 + number))[0] for number in range(7)]
+    assert verdicts == [REDIRECT] * 5 + [SHOT] * 2
+    assert director.tc(first(2000)).reasons == {Reason.DROP_SOURCE_RATE: 1}
+    assert director.run(first(1000))[0] == REDIRECT  # an open connection goes on
+    assert director.run(first(1000, ANOTHER[family]))[0] == REDIRECT
+    state = state_of(director, key)
+    client = "10.7.0.2" if family == 4 else "fd00:7::/64"
+    assert (state.refused, state.offenders) == (3, (Offender(source=client, refused=3),))
+    assert state.refused_at == state_of(director, key).refused_at
+
+
+def test_xdp_and_tc_take_one_token_for_a_connection(director: Director) -> None:
+    director.serve(shield=Shield(src_conn_rate=3, src_conn_burst=4))
+    for port in range(1000, 1004):
+        assert director.xdp(syn(port=port)).verdict == XDP_PASS  # it is open, and TC has the way
+        assert director.run(syn(port=port))[0] == REDIRECT
+    refused = director.xdp(syn(port=1004))
+    assert (refused.verdict, refused.reasons) == (XDP_DROP, {Reason.DROP_SOURCE_RATE: 1})
+
+
+def test_tokens_come_back_with_time(director: Director) -> None:
+    director.serve(shield=Shield(src_conn_rate=2, src_conn_burst=4))
+    assert opened(director, range(1000, 1010)) == 4
+    key, value = next(iter(director.instance.maps["sources"].batches(16)))
+    refilled = int.from_bytes(value[8:12], "little")
+    earlier = (refilled - 3 * director.settings.hz // 2) & 0xFFFFFFFF  # a second and a half
+    director.instance.maps["sources"].update(key, value[:8] + earlier.to_bytes(4, "little") + value[12:])
+    assert opened(director, range(2000, 2010)) == 3
+
+
+def test_open_connections_are_those_of_the_table(director: Director) -> None:
+    director.serve(shield=Shield(src_conn_cur=4))
+    director.instance.sweep()
+    assert opened(director, range(1000, 1010)) == 4
+    assert director.tc(syn(port=1500)).reasons == {Reason.DROP_SOURCE_OPEN: 1}
+    assert opened(director, range(1000, 1010), client=ANOTHER[4]) == 4
+    ours = [(place, entry.client_port) for place, entry in director.entries() if bytes(entry.client.bytes) == packed(CLIENT[4])]
+    for place, port in ours[:2]:
+        assert director.instance.delete(place, port)
+    assert opened(director, range(2000, 2010)) == 0
+    director.instance.sweep()
+    assert opened(director, range(2000, 2010)) == 2
+
+
+@pytest.mark.parametrize("end", ["FA", "RA"])
+def test_one_after_the_other_is_one_at_a_time(director: Director, end: str) -> None:
+    director.serve(shield=Shield(src_conn_cur=2))
+    director.instance.sweep()
+    for port in range(1000, 1050):
+        for flags in ("S", "A", end):
+            assert director.run(syn(port=port, flags=flags))[0] == REDIRECT
+    assert len(director.connections()) == 50
+
+
+def test_what_ended_before_a_count_began_is_not_subtracted_from_it(director: Director) -> None:
+    director.serve(shield=Shield(src_conn_cur=3))
+    director.instance.sweep()
+    for port in range(1000, 1020):
+        for flags in ("S", "A", "RA"):
+            director.run(syn(port=port, flags=flags))
+    for _ in range(2):
+        director.instance.sweep()
+        assert opened(director, range(2000, 2010)) == 3
+        for place, entry in director.entries():
+            director.instance.delete(place, entry.client_port)
+
+
+def test_datagrams_without_connection_are_none_that_is_open(director: Director) -> None:
+    director.serve(4, Protocol.UDP, shield=Shield(src_conn_cur=2), one_packet=True)
+    director.instance.sweep()
+    assert [director.run(datagram(port=port))[0] for port in range(1000, 1009)] == [REDIRECT] * 9
+
+
+def test_random_histories_leave_the_count_that_the_table_has(director: Director) -> None:
+    chosen = random.Random(11)
+    director.serve(shield=Shield(src_conn_cur=1000, src_prefix_v4=24))
+    for _ in range(30):
+        for _ in range(chosen.randrange(20)):
+            director.run(syn(port=chosen.randrange(1000, 1100), client=f"10.7.0.{chosen.randrange(2, 9)}"))
+        for place, entry in director.entries():
+            if chosen.random() < 0.3:
+                director.instance.delete(place, entry.client_port)
+        director.instance.sweep()
+        open_now = len(director.connections())
+        value = next(iter(director.instance.maps["sources"].batches(16)))[1]
+        done = director.instance.census.done
+        share = value[16 + 16 * (done & 1) :][:16]
+        assert (int.from_bytes(share[:4], "little"), int.from_bytes(share[4:8], "little")) == (done, open_now)
+
+
+def test_without_sweeps_nobody_is_refused_for_what_is_open(director: Director) -> None:
+    """A daemon that does not run must not make a source's count grow without end."""
+    director.serve(shield=Shield(src_conn_cur=2))
+    director.instance.sweep()
+    assert opened(director, range(1000, 1005)) == 2
+    director.instance.census.at = (director.instance.census.at - 31 * director.settings.hz) & 0xFFFFFFFF
+    assert opened(director, range(2000, 2005)) == 5
+
+
+def test_a_prefix_can_be_one_source_and_who_is_allowed_has_no_limit(director: Director) -> None:
+    director.serve(shield=Shield(src_conn_rate=1, src_conn_burst=3, src_prefix_v4=16))
+    assert sum(opened(director, range(1000, 1001), client=f"10.7.0.{last}") for last in range(2, 12)) == 3
+    asyncio.run(director.plane.change_access(AccessChange(allow=("10.7.0.99",)), 0))
+    assert opened(director, range(1000, 1010), client="10.7.0.99") == 10
+
+
+def test_segments_that_open_nothing_take_no_tokens(director: Director) -> None:
+    director.serve(shield=Shield(src_conn_rate=1, src_conn_burst=2))
+    for flags in ("A", "R", "FA"):
+        assert director.tc(syn(flags=flags)).reasons == {Reason.PASS_NO_CONNECTION: 1}
+    assert opened(director, range(1000, 1005)) == 2
+
+
+def test_limits_change_a_thousand_times_and_each_counts_at_once(director: Director) -> None:
+    key = director.serve(shield=Shield(src_conn_cur=1))
+    director.instance.sweep()
+    assert opened(director, range(1000, 1003)) == 1
+    for limit in range(2, 1002):
+        director.apply(EditService(ServiceEntry(key=key, shield=Shield(src_conn_cur=limit))))
+    director.apply(EditService(ServiceEntry(key=key, shield=Shield(src_conn_cur=3))))
+    assert opened(director, range(2000, 2010)) == 2
+    director.apply(EditService(ServiceEntry(key=key)))
+    assert opened(director, range(3000, 3010)) == 10
+    assert not director.settings.flags & SettingFlag.LIMITS

@@ -1,0 +1,259 @@
+"""The shield: who is asked for a proof, what is one, and who passes afterwards."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+from scapy.layers.inet import IP, TCP
+from scapy.layers.inet6 import IPv6
+from scapy.layers.l2 import Ether
+from scapy.packet import Packet, Raw
+
+from relevo.model import Forwarding, Protocol, ServiceKey, Shield
+from relevo.model.service_table import EditService, ServiceEntry, ShieldState
+from relevo.planes.ebpf.drop_counters import Reason
+from relevo.planes.ebpf.flood_protection import KEY_LIFE_S
+from relevo.planes.ebpf.layout import SettingFlag
+from tests.ebpf.packets import (
+    CLIENT,
+    CLIENT_PORT,
+    FAMILIES,
+    GATEWAY_MAC,
+    INSIDE_MAC,
+    OUTSIDE_MAC,
+    PASS,
+    PORT,
+    REDIRECT,
+    SERVER,
+    SERVER_MAC,
+    VIRTUAL,
+    XDP_PASS,
+    XDP_TX,
+    Director,
+    Outcome,
+    checksums_are_right,
+    from_client,
+    ip,
+    server,
+    syn,
+)
+
+families = pytest.mark.parametrize("family", FAMILIES, ids=lambda family: f"IPv{family}")
+ALWAYS = Shield(syn_proof=0)
+GUESSES = 10_000
+"""GUESSES of bpf/syn_challenge.h."""
+LOOPBACK = 1
+
+
+def segment(family: int = 4, port: int = CLIENT_PORT, **fields: object) -> Packet:
+    return from_client(ip(CLIENT[family], VIRTUAL[family]) / TCP(sport=port, dport=PORT, **fields))
+
+
+def asked(outcome: Outcome, family: int = 4) -> Packet:
+    """The answer that asks a client for a proof."""
+    assert (outcome.verdict, outcome.reasons) == (REDIRECT, {Reason.REFUSED_STRANGER: 1})
+    assert checksums_are_right(outcome.packet)
+    answer = (IP if family == 4 else IPv6)(outcome.packet)
+    assert (answer.src, answer.dst) == (VIRTUAL[family], CLIENT[family])
+    assert (answer[TCP].flags, answer[TCP].sport, answer[TCP].dport) == ("SA", PORT, CLIENT_PORT)
+    return answer[TCP]
+
+
+def prove(director: Director, family: int = 4) -> None:
+    number = asked(director.tc(syn(family)), family).ack
+    assert director.tc(segment(family, flags="R", seq=number)).reasons == {Reason.DROP_PROOF: 1}
+
+
+def state_of(director: Director, key: ServiceKey) -> ShieldState:
+    found = next(each.shield for each in director.table.observe() if each.service.key == key)
+    assert found is not None
+    return found
+
+
+@families
+@pytest.mark.parametrize("method", list(Forwarding), ids=lambda method: method.value)
+def test_a_stranger_costs_no_entry_and_passes_when_it_has_sent_the_number_back(
+    director: Director, family: int, method: Forwarding
+) -> None:
+    key = director.serve(family, Protocol.TCP, server(SERVER[family], forwarding=method), shield=ALWAYS)
+    prove(director, family)
+    assert director.entries() == []
+    assert director.run(syn(family))[0] == REDIRECT
+    assert len(director.connections()) == 1
+    state = state_of(director, key)
+    assert (state.up, state.asked, state.proven) == (True, 1, 1)
+
+
+@families
+def test_the_answer_is_no_longer_than_the_question_and_acknowledges_less_than_was_sent(director: Director, family: int) -> None:
+    director.serve(family, Protocol.TCP, shield=ALWAYS)
+    for sequence in (0, 1, 1000, 0x7FFFFFFF, 0xFFFF0000, 0xFFFFFFFF):
+        question = segment(family, flags="S", seq=sequence, options=[("MSS", 1460), ("WScale", 7)]) / Raw(b"fast open")
+        outcome = director.tc(question)
+        assert len(outcome.frame) < len(bytes(question))
+        below = (sequence - asked(outcome, family).ack) & 0xFFFFFFFF
+        assert below < 1 << 16  # netfilter and pf take 66 000
+
+
+@pytest.fixture
+def card(director: Director) -> Iterator[int]:
+    """The outside interface with XDP; what TC notes for it lasts, and so does the present second."""
+    director.keep_neighbours()
+    with director.with_xdp():
+        yield director.outside
+
+
+@families
+def test_xdp_asks_as_tc_does_and_leaves_it_the_rest(director: Director, card: int, family: int) -> None:
+    key = director.serve(family, shield=Shield(syn_proof=5))
+    question = segment(family, flags="S", seq=77, options=[("MSS", 1460), ("WScale", 7)])
+    assert director.xdp(question, card).verdict == XDP_PASS  # the shield is down
+    for port in range(7):
+        director.run(segment(family, port=1000 + port, flags="S"))
+    assert state_of(director, key).up
+    by_tc, by_xdp = director.tc(question), director.xdp(question, card)
+    assert (by_xdp.verdict, by_xdp.reasons) == (XDP_TX, {Reason.REFUSED_STRANGER: 1})
+    assert by_xdp.frame == by_tc.frame + by_xdp.frame[len(by_tc.frame) :]
+    assert len(by_xdp.frame) == max(60, len(by_tc.frame))
+    assert state_of(director, key).asked == 4
+    for packet in (
+        segment(family, flags="R", seq=asked(by_tc, family).ack),
+        segment(family, flags="SA"),
+        segment(family, flags="A"),
+    ):
+        assert director.xdp(packet, card).verdict == XDP_PASS
+    director.settings.hz //= 1000
+    prove(director, family)
+    assert director.xdp(question, card).verdict == XDP_PASS
+
+
+def test_xdp_asks_only_whom_tc_has_just_asked_on_the_same_interface(director: Director, card: int) -> None:
+    """The card may have taken a tag off: such frames come to TC by the VLAN's interface, or not at all."""
+    director.serve(shield=ALWAYS)
+    assert director.xdp(syn(), card).verdict == XDP_PASS
+    director.run(Ether(src=GATEWAY_MAC, dst=INSIDE_MAC) / syn()[IP], director.inside)
+    assert director.xdp(syn(), card).verdict == XDP_PASS
+    asked(director.tc(syn()))
+    assert director.xdp(syn(client="10.7.0.77"), card).verdict == XDP_TX
+    assert director.xdp(Ether(src=SERVER_MAC, dst=OUTSIDE_MAC) / syn()[IP], card).verdict == XDP_PASS
+    director.age("neighbours", 36, director.settings.hz)
+    assert director.xdp(syn(), card).verdict == XDP_PASS
+
+
+def test_a_proof_is_not_valid_again_after_a_month(director: Director) -> None:
+    director.serve(shield=ALWAYS)
+    prove(director)
+    director.age("proofs", 0, 30 * 86_400 * 1000)
+    asked(director.tc(syn()))
+
+
+def test_only_the_right_number_from_the_right_port_is_a_proof(director: Director) -> None:
+    director.serve(shield=ALWAYS)
+    number = asked(director.tc(syn())).ack
+    for wrong in (
+        segment(flags="R", seq=number + 1),
+        segment(port=CLIENT_PORT + 1, flags="R", seq=number),
+        segment(flags="RA", seq=number, ack=1),
+        segment(flags="A", seq=1001, ack=number),
+    ):
+        outcome = director.tc(wrong)
+        assert (outcome.verdict, outcome.reasons) == (PASS, {Reason.PASS_NO_CONNECTION: 1})
+    asked(director.tc(syn()))
+
+
+@pytest.mark.parametrize("wrong", [False, True], ids=["client", "guesser"])
+def test_while_somebody_guesses_two_numbers_in_a_row_are_a_proof(director: Director, wrong: bool) -> None:
+    """Both are close to the client's own, so that its router lets them pass."""
+    key = director.serve(shield=ALWAYS)
+    guessed = director.instance.maps["guessed"]
+
+    def reset(number: int) -> dict[Reason, int]:
+        frame = bytes(segment(flags="R", seq=number))
+        guessed.update(bytes(4), (director.instance.jiffies() << 32 | GUESSES).to_bytes(8, "little"))
+        reasons = director.tc(frame).reasons
+        guessed.update(bytes(4), bytes(8))
+        return reasons
+
+    first = asked(director.tc(syn())).ack
+    assert reset(first) == reset(first) == {Reason.DROP_PROOF: 1}
+    second = asked(director.tc(syn())).ack
+    assert all((syn().seq - number) & 0xFFFFFFFF < 1 << 16 for number in (first, second))
+    if wrong:
+        assert reset(second ^ 1) == reset(second) == {Reason.PASS_NO_CONNECTION: 1}
+    else:
+        assert reset(second) == {Reason.DROP_PROOF: 1}
+    director.run(syn())
+    assert len(director.connections()) == state_of(director, key).proven == (not wrong)
+
+
+def test_an_answer_of_another_shield_gets_none(director: Director) -> None:
+    """Two shields would answer each other without end."""
+    director.serve(shield=ALWAYS)
+    assert director.tc(syn(flags="SA")).reasons == {Reason.PASS_NO_CONNECTION: 1}
+
+
+def test_a_network_of_64_bits_is_one_client_of_ipv6(director: Director) -> None:
+    director.serve(6, shield=ALWAYS)
+    prove(director, 6)
+    assert director.run(syn(6, client="fd00:7::77"))[0] == REDIRECT
+    assert len(director.connections()) == 1
+    assert director.tc(syn(6, client="fd00:8::2")).reasons == {Reason.REFUSED_STRANGER: 1}
+
+
+def test_a_shield_goes_up_above_its_rate_and_down_a_minute_after_the_last_such_second(director: Director) -> None:
+    key = director.serve(shield=Shield(syn_proof=5))
+    director.settings.hz *= 1000  # a long second
+    for port in range(5):
+        director.run(syn(port=1000 + port))
+    assert len(director.connections()) == 5
+    assert not state_of(director, key).up
+    asked(director.tc(syn()))
+    state = state_of(director, key)
+    assert state.up
+    assert state.since_at == state_of(director, key).since_at
+    director.settings.hz //= 1000
+    guard = director.table._shields._guards[director.table.services[key].number]
+    guard.until = (director.instance.jiffies() - 1) & 0xFFFFFFFF
+    assert not state_of(director, key).up
+    guard.began = (guard.began - 2 * director.settings.hz) & 0xFFFFFFFF
+    director.run(syn(port=2000))
+    assert len(director.connections()) == 6
+
+
+ADMITTED_COPY = b"\2\0\0\0\0\0" + b"\2\4relv"
+"""The hardware addresses of a copy that the filters have let pass (``bpf/loopback.h``)."""
+
+
+def test_a_packet_that_the_filters_see_is_counted_once(director: Director) -> None:
+    key = director.serve(shield=Shield(syn_proof=5))
+    director.settings.flags |= SettingFlag.FILTERS
+    director.settings.hz *= 1000
+    for port in range(5):
+        assert director.tc(syn(port=1000 + port)).reasons == {Reason.PASS_FILTERS: 1}
+        director.run(ADMITTED_COPY + bytes(syn(port=1000 + port))[12:], LOOPBACK)
+    assert len(director.connections()) == 5
+    assert not state_of(director, key).up
+    asked(director.tc(syn()))
+
+
+def test_an_edited_shield_begins_anew_and_a_removed_one_asks_nobody(director: Director) -> None:
+    key = director.serve(shield=ALWAYS)
+    asked(director.tc(syn()))
+    director.apply(EditService(ServiceEntry(key=key, shield=Shield(syn_proof=1000))))
+    assert state_of(director, key) == ShieldState(up=False, above=1000)
+    director.apply(EditService(ServiceEntry(key=key)))
+    assert director.run(syn())[0] == REDIRECT
+    assert len(director.connections()) == 1
+
+
+def test_the_key_changes_every_hour(director: Director, monkeypatch: pytest.MonkeyPatch) -> None:
+    director.serve(shield=ALWAYS)
+    shields = director.table._shields
+    before = bytes(shields._keys)
+    shields.renew_keys()
+    assert bytes(shields._keys) == before != bytes(16)
+    assert shields._renewed_at is not None
+    shields._renewed_at -= KEY_LIFE_S
+    shields.renew_keys()
+    assert bytes(shields._keys) != before

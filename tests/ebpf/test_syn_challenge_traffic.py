@@ -1,0 +1,139 @@
+"""The shield with real clients: how soon they are served, and what firewalls between them and the director let pass."""
+
+from __future__ import annotations
+
+import socket
+import subprocess
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from relevo.lab.namespaces import netlink
+from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, Shield
+from relevo.model.service_table import AddServer, AddService, EditService, ServerEntry, ServiceEntry
+from relevo.planes.ebpf.requirements import why_unfiltered
+from tests.ebpf.rig import PORT, VIRTUAL, VIRTUAL_6, Network, Plane, Servers
+
+pytestmark = pytest.mark.usefixtures("ebpf")
+FIREWALL = """
+table inet guard {
+    chain forward {
+        type filter hook forward priority filter; policy drop;
+        ct state invalid drop
+        ct state established accept
+        iifname "home" accept
+    }
+    chain input {
+        type filter hook input priority filter; policy drop;
+        ct state established accept
+    }
+    chain out {
+        type nat hook postrouting priority srcnat;
+        masquerade
+    }
+}
+"""
+"""What a gateway of a household or an office has."""
+
+
+@pytest.fixture(scope="module")
+def servers(network: Network) -> Iterator[Servers]:
+    made = Servers(network)
+    made.serve("A", Endpoint("fd00:2::11", PORT))
+    yield made
+    made.close()
+
+
+@pytest.fixture(autouse=True)
+def strangers(plane: Plane) -> Iterator[None]:
+    """Nobody is known to the next test."""
+    yield
+    instance, _ = plane.plane.open()
+    for key in [*instance.maps["proofs"].keys()]:
+        instance.maps["proofs"].delete(key)
+
+
+def serve(network: Network, plane: Plane, virtual: str, server: str, forwarding: Forwarding = Forwarding.NAT) -> Endpoint:
+    """A service with a shield, whose server was reached before: in a fresh network, neighbours are found in a second or two."""
+    key = ServiceKey(Protocol.TCP, Endpoint(virtual, 90))
+    entry = ServiceEntry(key=key, scheduler="rr")
+    real = ServerEntry(endpoint=Endpoint(server, PORT), forwarding=forwarding)
+    assert plane.apply(AddService(entry), AddServer(key, real)) == []
+    seconds_to_connect(network, "client", key.endpoint)
+    assert plane.apply(EditService(replace(entry, shield=Shield(syn_proof=0)))) == []
+    return key.endpoint
+
+
+def seconds_to_connect(network: Network, space: str, to: Endpoint) -> float:
+    with network.socket(space, family=socket.AF_INET6 if ":" in to.address else socket.AF_INET) as sock:
+        begun = time.monotonic()
+        sock.connect((to.address, to.port))
+        assert sock.recv(100)[:2] == b"A "
+        return time.monotonic() - begun
+
+
+@pytest.mark.parametrize(("virtual", "server"), [(VIRTUAL, "10.2.0.11"), (VIRTUAL_6, "fd00:2::11")], ids=["v4", "v6"])
+@pytest.mark.parametrize("forwarding", [Forwarding.NAT, Forwarding.FULLNAT])
+def test_a_new_client_is_served_within_its_first_retransmission_and_then_at_once(
+    network: Network, plane: Plane, servers: Servers, virtual: str, server: str, forwarding: Forwarding
+) -> None:
+    to = serve(network, plane, virtual, server, forwarding)
+    first, second = (seconds_to_connect(network, "client", to) for _ in range(2))
+    assert first < 1.5
+    assert second < 0.9
+    (state,) = plane.observe()
+    assert state.shield is not None
+    assert (state.shield.up, state.shield.asked, state.shield.proven) == (True, 1, 1)
+
+
+@pytest.fixture
+def home(network: Network) -> Iterator[str]:
+    """A host behind the client, which is its gateway and firewall."""
+    network._spaces.make("home")
+    network._cable("home", "eth0", "client", "home")
+    network._give("home", "eth0", "192.168.7.2/24")
+    network._give("client", "home", "192.168.7.1/24")
+    with network.inside("home"), netlink() as ip:
+        ip.route("add", dst="default", gateway="192.168.7.1")
+    with network.inside("client"):
+        Path("/proc/sys/net/ipv4/ip_forward").write_text("1")
+        if subprocess.run(["nft", "-f", "-"], input=FIREWALL, text=True, check=False, stderr=subprocess.DEVNULL).returncode:
+            pytest.skip("this kernel has no connection tracking")
+    yield "home"
+    with network.inside("client"):
+        subprocess.run(["nft", "flush", "ruleset"], check=True)
+
+
+def test_a_client_behind_a_gateway_that_drops_invalid_segments_is_served(
+    network: Network, plane: Plane, servers: Servers, home: str
+) -> None:
+    to = serve(network, plane, VIRTUAL, "10.2.0.11")
+    assert seconds_to_connect(network, home, to) < 1.5
+    (state,) = plane.observe()
+    assert state.shield is not None
+    assert state.shield.proven == 1
+
+
+@pytest.mark.skipif(bool(why_unfiltered()), reason="no program can be behind the filters of this kernel")
+def test_a_director_with_a_firewall_asks_first_and_then_has_it_look(network: Network, plane: Plane, servers: Servers) -> None:
+    rules = "table inet own {{\nchain in {{ type filter hook input priority filter; ip saddr 10.1.0.2 {}; }}\n}}\n"
+    with network.inside("director"):
+        subprocess.run(["nft", "-f", "-"], input=rules.format("accept"), text=True, check=True)
+    try:
+        plane.observe()
+        to = serve(network, plane, VIRTUAL, "10.2.0.11")
+        assert seconds_to_connect(network, "client", to) < 1.5
+        assert seconds_to_connect(network, "client", to) < 0.9
+        assert plane.reasons().get("pass_filters", 0) >= 2
+        with network.inside("director"):
+            subprocess.run(["nft", "-f", "-"], input="flush ruleset\n" + rules.format("drop"), text=True, check=True)
+        plane.observe()
+        with network.socket("client") as sock, pytest.raises(TimeoutError):
+            sock.settimeout(1.5)
+            sock.connect((to.address, to.port))
+    finally:
+        with network.inside("director"):
+            subprocess.run(["nft", "flush", "ruleset"], check=True)

@@ -1,0 +1,272 @@
+"""keepalived's dump as values: for each thing that the file declares, the labels of the dump with what stands behind them."""
+
+from __future__ import annotations
+
+import ipaddress
+import os
+import re
+from collections import Counter, defaultdict
+from collections.abc import Iterator
+from typing import Any, Final
+
+from relevo.model.vrrp import PRIORITY_OWNER
+from tests.interop.config_differential.keepalived import HOST
+
+Values = dict[str, Any]
+Things = dict[tuple[str, ...], Values]
+"""By the way to each: ``("virtual_server", "[192.0.2.1]:tcp:80", "real_server", "[10.0.0.1]:tcp:80")``."""
+
+FLAGS: Final = {"flag-1": 1, "flag-2": 2, "flag-3": 3, "sh-fallback": 1, "mh-fallback": 1, "sh-port": 2, "mh-port": 2}
+"""A scheduler has three flags, with several names."""
+
+_HEADS: Final = re.compile(
+    r"^(?=------<| (?:VRRP (?:Instance|Sync Group|Script|Track process)|Track file|Name|Virtual Server Group|VS \w+) = "
+    r"|   RIP = | \S.* -> \[)",
+    re.M,
+)
+_LISTS: Final = re.compile(
+    r" +(Email notification to|Virtual IP(?: Excluded)?|Unicast Peer|Virtual R\w+|Tracked \w+|VRRP member instances"
+    r"|HTTP Status Code|Tracking (?:VRRP )?instances)(?: ?\(\w+\))? ?:?"
+)
+_NUMBER: Final = re.compile(r"(-?[\d.]+) ?(sec|secs|s|milli-sec|us)?")
+_PER_SECOND: Final = {"milli-sec": 1e3, "us": 1e6}
+_TEXTS: Final = re.compile(
+    r"Password|Router ID|.*HELO name|helo|Name|(?i:virtual ?host)|digest|Process|Parameters|Checked url|File|.* from"
+)
+"""Labels of what is text, however it looks."""
+_TRUTH: Final = dict.fromkeys(("yes", "YES", "true", "ON", "enabled"), True) | dict.fromkeys(
+    ("no", "NO", "false", "OFF", "disabled"), False
+)
+
+
+def things(dump: str) -> Things:
+    """Return what a dump has."""
+    reader = _Reader()
+    for record in _HEADS.split(dump):
+        reader.take(record)
+    reader.join_trackers()
+    return reader.things
+
+
+def _value(label: str, text: str) -> object:
+    if _TEXTS.fullmatch(label):
+        return text
+    if (number := _NUMBER.fullmatch(text)) and number[1].count(".") < 2:
+        return float(number[1]) / _PER_SECOND.get(number[2], 1)
+    if command := re.fullmatch(r"'(.*)'(?:, uid:gid (\d+:\d+))?", text):
+        program, *arguments = command[1].split("' '")
+        return (os.path.basename(program), *arguments), command[2]  # keepalived has looked for the program, and followed links
+    return _TRUTH.get(text, text)
+
+
+def _values(record: str) -> Values:
+    """Return the lines of a record by their labels. A line without a value is true; a list has the lines below its title."""
+    values: Values = {}
+    entries: list[str] = []
+    depth = None
+    for line in record.split("\n"):
+        indent = len(line) - len(line.lstrip(" "))
+        if depth is not None and indent > depth:
+            entries.append(line.strip())
+        elif title := _LISTS.fullmatch(line):
+            depth, entries = indent, []
+            values[title[1]] = entries
+        else:
+            depth = None
+            label, *text = re.split(" = | is ", line[indent:], maxsplit=1)
+            values.setdefault(label, _value(label, text[0]) if text else True)
+    return values
+
+
+class _Reader:
+    """Records come in order: a real server belongs to the virtual server before it."""
+
+    def __init__(self) -> None:
+        self.things: Things = {}
+        self._groups: dict[str, list[str]] = {}
+        self._service: tuple[str, ...] = ()
+        self._protocol = self._host = self._logged_as = ""
+        self._servers: dict[tuple[str, str], tuple[str, ...]] = {}
+        self._weights: dict[tuple[str, str, str], str] = {}
+        self._checks: Counter[tuple[str, ...]] = Counter()
+
+    def take(self, record: str) -> None:
+        head = record.partition("\n")[0].strip()
+        label, _, name = head.partition(" = ")
+        if head.startswith("------< Global"):
+            self.things["global_defs",] = _global_defs(record)
+        elif static := re.match(r"------< Static (Addresses|Routes|Rules)", head):
+            lines = [line.strip() for line in record.splitlines()[1:] if line.strip()]
+            self.things.setdefault(("static",), {})[static[1]] = sorted(set(map(_ENTRIES[static[1]], lines)))
+        elif label == "VRRP Instance":
+            self.things["vrrp_instance", name] = _instance(record)
+        elif label == "VRRP Sync Group":
+            self.things["vrrp_sync_group", name.rpartition(",")[0]] = _values(record)
+        elif label in _TRACKERS:
+            self._take_tracker(label, name, record)
+        elif label == "Virtual Server Group":
+            self._groups.setdefault(name.partition(", IPv4 = ")[0], sorted(set(_members(record))))
+        elif label.startswith("VS "):
+            self._take_service(label, name, record)
+        elif label == "RIP":
+            self._take_server(name, record)
+        elif " -> [" in head:
+            self._take_check(head, record)
+
+    def join_trackers(self) -> None:
+        """Give each instance what its group tracks too, with the weights that count: those that the trackers have for it."""
+        for (kind, *name), values in self.things.items():
+            if kind == "vrrp_instance":
+                group = self.things.get(("vrrp_sync_group", values.get("Sync group")), {})
+                group["Tracked processes"] = group.get("Tracked process", [])
+                routed = {route[3] for route in values.get("Virtual Routes", ())} - {values.get("Interface")}
+                tracked = [device for device in routed if ("Tracked interfaces", device, *name) in self._weights]
+                values["Tracked interfaces"] = values.get("Tracked interfaces", []) + tracked
+                for _, title in _TRACKERS.values():
+                    sources = {re.split("[,:]? weight ", line)[0] for line in values.get(title, []) + group.get(title, [])}
+                    values[title] = sorted(f"{source} weight {self._weights.get((title, source, *name))}" for source in sources)
+                if values["Priority"] == PRIORITY_OWNER:  # weights do not change it, and only those of processes are listed
+                    values["Tracked processes"] = [line for line in values["Tracked processes"] if " weight 0" in line]
+
+    def _take_tracker(self, label: str, name: str, record: str) -> None:
+        keyword, title = _TRACKERS[label]
+        values = _values(record)
+        for line in values.get("Tracking instances") or values.get("Tracking VRRP instances") or ():
+            instance, _, weight = line.removesuffix(" (dynamic)").rpartition(", weight ")
+            self._weights[title, name, instance] = weight
+        if "Command" in values:
+            values["Command"] = values["Command"][0], values["Script uid:gid"]
+            values["Timeout"] = values["Timeout"] or values["Interval"]
+        if keyword:
+            self.things[keyword, name] = values
+
+    def _take_service(self, label: str, name: str, record: str) -> None:
+        usual, _, sorry = record.partition("   sorry server ")
+        values = _values(usual)
+        self._protocol = str(values["protocol"]).lower()
+        if label == "VS VIP":
+            address, port = name.split(", VPORT = ")
+            identity = self._logged_as = f"[{address}]:{self._protocol}:{port}"
+        elif label == "VS FWMARK":
+            self._logged_as = f"FWM {name}"
+            identity = f"FWM {name} {values['Address family']}"
+        else:
+            self._logged_as, group = name, name[1:].rpartition("]")[0]
+            identity = f"group {group} {self._protocol}"
+            values["members"] = self._groups.get(group)
+        if sorry:
+            values |= {
+                f"sorry {label}": value for label, value in _values(f"server {sorry.removeprefix('(duplicates rs) ')}").items()
+            }
+        values["One packet scheduling"] = bool(values["One packet scheduling"])  # for a mark it has a remark, and works
+        if values.get("persistence granularity") == 128:
+            del values["persistence granularity"]
+        values["flags"] = {FLAGS[label] for label in FLAGS if values.get(label)}
+        self._service, self._host = ("virtual_server", identity), values.get("VirtualHost", "")
+        self.things.setdefault(self._service, values)  # declared twice: IPVS keeps the first, and gives it the servers of both
+
+    def _take_server(self, name: str, record: str) -> None:
+        address, port = re.findall(r"(\S+), RPORT = (\d+)", name)[0]
+        endpoint = f"[{address}]:{self._protocol}:{port}"
+        server = self._servers[self._logged_as, endpoint] = (*self._service, "real_server", endpoint)
+        values = self.things.setdefault(server, _values(record))
+        values["VirtualHost"] = values.get("VirtualHost", self._host).strip("'")
+
+    def _take_check(self, head: str, record: str) -> None:
+        service, _, endpoint = head.rpartition(" -> ")
+        if (server := self._servers.get((service, endpoint))) is None:
+            return  # keepalived has freed a server that it left out, and kept its check
+        check, *urls = re.split(r"^(?=   Checked url = )", record, flags=re.M)
+        self._checks[server] += 1
+        way = (*server, "check", str(self._checks[server]))
+        values = self.things[way] = _values(check)
+        if "script" in values:
+            values["script"] = values["script"][0], values["uid:gid"]
+            values["timeout"] = values["timeout"] or int(self.things[server[:2]]["delay_loop"])
+        if values["Keepalive method"] == "PING_CHECK":
+            values["Dest"] = values["Dest"].rpartition(":")[0]
+        values["Log all failures"] |= self.things["global_defs",]["Checkers log all failures"]
+        values["Name"] = values.get("Name", "").rstrip(".")
+        host = values.get("Virtualhost") or self.things[server]["VirtualHost"]
+        for number, url in enumerate(urls, 1):
+            page = self.things[*way, "url", str(number)] = {"Virtual host": host} | _values(url)
+            ranges = [codes.split("-") for codes in page["HTTP Status Code"]]
+            page["HTTP Status Code"] = {code for ends in ranges for code in range(int(ends[0]), int(ends[-1]) + 1)}
+
+
+def _global_defs(record: str) -> Values:
+    values = _values(record)
+    for label, unsaid in (("Router ID", HOST), ("Smtp HELO name", HOST), ("Email notification from", f"root@{HOST}")):
+        if values.get(label) == unsaid:
+            del values[label]  # our model has no facts of the machine
+    values["LVS timeouts"] = [float(seconds) for seconds in re.findall(r"LVS TCP (?:FIN )?timeout = (\d+)", record)]
+    for kind, path in re.findall(r" (\w+) notify fifo = (.*), uid", record):
+        values[f"{kind} notify fifo"] = path
+    return values
+
+
+def _instance(record: str) -> Values:
+    values = _values(record)
+    for label, entry in _ENTRIES.items():
+        if isinstance(lines := values.get(label), list):
+            values[label] = sorted(set(map(entry, lines)))
+    values["Accept"] |= values["Priority"] == PRIORITY_OWNER  # whatever the dump says: vrrp_handle_accept_mode
+    if vmac := re.search(r"Use VMAC, i/f name (.*), is_up", record):
+        values["VMAC"] = vmac[1]
+    values["Interface"] = values.get("Configured interface") or str(values["Interface"]).rpartition(" on ")[2].split(",")[0]
+    source, given, _ = str(values["Using src_ip"]).partition(" (from configuration)")
+    values["Using src_ip"] = source if given else None
+    if group := re.search(r"Multicast address ([^,\n]+)", record):
+        values["Multicast address"] = group[1]
+    return values
+
+
+def _members(record: str) -> Iterator[str]:
+    yield from (f"FWM {mark}" for mark in re.findall(r"FWMARK = (\d+)", record))
+    for first, last, port in re.findall(r"VIP(?: Range)? = ([^-,]+)-?([^,]*), VPORT = (\d+)", record):
+        start, end = ipaddress.ip_address(first), ipaddress.ip_address(last or first)
+        yield from (f"[{start + step}]:{port}" for step in range(int(end) - int(start) + 1))
+
+
+def _options(line: str) -> defaultdict[str, str]:
+    """Return for each word of a line the word behind it."""
+    words = line.split()
+    return defaultdict(str, zip(words, [*words[1:], ""], strict=True))
+
+
+def _network(text: str) -> str:
+    return "" if text in ("", "all") else str(ipaddress.ip_network(text, strict=False))
+
+
+def _address(line: str) -> tuple[object, ...]:
+    behind = _options(line)
+    address = ipaddress.ip_interface(line.split(maxsplit=1)[0]).with_prefixlen
+    return address, behind["dev"].partition("@")[0], behind["brd"], behind["scope"], behind["label"], "no_track" not in behind
+
+
+def _route(line: str) -> tuple[object, ...]:
+    first_hop = " nexthop ".join(line.split(" nexthop ")[:2])
+    behind = _options(re.sub(r"via inet6?", "via", first_hop))
+    kind, destination = re.findall(r"^\w+ (?:([a-z]+) )?(\S+)", line)[0]
+    table, metric = int(behind["table"] or 254), int(behind["metric"] or 0)
+    return kind or "unicast", _network(destination), behind["via"], behind["dev"], behind["src"], table, metric
+
+
+def _rule(line: str) -> tuple[object, ...]:
+    behind = _options(line)
+    return int(behind["priority"]), _network(behind["from"]), _network(behind["to"]), int(behind["lookup"] or 254)
+
+
+_TRACKERS: Final = {
+    "VRRP Script": ("vrrp_script", "Tracked scripts"),
+    "VRRP Track process": ("vrrp_track_process", "Tracked processes"),
+    "Track file": ("track_file", "Tracked files"),
+    "Name": ("", "Tracked interfaces"),
+}
+"""By the label that begins its record: the keyword that declares a tracker, and the title of its list in an instance."""
+_ENTRIES: Final = {
+    **dict.fromkeys(("Virtual IP", "Virtual IP Excluded", "Addresses"), _address),
+    **dict.fromkeys(("Virtual Routes", "Routes"), _route),
+    **dict.fromkeys(("Virtual Rules", "Rules"), _rule),
+    "Unicast Peer": str,
+}

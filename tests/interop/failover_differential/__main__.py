@@ -1,0 +1,58 @@
+"""python -m tests.interop.failover_differential SEEDS: run these seeds, such as 0-99, with Relevo and with keepalived."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import shutil
+import statistics
+import sys
+from collections.abc import Iterator
+
+from tests.conftest import PATH
+from tests.interop.config_differential.__main__ import seeds
+from tests.interop.failover_differential.run_seeds import Trial, shrunk, trial_of, tried
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("seeds", type=seeds, metavar="SEEDS")
+    parser.add_argument("--at-once", type=int, default=8, help="clusters that run at the same time (8)")
+    parser.add_argument("--whole", action="store_true", help="do not shrink what differs: that takes minutes")
+    options = parser.parse_args()
+    keepalived = shutil.which("keepalived", path=PATH)
+    if os.geteuid() != 0 or keepalived is None:
+        parser.error("it needs root, and keepalived")
+    trials = []
+    for trial in tried((trial_of(seed, program) for seed in options.seeds for program in ("", keepalived)), options.at_once):
+        trials.append(trial)
+        if any(verdict.differences for verdict in trial.verdicts):
+            print(shrunk(trial) if trial.differs and not options.whole else trial, flush=True)  # noqa: T201
+    print("\n".join(_summary(trials)))  # noqa: T201
+    return 0 if all(trial.agrees for trial in trials) else 1
+
+
+def _summary(trials: list[Trial]) -> Iterator[str]:
+    for program in dict.fromkeys(trial.keepalived for trial in trials):
+        own = [trial for trial in trials if trial.keepalived == program]
+        agreed, differing = [trial for trial in own if trial.agrees], sum(trial.differs for trial in own)
+        yield (
+            f"{program or 'Relevo'}: {sum(len(trial.events) for trial in own)} events; {len(agreed)} seeds agree "
+            f"({sum(len(trial.verdicts) > 1 for trial in agreed)} in the second run), {differing} differ, "
+            f"{len(own) - len(agreed) - differing} have no verdict; no answer though a node in reach had the address: "
+            f"{sum(trial.verdicts[-1].needless_s for trial in agreed):.0f} s"
+        )
+    if gaps := [gap for trial in trials if trial.agrees for gap in trial.verdicts[-1].gaps]:
+        errors, worst = [_error(gap) for gap in gaps], max(gaps, key=_error)
+        yield (
+            f"{len(gaps)} gaps: the simulated ones are off by {statistics.median(errors):.1%} in the median, "
+            f"{sum(error > 0.05 for error in errors)} by more than 5 %; the worst is {worst[0]:.3f} s for {worst[1]:.3f} s"
+        )
+
+
+def _error(gap: tuple[float, float]) -> float:
+    return abs(gap[0] - gap[1]) / gap[1]
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,174 @@
+"""Compares what real daemons did with what the simulator does.
+
+Two real runs of one series are not alike: a takeover depends on when the last advert left, and that on how long a daemon took to
+start. So each run is held against a simulation of its own, whose events have the times that were measured. Those are known to
+some milliseconds, which may decide a race: a run agrees if any simulation within that uncertainty does.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import pairwise
+from random import Random
+
+from relevo.node.vrrp.effects import Effect, GroupChanged, InstanceChanged
+from relevo.sim.cluster import Cluster, VirtualRouter
+from relevo.sim.events import Trouble
+from relevo.sim.fault_injection import Stage
+from tests.interop.failover_differential import known_differences
+from tests.interop.failover_differential.real_cluster import PING_S, SLACK_S, Edge, Record
+
+UNCERTAIN_S = 0.03
+"""Between an event and what the rig sees of it."""
+JITTERS_S = (0.002, UNCERTAIN_S)
+"""Until a daemon has read a packet, on a quiet and on a busy machine: that decides between backups of equal priority."""
+SIMULATIONS = 120
+"""Enough to meet every outcome of a tie among three. Only a run that differs needs them all."""
+
+Span = tuple[float, float]
+
+
+@dataclass(frozen=True, order=True)
+class Difference:
+    at: float
+    text: str
+
+
+@dataclass
+class Verdict:
+    differences: list[Difference]
+    gaps: list[tuple[float, float]] = field(default_factory=list)
+    """Seconds without a master that a client reaches: simulated, and measured."""
+    needless_s: float = 0.0
+    """For so long the client got no answer though it could have reached a node with the address."""
+    timeline: str = ""
+
+
+def judge(cluster: Cluster, real: Record, is_keepalived: bool) -> Verdict:
+    """Return the verdict of the simulation that is most like a real run."""
+    cluster, verdicts = known_differences.undone(cluster) if is_keepalived else cluster, []
+    for number in range(SIMULATIONS):
+        verdicts.append(_Simulation(cluster, real, number, is_keepalived).compare())
+        if not verdicts[-1].differences:
+            return verdicts[-1]
+    return max(verdicts, key=lambda verdict: (round(verdict.differences[0].at), -len(verdict.differences)))
+
+
+class _Simulation:
+    """The simulator's record. Number 0 takes the measured times as they are, and its gaps alone are predictions."""
+
+    def __init__(self, cluster: Cluster, real: Record, number: int, is_keepalived: bool) -> None:
+        self._number, self._is_keepalived = number, is_keepalived
+        self._stage, self._real, self._record = Stage(cluster, number), real, Record()
+        self._lines: list[tuple[float, str]] = []
+        self._served: dict[str, list[float]] = {router.address: [] for router in cluster.routers}
+        self._reached: dict[str, list[float]] = {router.address: [] for router in cluster.routers}
+        simulation, draw = self._stage.simulation, Random(number)
+        for name, host in self._stage.hosts.items():
+            host.listener = partial(self._listen, name)
+        before: dict[str, float] = {}  # the events of a node keep their order; lost adverts are not among them
+        for edge in real.edges:
+            at = draw.uniform(edge.earliest - UNCERTAIN_S, edge.latest + UNCERTAIN_S) if number else edge.earliest
+            if edge.event.trouble is not Trouble.CUT_OUT:
+                at = before[edge.event.node] = max(at, before.get(edge.event.node, 0.0))
+            simulation.at(at, partial(self._act, edge))
+        if number:
+            send, jitter_s = simulation.send, draw.choice(JITTERS_S)
+            simulation.send = lambda *packet: simulation.at(simulation.now + draw.uniform(0, jitter_s), partial(send, *packet))
+        while (at := simulation.next_event()) <= real.ends_at:
+            simulation.run(max(at, simulation.now))
+            for router in cluster.routers:
+                self._look(router)
+
+    def _act(self, edge: Edge) -> None:
+        if not edge.begins and edge.event not in self._stage.troubles:  # the first start
+            self._stage.troubles.append(edge.event)
+        host, what = self._stage.hosts[edge.event.node], (edge.event.trouble, edge.begins)
+        if self._is_keepalived and what == (Trouble.PAUSE, False):
+            known_differences.goes_on(host)
+        renews = self._is_keepalived and what in ((Trouble.RELOAD, True), (Trouble.EDIT, True), (Trouble.EDIT, False))
+        if renews:
+            known_differences.renew_timers(host)
+        self._stage.act(edge.event, begins=edge.begins)
+        if renews:
+            known_differences.renew_timers(host)
+        if words := edge.event.words(begins=edge.begins):
+            self._lines.append((self._stage.simulation.now, f"{edge.event.node} {words}"))
+
+    def _listen(self, node: str, effect: Effect) -> None:
+        if isinstance(effect, InstanceChanged | GroupChanged):
+            self._record.scripts[node, effect.name].append((self._stage.simulation.now, effect.state))
+            self._lines.append((self._stage.simulation.now, f"    simulated: {node} {effect.name} is {effect.state}"))
+
+    def _look(self, router: VirtualRouter) -> None:
+        stage, address, now = self._stage, router.address, self._stage.simulation.now
+        holders = [node for node, host in stage.hosts.items() if any(a.set.address == address for a in host.kernel.addresses)]
+        reached = [node for node in holders if stage.hosts[node].has(address) and stage.has_clients(node, router)]
+        # Which of two holders a client asks, or when it asks anew by itself, the simulator does not say.
+        is_served = reached == holders == [stage.simulation.segment(router.segment).owners.get(address)]
+        facts = [(self._record.holds[node, address], node in holders) for node in stage.hosts]
+        for changes, is_true in (*facts, (self._reached[address], bool(reached)), (self._served[address], is_served)):
+            if is_true != len(changes) % 2:
+                changes.append(now)
+
+    def compare(self) -> Verdict:
+        verdict = Verdict([*self._compare_addresses(), *self._compare_scripts()])
+        for address in self._served:
+            self._compare_answers(address, verdict)
+        verdict.differences.sort()
+        verdict.timeline = "\n".join(f"{at:7.3f} {text}" for at, text in sorted(self._lines, key=lambda line: line[0]))
+        return verdict
+
+    def _compare_addresses(self) -> Iterator[Difference]:
+        for (node, address), simulated in self._record.holds.items():
+            measured = self._real.holds[node, address]
+            self._lines += ((at, f"        real: {node} {('gets', 'loses')[n % 2]} {address}") for n, at in enumerate(measured))
+            for begins, ends in _spans(sorted((*simulated, *measured)), self._real.ends_at):
+                has = sum(at <= begins for at in measured) % 2
+                if ends - begins > SLACK_S and (
+                    has or not (self._is_keepalived and known_differences.leaves(node, begins, ends, self._real))
+                ):
+                    yield Difference(begins, f"{node} {('lacks', 'has')[has]} {address} for {ends - begins:.2f} s")
+
+    def _compare_scripts(self) -> Iterator[Difference]:
+        for node, name in sorted({*self._record.scripts, *self._real.scripts}):
+            ran, simulated = self._real.scripts[node, name], [state for _, state in self._record.scripts[node, name]]
+            states = [state for _, state in ran]
+            if self._is_keepalived and (
+                known_differences.in_any_order(ran, simulated) or known_differences.is_of_owner(self._stage.cluster, node, name)
+            ):
+                continue
+            if states != simulated:
+                text = f"{node} runs the script of {name} for {' '.join(states)}; simulated: {' '.join(simulated)}"
+                yield Difference(self._real.ends_at, text)
+
+    def _compare_answers(self, address: str, verdict: Verdict) -> None:
+        ends_at, served, reached = self._real.ends_at, self._served[address], self._reached[address]
+        gaps = [gap for gap in _spans(reached[1:], ends_at) if _is_between(gap, served)]
+        for last, at in pairwise((*self._real.answers[address], ends_at)):
+            begins, ends = silence = last + PING_S / 2, at - PING_S / 2
+            if ends - begins <= SLACK_S:
+                continue
+            self._lines.append((begins, f"        real: no answer from {address} for {ends - begins:.2f} s"))
+            verdict.needless_s += _overlap_s(silence, reached, ends_at)
+            if self._is_keepalived:
+                continue
+            if (lacking_s := _overlap_s(silence, served, ends_at)) > SLACK_S:
+                verdict.differences.append(Difference(begins, f"{address} does not answer for {lacking_s:.2f} s"))
+            if not self._number:
+                verdict.gaps += [(gap[1] - gap[0], ends - begins) for gap in gaps if abs(gap[0] - begins) < SLACK_S]
+
+
+def _is_between(gap: Span, served: list[float]) -> bool:
+    """Whether the client is served up to a gap, and as soon as the next master has announced the address."""
+    return gap[0] in served and any(0 <= at - gap[1] < PING_S for at in served)
+
+
+def _spans(changes: list[float], ends_at: float) -> Iterator[Span]:
+    return zip(changes[::2], [*changes[1::2], ends_at], strict=False)
+
+
+def _overlap_s(span: Span, changes: list[float], ends_at: float) -> float:
+    return sum(max(0.0, min(span[1], ends) - max(span[0], begins)) for begins, ends in _spans(changes, ends_at))

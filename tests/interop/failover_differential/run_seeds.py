@@ -1,0 +1,90 @@
+"""Trials of seeds. They mostly sleep, so several run at once.
+
+On a busy machine a run in which the rig itself was kept waiting is void, and a difference counts when it comes twice.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable, Iterator
+from concurrent.futures import ProcessPoolExecutor
+from dataclasses import dataclass, field, replace
+from multiprocessing import get_context
+
+from relevo.sim.events import Event, Trouble
+from relevo.sim.generator import random_cluster, random_events, random_files
+from relevo.sim.scenario import shrink
+from tests.interop.failover_differential import known_differences
+from tests.interop.failover_differential.compare import Verdict, judge
+from tests.interop.failover_differential.real_cluster import SLACK_S, run
+
+SERIES_S = 20.0
+RUNS = 4
+STAGGER_S = 1.0
+"""Between the beginnings of trials: the starts of their daemons are what needs the processors."""
+
+
+@dataclass(frozen=True)
+class Trial:
+    """The events on the cluster of a seed, with Relevo or with that ``keepalived``; and the verdict of each run that counts."""
+
+    seed: int
+    events: tuple[Event, ...]
+    keepalived: str = ""
+    verdicts: list[Verdict] = field(default_factory=list)
+
+    @property
+    def agrees(self) -> bool:
+        return any(not verdict.differences for verdict in self.verdicts)
+
+    @property
+    def differs(self) -> bool:
+        return len(self.verdicts) > 1 and not self.agrees
+
+    def __str__(self) -> str:
+        first = next(verdict for verdict in self.verdicts if verdict.differences)
+        lines = [f"seed {self.seed} with {self.keepalived or 'Relevo'} differs {'twice' if self.differs else 'once'}"]
+        lines += (f"{difference.at:7.3f} {difference.text}" for difference in first.differences)
+        return "\n".join((*lines, random_files(self.seed)["lb1"], first.timeline))
+
+
+def trial_of(seed: int, keepalived: str = "") -> Trial:
+    """Return the trial of a seed. Namespaces share the wall clock, so nobody sets it."""
+    cluster = random_cluster(seed)
+    events = random_events(cluster, seed, seconds=SERIES_S, incidents=2, troubles=set(Trouble) - {Trouble.CLOCK})
+    return Trial(
+        seed, tuple(event for event in events if not keepalived or known_differences.is_alike(event, cluster)), keepalived
+    )
+
+
+def tried(trials: Iterable[Trial], at_once: int = 8) -> Iterator[Trial]:
+    """Yield the trials with their verdicts."""
+    with ProcessPoolExecutor(at_once, get_context("fork")) as pool:
+        begun = []
+        for trial in trials:
+            time.sleep(STAGGER_S * (0 < len(begun) < at_once))
+            begun.append(pool.submit(_try, trial))
+        yield from (future.result() for future in begun)
+
+
+def shrunk(trial: Trial) -> Trial:
+    """Return a trial that differs, with no more events than that takes."""
+    smallest = [trial]
+
+    def differs(events: tuple[Event, ...]) -> bool:
+        (smaller,) = tried([Trial(trial.seed, events, trial.keepalived)], at_once=1)
+        smallest.extend([smaller] * smaller.differs)
+        return smaller.differs
+
+    shrink(trial.events, differs)
+    return smallest[-1]
+
+
+def _try(trial: Trial) -> Trial:
+    for _ in range(RUNS):
+        record = run(trial.seed, trial.events, trial.keepalived)
+        if record.late_s < SLACK_S:
+            trial = replace(trial, verdicts=[*trial.verdicts, judge(random_cluster(trial.seed), record, bool(trial.keepalived))])
+        if trial.agrees or trial.differs:
+            break
+    return trial

@@ -1,0 +1,36 @@
+"""python -m tests.interop.packet_differential SEEDS: judge the hosts of these seeds, such as 0-499, with their dialogues."""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import os
+import shutil
+import sys
+
+from relevo.lab.namespaces import own_bpf_file_system
+from tests.conftest import PATH
+from tests.interop.config_differential.__main__ import seeds
+from tests.interop.packet_differential.compare import Ipvs, judge
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("seeds", type=seeds, metavar="SEEDS")
+    parser.add_argument("--dialogues", type=int, default=20, help="on each host (20)")
+    parser.add_argument("--faults", type=int, default=10, help="stop after so many kinds of fault (10)")
+    parser.add_argument("--whole", action="store_true", help="do not shrink them")
+    options = parser.parse_args()
+    kernel = shutil.which("linux.uml", path=PATH)
+    if os.geteuid() != 0 or kernel is None:
+        parser.error("it needs root, and Debian's package user-mode-linux")
+    os.environ["PATH"] = PATH
+    own_bpf_file_system()
+    with contextlib.closing(Ipvs(kernel)) as ipvs:
+        report = judge(ipvs, options.seeds, options.dialogues, options.faults, shrink=not options.whole)
+    print(report)  # noqa: T201
+    return 1 if report.faults else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,166 @@
+"""What clients, servers and routers send, and what they make of the frames that they get."""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Iterable
+from itertools import accumulate
+from operator import itemgetter
+from typing import Final
+
+import msgspec
+from scapy.layers.inet import ICMP, IP, TCP, UDP, IPOption_NOP, fragment
+from scapy.layers.inet6 import (
+    ICMPv6DestUnreach,
+    ICMPv6PacketTooBig,
+    IPv6,
+    IPv6ExtHdrDestOpt,
+    IPv6ExtHdrFragment,
+    fragment6,
+)
+from scapy.packet import Packet, Raw
+
+from relevo.model import Endpoint, Protocol
+from relevo.wire.checksum import internet_checksum
+from tests.interop.packet_differential.generate import Act, Form
+
+FLAGS: Final = {
+    Act.SYN: "S",
+    Act.ACCEPT: "SA",
+    Act.SEND: "A",
+    Act.ANSWER: "A",
+    Act.FIN: "FA",
+    Act.SERVER_FIN: "FA",
+    Act.RESET: "R",
+    Act.SERVER_RESET: "RA",
+}
+_ICMP: Final = (1, 58)
+
+
+class Seen(msgspec.Struct, frozen=True, order=True):
+    """A packet as its receiver has it: out of its tunnel, and in one piece."""
+
+    at: str
+    what: str
+    source: str
+    destination: str
+    content: str = ""
+    intact: bool = True
+
+    def __str__(self) -> str:
+        return f"{self.at}: {self.what} {self.source} > {self.destination} {self.content}" + " WRONG CHECKSUM" * (not self.intact)
+
+
+def packets(source: Endpoint, destination: Endpoint, protocol: Protocol, act: Act, form: Form, number: int) -> list[Packet]:
+    """Return what is sent for one step. ``number`` tells it from the others.
+
+    What a director may refuse is sent again in a way that it takes: IPVS counts even a refused segment for the state.
+    """
+    hops, traffic_class = 60, 0xBA if form is Form.MARKED else 0
+    ends = {"src": source.address, "dst": destination.address}
+    in_pieces = form in (Form.FRAGMENTS, Form.LAST_FIRST)
+    if ":" in source.address:
+        header = IPv6(**ends, hlim=hops, tc=traffic_class)
+        header = header / IPv6ExtHdrDestOpt() if form is Form.OPTIONS else header
+        header = header / IPv6ExtHdrFragment(id=number) if in_pieces else header
+    else:
+        options = [IPOption_NOP()] * 4 * (form is Form.OPTIONS)
+        header = IP(**ends, ttl=hops, tos=traffic_class, id=number, flags="" if in_pieces else "DF", options=options)
+    ports = {"sport": source.port, "dport": destination.port}
+    transport = TCP(**ports, flags=FLAGS[act], seq=1000 + number, ack=7) if protocol is Protocol.TCP else UDP(**ports)
+    packet = header / transport
+    size = 3000 if in_pieces else 1500 - len(packet) if form is Form.LARGE else 9 * (act in (Act.SEND, Act.ANSWER))
+    packet /= Raw((b"%d " % number * size)[:size])
+    if form is Form.LARGE:
+        return [packet, *packets(source, destination, protocol, act, Form.PLAIN, number)]
+    if form is Form.LAST_HOP:
+        short_lived = packet.copy()
+        short_lived.setfieldval("hlim" if IPv6 in packet else "ttl", 1)
+        return [short_lived, packet]
+    if not in_pieces:
+        return [packet] * (2 if form is Form.TWICE else 1)
+    pieces = fragment6(packet, 1280) if IPv6 in packet else fragment(packet, 1200)
+    return pieces if form is Form.FRAGMENTS else pieces[::-1]
+
+
+def error(sender: str, about: Packet, *, too_big: bool) -> Packet:
+    """Return the error that a router or a server sends about a packet."""
+    quoted = Raw(bytes(about)[:200])
+    if isinstance(about, IPv6):
+        return IPv6(src=sender, dst=about.src) / (ICMPv6PacketTooBig(mtu=1280) if too_big else ICMPv6DestUnreach(code=4)) / quoted
+    return IP(src=sender, dst=about.src) / (ICMP(type=3, code=4, nexthopmtu=1280) if too_big else ICMP(type=3, code=3)) / quoted
+
+
+def received(datagrams: Iterable[bytes]) -> list[tuple[Packet, bool]]:
+    """Return the whole packets in what one host has got, and whether each came by a tunnel."""
+    outer = _whole(map(_decoded, datagrams))
+    tunnelled = [bytes(packet.payload) for packet in outer if _protocol(packet) in (4, 41)]
+    plain = [(packet, False) for packet in outer if _protocol(packet) not in (4, 41)]
+    return plain + [(packet, True) for packet in _whole(map(_decoded, tunnelled))]
+
+
+def _decoded(datagram: bytes) -> Packet:
+    return IPv6(datagram) if datagram[0] >> 4 == 6 else IP(datagram)
+
+
+def _protocol(packet: Packet) -> int:
+    return int(packet.nh if isinstance(packet, IPv6) else packet.proto)
+
+
+def _whole(arrived: Iterable[Packet]) -> list[Packet]:
+    """Return packets with their fragments joined, and without those that lack one; scapy would fill the gap."""
+    whole = []
+    pieces: dict[int, list[tuple[int, bool, bytes, Packet]]] = {}  # offset, whether more follow, data, the fragment
+    for packet in arrived:
+        if isinstance(packet, IPv6) and packet.nh == 44:
+            header = packet[IPv6ExtHdrFragment]
+            pieces.setdefault(header.id, []).append((header.offset * 8, header.m, bytes(header.payload), packet))
+        elif isinstance(packet, IP) and (packet.frag or packet.flags.MF):
+            pieces.setdefault(packet.id, []).append((packet.frag * 8, packet.flags.MF, bytes(packet.payload), packet))
+        else:
+            whole.append(packet)
+    for parts in pieces.values():
+        offsets, more, data, (first, *_) = zip(*sorted(parts, key=itemgetter(0)), strict=True)
+        if not more[-1] and offsets == tuple(accumulate(map(len, data[:-1]), initial=0)):
+            common = {"src": first.src, "dst": first.dst}
+            if isinstance(first, IPv6):
+                header = IPv6(**common, hlim=first.hlim, tc=first.tc, nh=first[IPv6ExtHdrFragment].nh)
+            else:
+                header = IP(**common, ttl=first.ttl, tos=first.tos, proto=first.proto)
+            whole.append(_decoded(bytes(header / Raw(b"".join(data)))))
+    return whole
+
+
+def describe(at: str, packet: Packet) -> Seen:
+    """Return what matters of a packet to its receiver. Of an error that is its kind, and which packet it is about."""
+    protocol, segment = _transport(bytes(packet))
+    ipv6 = isinstance(packet, IPv6)
+    addresses = bytes(packet)[8:40] if ipv6 else bytes(packet)[12:20]
+    pseudo_header = b"" if protocol == 1 else addresses + bytes((0, protocol)) + len(segment).to_bytes(2)
+    intact = not internet_checksum(pseudo_header + segment) and (ipv6 or not internet_checksum(bytes(packet)[: packet.ihl * 4]))
+    if protocol in _ICMP:
+        source, destination = ends(_decoded(segment[8:]))
+        content = f"value {int.from_bytes(segment[4:8])}, about {source} > {destination}"
+        return Seen(at, f"error {segment[0]}/{segment[1]}", packet.src, packet.dst, content, intact)
+    what, data = "datagram", segment[8:]
+    if protocol == 6:
+        what, data = "reset" if segment[13] & 4 else "segment", segment[4:14] + segment[(segment[12] >> 4) * 4 :]
+    source, destination = map(str, ends(packet))
+    hops, traffic_class = (packet.hlim, packet.tc) if ipv6 else (packet.ttl, packet.tos)
+    content = f"hops {hops}, class {traffic_class}, {len(segment)} bytes {zlib.crc32(data):08x}"
+    return Seen(at, what, source, destination, content, intact)
+
+
+def ends(packet: Packet) -> tuple[Endpoint, Endpoint]:
+    """Return source and destination of a segment or a datagram."""
+    _, segment = _transport(bytes(packet))
+    return Endpoint(packet.src, int.from_bytes(segment[:2])), Endpoint(packet.dst, int.from_bytes(segment[2:4]))
+
+
+def _transport(datagram: bytes) -> tuple[int, bytes]:
+    if datagram[0] >> 4 == 4:
+        return datagram[9], datagram[(datagram[0] & 15) * 4 :]
+    protocol, rest = datagram[6], datagram[40:]
+    while protocol in (44, 60):  # a fragment's header, and options: 8 bytes each, as they are sent here
+        protocol, rest = rest[0], rest[8:]
+    return protocol, rest

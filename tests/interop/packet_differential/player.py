@@ -1,0 +1,312 @@
+"""Plays dialogues through one plane. This process is every client, router and server, at the far ends of the director's cables.
+
+    clients 10.7.0.x ── routers 10.1.0.2, .3 ── outside │ director │ inside ── servers 10.2.0.11, .12
+
+``python -m tests.interop.packet_differential.player FOLDER`` plays through IPVS what is asked in a folder, which user-mode Linux
+shares.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ctypes
+import fcntl
+import itertools
+import os
+import socket
+import struct
+import subprocess
+import sys
+import time
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Final
+
+import msgspec
+from scapy.layers.l2 import ARP, Ether
+from scapy.packet import Packet
+
+from relevo.lab.namespaces import NetworkNamespaces
+from relevo.model import Endpoint, Forwarding, PlaneTimeouts, ServiceKey
+from relevo.model.configuration import KERNEL_TIMEOUTS
+from relevo.model.service_table import (
+    AddServer,
+    AddService,
+    DeleteServer,
+    DeleteService,
+    EditServer,
+    Operation,
+    ServerEntry,
+    ServiceEntry,
+)
+from relevo.planes.interface import Plane
+from relevo.planes.ipvs.plane import IpvsPlane
+from tests.interop.packet_differential import packets
+from tests.interop.packet_differential.generate import DEVICES, MARK, MARKED_PORTS, TRAITS, Act, Dialogue, Form, Host, Step
+from tests.interop.packet_differential.packets import Seen
+
+DIRECTOR: Final = bytes.fromhex("020000000001")
+NEIGHBOURS: Final = {2: "router", 3: "second router", 11: "server 1", 12: "server 2"}
+"""By the last number of their addresses, which is that of their hardware address too."""
+ADDRESSES: Final = """
+sysctl -w net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1 net.ipv4.icmp_ratelimit=0 net.ipv6.icmp.ratelimit=0
+ip -batch - <<END
+link set lo up
+link set outside address 02:00:00:00:00:01 up
+link set inside address 02:00:00:00:00:01 up
+address add 10.1.0.1/24 dev outside
+address add 10.1.0.240/32 dev outside
+address add 10.2.0.1/24 dev inside
+address add fd00:1::1/64 dev outside nodad
+address add fd00:1::240/128 dev outside nodad preferred_lft 0
+address add fd00:2::1/64 dev inside nodad
+route add 10.7.0.0/16 via 10.1.0.2
+route add fd00:7::/64 via fd00:1::2
+{neighbours}
+END
+"""
+PAUSE_S: Final = 0.03
+SILENCE_S: Final = 2.5
+"""Beyond a time-out of one second, with the coarse timers of a kernel."""
+_ETH_P_ALL, _SIOCETHTOOL, _ETHTOOL_STXCSUM, _PACKET_IGNORE_OUTGOING, _SOL_PACKET = 3, 0x8946, 0x17, 23, 263
+_ASK: Final = bytes(
+    Ether(src="02:00:00:00:00:02", dst="02:00:00:00:00:01") / ARP(hwsrc="02:00:00:00:00:02", psrc="10.1.0.2", pdst="10.1.0.1")
+)
+
+
+class Play(msgspec.Struct, frozen=True):
+    """Dialogues on a host. ``slowly``: with a pause after each step."""
+
+    host: Host
+    dialogues: list[Dialogue]
+    slowly: bool = False
+
+
+Transcript = list[list[Seen]]
+"""What everybody got after each step, and at last the connections in the table."""
+
+
+def address(version: int, network: int, host: int) -> str:
+    """Return an address of the picture above."""
+    return f"10.{network}.0.{host}" if version == 4 else f"fd00:{network}::{host}"
+
+
+class Cables:
+    """The far ends."""
+
+    def __init__(self, *, slowly: bool) -> None:
+        self._slowly = slowly
+        self._ends = {name: socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0) for name in ("outside", "inside")}
+        for name, end in self._ends.items():
+            end.bind((name, _ETH_P_ALL))
+            end.setsockopt(_SOL_PACKET, _PACKET_IGNORE_OUTGOING, 1)
+            end.settimeout(10)
+
+    def close(self) -> None:
+        for end in self._ends.values():
+            end.close()
+
+    async def send(self, sender: int, sent: list[Packet]) -> dict[int, list[bytes]]:
+        """Send packets from a neighbour; return what each neighbour has got when nothing is under way any more."""
+        cable, addresses = self._ends["inside" if sender > 10 else "outside"], DIRECTOR + DIRECTOR[:5] + bytes((sender,))
+        for packet in sent:
+            with contextlib.suppress(OSError):  # too large for the director's end: a real cable loses it in silence
+                cable.send(addresses + (b"\x08\x00" if packet.version == 4 else b"\x86\xdd") + bytes(packet))
+        await asyncio.sleep(PAUSE_S if self._slowly or len(sent) > 2 else 0)  # fragments may go by way of the plane's process
+        frames, outside = [], self._ends["outside"]
+        # A processor has one queue for all devices, and no filter of IP stops ARP. So each answer shows that the packets have
+        # made two more steps; by way of ``lo`` they make five.
+        for _ in range(3):
+            await asyncio.sleep(0)  # the plane's own work, such as packets that filters have held
+            outside.send(_ASK)
+            while (frame := outside.recv(9000))[12:14] != _ASK[12:14]:
+                frames.append(frame)
+        for end in self._ends.values():
+            with contextlib.suppress(BlockingIOError):
+                while True:
+                    frames.append(os.read(end.fileno(), 9000))
+        arrived: dict[int, list[bytes]] = {}
+        for frame in frames:
+            if frame[:5] == DIRECTOR[:5] and frame[5] in NEIGHBOURS:  # not what IPv6 multicasts
+                arrived.setdefault(frame[5], []).append(frame[14:])
+        return arrived
+
+
+class Performance:
+    """One dialogue, with a service and with ports of its own."""
+
+    def __init__(self, plane: Plane, cables: Cables, dialogue: Dialogue, number: int) -> None:
+        self._plane, self._cables, self._dialogue = plane, cables, dialogue
+        version, forwarding = dialogue.version, dialogue.forwarding
+        if forwarding not in plane.capabilities().forwarding:
+            forwarding = Forwarding.NAT
+        self._virtual = Endpoint(address(version, 1, 240), (MARKED_PORTS if dialogue.by_mark else 1000) + number)
+        self._key = ServiceKey(dialogue.protocol, self._virtual)
+        if dialogue.by_mark:
+            self._key = ServiceKey(dialogue.protocol, Endpoint("0.0.0.0" if version == 4 else "::", 0), MARK)
+        self._clients = [Endpoint(address(version, 7, host), 20_000 + 3 * number + at) for at, host in enumerate((2, 2, 66))]
+        self._translates = forwarding in (Forwarding.NAT, Forwarding.FULLNAT)
+        # A port of its own: a removed server comes back with its connections where IPVS knows address and port.
+        port = 10_000 + number if self._translates else self._virtual.port
+        self._servers = {
+            host: ServerEntry(endpoint=Endpoint(address(version, 2, host), port), weight=host - 10, forwarding=forwarding)
+            for host in (11, 12)
+        }
+        self._removed: set[int] = set()
+        self._served: dict[int, tuple[int, Packet]] = {}  # by client: the server that got its last packet, and that packet
+        self._answers: dict[int, Packet] = {}
+        self._aliases: dict[str, Endpoint] = {}  # who the ports of FULLNAT stand for
+        self._numbers = itertools.count(100 * number + 1)
+
+    async def play(self) -> Transcript:
+        dialogue = self._dialogue
+        service = ServiceEntry(
+            key=self._key,
+            scheduler=dialogue.scheduler,
+            persistence_timeout_s=300 * dialogue.persistent,
+            persistence_granularity=32 if dialogue.version == 4 else 128,
+        )
+        await self._apply(AddService(service), *(AddServer(self._key, server) for server in self._servers.values()))
+        steps = [sorted(await self._take(step)) for step in dialogue.steps]
+        listed = await self._plane.connections()
+        ours = [entry for entry in listed if entry.client in self._clients and not entry.template]
+        await self._apply(DeleteService(self._key))
+        return [*steps, sorted(Seen("the table", entry.state, str(entry.client), str(entry.server)) for entry in ours)]
+
+    async def _apply(self, *operations: Operation) -> None:
+        refused = await self._plane.apply(operations)
+        assert not refused, refused
+
+    async def _take(self, step: Step) -> list[Seen]:
+        client, protocol = self._clients[step.client], self._dialogue.protocol
+        server, last = self._served.get(step.client, (0, None))
+        number = next(self._numbers)
+        match step.act:
+            case Act.SYN | Act.SEND | Act.FIN | Act.RESET:
+                return await self._send(step, 2, packets.packets(client, self._virtual, protocol, step.act, step.form, number))
+            case Act.ACCEPT | Act.ANSWER | Act.SERVER_FIN | Act.SERVER_RESET if last and self._translates:
+                peer, own = packets.ends(last)  # by DR and TUN, answers do not pass the director
+                return await self._send(step, server, packets.packets(own, peer, protocol, step.act, step.form, number))
+            case Act.CLOSED if last and self._translates:
+                return await self._send(step, server, [packets.error(last.dst, last, too_big=False)])
+            case Act.TOO_BIG if last:
+                (direct,) = packets.packets(self._virtual, client, protocol, Act.ANSWER, Form.PLAIN, number)
+                answer = self._answers.get(step.client, direct)
+                return await self._send(step, 2, [packets.error(address(self._dialogue.version, 7, 9), answer, too_big=True)])
+            case Act.SILENCE:
+                await self._plane.set_timeouts(PlaneTimeouts(1, 1, 1))  # a connection gets them with its next packet
+                seen = await self._take(Step(step.client, Act.SEND))
+                await self._plane.set_timeouts(KERNEL_TIMEOUTS)
+                await asyncio.sleep(SILENCE_S)
+                await self._plane.observe()  # a balancer does that all the time
+                self._served.pop(step.client, None)  # an answer to no connection is the router's business, not the balancer's
+                return seen
+            case Act.DRAIN if server and server not in self._removed:
+                await self._apply(EditServer(self._key, msgspec.structs.replace(self._servers[server], weight=0)))
+            case Act.REMOVE if server and server not in self._removed:
+                self._removed.add(server)
+                await self._apply(DeleteServer(self._key, self._servers[server].endpoint))
+            case Act.RESTORE:
+                for host, entry in self._servers.items():
+                    await self._apply((AddServer if host in self._removed else EditServer)(self._key, entry))
+                self._removed.clear()
+        return []
+
+    async def _send(self, step: Step, sender: int, sent: list[Packet]) -> list[Seen]:
+        seen = []
+        for receiver, datagrams in (await self._cables.send(sender, sent)).items():
+            for packet, tunnelled in packets.received(datagrams):
+                description = packets.describe(NEIGHBOURS[receiver] + " by tunnel" * tunnelled, packet)
+                if not description.what.startswith("error"):
+                    self._remember(step.client, sender, receiver, packet)
+                seen.append(self._as_by_nat(description))
+        return seen
+
+    def _remember(self, client: int, sender: int, receiver: int, packet: Packet) -> None:
+        if sender not in self._servers and receiver in self._servers:
+            self._served[client] = receiver, packet
+            source, _ = packets.ends(packet)
+            if source.address == address(self._dialogue.version, 2, 1):
+                self._aliases[str(source)] = self._clients[client]
+        elif sender in self._servers and receiver not in self._servers:
+            self._answers[client] = packet
+
+    def _as_by_nat(self, seen: Seen) -> Seen:
+        """Return a packet with the client in the place of the address and port that FULLNAT has given it."""
+        text = msgspec.json.encode(seen).decode()
+        for alias, client in self._aliases.items():
+            text = text.replace(alias, str(client))
+        return msgspec.json.decode(text, type=Seen)
+
+
+@contextlib.asynccontextmanager
+async def _host(play: Play) -> AsyncIterator[Cables]:
+    """Make a director and enter it."""
+    neighbours = (
+        f"neighbour add {address(version, network, host)} lladdr 02:00:00:00:00:{host:02x} dev {cable}"
+        for version in (4, 6)
+        for network, cable, hosts in ((1, "outside", (2, 3)), (2, "inside", (11, 12)))
+        for host in hosts
+    )
+    devices = [DEVICES[name] for name in play.host if name in DEVICES]
+    with contextlib.closing(NetworkNamespaces()) as spaces:
+        spaces.make("ends")
+        spaces.make("director")
+        ends = f"/proc/{os.getpid()}/fd/{spaces.descriptor('ends')}"
+        with spaces.inside("director"):
+            _run(*(f"ip link add {name} type veth peer {name} netns {ends}" for name in ("outside", "inside")))
+            _write_checksums("outside", "inside")
+        with spaces.inside("ends"):
+            _run("sysctl -w net.ipv6.conf.all.disable_ipv6=1 net.ipv6.conf.default.disable_ipv6=1")
+            _run("ip link set outside up", "ip link set inside up")
+            cables = Cables(slowly=play.slowly)
+        with spaces.inside("director"), contextlib.closing(cables):
+            _run(
+                *devices,
+                ADDRESSES.format(neighbours="\n".join(neighbours)),
+                *(TRAITS[name] for name in play.host if name in TRAITS),
+            )
+            _run("for link in outside inside; do until ip link show $link | grep -q 'state UP'; do sleep 0.05; done; done")
+            yield cables
+
+
+def _run(*commands: str) -> None:
+    done = subprocess.run(["sh", "-ec", "\n".join(commands)], capture_output=True, text=True, check=False, timeout=60)
+    assert done.returncode == 0, f"{commands}: {done.stderr}"
+
+
+def _write_checksums(*interfaces: str) -> None:
+    """Have the kernel write checksums: it leaves them to a veth device, which writes none."""
+    off = ctypes.create_string_buffer(struct.pack("II", _ETHTOOL_STXCSUM, 0))
+    with socket.socket() as any_socket:
+        for name in interfaces:
+            fcntl.ioctl(any_socket, _SIOCETHTOOL, struct.pack("16sP16x", name.encode(), ctypes.addressof(off)))
+
+
+async def perform(plane: Plane, play: Play) -> list[Transcript]:
+    """Play all dialogues through a plane that has not been opened yet, and remove it."""
+    processors = os.sched_getaffinity(0)
+    async with _host(play) as cables:
+        try:
+            await plane.observe()
+            os.sched_setaffinity(0, {max(processors)})  # see ``Cables.send``
+            return [await Performance(plane, cables, dialogue, number).play() for number, dialogue in enumerate(play.dialogues)]
+        finally:
+            os.sched_setaffinity(0, processors)
+            await plane.remove()
+
+
+def answer_for_ipvs(folder: Path) -> None:
+    """Answer the files ``play-0``, ``play-1`` … as they come, until the machine is switched off."""
+    _run("modprobe -a ipv6 ip_vs")
+    for number in itertools.count():
+        while not (asked := folder / f"play-{number}").exists():
+            time.sleep(0.02)
+        transcripts = asyncio.run(perform(IpvsPlane(PlaneTimeouts()), msgspec.json.decode(asked.read_bytes(), type=Play)))
+        (folder / "part").write_bytes(msgspec.json.encode(transcripts))
+        (folder / "part").rename(folder / f"transcripts-{number}")
+
+
+if __name__ == "__main__":
+    answer_for_ipvs(Path(sys.argv[1]))

@@ -1,0 +1,129 @@
+"""Generated and mutated files mean here what keepalived's own dump says of them (``files``)."""
+
+from __future__ import annotations
+
+import errno
+import socket
+import subprocess
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from relevo.config.language.keepalived_keywords import KEEPALIVED_KEYWORDS
+from relevo.config.language.registry import BLOCKS, Block
+from relevo.config.services import servers
+from relevo.config.trackers import instance_trackers
+from relevo.config.vrrp import instances
+from tests.conftest import program
+from tests.forked import errno_of
+from tests.interop.config_differential.compare import Report, Verdict, judge, judge_all
+from tests.interop.config_differential.generate import generate
+from tests.interop.config_differential.keepalived import Keepalived, beside_keepalived, build_library
+from tests.interop.config_differential.known_differences import KNOWN
+from tests.interop.config_differential.mutate import mutate
+from tests.scale import sized
+
+pytestmark = pytest.mark.namespaces
+
+DIFFERENCES = Path(__file__).parents[2] / "docs" / "reference" / "keepalived-differences.md"
+RELEASE = "v2.2.7"
+"""The dump is no interface: other releases have other lines in it, and other mistakes."""
+HEADS = {
+    "vrrp_instance": "VI {; interface eth0; virtual_router_id 1",
+    "virtual_server": "10.0.0.1 80 {; protocol TCP",
+    "real_server": "10.0.1.1 80 {",
+    "url": "{; path /",
+}
+"""How blocks begin that keepalived does not take empty."""
+
+
+@pytest.fixture
+def library(namespaces: None, tmp_path: Path) -> Path:
+    version = subprocess.run([program("keepalived"), "--version"], capture_output=True, text=True, check=False).stderr
+    if f"Keepalived {RELEASE} " not in version:
+        pytest.skip(f"keepalived is not {RELEASE}")
+    if Path("/proc/self/uid_map").read_text().split()[2] == "1":
+        pytest.skip("a user namespace has no other users, as which keepalived looks at scripts")
+    return build_library(tmp_path)
+
+
+def judged(library: Path, make: Callable[[int], str], seeds: range, most_faults: int) -> Report:
+    files = ((f"--{make.__name__}d {seed}", make(seed)) for seed in seeds)
+    return beside_keepalived(library, lambda keepalived: judge_all(keepalived, files, most_faults))
+
+
+@pytest.mark.parametrize(
+    ("make", "count", "share"),
+    [(generate, sized(300, 20_000), 0.9), (mutate, sized(200, 5_000), 0.6)],
+    ids=["generated", "mutated"],
+)
+def test_files_mean_the_same(library: Path, make: Callable[[int], str], count: int, share: float) -> None:
+    report = judged(library, make, range(count), most_faults=3)
+    assert not report.faults, f"\n{report}"
+    compared = report.outcomes["equal"] + report.outcomes["equal but for what is known"]
+    assert compared > share * count and report.values > 100 * compared, f"too little was compared: {report}"
+
+
+def test_what_is_known_still_differs_and_for_its_own_reason(library: Path) -> None:
+    def verdicts(keepalived: Keepalived) -> list[Verdict]:
+        return [judge(keepalived, known.example.split("; ")) for known in KNOWN]
+
+    reasons = [(verdict.rows, verdict.differences) for verdict in beside_keepalived(library, verdicts)]
+    assert reasons == [([known.row], []) for known in KNOWN]
+
+
+def without_values(block: Block, around: str = "{}") -> Iterator[str]:
+    """Yield a file for each keyword of ``RELEASE`` in a block and below, in which it has no value."""
+    for keyword in block.keywords:
+        release = KEEPALIVED_KEYWORDS.get(block.name, {}).get(keyword.name, "after")
+        if release.startswith("after") or [*map(int, release.split("."))] > [*map(int, RELEASE[1:].split("."))]:
+            continue
+        if inner := keyword.argument.block:
+            head = HEADS.get(keyword.name, f"{'name' if inner.header else ''} {{")
+            yield from without_values(inner, around.replace("{}", f"{keyword.name} {head}; {{}}; }}"))
+        elif not keyword.argument.takes_block:
+            yield around.replace("{}", keyword.name)
+
+
+def test_a_missing_value_that_keepalived_forgives_does_not_cost_the_file(library: Path) -> None:
+    def verdicts(keepalived: Keepalived) -> list[Verdict]:
+        service = "virtual_server 10.0.0.2 80 {; protocol TCP; real_server 10.0.1.2 80 {; }; }"
+        return [judge(keepalived, text.split("; ")) for text in without_values(BLOCKS[""], f"{service}; {{}}")]
+
+    judged = beside_keepalived(library, verdicts)
+    assert len(judged) > 100, "too few keywords were tried"
+    differences = [difference for verdict in judged for difference in verdict.differences]
+    assert [difference.ours for difference in differences if difference.label == "refused"] == []
+
+
+def test_what_is_known_has_its_row_in_the_manual() -> None:
+    rows = {line.split(" | ")[0].removeprefix("| ") for line in DIFFERENCES.read_text().splitlines()}
+    assert [known.row for known in KNOWN if known.row not in rows] == []
+
+
+@pytest.mark.parametrize(
+    ("module", "name", "fault", "kind"),
+    [
+        (instances, "_preempt_delay", lambda fields, _: fields.effective(instances.PREEMPT_DELAY), "Preempt delay"),
+        (servers, "KEEPS_PORT", (), "real_server: declared"),
+        (instance_trackers, "_without_own_interface", lambda _, lines, __: lines, "Tracked interfaces"),
+    ],
+    ids=["a master keeps its preempt_delay", "DR changes the port", "an instance tracks its own interface"],
+)
+def test_a_fault_of_the_compiler_is_found_and_shrunk(
+    library: Path, monkeypatch: pytest.MonkeyPatch, module: object, name: str, fault: object, kind: str
+) -> None:
+    monkeypatch.setattr(module, name, fault)
+    ((found, (_, smallest)),) = judged(library, generate, range(100), most_faults=1).faults.items()
+    assert found.endswith(kind)
+    assert len(smallest.lines) <= 10, "\n".join(smallest.lines)
+
+
+def test_nothing_outside_can_be_written_or_reached(library: Path, tmp_path: Path) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+
+        def attempts(_: Keepalived) -> tuple[int | None, ...]:
+            return errno_of((tmp_path / "file").touch), errno_of(socket.create_connection, server.getsockname())
+
+        assert beside_keepalived(library, attempts) == (errno.EROFS, errno.ENETUNREACH)

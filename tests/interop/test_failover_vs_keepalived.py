@@ -1,0 +1,42 @@
+"""Real clusters of Relevo and of keepalived do what the simulator does with the same events
+(``tests.interop.failover_differential``).
+"""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+
+from relevo.sim.events import Event, Trouble
+from tests.conftest import program
+from tests.interop.failover_differential.compare import UNCERTAIN_S
+from tests.interop.failover_differential.run_seeds import Trial, trial_of, tried
+from tests.interop.failover_differential.switch import TUN
+from tests.scale import seeds
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.namespaces,
+    pytest.mark.usefixtures("namespaces"),
+    pytest.mark.skipif(not os.access(TUN, os.R_OK | os.W_OK), reason=f"no {TUN}"),
+]
+
+
+def assert_agree(trials: list[Trial]) -> None:
+    done = list(tried(trials))
+    assert not any(trial.differs for trial in done), "\n".join(str(trial) for trial in done if trial.differs)
+    for simulated_s, measured_s in (gap for trial in done if trial.agrees for gap in trial.verdicts[-1].gaps):
+        assert simulated_s == pytest.approx(measured_s, rel=0.05, abs=UNCERTAIN_S)
+    if not all(trial.agrees for trial in done):
+        pytest.skip("this machine is too busy to time a takeover")
+
+
+def test_a_crash_and_a_return() -> None:
+    pair_with_short_timers, crash = 11, (Event(0.0, Trouble.CRASH, "lb1", 2.5),)
+    assert_agree([Trial(pair_with_short_timers, crash, keepalived) for keepalived in ("", program("keepalived"))])
+
+
+@pytest.mark.full
+def test_random_histories() -> None:
+    assert_agree([trial_of(seed, keepalived) for seed in seeds(0, 30) for keepalived in ("", program("keepalived"))])

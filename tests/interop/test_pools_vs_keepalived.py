@@ -1,0 +1,250 @@
+"""Pools beside real keepalived: the same file and the same failures in two network namespaces, one program each. The tables of
+IPVS must be the same after every event, and what the pipes say in the end.
+
+Each virtual server is a history of its own: its quorum, hysteresis, sorry server, weights and the rest are drawn at random, and
+so is the one of its real servers that goes or returns with each event. ``RELEVO_SEED`` begins another draw.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+import re
+import selectors
+import signal
+import socket
+import subprocess
+import sys
+import threading
+import time
+from collections import Counter
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+from relevo.host.processes import privileges
+from relevo.lab.namespaces import NetworkNamespaces, bring_up, netlink
+from relevo.planes import ipvs
+from tests.conftest import program
+from tests.scale import sized
+
+pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces"), pytest.mark.slow]
+
+HISTORIES, EVENTS = 210, sized(3, 8)
+SEED = int(os.environ.get("RELEVO_SEED", "1"))
+EVERY_S: Final = 2
+"""Seconds between the checks of a server."""
+SETTLED_S: Final = 3.0 * EVERY_S
+"""Nothing has changed for so long: every check has run, and what follows from it is done."""
+DIFFERING_S: Final = 4 * SETTLED_S
+"""Tables that differ have so long: one of the programs may have been kept waiting."""
+LIMIT_S: Final = 180.0
+PORT: Final = 80
+
+Table = dict[str, dict[str, str]]
+"""Servers by service, each with its forwarding method and weight."""
+
+
+def address(number: int, server: int) -> str:
+    return f"10.8.{number}.{server + 1}"
+
+
+def drawn_service(number: int) -> tuple[str, str, int]:
+    """Return the block of a virtual server, the same in a line, and how many real servers it has."""
+    draw = random.Random(f"{SEED} {number}")
+    weights = [draw.choice((0, 1, 1, 1, 2, 3)) for _ in range(draw.randint(2, 4))]
+    total = max(1, sum(weights))
+    quorum = draw.randint(1, total)
+    lines = [f"quorum {quorum}", f"hysteresis {draw.randrange(quorum)}"]
+    lines += [flag for flag in ("alpha", "omega", "inhibit_on_failure") if draw.random() < 0.3]
+    if draw.random() < 0.6:
+        lines.append(f"sorry_server 10.9.0.{number} 80")
+        lines += ["sorry_server_inhibit"] * (draw.random() < 0.4)
+    servers = [f"weight {weight}" + "\ninhibit_on_failure" * (draw.random() < 0.1) for weight in weights]
+    check = "TCP_CHECK {\nconnect_timeout 60\nretry 0\n}"  # a server that is gone refuses; none is to fail on a slow machine
+    blocks = [f"real_server {address(number, n)} {PORT} {{\n{own}\n{check}\n}}" for n, own in enumerate(servers)]
+    head = f"protocol TCP\ndelay_loop {EVERY_S}\nwarmup 0\nlb_algo rr\nlb_kind NAT"
+    text = "\n".join((f"virtual_server 10.7.0.{number} {PORT} {{", head, *lines, *blocks, "}\n"))
+    return text, ", ".join((*lines, *servers)).replace("\n", " "), len(weights)
+
+
+SERVICES: Final = {number: drawn_service(number) for number in range(1, HISTORIES + 1)}
+
+
+class Side:
+    """One program in a namespace of its own, with its real servers and its pipe."""
+
+    def __init__(self, name: str, argv: list[str], folder: Path, spaces: NetworkNamespaces, blocks: list[str]) -> None:
+        self.name = name
+        self.events: Counter[str] = Counter()
+        self._spaces = spaces
+        self._listeners: dict[str, socket.socket] = {}
+        self._selector = selectors.DefaultSelector()
+        self._over = threading.Event()
+        self._process: subprocess.Popen[bytes] | None = None
+        self.log = folder / f"{name}.log"
+        pipe, file = folder / f"{name}.events", folder / f"{name}.conf"
+        os.mkfifo(pipe)
+        self._pipe = os.open(pipe, os.O_RDWR | os.O_NONBLOCK)
+        file.write_text(f"global_defs {{\nlvs_notify_fifo {pipe}\n}}\n{''.join(blocks)}")
+        spaces.make(name)
+        with spaces.inside(name), netlink() as net:
+            bring_up(net, "lo")
+            net.route("add", dst="10.8.0.0/16", oif=1, table=255, type="local", scope=254)
+        self._argv = [part.format(file=file, folder=folder) for part in argv]
+        self._thread = threading.Thread(target=self._accept, daemon=True)
+
+    def start(self) -> None:
+        self._thread.start()
+        with self._spaces.inside(self.name), self.log.open("wb") as output:
+            self._process = subprocess.Popen(self._argv, stdout=output, stderr=output)
+
+    def _accept(self) -> None:
+        while not self._over.is_set():
+            for key, _ in self._selector.select(0.1):
+                try:
+                    key.fileobj.accept()[0].close()  # type: ignore[union-attr]
+                except OSError:
+                    pass  # closed meanwhile
+
+    def turn(self, server: str) -> None:
+        """Let a server go or return."""
+        present = self._listeners.pop(server, None)
+        if present is not None:
+            self._selector.unregister(present)
+            present.close()
+            return
+        with self._spaces.inside(self.name):
+            made = self._listeners[server] = socket.create_server((server, PORT), backlog=64)
+        made.setblocking(False)
+        self._selector.register(made, selectors.EVENT_READ)
+
+    def table(self) -> Table:
+        with self._spaces.inside(self.name):
+            listed = subprocess.run([program("ipvsadm"), "-Ln"], capture_output=True, text=True, check=True).stdout
+        found: Table = {}
+        for line in listed.splitlines():
+            if line.startswith("TCP"):
+                servers = found[line.split()[1]] = {}
+            elif server := re.match(r"  -> ([0-9.:]+) +(\w+) +(\d+)", line):
+                servers[server[1]] = f"{server[2]} {server[3]}"
+        return found
+
+    def said_of(self, number: int) -> list[str]:
+        """Return what the log says of a virtual server."""
+        return [line for line in self.log.read_text().splitlines() if f"10.7.0.{number}:" in line or f"10.8.{number}." in line]
+
+    def read_events(self) -> None:
+        """Count what the pipe says."""
+        try:
+            while data := os.read(self._pipe, 1 << 16):
+                self.events.update(filter(None, data.decode().replace("\0", "").splitlines()))
+        except BlockingIOError:
+            pass
+
+    def stop(self) -> None:
+        """Stop the program; its pipe says what went with it."""
+        assert self._process is not None
+        self._process.send_signal(signal.SIGTERM)
+        self._process.wait(60)
+        self.read_events()
+
+    def close(self) -> None:
+        if self._process is not None:
+            if self._process.poll() is None:
+                self._process.kill()
+                self._process.wait()
+            self._over.set()
+            self._thread.join()
+        for listener in self._listeners.values():
+            listener.close()
+        os.close(self._pipe)
+
+
+@pytest.fixture
+def without_ipvs() -> None:
+    """Skip where keepalived has no IPVS to keep."""
+    if ipvs.unavailable_reason():
+        pytest.skip(f"no pools of keepalived: {ipvs.unavailable_reason()}")
+
+
+@pytest.fixture
+def sides(without_ipvs: None, tmp_path: Path) -> Iterator[list[Side]]:
+    privileges.raise_descriptor_limit()
+    spaces = NetworkNamespaces()
+    pids = ["-p", "{folder}/pid", "-c", "{folder}/pid.c"]
+    keepalived = [program("keepalived"), "-C", "-n", "-f", "{file}", *pids]
+    relevo = [
+        sys.executable,
+        "-m",
+        "relevo",
+        "run",
+        "-l",
+        "-f",
+        "{file}",
+        "--run-dir",
+        "{folder}/run",
+        "--state-dir",
+        "{folder}/s",
+    ]
+    blocks = [block for block, _, _ in SERVICES.values()]
+    made = [Side(name, argv, tmp_path, spaces, blocks) for name, argv in (("keepalived", keepalived), ("relevo", relevo))]
+    yield made
+    for side in made:
+        side.close()
+    spaces.close()
+
+
+def settle(sides: list[Side]) -> list[Table]:
+    """Wait until neither table has changed for a while, and for longer if they differ; return both."""
+    until, since, former = time.monotonic() + LIMIT_S, time.monotonic(), None
+    while True:
+        present = [side.table() for side in sides]
+        now = time.monotonic()
+        if present != former or any(len(table) < HISTORIES for table in present):  # one has not begun yet
+            former, since = present, now
+        if now - since > (SETTLED_S if present[0] == present[1] else DIFFERING_S) or now > until:
+            return present
+        for side in sides:
+            side.read_events()
+        time.sleep(0.2)
+
+
+def test_tables_and_events_are_keepalived_s_after_every_event(sides: list[Side]) -> None:
+    draw = random.Random(SEED)
+    servers = {number: [address(number, server) for server in range(count)] for number, (_, _, count) in SERVICES.items()}
+    dead = {server for each in servers.values() for server in each if draw.random() < 0.2}
+    history = {number: [f"at first without {[s for s in each if s in dead]}"] for number, each in servers.items()}
+
+    def compare(what: str) -> None:
+        theirs, ours = settle(sides)
+        differing = []
+        for number, (_, described, _) in SERVICES.items():
+            name = f"10.7.0.{number}:{PORT}"
+            if theirs.get(name) != ours.get(name):
+                past = ", then ".join(history[number])
+                tables = f"keepalived {theirs.get(name)}\n  Relevo     {ours.get(name)}"
+                differing.append("\n  ".join((described, past, tables, *sides[1].said_of(number))))
+        assert not differing, f"{what}: {len(differing)} differ\n" + "\n".join(differing[:40])
+
+    for side in sides:
+        for each in servers.values():
+            for server in each:
+                if server not in dead:
+                    side.turn(server)
+        side.start()
+    compare("the start")
+    for event in range(EVENTS):
+        for number, each in servers.items():
+            server = draw.choice(each)
+            history[number].append(server)
+            for side in sides:
+                side.turn(server)
+        compare(f"event {event + 1}")
+    for side in sides:
+        side.stop()
+    theirs, ours = (side.events for side in sides)
+    differing = [f"{line}: {theirs[line]}, {ours[line]}" for line in sorted(theirs | ours) if theirs[line] != ours[line]]
+    assert not differing, "lines of the pipe, and how often keepalived and Relevo wrote them\n" + "\n".join(differing)

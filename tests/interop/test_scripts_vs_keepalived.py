@@ -1,0 +1,202 @@
+"""What scripts get from real keepalived and from Relevo, started with the same command line: each script writes it down.
+
+keepalived runs those of virtual servers only on a kernel with IPVS: ``tests/uml`` runs that test under one.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.conftest import program
+from tests.interop.checker import skip_without_ipvs
+from tests.netns.conftest import wait_until
+
+pytestmark = [pytest.mark.namespaces, pytest.mark.slow, pytest.mark.usefixtures("lone_host")]
+
+RECORDER = """#!/bin/sh
+trap "" TERM # which keepalived sends to its scripts when it ends
+streams=$(readlink /proc/$$/fd/0 /proc/$$/fd/1 /proc/$$/fd/2 | cut -d: -f1)
+{
+    echo "arguments=$(printf '<%s>' "$@")"
+    echo "user=$(id -u)"; echo "group=$(id -g)"; echo "groups=$(id -G)"
+    echo "folder=$(pwd -P)"
+    printf 'input=%s\\noutput=%s\\nerrors=%s\\n' $streams
+    echo "nice, real-time priority, policy=$(cut -d' ' -f19,40,41 /proc/$$/stat)"
+    echo "oom_score_adj=$(cat /proc/$$/oom_score_adj)"
+    sed -En 's/^(Umask|SigIgn|CapEff|NoNewPrivs|Seccomp|Cpus_allowed):\\s*/\\1=/p' /proc/$$/status
+    tr '\\0' '\\n' </proc/$$/environ | sed 's/^/$/'
+} >"${0%/*}/$$"
+mv "${0%/*}/$$" "${0%/*}/records/$1${4:+-$4}"
+"""
+VRRP = """
+global_defs {
+    script_user daemon
+    vrrp_priority -5
+    umask 0177
+    startup_script "RECORD startup" root
+    shutdown_script "RECORD shutdown" root
+    vrrp_notify_fifo FOLDER/fifo
+    vrrp_notify_fifo_script "RECORD fifo"
+}
+vrrp_script default {
+    script "RECORD track-default 'a b' *"
+    interval 600
+}
+vrrp_script root {
+    script "RECORD track-root"
+    interval 600
+    user root
+}
+vrrp_script group {
+    script "RECORD track-group"
+    interval 600
+    user nobody daemon
+}
+vrrp_sync_group G {
+    group {
+        A
+        B
+    }
+    notify "RECORD group"
+    notify_master "RECORD group-master" root
+}
+vrrp_instance A {
+    interface eth0
+    virtual_router_id 1
+    version 3
+    advert_int 0.1
+    priority 150
+    virtual_ipaddress {
+        192.0.2.101
+    }
+    track_script {
+        default
+        root
+        group
+    }
+    notify "RECORD instance" nobody
+    notify_master "RECORD master"
+    notify_backup "RECORD backup" root daemon
+    notify_stop "RECORD stop"
+}
+vrrp_instance B {
+    interface eth0
+    virtual_router_id 2
+    version 3
+    advert_int 0.1
+    virtual_ipaddress {
+        192.0.2.102
+    }
+}
+"""
+SERVICES = """
+global_defs {
+    script_user daemon
+    checker_priority -5
+    umask 0177
+}
+virtual_server 192.0.2.101 80 {
+    protocol TCP
+    delay_loop 600
+    alpha
+    quorum_up "RECORD quorum-up 'a b'"
+    real_server 192.0.2.11 80 {
+        notify_up "RECORD up" nobody
+        MISC_CHECK {
+            misc_path "RECORD misc-default 'a b'"
+            warmup 0
+        }
+        MISC_CHECK {
+            misc_path "RECORD misc-user"
+            user nobody daemon
+            warmup 0
+        }
+    }
+}
+virtual_server 192.0.2.102 80 {
+    protocol TCP
+    quorum_down "RECORD quorum-down" root
+    real_server 192.0.2.12 80 {
+        notify_down "RECORD down"
+        MISC_CHECK {
+            misc_path /bin/false
+            warmup 0
+        }
+    }
+}
+"""
+DIFFERENCES = {
+    ("errors", "/dev/null", "pipe"),  # the last line is the reason of a script that fails
+    ("$LC_CTYPE", None, "C.UTF-8"),  # Python sets it where the environment names no locale (PEP 538)
+}
+"""What differs, with keepalived's value and ours. docs/reference/keepalived-differences.md has both."""
+
+Records = dict[str, dict[str, str]]
+
+
+@pytest.fixture
+def folder() -> Iterator[Path]:
+    """One that the users of scripts can reach."""
+    if Path("/proc/self/uid_map").read_text().split()[2] == "1":
+        pytest.skip("a user namespace has no other users")
+    subprocess.run([program("ip"), "address", "add", "192.0.2.1/24", "dev", "eth0"], check=True)
+    with tempfile.TemporaryDirectory() as name:
+        os.chmod(name, 0o1777)
+        yield Path(name)
+
+
+def records_of(daemon: str, text: str, at_start: str, at_stop: str, folder: Path) -> Records:
+    """Run a daemon until the scripts of ``at_start`` have run, and stop it; return what each script got."""
+    recorder, records = folder / "record", folder / "records"
+    recorder.write_text(RECORDER)
+    recorder.chmod(0o755)
+    records.mkdir()
+    records.chmod(0o777)
+    (folder / "conf").write_text(text.replace("RECORD", str(recorder)).replace("FOLDER", str(folder)))
+    command = [daemon, "-n", "-l", "-f", "conf", "-p", f"{folder}/pid", "-r", f"{folder}/vrrp", "-c", f"{folder}/checkers"]
+    folders = {"RELEVO_RUN_DIR": f"{folder}/run", "RELEVO_STATE_DIR": f"{folder}/state"}
+    environment = {"PATH": os.environ["PATH"], "HOME": "/root", "SITE": "a b", **folders}
+    with subprocess.Popen(["env", "--default-signal", *command], cwd=folder, env=environment, stdin=subprocess.PIPE) as process:
+        try:
+            wait_until(lambda: {*at_start.split()} <= set(os.listdir(records)), 60, f"{daemon} has run {at_start}")
+        finally:
+            process.terminate()
+    wait_until(lambda: {*at_stop.split()} <= set(os.listdir(records)), 30, f"{daemon} has run {at_stop}")
+    got = {path.name: dict(line.split("=", 1) for line in path.read_text().splitlines()) for path in records.iterdir()}
+    shutil.rmtree(records)
+    return got
+
+
+def compare(text: str, at_start: str, at_stop: str, folder: Path) -> Records:
+    """Return what scripts get from keepalived, if they get the same from us."""
+    theirs = records_of(program("keepalived"), text, at_start, at_stop, folder)
+    ours = records_of(str(Path(sys.executable).with_name("relevo-keepalived")), text, at_start, at_stop, folder)
+    assert ours.keys() == theirs.keys()
+    differences = {
+        (label, theirs[script].get(label), ours[script].get(label)): script
+        for script in theirs
+        for label in theirs[script] | ours[script]
+        if theirs[script].get(label) != ours[script].get(label)
+    }
+    assert differences.keys() == DIFFERENCES, differences
+    return theirs
+
+
+def test_scripts_of_vrrp_and_of_the_daemon(folder: Path) -> None:
+    at_start = "fifo backup instance-BACKUP group-BACKUP master instance-MASTER group-MASTER group-master"
+    records = compare(VRRP, at_start, "stop instance-STOP group-STOP shutdown", folder)
+    assert records["instance-MASTER"]["arguments"] == "<instance><INSTANCE><A><MASTER><150>"
+
+
+def test_scripts_of_virtual_servers(folder: Path) -> None:
+    skip_without_ipvs()
+    records = compare(SERVICES, "up quorum-up down quorum-down", "", folder)
+    assert records["misc-default"]["arguments"] == "<misc-default><a b>"

@@ -1,0 +1,96 @@
+"""Another host of the LAN uses a virtual address: the master says who, and the neighbours come back to it."""
+
+from __future__ import annotations
+
+import socket
+import subprocess
+
+import pytest
+from scapy.layers.inet6 import ICMPv6ND_NA, ICMPv6NDOptDstLLAddr, IPv6
+from scapy.layers.l2 import Ether
+
+from relevo.host.sockets.address_conflict_listener import ClaimListener
+from relevo.lab.client import Client
+from relevo.lab.cluster import Cluster
+from relevo.wire import ndp
+from relevo.wire.arp import ETHERTYPE, Claim, gratuitous_arp
+from tests.conftest import program
+from tests.interop.pair import OWN6, VIPS6, Pair
+from tests.netns.conftest import Article, state_of, wait_for_log, wait_until
+from tests.netns.test_workers import web
+
+pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
+
+ADDRESS = "192.168.6.240"
+FORGED = bytes.fromhex("02c0ffee0001")
+
+
+def neighbour(cluster: Cluster, address: str = ADDRESS) -> str:
+    """The hardware address that the client sends to."""
+    with cluster.stage.inside(cluster.topology.client):
+        shown = subprocess.run([program("ip"), "neigh", "show", address], check=True, capture_output=True, text=True).stdout
+    return shown.partition("lladdr ")[2].partition(" ")[0]
+
+
+def test_a_forged_owner_is_named_and_does_not_keep_the_address(article: Article) -> None:
+    cluster = article(speed_up=20.0)
+    master, backup = cluster.topology.directors
+    client = Client(cluster.stage, cluster.topology.client)
+    wait_until(lambda: bool(client.who(web(cluster))), 10, "the service answers")
+    owner = neighbour(cluster)
+    with cluster.stage.inside(cluster.topology.servers[0]), socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0) as sock:
+
+        def forged() -> bool:
+            sock.sendto(gratuitous_arp(FORGED, ADDRESS), (cluster.topology.servers[0].interface, ETHERTYPE))
+            return neighbour(cluster) == FORGED.hex(":")
+
+        wait_until(forged, 10, "the client believes it")
+    wait_for_log(cluster, master, f"(VI_1) {FORGED.hex(':')} uses {ADDRESS} too")
+    wait_until(lambda: neighbour(cluster) == owner, 20, "the client sends to the master again")
+    assert client.who(web(cluster))
+    assert (state_of(cluster, master), state_of(cluster, backup)) == ("MASTER", "BACKUP")
+    wait_until(
+        lambda: cluster.snapshot(backup).director.instances[0].master_hardware_address == owner,
+        20,
+        "the backup knows the master again, whose announcement it cannot tell from a forged one",
+    )
+
+
+def test_a_forged_owner_of_an_ipv6_address_is_named_too() -> None:
+    pair = Pair(("relevo", "relevo"), version=3, interval=0.1, ipv6=True)
+    try:
+        cluster, (high, low), address = pair.cluster, pair.nodes, VIPS6[1]
+        pair.give_ipv6(pair.client, OWN6.format(250))
+        for node in pair.nodes:
+            pair.start(node)
+        pair.wait_for_master(high, 15, low)
+        with cluster.stage.inside(pair.client), socket.socket(socket.AF_INET6, socket.SOCK_DGRAM) as sock:
+            sock.sendto(b"who has it?", (address, 9))
+        wait_until(lambda: bool(neighbour(cluster, address)), 10, "the client knows the master")
+        owner = neighbour(cluster, address)
+        with cluster.stage.inside(low.host), socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0) as sock:
+
+            def forged() -> bool:
+                sock.sendto(ndp.neighbour_advertisement(FORGED, address), ("eth0", ndp.ETHERTYPE))
+                return neighbour(cluster, address) == FORGED.hex(":")
+
+            wait_until(forged, 10, "the client believes it")
+        wait_for_log(cluster, high.host, f"(VI_1) {FORGED.hex(':')} uses {address} too")
+        wait_until(lambda: neighbour(cluster, address) == owner, 20, "the client sends to the master again")
+    finally:
+        pair.close()
+
+
+@pytest.mark.usefixtures("lone_host")
+def test_who_advertises_an_address_is_heard_whatever_address_he_speaks_from() -> None:
+    listener = ClaimListener(ipv6=True)
+    listener.listen_for(["fd00::9"])
+    with socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0) as sock:
+        for target in ("fd00::8", "fd00::9"):
+            said = ICMPv6ND_NA(tgt=target) / ICMPv6NDOptDstLLAddr(lladdr=FORGED.hex(":"))
+            frame = Ether(src=FORGED.hex(":"), dst="33:33:00:00:00:01") / IPv6(src="fe80::7", dst="ff02::1", hlim=255) / said
+            sock.sendto(bytes(frame), ("eth1", ndp.ETHERTYPE))
+    heard: list[tuple[str, Claim]] = []
+    wait_until(lambda: bool(heard.extend(listener.receive()) or heard), 10, "the advertisement is heard")
+    assert heard == [("eth0", Claim(FORGED, "fd00::9", gratuitous=True))]
+    listener.close()

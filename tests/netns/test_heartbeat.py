@@ -1,0 +1,98 @@
+"""Two daemons with ``directors`` and the default timers, on the network of ``bench.split_brain``."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+import subprocess
+from pathlib import Path
+
+import pytest
+from bench.measure import pids_of
+from bench.split_brain import VRRP, YIELD, Rig
+
+from tests.netns.conftest import wait_until
+from tests.netns.test_recording import relevo, replayed
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.namespaces,
+    pytest.mark.usefixtures("namespaces"),
+    pytest.mark.skipif(not shutil.which("nft", path=os.environ["PATH"] + ":/usr/sbin"), reason="nft is not installed"),
+]
+
+
+def test_a_killed_daemon_is_noticed_by_beats_and_the_recording_replays_it(tmp_path):
+    with Rig("relevo") as rig:
+        rig.settle(0.5)
+        rig.kill("a")
+        wait_until(rig.takeovers, 10, "b takes over")
+        subprocess.run(relevo("record", str(tmp_path / "b"), "--run-dir", f"{rig.folder}/b.run"), check=True, timeout=60)
+    _, state, reason = replayed(tmp_path / "b")[-1]
+    assert state == "MASTER"
+    assert float(reason.split("silent for ")[1].split()[0]) < 2  # adverts alone take 3.6 s
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(("match", "said"), [(VRRP, "has adverts that do not arrive"), ("udp dport 8850", "beats fail")])
+def test_both_say_which_way_is_cut_and_nothing_moves(match, said):
+    with Rig("relevo") as rig:
+        rig.settle(0.5)
+        with rig.dropping("b", match):
+            wait_until(lambda: all(said in rig.said(name) for name in "ab"), 20, f"both say: {said}")
+        wait_until(lambda: all("all is well" in rig.said(name) for name in "ab"), 20, "both are well again")
+        assert rig.takeovers() == 0
+
+
+@pytest.mark.full
+def test_a_director_that_is_killed_and_replaced_moves_no_address():
+    with Rig("relevo") as rig:
+        rig.settle(0.5)
+        pids = pids_of(rig.daemons["a"].pid)
+        (director,) = (pid for pid in pids if "director" in Path(f"/proc/{pid}/comm").read_text())
+        os.kill(pids[0], signal.SIGSTOP)  # the successor of a director with a thousand instances takes its time too
+        os.kill(director, signal.SIGKILL)
+        rig.watch(1)
+        os.kill(pids[0], signal.SIGCONT)
+        assert rig.watch(5).turns == {"c1": "a", "c2": "a"}
+        assert rig.takeovers() == 0
+
+
+def test_a_master_that_stands_still_yields_where_that_is_the_rule():
+    with Rig("relevo", more=YIELD) as rig:
+        rig.settle(0.5)
+        with rig.stalled("a"):
+            wait_until(lambda: rig.holders() == "b", 10, "b alone has the address")
+        wait_until(lambda: rig.holders() == "a", 10, "a has it back")
+
+
+@pytest.mark.full
+def test_an_address_is_renewed_in_time_and_lasts_when_a_reload_ends_the_rule():
+    def lasts():
+        with rig.spaces.inside("a"):
+            return "dynamic" not in subprocess.check_output(["ip", "address", "show", "eth0"], text=True)
+
+    with Rig("relevo", more=YIELD) as rig:
+        rig.settle(5)
+        assert not lasts()
+        (rig.folder / "a.conf").write_text((rig.folder / "a.conf").read_text().replace("yield", "serve"))
+        rig.daemons["a"].send_signal(signal.SIGHUP)
+        wait_until(lasts, 10, "the address has no lifetime")
+        assert rig.holders() == "a"
+        assert "putting it back" not in (rig.folder / "a.log").read_text()
+
+
+@pytest.mark.full
+def test_the_fence_script_gets_the_lost_master_and_a_takeover_waits_for_its_success(tmp_path):
+    script = tmp_path / "fence"
+    script.write_text(f'#!/bin/sh\necho "$1" >> {tmp_path}/runs\ntest -e {tmp_path}/works\n')
+    script.chmod(0o700)
+    with Rig("relevo", more=f"fence_script {script} root") as rig:
+        rig.settle(0.5)
+        with rig.unplugged("a"):
+            wait_until(lambda: "is lost and not fenced" in rig.said("b"), 10, "b says that the script fails")
+            assert (rig.watch(4).two_s, rig.takeovers()) == (0, 0)
+            (tmp_path / "works").touch()
+            wait_until(lambda: rig.takeovers() == 1, 15, "b takes over")
+    assert set((tmp_path / "runs").read_text().split()) == {"10.71.0.1"}

@@ -1,0 +1,202 @@
+"""Twenty changes of a master's file, each planned and then done under traffic: a plan that promises nothing bad keeps its word.
+
+Clients hold connections to both servers and open new ones, while both directors are watched. ``relevo reload --former`` leads
+back after each change. With ``pytest -s`` the table is printed: what the plan said, and what clients met.
+"""
+
+from __future__ import annotations
+
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+
+from relevo.lab.backends import Namespaces
+from relevo.lab.cluster import Cluster
+from tests.netns.conftest import build, run_all, wait_until
+from tests.netns.test_plan import VIP, addresses_of, come_from_outside
+
+pytestmark = [pytest.mark.slow, pytest.mark.full]
+
+WATCHED_S = 6.0
+"""Longer than a backup waits for its master, and than a check needs to fail."""
+HELD = 4
+NOTHING, NOTICED, NOT_KNOWN = "none of which clients notice", ": clients notice it", "not known whether clients notice it"
+
+SECOND = "real_server 192.168.6.5 80 { weight 1\n HTTP_GET { url { path / } } }"
+FILE = f"""
+global_defs {{
+    router_id NAME
+    data_plane PLANE
+    script_user root
+    enable_script_security
+}}
+vrrp_instance VI_1 {{
+    interface eth0
+    virtual_router_id 51
+    priority PRIORITY
+    advert_int 1
+    virtual_ipaddress {{ {VIP} }}
+}}
+virtual_server {VIP} 80 {{
+    lb_algo wrr
+    lb_kind NAT
+    protocol TCP
+    delay_loop 1
+    delay_before_retry 1
+    real_server 192.168.6.4 80 {{ weight 1\n HTTP_GET {{ url {{ path / }} }} }}
+    {SECOND}
+}}
+"""
+SCRIPT = "vrrp_script s { script /bin/false }\nvrrp_instance VI_1 {\n track_script { s }\n"
+
+
+class Change(NamedTuple):
+    """An edit, the end of its plan, a part of what the plan says before, and whether clients or the other node feel it."""
+
+    name: str
+    old: str
+    new: str
+    verdict: str
+    says: str
+    felt: bool = False
+
+
+CHANGES = (
+    Change("a comment", "lb_kind NAT", "lb_kind NAT # as ever", NOTHING, "0 changes"),
+    Change("router_id", "router_id one", "router_id paris", NOTHING, "clients notice nothing"),
+    Change("recipients", "script_user", "notification_email { a@example.com }\n script_user", NOTHING, "a@example.com"),
+    Change("priority 150 → 200", "priority 150", "priority 200", NOTHING, "do not leave this node"),
+    Change("weights 1 → 3", "weight 1", "weight 3", NOTHING, "ends no connection"),
+    Change("lb_algo wrr → lc", "lb_algo wrr", "lb_algo lc", NOTHING, "ends no connection"),
+    Change("one weight 1 → 0", SECOND, SECOND.replace("weight 1", "weight 0"), NOTHING, "ends no connection"),
+    Change("a page that answers", "path /", "path /health", NOTHING, "asked once, and passed"),
+    Change("quorum 2, of 2", "protocol TCP", "protocol TCP\n quorum 2", NOTHING, "ends no connection"),
+    Change("priority 150 → 120", "priority 150", "priority 120", NOT_KNOWN, "if a backup has more than 120"),
+    Change("priority 150 → 90", "priority 150", "priority 90", NOT_KNOWN, "open connections end", felt=True),
+    Change("auth_pass", "advert_int 1", "authentication { auth_type PASS\n auth_pass x }", NOT_KNOWN, "auth_pass", felt=True),
+    Change("advert_int 1 → 5", "advert_int 1", "advert_int 5", NOT_KNOWN, "agree on advert_int", felt=True),
+    Change("lb_kind NAT → DR", "lb_kind NAT", "lb_kind DR", NOT_KNOWN, "virtual address without ARP", felt=True),
+    Change("a script that fails", "vrrp_instance VI_1 {", SCRIPT, NOT_KNOWN, "may move the addresses", felt=True),
+    Change("virtual_router_id", "router_id 51", "router_id 52", NOTICED, "agree on virtual_router_id", felt=True),
+    Change("a page that fails", "path /", "path /\n status_code 204", NOTICED, "every one of its servers fails", felt=True),
+    Change("all weights 1 → 0", "weight 1", "weight 0", NOTICED, "lost with weight 0", felt=True),
+    Change("real_servr", "real_server 192.168.6.5", "real_servr 192.168.6.5", NOTICED, "real_servr", felt=True),
+    Change("port 80 → 81", f"{VIP} 80", f"{VIP} 81", NOTICED, "nobody serves it here", felt=True),
+)
+
+
+class Met(NamedTuple):
+    """What clients met, and who had the address."""
+
+    lost: int
+    failed: int
+    opened: int
+    masters: tuple[str, ...]
+
+    @property
+    def felt(self) -> bool:
+        return bool(self.lost or self.failed or self.masters != ("one",))
+
+
+class Pair:
+    """Two directors, of which the first is edited, and their client."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self.master = cluster.topology.directors[0]
+        self.file = Path(cluster.snapshot(self.master).file)
+
+    def relevo(self, *words: str) -> str:
+        argv = [sys.executable, "-m", "relevo", *words, "--run-dir", str(self.cluster.run_dir(self.master))]
+        return subprocess.run(argv, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=True).stdout
+
+    def connect(self) -> socket.socket | None:
+        """Return a connection on which a server has answered."""
+        with self.cluster.stage.inside(self.cluster.topology.client):
+            sock = socket.socket()
+        sock.settimeout(1.5)
+        if sock.connect_ex((VIP, 80)) == 0 and answers(sock):
+            return sock
+        sock.close()
+        return None
+
+    def serves(self) -> bool:
+        sock = self.connect()
+        if sock is not None:
+            sock.close()
+        return sock is not None
+
+    def masters(self) -> str:
+        directors = zip(("one", "two"), self.cluster.topology.directors, strict=True)
+        return "+".join(name for name, director in directors if VIP in addresses_of(self.cluster, director)) or "nobody"
+
+    def is_as_at_first(self) -> bool:
+        services = self.cluster.snapshot(self.master).balancer.services
+        in_service = [server for service in services for server in service.servers if server.gets_connections]
+        return len(in_service) == 2 and self.masters() == "one" and self.serves()
+
+    def reload_under_traffic(self) -> Met:
+        held = [sock for _ in range(HELD) if (sock := self.connect()) is not None]
+        assert len(held) == HELD
+        argv = [sys.executable, "-m", "relevo", "reload", "--run-dir", str(self.cluster.run_dir(self.master))]
+        alive, results, masters, ends = held, [], [self.masters()], float("inf")
+        with subprocess.Popen(argv, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as reload:
+            while time.monotonic() < ends:
+                if reload.poll() is not None:
+                    ends = min(ends, time.monotonic() + WATCHED_S)
+                results.append(self.serves())
+                alive = [sock for sock in alive if answers(sock)]
+                if (now := self.masters()) != masters[-1]:
+                    masters.append(now)
+                time.sleep(0.05)  # the pace of the clients
+        assert reload.returncode == 0
+        for sock in held:
+            sock.close()
+        return Met(HELD - len(alive), results.count(False), len(results), tuple(masters))
+
+
+def answers(sock: socket.socket) -> bool:
+    try:
+        sock.sendall(b"GET / HTTP/1.1\r\nHost: lab\r\n\r\n")
+        return b"200 OK" in sock.recv(65536)
+    except OSError:
+        return False
+
+
+@pytest.fixture(params=["auto", "proxy"])
+def pair(request: pytest.FixtureRequest, tmp_path: Path, namespaces: None) -> Iterator[Pair]:
+    for name, priority in (("one", "150"), ("two", "100")):
+        (tmp_path / name).write_text(FILE.replace("NAME", name).replace("PRIORITY", priority).replace("PLANE", request.param))
+    with build(Namespaces(), (str(tmp_path / "one"), str(tmp_path / "two")), speed_up=1.0) as cluster:
+        come_from_outside(run_all(cluster))
+        yield Pair(cluster)
+
+
+def test_no_plan_says_nothing_of_a_change_that_clients_feel(pair: Pair) -> None:
+    original, wrong = pair.file.read_text(), []
+    # What clients feel of the others differs by plane: the promises are the same.
+    relayed = pair.cluster.snapshot(pair.master).balancer.plane == "proxy"
+    for change in (change for change in CHANGES if change.verdict == NOTHING or not relayed):
+        wait_until(pair.is_as_at_first, 30.0, f"all is as at first before: {change.name}")
+        assert change.old in original
+        pair.file.write_text(original.replace(change.old, change.new))
+        plan = pair.relevo("plan")
+        met = pair.reload_under_traffic()
+        last = plan.splitlines()[-1]
+        clients = f"{met.lost} of {HELD} held lost | {met.failed} of {met.opened} new failed | {' → '.join(met.masters)}"
+        sys.stdout.write(f"| {change.name} | {last} | {clients} |\n")
+        assert not (NOTHING in last and met.felt), f"{change.name}: {met}\n{plan}"
+        # A master that has preempted the other knows its priority, and then knows more. So does the ebpf plane of lb_kind.
+        is_surer = change.name.startswith(("priority", "lb_kind")) and change.felt and NOTICED in last
+        if not (change.verdict in last or is_surer) or change.says not in plan or met.felt != change.felt:
+            wrong.append(f"{change.name}: {met}\n{plan}")
+        if "0 changes" not in last:
+            pair.relevo("reload", "--former")
+            assert pair.relevo("plan", "--former").splitlines()[-1].startswith("0 changes")
+    assert not wrong, "\n".join(wrong)

@@ -1,0 +1,213 @@
+"""Each situation in every face: status, health, metrics, a real Prometheus, the page, explain, events, the other node."""
+
+from __future__ import annotations
+
+import html
+import json
+import os
+import re
+import signal
+import sys
+import urllib.request
+from contextlib import suppress
+from http import HTTPStatus
+from pathlib import Path
+from urllib.error import HTTPError, URLError
+
+import pytest
+
+from relevo.model.condition import Condition
+from relevo.model.problems import TOLD_AS_CHANGES, Kind
+from relevo.observe.health import verdict
+from tests.conftest import program
+from tests.netns.conftest import FILES, Article, wait_until
+from tests.netns.failure_scenarios import KEY, SITUATIONS, Scene, Situation, adverts_lost_one_way, one_host_and_four_others
+
+pytestmark = [pytest.mark.slow, pytest.mark.full, pytest.mark.namespaces]
+
+HERE = "http://127.0.0.1:9165"
+RULES = Path(__file__).parents[2] / "packaging" / "monitoring" / "alerts.yml"
+PROMETHEUS = """
+global: {scrape_interval: 1s, evaluation_interval: 1s}
+rule_files: [alerts.yml]
+scrape_configs:
+  - job_name: relevo
+    static_configs: [{targets: ["127.0.0.1:9165"]}]
+"""
+LIMIT_S = 40
+
+
+@pytest.fixture
+def scene(ebpf: None, article: Article, tmp_path: Path) -> Scene:
+    """The article's pair: synchronised, with directors that know each other, a dashboard each, and a Prometheus on the first."""
+    written = []
+    for number, file in enumerate(map(Path, FILES)):
+        for name in (f"sync-{number}", "directors"):
+            (tmp_path / f"{name}.key").write_text(KEY)
+            (tmp_path / f"{name}.key").chmod(0o600)
+        head = f"""global_defs {{
+    data_plane ebpf
+    lvs_sync_daemon eth0 VI_1
+    lvs_sync_key file:{tmp_path}/sync-{number}.key
+    directors 192.168.6.250 192.168.6.251
+    directors_key file:{tmp_path}/directors.key"""
+        text = file.read_text().replace("    lvs_sync_daemon_inteface eth0\n", "").replace("global_defs {", head, 1)
+        (tmp_path / file.name).write_text(text + "web {\n    listen 127.0.0.1\n}\n")
+        written.append(str(tmp_path / file.name))
+    cluster = article(tuple(written), speed_up=5.0)
+    (tmp_path / "alerts.yml").write_text(re.sub(r"\n +for: .*", "", RULES.read_text()))
+    (tmp_path / "prometheus.yml").write_text(PROMETHEUS)
+    argv = [program("prometheus"), f"--config.file={tmp_path}/prometheus.yml", f"--storage.tsdb.path={tmp_path}/tsdb"]
+    cluster.run_in(cluster.topology.directors[0], "prometheus", [*argv, "--web.listen-address=127.0.0.1:9090"], tmp_path / "log")
+    made = Scene(cluster, tmp_path)
+    wait_until(lambda: answers(made), 30, "Prometheus answers")
+    return made
+
+
+def answers(scene: Scene) -> bool:
+    """Whether Prometheus has started."""
+    try:
+        return get(scene, "http://127.0.0.1:9090/-/ready")[0] == HTTPStatus.OK
+    except URLError:
+        return False
+
+
+def get(scene: Scene, url: str) -> tuple[int, str]:
+    with scene.cluster.stage.inside(scene.directors[0]):
+        try:
+            with urllib.request.urlopen(url, timeout=10) as answer:
+                return answer.status, answer.read().decode()
+        except HTTPError as error:
+            return error.code, error.read().decode()
+
+
+def kinds(scene: Scene) -> set[Kind]:
+    return {each.kind for each in verdict(scene.cluster.snapshot(scene.directors[0])).problems}
+
+
+def alerts(scene: Scene, kind: Kind | None = None) -> set[str]:
+    """Return the alerts that fire, without those that say that they are of another kind."""
+    found = json.loads(get(scene, "http://127.0.0.1:9090/api/v1/alerts")[1])["data"]["alerts"]
+    firing = [alert["labels"] for alert in found if alert["state"] == "firing"]
+    return {labels["alertname"] for labels in firing if kind is None or labels.get("kind", kind) == kind}
+
+
+def looks(scene: Scene) -> int:
+    """How often Prometheus has read the metrics of the director."""
+    found = json.loads(get(scene, "http://127.0.0.1:9090/api/v1/query?query=count_over_time(relevo_build_info[1m])")[1])
+    return sum(int(each["value"][1]) for each in found["data"]["result"])
+
+
+ROW = "{:<24} {:<9} {:<5} {:<7} {:<24} {:<22} {:<10} {}\n"
+CHOSEN = os.environ.get("RELEVO_SITUATIONS", "")
+"""A pattern for the names of those that are tried."""
+
+
+def test_every_face_says_the_same(scene: Scene) -> None:
+    """With ``-s`` it prints the table."""
+    sys.stdout.write("\n" + ROW.format("situation", "status", "exit", "health", "metric", "alert", "other node", "page, explain"))
+    for name, situation in SITUATIONS.items():
+        if re.search(CHOSEN, name):
+            await_well(scene)
+            with situation.make(scene):
+                wait_until(lambda kind=situation.kind: kind is None or kind in kinds(scene), LIMIT_S, name)
+                sys.stdout.write(ROW.format(name, *row(scene, situation)))
+                sys.stdout.flush()
+    await_well(scene)
+
+
+def await_well(scene: Scene) -> None:
+    """Wait until the last situation is over; what stays is named."""
+    with suppress(AssertionError):
+        wait_until(lambda: not problems(scene), LIMIT_S, "all is well")
+    assert [str(problem) for problem in problems(scene)] == []
+
+
+def test_a_dead_host_of_five_hundred_services_hides_none_of_four_other_problems(scene: Scene) -> None:
+    five = {Kind.PIPE_FAILS, Kind.CHECK_NOT_RUN, Kind.TRACKER_FAILS, Kind.ALERTS_STUCK, Kind.SERVERS_DOWN}
+    with one_host_and_four_others(scene):
+        wait_until(lambda: sorted(len(problem.subjects) for problem in problems(scene)) == [1, 1, 1, 1, 500], 60, "five problems")
+        assert kinds(scene) == five
+        for kind in five:
+            alert = {Kind.SERVERS_DOWN: "RelevoServersDown", Kind.ALERTS_STUCK: "RelevoAlertsWait"}.get(kind, "RelevoProblem")
+            sys.stdout.write(ROW.format("500 and four", *row(scene, Situation(one_host_and_four_others, kind, alert))))
+        assert len(scene.relevo("status", "--problems").stdout.splitlines()) <= 11
+
+
+def test_a_cut_outlives_the_worker_that_holds_it_and_ends_with_its_cause(scene: Scene) -> None:
+    def held() -> list[float | None]:
+        return [held.since_at for held in scene.cluster.snapshot(scene.directors[0]).conditions if held.kind is Kind.ADVERTS_CUT]
+
+    def sent() -> int:
+        return sum(router.adverts_sent for router in scene.cluster.snapshot(scene.directors[0]).director.instances)
+
+    with adverts_lost_one_way(scene):
+        wait_until(held, LIMIT_S, "the master says that its adverts are lost")
+        since = held()
+        os.kill(scene.cluster.worker_pid(scene.directors[0], "director"), signal.SIGKILL)
+        wait_until(lambda: sent() < 5, LIMIT_S, "another worker")
+        wait_until(lambda: held() != since or sent() > 30, LIMIT_S, "longer than a dead worker's word counts")
+        assert held() == since
+    wait_until(lambda: not held(), 15, "they arrive again")
+
+
+def problems(scene: Scene) -> tuple[Condition, ...]:
+    return verdict(scene.cluster.snapshot(scene.directors[0])).problems
+
+
+def row(scene: Scene, situation: Situation) -> tuple[object, ...]:
+    """Look at every face; each must have the problem, or none."""
+    kind = situation.kind
+    if kind is None:
+        wait_until(lambda: looks(scene) > 3, 20, "Prometheus has looked at the director, and at its rules")
+        assert alerts(scene) == set()
+    else:
+        wait_until(lambda: situation.alert in alerts(scene, kind), 20, f"Prometheus fires {situation.alert}")
+        wait_until(lambda: kind in measured(scene), 10, "the metric has it")
+    said = next((problem for problem in problems(scene) if problem.kind is kind), None)
+    assert (said is None) == (kind is None)
+    head = f"{said.level.upper()} {said.subject} {said.kind.sentence}" if said else "ll is well"
+    command = scene.relevo("status", "--problems")
+    status, health = get(scene, f"{HERE}/api/v1/health")
+    level = json.loads(health)["level"]
+    assert head in command.stdout
+    assert head in html.unescape(re.sub("<[^>]+>", "", get(scene, HERE)[1]))
+    assert {problem["kind"] for problem in json.loads(health)["problems"]} >= ({kind} if kind else set())
+    assert status == (HTTPStatus.SERVICE_UNAVAILABLE if level == "critical" else HTTPStatus.OK)
+    if kind is not Kind.FLAPPING:  # whose FAULT comes and goes between two questions
+        assert level == (said.level if said else "ok")
+        assert command.returncode == {"ok": 0, "warning": 3, "critical": 4}[level], command
+        look_from_the_other(scene, situation, level)
+    if said is not None:
+        look_for_reasons(scene, said)
+    return level, command.returncode, status, kind or "-", situation.alert or "-", situation.other, said or "All is well."
+
+
+def look_for_reasons(scene: Scene, said: Condition) -> None:
+    """``explain`` knows the subject and says the cause, and the history has the beginning."""
+    explained = scene.relevo("explain", said.subject)
+    assert explained.returncode == 0, explained
+    if said.kind in TOLD_AS_CHANGES:
+        assert said.kind.sentence in explained.stdout or said.reason.rpartition(": ")[2] in explained.stdout, explained
+    else:
+        assert said.kind.sentence in explained.stdout + explained.stderr, explained
+        wait_until(lambda: said.kind.sentence in scene.relevo("events", "--kind", "problem").stdout, LIMIT_S, f"an event: {said}")
+
+
+def look_from_the_other(scene: Scene, situation: Situation, level: str) -> None:
+    def heard() -> list[tuple[str, str]]:
+        return [(peer.level, peer.worst[:20]) for peer in scene.cluster.snapshot(scene.directors[1]).balancer.directors[1:]]
+
+    def worst() -> str:
+        return "".join(map(str, problems(scene)[:1]))[:20]
+
+    if situation.other == "hears it":
+        wait_until(lambda: heard() == [(level, worst())], LIMIT_S, "the other director hears how this one is")
+    elif situation.other == "misses it":
+        wait_until(lambda: scene.cluster.snapshot(scene.directors[1]).balancer.silent_directors, LIMIT_S, "the other misses it")
+    else:
+        assert not scene.cluster.running(scene.directors[1].name)
+
+
+def measured(scene: Scene) -> set[Kind]:
+    return {*map(Kind, re.findall(r'relevo_problem{.*kind="(\w+)"', get(scene, f"{HERE}/metrics")[1]))}

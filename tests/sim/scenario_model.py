@@ -1,0 +1,367 @@
+"""A simulated director with one peer, and the random events that can happen to it.
+
+    draw = random.Random(seed)
+    run = Run(configuration(draw))
+    for _ in range(5):
+        name, act = step(draw, run)  # "eth1 down, then 0.7 s"
+        act(run)
+
+``test_confluence.py`` then lets the run settle, and compares ``run.outcome()`` with the outcome of ``run.fresh()``. To add a kind
+of event, write a method of ``Run`` and a row in ``step``.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+import msgspec
+
+from relevo.fsm.vrrp import State
+from relevo.model import Configuration, TrackerKind
+from relevo.model.routes import Route, Rule
+from relevo.node.vrrp.effects import GroupChanged, InstanceChanged, RemoveAddress
+from relevo.node.vrrp.engine import Director
+from relevo.node.vrrp.inputs import Configure, Observation, PlaneReady, SetAddress
+from relevo.sim.host import Host
+from relevo.sim.lan import Simulation
+from tests.sim.random_configurations import LINKS, OWN, PEER, SCRIPT, edited, peer_configuration
+
+RENAMED = "away"
+"""The name of eth1 while it is renamed. eth0 is never renamed."""
+FIRST_RESULT_S = 0.3
+"""Seconds from the declaration of a script to its first result."""
+SETTLED_S = 16.0
+"""Long enough for the recovery from a fault, a master-down interval, and a takeover with its second burst of ARP."""
+RETRIED_S = 75.0
+"""Long enough for the retries after a failure: more than twice their longest back-off."""
+
+
+def step(draw: random.Random, run: Run) -> tuple[str, Callable[[Run], None]]:
+    """Draw the next event; return its description, and a function that makes it happen and lets some time pass."""
+    link = draw.choice(LINKS)
+    up = draw.random() < 0.6
+    seconds = draw.choice((0.0, 0.05, 0.7, 1.5, 4.0))
+    changed = edited(draw, run.configuration)
+    events: list[tuple[int, str, Callable[[Run], None]]] = [
+        # weight, description, action
+        (6, "reload", lambda run: run.reload(changed)),
+        (3, f"{link} {'up' if up else 'down'}", lambda run: run.set_up(link, up)),
+        (1, f"remove {link}", lambda run: run.remove_link(link)),
+        (2, f"make {link}", lambda run: run.make_link(link)),
+        (1, f"rename {link}", lambda run: run.rename(link)),
+        (2, f"flush {link}", lambda run: run.flush(link)),
+        (3, f"add own of {link}", lambda run: run.add_own(link)),
+        (1, "take an address", lambda run: run.take_virtual_address(draw)),
+        (1, "take a route", lambda run: run.take_route(draw)),
+        (1, "firewall", lambda run: run.firewall(not run.host.firewall)),
+        (1, "refusal", lambda run: run.refuse(not run.kernel_refuses)),
+        (1, f"plane {up}", lambda run: run.plane(up)),
+        (3, f"script {up}", lambda run: run.script(up)),
+        (1, "worker dies", Run.worker_dies),
+        (1, "daemon dies", Run.daemon_dies),
+        (1, "peer", Run.peer_comes_or_goes),
+    ]
+    [(_, name, action)] = draw.choices(events, weights=[weight for weight, _, _ in events])
+
+    def act(run: Run) -> None:
+        action(run)
+        run.wait(seconds)
+
+    return f"{name}, then {seconds} s", act
+
+
+@dataclass
+class Run:
+    """The director under test (``host``) and a second director (``peer``), joined by two simulated LANs."""
+
+    configuration: Configuration
+    simulation: Simulation = field(default_factory=Simulation)
+    own: set[tuple[str, str]] = field(default_factory=set)
+    """The host's own addresses that should exist now, as (link, address). The director must never remove one."""
+    peer_there: bool = True
+    plane_ready: bool = True
+    script_passes: bool = True
+    firewalled: bool = False
+    """Whether the firewall was ever closed. Like ``refused``, it means that settling takes ``RETRIED_S``."""
+    refused: bool = False
+    """Whether the kernel was ever told to refuse addresses."""
+
+    def __post_init__(self) -> None:
+        self.host = self._host("a", OWN)
+        self.peer = self._host("b", PEER)
+        self.own = set(OWN.items())
+        self.host.start(self.configuration)
+        self.peer.start(peer_configuration())
+        self._follow_script(Configuration())
+
+    def _host(self, name: str, addresses: dict[str, str]) -> Host:
+        host = Host(name, self.simulation)
+        for link in LINKS:
+            index = host.kernel.add_link(link).index
+            host.attach(link, link)
+            host.kernel.add(SetAddress(index, addresses[link], 24))
+        return host
+
+    @property
+    def director(self) -> Director:
+        assert self.host.director is not None
+        return self.host.director
+
+    # -- events ------------------------------------------------------------------------------------------------
+
+    def wait(self, seconds: float) -> None:
+        self.simulation.run(self.simulation.now + seconds)
+
+    def reload(self, configuration: Configuration) -> None:
+        former, self.configuration = self.configuration, configuration
+        planned = self.host.plan(configuration)
+        done = self.host.reload(configuration)
+        assert done is None or done == planned, "a reload does what its plan says"
+        self._follow_script(former)
+
+    def _follow_script(self, former: Configuration) -> None:
+        """Act as the supervisor does: forget a removed script, and report the first result of a new one."""
+        if not self.configuration.trackers.scripts:
+            self.host.sources.clear()
+        elif not former.trackers.scripts:
+            self.simulation.at(self.simulation.now + FIRST_RESULT_S, self._report_script)
+
+    def _report_script(self) -> None:
+        if self.configuration.trackers.scripts:
+            self.host.observe_source(Observation(TrackerKind.SCRIPT, int(self.script_passes), SCRIPT.name))
+
+    def script(self, passes: bool) -> None:
+        """Make the tracked script pass or fail from now on."""
+        self.script_passes = passes
+        if self.host.sources:
+            self._report_script()
+
+    def current_name(self, link: str) -> str:
+        """Return the name that a link has now; empty if it was removed."""
+        if link in self.host.kernel.links:
+            return link
+        if link == "eth1" and RENAMED in self.host.kernel.links:
+            return RENAMED
+        return ""
+
+    def set_up(self, link: str, up: bool) -> None:
+        self.host.kernel.set_up(self.current_name(link), up)
+        self.host.observe()
+
+    def remove_link(self, link: str) -> None:
+        self.host.kernel.remove_link(self.current_name(link))
+        self.own.discard((link, OWN[link]))
+        self.host.observe()
+
+    def make_link(self, link: str) -> None:
+        """Create a removed link again. The director sees it first without its address, then with it."""
+        if not self.current_name(link):
+            self.host.kernel.add_link(link)
+            self.host.observe()
+            self.add_own(link)
+
+    def rename(self, link: str) -> None:
+        """Give eth1 its name back if it is renamed; otherwise rename ``link``, if that is eth1."""
+        kernel = self.host.kernel
+        if RENAMED in kernel.links:
+            kernel.rename(RENAMED, "eth1")
+        elif link == "eth1":
+            kernel.rename(link, RENAMED)
+        self.host.observe()
+
+    def flush(self, link: str) -> None:
+        """Remove every address of a link, as ``ip address flush`` does."""
+        self.host.kernel.flush(self.current_name(link))
+        self.own.discard((link, OWN[link]))
+        self.host.observe()
+
+    def add_own(self, link: str) -> None:
+        """Give a link the host's own address back."""
+        interface = self.host.kernel.links.get(self.current_name(link))
+        if interface is not None and (link, OWN[link]) not in self.own:
+            self.host.kernel.add(SetAddress(interface.index, OWN[link], 24))
+            self.own.add((link, OWN[link]))
+            self.host.observe()
+
+    def take_virtual_address(self, draw: random.Random) -> None:
+        """Remove a virtual address behind the director's back: a secondary one, which takes no other address with it."""
+        addresses = self.host.kernel.addresses
+        virtual = [address for address in addresses if address.secondary and address.set.address not in OWN.values()]
+        if virtual:
+            self.host.kernel.remove(draw.choice(virtual).set)
+            self.host.observe()
+
+    def take_route(self, draw: random.Random) -> None:
+        """Remove a route or rule behind the director's back."""
+        if self.host.kernel.entries:
+            self.host.kernel.remove_route(draw.choice(self.host.kernel.entries))
+            self.host.observe()
+
+    @property
+    def kernel_refuses(self) -> bool:
+        return "add" in vars(self.host.kernel)
+
+    def refuse(self, refuses: bool) -> None:
+        """Make the kernel refuse to add virtual addresses, or accept them again, by shadowing its method ``add``."""
+        kernel = self.host.kernel
+        if self.kernel_refuses:
+            del kernel.add
+        if not refuses:
+            return
+        add, director = kernel.add, self.director
+
+        def add_unless_virtual(address: SetAddress, *, marked: bool = False) -> str:
+            return "Permission denied" if address.address in director.situation.virtual() else add(address, marked=marked)
+
+        kernel.add = add_unless_virtual  # type: ignore[method-assign]
+        self.refused = True
+
+    def firewall(self, closed: bool) -> None:
+        self.host.firewall = closed
+        self.firewalled |= closed
+
+    def plane(self, ready: bool) -> None:
+        self.plane_ready = ready
+        self.host.observe_source(PlaneReady(ready))
+
+    def worker_dies(self) -> None:
+        """Kill the director's process. The supervisor tells the next one which instances were master."""
+        masters = frozenset(name for name, router in self.director.routers.items() if router.machine.state is State.MASTER)
+        self.host.events.clear()
+        self.host.log.clear()
+        self.host.crash()
+        self.host.start(self.configuration, resume=masters, placed=self.host.local.placed, plane_ready=self.plane_ready)
+
+    def daemon_dies(self) -> None:
+        """Kill the whole daemon, and start it again without any state."""
+        self.host.sources.clear()
+        self.host.events.clear()
+        self.host.log.clear()
+        self.host.crash()
+        self.host.start(self.configuration, plane_ready=self.plane_ready)
+        self._follow_script(Configuration())
+
+    def peer_comes_or_goes(self) -> None:
+        self.peer_there = not self.peer_there
+        if self.peer_there:
+            self.peer.start(peer_configuration())
+        else:
+            self.peer.crash()
+
+    # -- results and invariants --------------------------------------------------------------------------------
+
+    def own_addresses(self) -> set[tuple[str, str]]:
+        """Return the host's own addresses that the kernel has now, to be compared with ``own``."""
+        names = self._link_names()
+        present = set()
+        for observed in self.host.kernel.addresses:
+            if observed.set.address in OWN.values():
+                link = names[observed.set.index]
+                present.add(("eth1" if link == RENAMED else link, observed.set.address))
+        return present
+
+    def _link_names(self) -> dict[int, str]:
+        return {link.index: name for name, link in self.host.kernel.links.items()}
+
+    def outcome(self) -> dict[str, object]:
+        """Return the state that may depend only on the present configuration and network, not on the history."""
+        kernel, names = self.host.kernel, self._link_names()
+        instances = {}
+        for name, router in self.director.routers.items():
+            machine = router.machine
+            source = "" if machine.faults else machine.own_address  # an instance in FAULT sends nothing
+            instances[name] = (str(machine.state), tuple(sorted(map(str, machine.faults))), machine.priority, source)
+        groups = self.director.virtual_routers.groups.machines
+        addresses = [observed.set for observed in kernel.addresses]
+        macvlans = [link for link in kernel.links.values() if link.kind]
+        return {
+            "instances": instances,
+            "groups": {name: (str(group.state), group.members) for name, group in groups.items()},
+            "addresses": {(names[ip.index], ip.address, ip.prefix_length, ip.label, ip.broadcast) for ip in addresses},
+            "held": self.host.local.addresses,
+            "routes": {_without_derived_devices(entry) for entry in kernel.entries},
+            "links": {(link.name, names.get(link.base), link.hardware_address, link.raised) for link in macvlans},
+        }
+
+    def fresh(self) -> Run:
+        """Return a run without a history: a director that has just started with this configuration, in this network."""
+        fresh = Run(Configuration())
+        fresh.host.crash()
+        fresh.configuration = self.configuration
+        # Copy the network, without the macvlans, addresses and routes that the director has made.
+        kernel = fresh.host.kernel
+        kernel.links = {name: link for name, link in self.host.kernel.links.items() if not link.kind}
+        kernel.skip_to(self.host.kernel)
+        kernel.addresses, kernel.entries = [], []
+        for observed in self.host.kernel.addresses:
+            if observed.set.address in OWN.values():
+                kernel.add(observed.set)
+        fresh.own = set(self.own)
+        fresh.host.sources = dict(self.host.sources)
+        if not self.peer_there:
+            fresh.peer_comes_or_goes()
+        fresh.wait(SETTLED_S)  # the peer settles first
+        fresh.host.start(self.configuration, plane_ready=self.plane_ready)
+        return fresh
+
+    def check_operations(self) -> None:
+        """Assert that no address was removed and at the same moment added again unchanged: that would drop traffic."""
+        removed_at: dict[SetAddress, float] = {}
+        for at, operation in self.host.operations:
+            if isinstance(operation, RemoveAddress):
+                removed_at[operation.address] = at
+            else:
+                assert removed_at.get(operation.address) != at, f"{operation.address} was removed and set again at {at}"
+        self.host.operations.clear()
+
+    def check_events(self) -> None:
+        """Assert that the last event of each instance and group has its present state, and that no event repeats a state."""
+        director = self.director
+        last: dict[tuple[type, str], str] = {}
+        for event in self.host.events:
+            key = (type(event), event.name)
+            assert last.get(key) != event.state, f"reported twice: {event}"
+            last[key] = event.state
+        for name, router in director.routers.items():
+            assert last.get((InstanceChanged, name)) == str(router.machine.state), (
+                f"{name} is {router.machine.state}, last reported {last}"
+            )
+        for name, group in director.virtual_routers.groups.machines.items():
+            assert last.get((GroupChanged, name)) == str(group.state), f"group {name} is {group.state}, last reported {last}"
+        # Every change is logged. The log may have more lines: a takeover that fails is logged, but is no event.
+        lines = sum("Entering" in line.text for line in self.host.log)
+        changes = sum(isinstance(event, InstanceChanged) and event.state not in ("STOP", "DELETED") for event in self.host.events)
+        assert lines >= changes, f"{changes} changes, {lines} lines"
+
+    def idle_reload_does_nothing(self) -> None:
+        """Assert that reloading the unchanged configuration has no effect."""
+        unchanged = Configure(self.configuration, self.host.look(self.configuration))
+        assert self.director.receive(unchanged, self.simulation.now) == []
+
+
+def _without_derived_devices(entry: Route | Rule) -> Route | Rule:
+    """Drop the device of each hop that has a gateway: the kernel fills that in by itself."""
+    if isinstance(entry, Rule):
+        return entry
+    hops = tuple(msgspec.structs.replace(hop, device="") if hop.gateway else hop for hop in entry.next_hops)
+    return msgspec.structs.replace(entry, next_hops=hops)
+
+
+def format_story(story: list[tuple[float, object]]) -> str:
+    """Format the events of a history for a failure message, each with its time."""
+    return "\n".join(f"  {at:.2f}: {_brief(event)}" for at, event in story)
+
+
+def _brief(value: object) -> str:
+    """Format a value; of a struct, only the fields that differ from their defaults."""
+    if isinstance(value, tuple):
+        return "(" + " ".join(map(_brief, value)) + ")"
+    if not isinstance(value, msgspec.Struct):
+        return str(value)
+    changed = []
+    for declared in msgspec.structs.fields(value):
+        if getattr(value, declared.name) != declared.default:
+            changed.append(f"{declared.name}={_brief(getattr(value, declared.name))}")
+    return "{" + ", ".join(changed) + "}"

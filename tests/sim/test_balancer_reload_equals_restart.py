@@ -1,0 +1,260 @@
+"""Confluence of the balancer: after any series of reloads and server failures, it ends where a fresh start would.
+
+``history`` draws a configuration and up to six events from a seed, and runs them on a simulated host. On the way, ``Watcher``
+checks that the balancer's events tell the whole truth. ``RELEVO_SEED=7 pytest`` with this file runs and prints the history of
+seed 7 alone.
+"""
+
+import os
+import random
+
+import msgspec
+import pytest
+
+from relevo.fsm.events import Log, QuorumChanged, ServerChanged
+from relevo.fsm.pool import State, Symbol
+from relevo.model import Configuration, Endpoint, HttpCheck, Protocol, RealServer, TcpCheck, Url, VirtualServer
+from relevo.model.checks import CheckTiming
+from relevo.model.diff import check_names
+from relevo.sim.services import ServiceHost
+from tests.scale import seeds
+from tests.sim.scenario_model import format_story
+
+SEEDS = seeds(200, 10_000)
+PARTS = 10
+SETTLED_S = 30.0
+"""Long enough for a first check, a delay loop and all retries."""
+SERVERS = [Endpoint(f"10.0.0.{number}", 80) for number in range(1, 5)]
+SORRY = (None, None, Endpoint("127.0.0.1", 8080), Endpoint("127.0.0.1", 9090))
+
+
+# -- random configurations ---------------------------------------------------------------------------------------------
+
+
+def check(draw, endpoint):
+    timing = CheckTiming(
+        delay_loop_s=draw.choice((2.0, 5.0)),
+        retry=draw.randrange(3),
+        delay_before_retry_s=1.0,
+        warmup_s=draw.choice((0.0, 2.0)),
+        alpha=draw.random() < 0.2,
+    )
+    target = Endpoint(endpoint.address, draw.choice((80, 80, 8080)))
+    if draw.random() < 0.5:
+        return TcpCheck(timing=timing, connect=target, connect_timeout_s=1.0)
+    return HttpCheck(timing=timing, connect=target, connect_timeout_s=1.0, urls=(Url(path="/"),))
+
+
+def server(draw, endpoint):
+    checks = tuple(check(draw, endpoint) for _ in range(draw.choice((0, 1, 1, 1, 2))))
+    return RealServer(
+        endpoint=endpoint,
+        weight=draw.choice((0, 1, 1, 2, 3)),
+        inhibit_on_failure=draw.random() < 0.2,
+        checks=checks,
+        slow_start_s=draw.choice((0.0, 0.0, 3.0)),
+    )
+
+
+def service(draw, number):
+    return VirtualServer(
+        endpoint=Endpoint("192.0.2.1", 80 + number),
+        protocol=Protocol.TCP,
+        quorum=draw.choice((1, 1, 2, 3)),
+        hysteresis=draw.choice((0, 0, 0, 1)),
+        omega=draw.random() < 0.3,
+        sorry_server=draw.choice(SORRY),
+        sorry_server_inhibit=draw.random() < 0.2,
+        wait_for_checks=draw.random() < 0.2,
+        real_servers=tuple(server(draw, endpoint) for endpoint in SERVERS if draw.random() < 0.7),
+    )
+
+
+def configuration(draw):
+    return Configuration(virtual_servers=tuple(service(draw, number) for number in range(2) if draw.random() < 0.9))
+
+
+def mixed(draw, old, new):
+    """Return the new service, or the old one with some servers replaced by new ones and some removed."""
+    if draw.random() < 0.3:
+        return new
+    exchanged = {real.endpoint: real for real in new.real_servers}
+    servers = (exchanged.get(real.endpoint, real) if draw.random() < 0.4 else real for real in old.real_servers)
+    return msgspec.structs.replace(old, real_servers=tuple(real for real in servers if draw.random() < 0.9))
+
+
+def edited(draw, old):
+    """Return the configuration after a reload: usually a mixture of the old one and a new one."""
+    fresh = configuration(draw)
+    if draw.random() < 0.1:
+        return fresh
+    by_name = {virtual.name: virtual for virtual in fresh.virtual_servers}
+    services = []
+    for virtual in old.virtual_servers:
+        if draw.random() < 0.1:  # the service is removed
+            continue
+        new = by_name.get(virtual.name)
+        services.append(mixed(draw, virtual, new) if new is not None else virtual)
+    names = {virtual.name for virtual in services}
+    services += [virtual for virtual in fresh.virtual_servers if virtual.name not in names and draw.random() < 0.3]
+    return Configuration(virtual_servers=tuple(services))
+
+
+# -- what must hold ----------------------------------------------------------------------------------------------------
+
+
+class Watcher:
+    """Follows the balancer by its events alone, as a notify script would, and asserts that this gives the true state."""
+
+    def __init__(self, host):
+        self.host = host
+        self.seen = 0  # how many of the host's effects have been read
+        self.up = {}  # (service, endpoint) → whether the events say that the server is up
+        self.reported = set()  # the servers that have had an event
+        self.known = set()  # the services whose initial state has been taken
+        self.quorum = {}  # service → whether the events say that it has its quorum
+
+    def begin(self):
+        """Take the initial state of each new service from its pool: there are no events for it."""
+        self.seen = self.seen or len(self.host.effects)
+        for name, pool in self.host.balancer.pools.items():
+            if name not in self.known:
+                self.known.add(name)
+                self.quorum.setdefault(name, pool.state is State.UP)
+                for endpoint, health in pool.servers.items():
+                    self.up.setdefault((name, endpoint), health.up)
+
+    def follow(self, declared):
+        """Read the new events, and compare the result with the pools. ``declared`` are all services there have ever been."""
+        pools = self.host.balancer.pools
+        removed = self.known - pools.keys()
+        self._read_events(declared, removed)
+
+        self.known -= removed
+        for name in removed:
+            assert not self.quorum.pop(name), f"{name} was removed with its quorum, without an event"
+            self.up = {key: up for key, up in self.up.items() if key[0] != name}
+        self.reported &= {(name, endpoint) for name, pool in pools.items() for endpoint in pool.servers}
+        self.begin()
+
+        for name, pool in pools.items():
+            assert self.quorum[name] is (pool.state is State.UP), f"quorum of {name}"
+            for endpoint, health in pool.servers.items():
+                assert self.up.get((name, endpoint), False) is health.up, (
+                    f"{endpoint} of {name} is {'up' if health.up else 'down'}"
+                )
+
+    def _read_events(self, declared, removed):
+        endpoints = {  # an event names its server as text
+            (virtual.name, real.endpoint.formatted(virtual.protocol)): real.endpoint
+            for virtual in declared
+            for real in virtual.real_servers
+        }
+        effects = self.host.effects[self.seen :]
+        self.seen = len(self.host.effects)
+        lines = [effect.text for effect in effects if isinstance(effect, Log)]
+        for effect in effects:
+            if isinstance(effect, ServerChanged) and effect.transition:
+                key = (effect.service, endpoints[effect.service, effect.server])
+                changed = self.up.get(key, False) is not effect.up
+                # A server's first event may repeat its initial state: with alpha, the first failure is reported.
+                assert changed or key not in self.reported, f"reported twice: {effect}"
+                self.up[key] = effect.up
+                self.reported.add(key)
+                if changed and effect.service not in removed:
+                    expected = f"{'Adding' if effect.up else 'Removing'} service {effect.server} "
+                    assert any(line.startswith(expected) for line in lines), f"not in the log: {effect}"
+            elif isinstance(effect, QuorumChanged):
+                assert self.quorum.get(effect.service) is not effect.up, f"reported twice: {effect}"
+                self.quorum[effect.service] = effect.up
+
+
+def verdicts(host):
+    """Return whether each server is up, keyed with the names of its checks: a reload that keeps these must keep the verdict."""
+    return {
+        (name, endpoint, tuple(check for check, _ in check_names(health.server))): health.up
+        for name, pool in host.balancer.pools.items()
+        for endpoint, health in pool.servers.items()
+    }
+
+
+def outcome(host):
+    """Return the state that must not depend on the history."""
+    pools = {}
+    for name, pool in host.balancer.pools.items():
+        in_hysteresis = pool._symbol() is Symbol.BETWEEN  # there the state depends on the history by design
+        pools[name] = {
+            "servers": {endpoint: health.up for endpoint, health in pool.servers.items()},
+            "state": None if in_hysteresis else pool.state,
+            "table": None if in_hysteresis else pool.desired(),
+        }
+    return pools
+
+
+def check_table(host):
+    """Assert that the data plane has exactly the services and servers that the pools desire."""
+    pools = host.balancer.pools
+    for name, pool in pools.items():
+        present = {key: sorted((state.server for state in host.table[key].servers), key=str) for key in pool.service.keys}
+        assert present == {item.service.key: sorted(item.servers, key=str) for item in pool.desired()}, name
+    assert set(host.table) == {key for pool in pools.values() for key in pool.service.keys}
+
+
+def history(seed):
+    """Run one history; return what happened, or raise ``AssertionError`` with it."""
+    draw = random.Random(seed)
+    alive = {(endpoint.address, port) for endpoint in SERVERS for port in (80, 8080) if draw.random() < 0.7}
+    host = ServiceHost(lambda check: (check.connect.address, check.connect.port) in alive, draw.random)
+    present = configuration(draw)
+    declared = list(present.virtual_servers)
+    watcher = Watcher(host)
+    story = [(0.0, present)]
+    host.configure(present)
+    watcher.begin()
+    try:
+        for _ in range(draw.randrange(1, 7)):
+            if draw.random() < 0.6:  # a reload
+                present = edited(draw, present)
+                declared += present.virtual_servers
+                story.append((host.now, present))
+                before = verdicts(host)
+                planned = host.plan(present)
+                assert host.configure(present) == planned, "a reload does what its plan says"
+                watcher.follow(declared)
+                after = verdicts(host)
+                assert all(after[key] == up for key, up in before.items() if key in after), "a reload has changed a verdict"
+            else:  # a port of a server dies or comes back
+                target = (draw.choice(SERVERS).address, draw.choice((80, 8080)))
+                alive ^= {target}
+                story.append((host.now, f"{target} {'lives' if target in alive else 'dies'}"))
+            host.run(host.now + draw.choice((0.0, 0.0, 1.01, 1.5, 4.0, 12.0)))
+            watcher.follow(declared)
+
+        host.run(host.now + SETTLED_S)
+        watcher.follow(declared)
+        fresh = ServiceHost(host._answers, draw.random)
+        fresh.configure(present)
+        fresh.run(SETTLED_S)
+        assert outcome(host) == outcome(fresh)
+        check_table(host)
+
+        before = len(host.effects)
+        host.configure(present)
+        assert host.effects[before:] == [], "a reload without changes has effects"
+    except Exception as error:
+        raise AssertionError(f"seed {seed}: {error}\n{format_story(story)}") from error
+    return format_story(story)
+
+
+if "RELEVO_SEED" in os.environ:
+
+    def test_one_history(capsys):
+        with capsys.disabled():
+            print(history(int(os.environ["RELEVO_SEED"])))  # noqa: T201
+
+else:
+
+    @pytest.mark.parametrize("part", range(PARTS))
+    def test_every_history_ends_where_a_fresh_start_would(part):
+        for seed in SEEDS[part::PARTS]:
+            history(seed)

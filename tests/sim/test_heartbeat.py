@@ -1,0 +1,543 @@
+"""Directors with beats on a simulated segment: who serves when one way between them is cut, and how soon after a crash."""
+
+import pytest
+from msgspec.structs import replace
+
+from relevo.config import compile_text
+from relevo.fsm.vrrp import State
+from relevo.model.configuration import Directors
+from relevo.node.vrrp.effects import InstanceChanged
+from relevo.node.vrrp.inputs import HandOverRequested, NeighboursListed, SetAddress
+from relevo.sim.host import Host
+from relevo.sim.lan import Simulation
+from relevo.wire.heartbeat import Reach
+from tests.recordings import decisions, segments
+
+VIP, ROUTER = "10.0.0.240", "10.0.0.254"
+KEY = "directors_key file:/key"
+FILE = """
+global_defs {{
+    directors {directors}
+    {more}
+}}
+vrrp_instance V {{
+    interface eth0
+    virtual_router_id 51
+    priority {priority}
+    {instance}
+    virtual_ipaddress {{
+        10.0.0.240/24
+    }}
+}}
+"""
+STEP_S = 0.01
+
+
+class Cluster:
+    """Directors a, b … and a router on a LAN. With ``cable`` their beats have a network of their own."""
+
+    def __init__(self, priorities=(150, 100), *, more=KEY, instance="", cable=False, seed=0, file=FILE):
+        self.simulation = Simulation(seed)
+        self.lan, self.cable = self.simulation.segment("lan"), self.simulation.segment("cable")
+        self.router = self._host("router", 254)
+        self.hosts = {"abc"[index]: self._host("abc"[index], index + 1) for index in range(len(priorities))}
+        directors = " ".join(f"10.0.{int(cable)}.{number + 1}" for number in range(len(priorities)))
+        self.files = {}
+        for (name, host), priority in zip(self.hosts.items(), priorities, strict=True):
+            text = file.format(directors=directors, more=more, priority=priority, instance=instance)
+            self.files[name] = compile_text(text, name).configuration
+            host.start(self.files[name])
+            self.run(0.033)
+        self.simulation.run(5.0)
+        for host in self.hosts.values():
+            host.events.clear()
+
+    def _host(self, name, number):
+        host = Host(name, self.simulation)
+        for index, segment in enumerate(("lan", "cable")):
+            link = host.kernel.add_link(f"eth{index}")
+            host.kernel.add(SetAddress(link.index, f"10.0.{index}.{number}", 24))
+            host.attach(link.name, segment)
+        return host
+
+    def run(self, seconds):
+        """Return who has the address then; ``two_s`` and ``none_s`` say for how long two had it meanwhile, or nobody."""
+        counts = []
+        for _ in range(round(seconds / STEP_S)):
+            self.simulation.run(self.simulation.now + STEP_S)
+            counts.append(len(self.holders()))
+        self.two_s, self.none_s = STEP_S * sum(count > 1 for count in counts), STEP_S * counts.count(0)
+        return self.holders()
+
+    def holders(self):
+        return "".join(name for name, host in self.hosts.items() if host.director and host.has(VIP))
+
+    def crash(self, name):
+        self.hosts[name].crash()
+        self.lan.cut.add(name)
+        self.cable.cut.add(name)
+
+    def pause(self, name, seconds):
+        self.hosts[name].paused_at = self.simulation.now
+        self.run(seconds)
+        self.hosts[name].go_on()
+
+    def reload(self, name, **changes):
+        file = self.files[name]
+        directors = replace(file.directors, **changes) if changes else Directors()
+        self.hosts[name].reload(replace(file, global_defs=replace(file.global_defs, directors=directors)))
+
+    def takeovers(self):
+        events = (event for host in self.hosts.values() for event in host.events)
+        return sum(isinstance(event, InstanceChanged) and event.state == "MASTER" for event in events)
+
+    def said(self, name):
+        return [(condition.kind, condition.why.kind) for condition in self.hosts[name].conditions()]
+
+
+@pytest.mark.parametrize("after_s", [0.0, 0.03, 0.06, 0.09])
+@pytest.mark.parametrize("more", [KEY, "", f"witness {ROUTER}\nwithout_proof yield"])
+def test_a_crash_costs_at_most_four_tenths_of_a_second(after_s, more):
+    cluster = Cluster(more=more)
+    cluster.run(after_s)
+    cluster.crash("a")
+    assert cluster.run(1.0) == "b"
+    assert 0.28 <= cluster.none_s <= 0.41
+    assert cluster.hosts["b"].events[-1].reason.kind == "master_silent"
+
+
+@pytest.mark.parametrize(("cable", "within_s"), [(True, 0.12), (False, 0.41)])
+def test_a_master_that_loses_its_link_says_so_by_its_beats_or_is_lost(cable, within_s):
+    cluster = Cluster(cable=cable)
+    cluster.hosts["a"].kernel.set_up("eth0", False)
+    cluster.hosts["a"].observe()
+    assert cluster.run(within_s) == "b"
+
+
+def test_a_killed_daemon_is_succeeded_at_once_though_its_kernel_answers():
+    cluster = Cluster()
+    cluster.hosts["a"].crash()
+    assert cluster.run(0.45) == "b"
+
+
+def test_a_daemon_that_stands_still_while_its_kernel_serves_gets_the_time_of_vrrp():
+    cluster = Cluster()
+    cluster.hosts["a"].deadline, cluster.hosts["a"].expire = lambda: None, lambda: None
+    assert (cluster.run(2.5), cluster.takeovers()) == ("a", 0)
+    cluster.run(1.2)
+    assert cluster.takeovers() == 1
+
+
+def test_the_best_of_two_backups_takes_over_alone():
+    cluster = Cluster((150, 99, 100))
+    cluster.crash("a")
+    assert (cluster.run(5.0), cluster.takeovers()) == ("c", 1)
+    assert cluster.none_s <= 0.41
+
+
+@pytest.mark.parametrize("name", ["a", "b"])
+def test_pauses_of_a_quarter_of_a_second_move_nothing(name):
+    cluster = Cluster()
+    for _ in range(12):
+        cluster.pause(name, 0.25)
+        cluster.run(0.36)
+    assert cluster.takeovers() == 0
+
+
+@pytest.mark.parametrize("seconds", [0.39, 0.4, 0.41, 5.0])
+def test_a_backup_that_stood_still_has_heard_no_silence(seconds):
+    cluster = Cluster()
+    cluster.pause("b", seconds)
+    assert (cluster.run(5.0), cluster.takeovers()) == ("a", 0)
+
+
+@pytest.mark.parametrize("seconds", [0.3, 0.33, 0.36, 0.39, 0.4, 0.41])
+def test_a_master_that_is_frozen_for_about_the_limit_is_the_only_one_afterwards(seconds):
+    cluster = Cluster()
+    cluster.pause("a", seconds)
+    assert cluster.run(5.0) == "a"
+    assert cluster.two_s <= 0.05
+    assert cluster.none_s == 0
+    assert cluster.lan.owners[VIP] == "a"
+
+
+def test_a_third_of_all_packets_lost_moves_nothing():
+    cluster = Cluster()
+    cluster.lan.losses = {"a": 0.33, "b": 0.33}
+    cluster.simulation.run(300.0)
+    assert cluster.takeovers() == 0
+
+
+@pytest.mark.parametrize("instance", ["", "nopreempt", "use_vmac", "version 3\nadvert_int 0.1"])
+def test_without_adverts_the_master_stays_and_both_say_so(instance):
+    cluster = Cluster(instance=instance)
+    cluster.lan.deaf = {"b"}
+    assert (cluster.run(12.0), cluster.takeovers()) == ("a", 0)
+    assert cluster.said("a") == [("adverts_cut", "adverts_not_taken")]
+    assert cluster.said("b") == [("adverts_cut", "adverts_missing")]
+    cluster.lan.deaf = set()
+    assert (cluster.run(2.0), cluster.said("a"), cluster.said("b")) == ("a", [], [])
+
+
+def test_adverts_that_are_quicker_than_beats_wait_for_none_and_a_split_ends():
+    cluster = Cluster(instance="version 3\nadvert_int 0.01")
+    cluster.lan.deaf = {"b"}
+    assert (cluster.run(3.0), cluster.takeovers(), cluster.lan.owners[VIP]) == ("a", 1, "a")
+    assert cluster.two_s <= 0.3
+    cluster.lan.deaf = set()
+    cluster.run(1.0)
+    cluster.crash("a")
+    assert cluster.run(0.05) == "b"
+
+
+@pytest.mark.parametrize("event", ["crash", "stop", "hand over", "lower priority"])
+def test_without_adverts_the_address_still_moves_when_it_should(event):
+    cluster = Cluster()
+    cluster.lan.deaf = {"b"}
+    cluster.run(5.0)
+    master, file = cluster.hosts["a"], cluster.files["a"]
+    {
+        "crash": lambda: cluster.crash("a"),
+        "stop": master.stop,
+        "hand over": lambda: master.observe_source(HandOverRequested("V")),
+        "lower priority": lambda: master.reload(replace(file, vrrp_instances=(replace(file.vrrp_instances[0], priority=50),))),
+    }[event]()
+    assert (cluster.run(12.0), cluster.takeovers(), cluster.lan.owners[VIP]) == ("b", 1, "b")
+    assert max(cluster.two_s, cluster.none_s) <= 0.41
+
+
+@pytest.mark.parametrize("fault", ["cut", "cut_in", "cut_out", "slow", "another key", "no key", "no directors"])
+@pytest.mark.parametrize("name", ["a", "b"])
+def test_without_beats_all_is_as_vrrp_has_it(fault, name):
+    """Nobody answers for the address here, as in some clouds: the hurried adverts alone must do."""
+    cluster = Cluster(cable=True)
+    cluster.simulation.ask = lambda *_: None
+    match fault:
+        case "slow":
+            cluster.cable.delays_s[name] = 2.0
+        case "another key" | "no key":
+            cluster.reload(name, key_file="/other" if fault == "another key" else "")
+        case "no directors":
+            cluster.reload(name)
+        case _:
+            getattr(cluster.cable, fault).add(name)
+    assert (cluster.run(8.0), cluster.takeovers()) == ("a", 0)
+    cluster.crash("a")
+    assert cluster.run(4.0) == "b"
+    assert cluster.none_s > 2.5
+
+
+def test_a_firewall_that_keeps_both_ways_from_the_backup_moves_nothing():
+    cluster = Cluster()
+    cluster.lan.deaf, cluster.hosts["b"].beats.filtered = {"b"}, True
+    assert (cluster.run(12.0), cluster.takeovers()) == ("a", 0)
+    cluster.pause("a", 5.0)
+    assert cluster.run(5.0) == "ab"  # that firewall may keep clients out too: a must not yield
+
+
+def test_a_backup_that_hears_adverts_and_no_beats_still_preempts():
+    cluster = Cluster()
+    cluster.hosts["b"].beats.filtered = True
+    cluster.run(2.0)
+    file = cluster.files["a"]
+    cluster.hosts["a"].reload(replace(file, vrrp_instances=(replace(file.vrrp_instances[0], priority=50),)))
+    assert cluster.run(5.0) == "b"
+
+
+def test_a_master_that_is_not_heard_leaves_the_address_to_its_successor_until_it_is():
+    cluster = Cluster()
+    cluster.lan.cut_out = {"a"}
+    assert (cluster.run(5.0), cluster.takeovers()) == ("b", 1)
+    assert cluster.two_s <= 0.3
+    cluster.hosts["a"].beats.filtered = True  # b's kernel sends no more when its ARP entry has expired
+    assert (cluster.run(8.0), cluster.takeovers(), cluster.said("a")) == ("b", 1, [("adverts_cut", "deaf_master")])
+    cluster.lan.cut_out, cluster.hosts["a"].beats.filtered = set(), False
+    assert (cluster.run(5.0), cluster.lan.owners[VIP]) == ("a", "a")
+
+
+def knowing_the_router(cluster, how):
+    for host in cluster.hosts.values():
+        host.neighbours["eth0"] = NeighboursListed("eth0", (ROUTER,) * (how == "gateway"), (ROUTER,) * (how == "neighbour"))
+    return cluster
+
+
+@pytest.mark.parametrize("how", ["gateway", "neighbour", "witness"])
+def test_a_master_does_not_yield_to_one_that_hears_nobody(how):
+    cluster = knowing_the_router(Cluster(more=f"witness {ROUTER}" * (how == "witness")), how)
+    cluster.lan.cut_in = {"b"}
+    assert "a" in cluster.run(12.0)
+    assert not any(isinstance(event, InstanceChanged) for event in cluster.hosts["a"].events)
+
+
+@pytest.mark.parametrize("how", ["gateway", "neighbour", "witness"])
+@pytest.mark.parametrize(("cut", "serves"), [("a", "b"), ("b", "a")])
+def test_the_one_that_reaches_the_clients_serves_when_the_lan_splits(how, cut, serves):
+    cluster = knowing_the_router(Cluster(cable=True, more=f"witness {ROUTER}" * (how == "witness")), how)
+    cluster.lan.cut = {cut}
+    assert (cluster.run(15.0), cluster.takeovers(), cluster.lan.owners[VIP]) == (serves, int(serves == "b"), serves)
+    assert cluster.two_s <= 0.3
+    cluster.lan.cut = set()
+    assert (cluster.run(14.0), cluster.lan.owners[VIP], cluster.said("a"), cluster.said("b")) == ("a", "a", [], [])
+
+
+def without_an_address_at_b(more=KEY):
+    """Return a pair with a cable whose backup has no address on the LAN, from which it could ask by ARP."""
+    cluster = knowing_the_router(Cluster(cable=True, more=more), "gateway")
+    b, file = cluster.hosts["b"], cluster.files["b"]
+    b.reload(replace(file, vrrp_instances=(replace(file.vrrp_instances[0], source_address="10.0.1.2"),)))
+    b.kernel.remove(SetAddress(b.kernel.links["eth0"].index, "10.0.0.2", 24))
+    b.observe()
+    assert cluster.run(5.0) == "a"
+    return cluster
+
+
+def test_a_backup_that_cannot_ask_does_not_take_a_daemon_that_stands_still_for_dead():
+    cluster = without_an_address_at_b()
+    cluster.hosts["a"].deadline, cluster.hosts["a"].expire = lambda: None, lambda: None
+    assert (cluster.run(2.5), cluster.takeovers()) == ("a", 0)
+    cluster.run(1.2)
+    assert cluster.takeovers() == 1
+
+
+def test_a_backup_that_cannot_ask_takes_over_from_a_master_that_reaches_nobody():
+    cluster = without_an_address_at_b()
+    cluster.lan.cut = {"a"}
+    assert "b" in cluster.run(5.0)
+    assert cluster.hosts["b"].director.second_way.roll_call.reach("eth0") is Reach.NOT_ASKED
+
+
+def test_a_witness_that_cannot_be_asked_is_named_and_makes_no_master_yield():
+    cluster = without_an_address_at_b(f"without_proof yield\nwitness {ROUTER}")
+    cluster.crash("a")
+    cluster.run(5.0)
+    assert (cluster.run(10.0), cluster.none_s) == ("b", 0)
+    assert "not_in_force" in [condition.kind for condition in cluster.hosts["b"].conditions()]
+
+
+def test_one_that_hears_its_successor_and_reaches_nobody_does_not_preempt_it():
+    cluster = knowing_the_router(Cluster(cable=True), "gateway")
+    cluster.lan.cut_out = {"a"}
+    assert (cluster.run(15.0), cluster.takeovers()) == ("b", 1)
+
+
+def test_both_serve_and_say_so_if_neither_knows_its_side():
+    cluster = Cluster(cable=True)
+    cluster.lan.cut = {"a"}
+    assert (cluster.run(12.0), cluster.takeovers()) == ("ab", 1)
+    assert cluster.said("a") == cluster.said("b") == [("adverts_cut", "both_serve")]
+
+
+@pytest.mark.parametrize(
+    ("priorities", "more", "cut", "serves"),
+    [
+        ((150, 100), "", "a", "ab"),
+        ((150, 100), "without_proof yield", "a", "ab"),
+        ((150, 100), f"without_proof yield\nwitness {ROUTER}", "a", "b"),
+        ((150, 100), f"without_proof yield\nwitness {ROUTER}", "b", "a"),
+        ((150, 100, 50), "without_proof yield", "a", "b"),
+        ((150, 100, 50), "without_proof yield", "b", "a"),
+    ],
+)
+def test_in_a_full_partition_the_chosen_rule_holds(priorities, more, cut, serves):
+    cluster = Cluster(priorities, more=more)
+    cluster.lan.cut = {cut}
+    assert cluster.run(8.0) == serves
+    if len(serves) == 1:
+        assert cluster.two_s <= 0.15
+        assert cluster.hosts[cut].director.routers["V"].machine.state is State.FAULT
+    cluster.lan.cut = set()
+    assert cluster.run(6.0) == "a"
+
+
+@pytest.mark.parametrize(
+    ("more", "lifetimes"),
+    [
+        ("", {}),
+        ("without_proof yield", {}),
+        (f"without_proof yield\nwitness {ROUTER}", {VIP: 2, "fd00::1": 2, "fd01::1": 2, "10.3.0.1": 2, "10.3.0.2": 2}),
+    ],
+)
+def test_addresses_lapse_where_a_node_yields_and_nothing_of_the_host_goes_with_them(more, lifetimes):
+    excluded = ["fd00::1", "fd01::1/64 noprefixroute", "fd02::1/64", "10.3.0.1/24", "10.3.0.2/24", "10.4.0.1/24"]
+    cluster = Cluster(more=more, instance="\n".join(("virtual_ipaddress_excluded {", *excluded, "}")))
+    a, b = cluster.hosts.values()
+    a.kernel.add(SetAddress(a.director.world.links["eth0"].index, "10.4.0.2", 24))  # a secondary address of the host's own
+    a.observe()
+    assert {address.address: seconds for address, seconds in a.director.lifetimes.items()} == lifetimes
+    assert not b.director.lifetimes
+
+
+def test_a_backup_believes_a_third_director_that_hears_the_master(monkeypatch):
+    cluster = Cluster((150, 100, 50))
+    monkeypatch.setattr(type(cluster.lan), "joins", lambda _, sender, receiver: {sender, receiver} != {"a", "b"})
+    assert (cluster.run(12.0), cluster.takeovers()) == ("a", 0)
+
+
+def test_a_takeover_waits_until_the_fence_script_succeeds():
+    cluster = Cluster(more="fence_script /sbin/power-off")
+    runs, results = [], iter(("exit status 1", ""))
+    cluster.hosts["b"].fence = lambda address: runs.append(address) or next(results)
+    cluster.crash("a")
+    assert (cluster.run(5.0), cluster.said("b")) == ("", [("not_fenced", "text")])
+    assert (cluster.run(1.0), runs, cluster.said("b")) == ("b", ["10.0.0.1"] * 2, [])
+
+
+def with_a_fence(more="", **how):
+    cluster, runs = Cluster(more=f"fence_script /sbin/power-off\n{more}", **how), []
+    cluster.hosts["b"].fence = lambda address: runs.append(address) or "exit status 1"
+    return cluster, runs
+
+
+def test_a_backup_that_lost_the_master_while_in_fault_fences_it_when_it_has_recovered():
+    cluster, runs = with_a_fence()
+    b = cluster.hosts["b"]
+    b.kernel.set_up("eth0", False)
+    b.observe()
+    cluster.lan.cut = {"a"}
+    assert (cluster.run(5.0), runs) == ("a", [])
+    b.kernel.set_up("eth0", True)
+    b.observe()
+    assert (cluster.run(3.0), runs) == ("a", [])  # the port of its switch may not forward yet
+    assert (cluster.run(7.0), set(runs)) == ("a", {"10.0.0.1"})
+
+
+@pytest.mark.parametrize(("then", "serves", "fenced"), [("lower priority", "b", False), ("cut", "a", True)])
+@pytest.mark.parametrize("more", ["", f"witness {ROUTER}"])
+def test_where_beats_alone_are_cut_a_master_is_preempted_and_a_silent_one_is_fenced(more, then, serves, fenced):
+    cluster, runs = with_a_fence(more, cable=True)
+    cluster.cable.cut = {"a"}
+    cluster.run(5.0)
+    if then == "cut":
+        cluster.lan.cut = {"a"}
+    else:
+        file = cluster.files["a"]
+        cluster.hosts["a"].reload(replace(file, vrrp_instances=(replace(file.vrrp_instances[0], priority=50),)))
+    assert (cluster.run(10.0), bool(runs)) == (serves, fenced)
+
+
+def test_a_master_that_has_come_back_by_its_adverts_alone_is_fenced_too():
+    cluster, runs = with_a_fence(cable=True)
+    cluster.cable.cut = {"a"}
+    for back, serves in ((False, "b"), (True, "a")):
+        cluster.run(2.0)
+        cluster.hosts["a"].observe_source(HandOverRequested("V", back=back))
+        assert cluster.run(6.0) == serves
+    cluster.lan.cut = {"a"}
+    assert (cluster.run(10.0), set(runs)) == ("a", {"10.0.1.1"})
+
+
+def test_a_master_whose_adverts_are_dropped_is_not_fenced_sooner_for_standing_still():
+    cluster, runs = with_a_fence()
+    cluster.lan.deaf = {"b"}
+    cluster.run(8.0)
+    cluster.hosts["a"].deadline, cluster.hosts["a"].expire = lambda: None, lambda: None
+    assert (cluster.run(3.0), runs) == ("a", [])
+    assert (cluster.run(1.0), runs) == ("a", ["10.0.0.1"])
+
+
+@pytest.mark.parametrize(("more", "cable_too"), [(f"witness {ROUTER}", True), ("", False)])
+def test_a_backup_that_is_cut_off_from_the_clients_fences_nobody_for_its_other_instance(more, cable_too):
+    cluster, runs = with_a_fence(more, file=FILE + INSIDE, cable=cable_too)
+    cluster.lan.cut, cluster.cable.cut = {"b"}, {"b"} if cable_too else set()
+    assert (cluster.run(15.0), runs) == ("a", [])
+
+
+def test_a_fence_script_has_no_master_preempted_that_would_not_hear_it():
+    cluster, runs = with_a_fence()
+    a = cluster.hosts["a"]
+    a.observe_source(HandOverRequested("V"))
+    cluster.run(2.0)
+    cluster.lan.cut_out = {"a"}
+    cluster.run(1.0)
+    a.observe_source(HandOverRequested("V", back=True))
+    cluster.run(8.0)
+    a.beats.filtered = True
+    assert (cluster.run(15.0), runs) == ("b", [])
+
+
+def test_a_hand_over_waits_for_the_skew_time_of_a_long_interval():
+    cluster = Cluster(instance="version 3\nadvert_int 2")
+    cluster.run(5.0)
+    cluster.hosts["a"].observe_source(HandOverRequested("V"))
+    assert cluster.run(2.0) == "b"
+
+
+def test_beats_tell_of_a_master_again_whose_hand_over_has_failed():
+    cluster = Cluster(cable=True)
+    a, b = cluster.hosts.values()
+    b.kernel.set_up("eth0", False)
+    b.observe()
+    a.observe_source(HandOverRequested("V"))
+    assert cluster.run(1.5) == "a"
+    assert b.director.second_way.others.rival(b.director.routers["V"]) is not None
+
+
+def test_the_order_of_addresses_may_differ_between_the_files():
+    cluster = Cluster(instance="virtual_ipaddress {\n10.0.0.241/24\n}")
+    file = cluster.files["b"]
+    (instance,) = file.vrrp_instances
+    assert len(instance.addresses) == 2
+    cluster.hosts["b"].reload(replace(file, vrrp_instances=(replace(instance, addresses=instance.addresses[::-1]),)))
+    cluster.lan.deaf = {"b"}
+    assert (cluster.run(8.0), cluster.takeovers()) == ("a", 0)
+
+
+def test_a_witness_in_the_subnet_of_a_virtual_address_alone_is_none_for_the_master_either():
+    cluster = Cluster(more="witness 192.0.2.254\nwithout_proof yield", instance="virtual_ipaddress {\n192.0.2.10/24\n}")
+    assert cluster.said("a") == cluster.said("b") == [("not_in_force", "text")]
+    cluster.lan.cut = {"b"}
+    cluster.run(20.0)
+    assert cluster.takeovers() == 1
+
+
+INSIDE = """
+vrrp_sync_group G {{
+    group {{
+        V
+        INSIDE
+    }}
+}}
+vrrp_instance INSIDE {{
+    interface eth1
+    virtual_router_id 52
+    priority {priority}
+    virtual_ipaddress {{
+        10.0.1.240/24
+    }}
+}}
+"""
+
+
+@pytest.mark.parametrize(("how", "cut", "serves"), [("cut", "a", "b"), ("cut_out", "a", "b"), ("cut", "b", "a")])
+def test_a_sync_group_goes_to_the_one_that_reaches_the_clients_though_its_other_network_works(how, cut, serves):
+    cluster = Cluster(file=FILE + INSIDE, cable=True, more=f"witness {ROUTER}")
+    setattr(cluster.lan, how, {cut})
+    assert cluster.run(6.0) == serves
+    assert (cluster.run(30.0), cluster.takeovers(), cluster.lan.owners[VIP]) == (serves, 2 * (serves == "b"), serves)
+    setattr(cluster.lan, how, set())
+    assert (cluster.run(14.0), cluster.said("a"), cluster.said("b")) == ("a", [], [])
+
+
+def test_beats_without_a_key_do_not_decide_on_signed_adverts():
+    cluster = Cluster(more="", instance="authentication {\nauth_type AH\nauth_pass secret\n}")
+    assert any("adverts alone decide on V" in line.text for line in cluster.hosts["b"].log)
+    cluster.lan.deaf = {"b"}
+    assert cluster.run(5.0) == "ab"
+
+
+def test_a_witness_on_no_link_is_named():
+    cluster = Cluster(more="witness 192.0.2.1\nwithout_proof yield")
+    assert cluster.said("b") == [("not_in_force", "text")]
+    cluster.crash("a")
+    assert cluster.run(0.5) == "b"
+
+
+def test_a_recording_that_begins_in_a_split_is_replayed_with_the_same_decisions():
+    cluster = Cluster()
+    backup, cluster.lan.deaf = cluster.hosts["b"], {"b"}
+    cluster.simulation.run(10.0)
+    backup.recorder.begin(10.0)
+    cluster.simulation.run(100.0)
+    cluster.crash("a")
+    assert cluster.run(0.5) == "b"
+    assert decisions(segments(director=backup.recording)[-1:], InstanceChanged) == backup.events

@@ -1,0 +1,207 @@
+"""Random clusters in random troubles keep the invariants; and the judge notices when they do not.
+
+A counterexample is a seed: ``RELEVO_SEED=n pytest tests/sim/test_random_scenarios.py -k invariants`` runs that history alone.
+"""
+
+import math
+import os
+
+import pytest
+from msgspec.structs import replace
+
+from relevo.config import Severity, compile_text
+from relevo.fsm.base import Rule
+from relevo.fsm.vrrp import State, Symbol, VrrpMachine, machine
+from relevo.fsm.vrrp.actions import Actions
+from relevo.fsm.vrrp.address_defence import Defence
+from relevo.model.reason import Reason, Why
+from relevo.node.vrrp import effect_ordering
+from relevo.node.vrrp.effects import InstanceChanged
+from relevo.sim import lan
+from relevo.sim.build_cluster import cluster_of
+from relevo.sim.events import Event, Trouble
+from relevo.sim.generator import HISTORY_S, random_cluster, random_events, random_files
+from relevo.sim.invariants import Invariant
+from relevo.sim.outages import Masters
+from relevo.sim.scenario import run, shrunk
+from tests.scale import seeds, sized
+
+SEEDS = [int(os.environ["RELEVO_SEED"])] if "RELEVO_SEED" in os.environ else seeds(40, 10_000)
+PARTS = sized(2, 100)
+
+
+def first_violation(seeds, beats=False):
+    """Return the first seed with a violation, and the history of the events that it takes."""
+    for seed in seeds:
+        cluster = random_cluster(seed, ours=True, beats=beats)
+        events = random_events(cluster, seed)
+        if violation := run(cluster, events, seed, seconds=HISTORY_S).violation:
+            needed = shrunk(cluster, events, seed, violation.invariant)
+            return seed, needed, run(cluster, needed, seed)
+    return None
+
+
+@pytest.mark.parametrize("part", range(PARTS))
+@pytest.mark.parametrize("beats", [False, True])
+def test_the_invariants_hold(part, beats):
+    if failure := first_violation(SEEDS[part :: PARTS * (10 if beats else 1)], beats):
+        seed, _, history = failure
+        timeline = "".join(f"{moment.at:10.3f} {moment.node}: {moment.text}\n" for moment in history.moments)
+        pytest.fail(f"seed {seed}: {history.violation}\n{timeline}{random_files(seed, ours=True, beats=beats)['lb1']}")
+
+
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(5021, id="failover --back while adverts are dropped"),
+        pytest.param(5079, id="a third director answers on the network that is cut"),
+        pytest.param(7043, id="a group is handed over to priority 1, whose skew time is a whole interval"),
+        pytest.param(7089, id="a delay has begun before the master is known to reach more"),
+        pytest.param(20254, id="a group comes back from a backup that is cut off too"),
+        pytest.param(22849, id="a delay has begun before beats tell of a higher priority"),
+        pytest.param(850500690, id="each node of a group cannot send on another network"),
+        pytest.param(850500613, id="a group goes to a director whose beats are cut"),
+        pytest.param(850500901, id="a delay between a higher and a lower master"),
+    ],
+)
+@pytest.mark.parametrize("beats", [False, True])
+def test_the_invariants_hold_in_rare_histories(seed, beats):
+    assert first_violation([seed], beats) is None
+
+
+def test_random_files_have_no_errors_and_every_trouble_is_drawn():
+    for seed in range(40):
+        for node, text in random_files(seed, ours=True).items():
+            assert {f.severity for f in compile_text(text, node).findings.in_order()} <= {Severity.NOTE, Severity.WARNING}, text
+    events = [event for seed in range(40) for event in random_events(random_cluster(seed), seed, seconds=60.0)]
+    assert {event.trouble for event in events} == set(Trouble)
+    assert max(event.at + event.lasts_s for event in events) <= 60.01
+
+
+def binary(number):
+    return round(number * 1024) / 1024
+
+
+@pytest.mark.parametrize("part", range(sized(1, 30)))
+def test_skipping_quiet_time_changes_nothing(part, monkeypatch):
+    # With other times than binary fractions, rounding decides whether a delay of five intervals is over with the fifth.
+    monkeypatch.setattr(lan, "LATENCY_S", binary(lan.LATENCY_S))
+    # What a master remembers of a rival's announcements is the known exception: it fades with minutes that are skipped.
+    monkeypatch.setattr(Defence, "MAX_RETORTS", math.inf)
+    monkeypatch.setattr(Defence, "LONGEST_S", Defence.FIRST_S)
+    skipped_s = 0.0
+    for seed in range(10 * part, 10 * part + 10):
+        cluster = random_cluster(seed, ours=True)
+        drawn = random_events(cluster, seed, seconds=300.0)
+        events = [
+            replace(event, at=binary(event.at), lasts_s=binary(event.lasts_s), amount=binary(event.amount)) for event in drawn
+        ]
+        short, whole = (run(cluster, events, seed, seconds=300.0, skip=skip) for skip in (True, False))
+        assert [replace(m, text="") for m in short.moments] == [replace(m, text="") for m in whole.moments], seed
+        skipped_s += short.skipped_s - whole.skipped_s
+    assert skipped_s > 1000
+
+
+# -- single troubles, whose cost the RFC gives --------------------------------------------------------------------------
+
+PAIR = "vrrp_instance V {{\ninterface eth0\nvirtual_router_id 51\npriority {}\nvirtual_ipaddress {{\n192.0.2.80\n}}\n}}"
+SKEW_S = (256 - 100) / 256
+
+
+def test_two_nodes_on_one_cable_are_in_one_subnet_whatever_other_links_they_have():
+    tracking = PAIR.replace("priority {}", "priority {}\ntrack_interface {{\nbond0\n}}")
+    files = {"a": compile_text(PAIR.format(150), "a").configuration, "b": compile_text(tracking.format(100), "b").configuration}
+    a, b = (node.ports for node in cluster_of(files).nodes.values())
+    assert a["eth0"].gateway == b["eth0"].gateway != b["bond0"].gateway
+
+
+def history_of(*events):
+    """Run events on a pair with the usual timers, whose master is ``a``."""
+    files = {name: compile_text(PAIR.format(priority), name).configuration for name, priority in (("a", 150), ("b", 100))}
+    return run(cluster_of(files), events, 0)
+
+
+@pytest.mark.parametrize(
+    ("trouble", "none_s", "two_s"),
+    [
+        (Trouble.CRASH, (2 + SKEW_S, 3.01 + SKEW_S), (0.0, 0.01)),
+        (Trouble.PAUSE, (2 + SKEW_S, 3.01 + SKEW_S), (0.0, 0.01)),
+        (Trouble.LINK_DOWN, (2 + SKEW_S, 3.01 + SKEW_S), (0.0, 0.01)),
+        (Trouble.STOP, (0.0, 0.0), (0.0, 0.01)),
+        (Trouble.HAND_OVER, (0.0, 0.0), (0.0, 0.01)),
+        (Trouble.KILL, (0.0, 0.0), (996.0, 998.0)),  # the address stays
+        (Trouble.FILTER, (0.0, 0.0), (996.0, 999.0)),
+        (Trouble.CUT_OUT, (2 + SKEW_S, 3.01 + SKEW_S), (996.0, 999.0)),
+        (Trouble.CUT_IN, (1000.0, 1000.0), (0.0, 0.0)),
+    ],
+)
+def test_what_a_trouble_of_the_master_costs(trouble, none_s, two_s):
+    history = history_of(Event(100.0, trouble, "a", 1000.0, "eth0"))
+    assert history.violation is None
+    for masters, (least_s, most_s) in ((Masters.NONE, none_s), (Masters.TWO, two_s)):
+        spells = [spell for spell in history.spells if spell.masters is masters]
+        assert least_s <= round(max((spell.lasts_s for spell in spells), default=0.0), 6) <= most_s
+        assert any(spell.lasting for spell in spells) is (least_s > 900)
+
+
+# -- faults that are put in on purpose ----------------------------------------------------------------------------------
+
+
+def rewire(monkeypatch, state, symbol, action=lambda self, event, now: []):
+    monkeypatch.setitem(VrrpMachine.TRANSITIONS, (state, symbol), Rule(action, tuple(State)))
+
+
+def test_a_master_that_was_paused_takes_the_clients_back_from_a_successor_that_has_died(monkeypatch):
+    events = Event(10.0, Trouble.PAUSE, "a", 60.0), Event(30.0, Trouble.CRASH, "b", 600.0)
+    assert history_of(*events).violation is None
+    rewire(monkeypatch, State.MASTER, Symbol.AWAY)
+    assert history_of(*events).violation.invariant is Invariant.NEIGHBOURS
+
+
+def a_backup_takes_its_own_pause_for_silence(monkeypatch):
+    rewire(monkeypatch, State.BACKUP, Symbol.AWAY)
+
+
+def a_master_stays_when_its_group_gives_way(monkeypatch):
+    rewire(monkeypatch, State.MASTER, Symbol.GROUP_BACKUP)
+
+
+def a_backup_that_has_recovered_waits_twice(monkeypatch):
+    def recover(self, _, now):
+        effects = Actions._enter(self, State.BACKUP, now, Reason(Why.RECOVERED))
+        self._await_master(now + self.master_down_s())
+        return effects
+
+    rewire(monkeypatch, State.FAULT, Symbol.RECOVER, recover)
+
+
+def masters_of_equal_priority_both_stay(monkeypatch):
+    monkeypatch.setattr(machine, "address_rank", lambda address: 0)
+
+
+def a_hand_over_is_never_taken_back(monkeypatch):
+    rewire(monkeypatch, State.BACKUP, Symbol.RESTORE)
+
+
+def scripts_run_before_the_addresses_go(monkeypatch):
+    monkeypatch.setitem(effect_ordering._RANKS, InstanceChanged, 0)
+
+
+FAULTS = {
+    a_backup_takes_its_own_pause_for_silence: Invariant.CAUSE,
+    a_master_stays_when_its_group_gives_way: Invariant.GROUPS,
+    a_backup_that_has_recovered_waits_twice: Invariant.A_MASTER,
+    masters_of_equal_priority_both_stay: Invariant.ONE_MASTER,
+    a_hand_over_is_never_taken_back: Invariant.PRIORITY,
+    scripts_run_before_the_addresses_go: Invariant.SCRIPTS,
+}
+
+
+@pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.__name__)
+def test_a_fault_is_found_and_shrunk(fault, monkeypatch, capsys):
+    fault(monkeypatch)
+    seed, needed, history = first_violation(range(1000))
+    with capsys.disabled():
+        print(f" seed {seed}, {len(needed)} events ", end="")  # noqa: T201
+    assert history.violation.invariant is FAULTS[fault]
+    assert len(needed) <= 10

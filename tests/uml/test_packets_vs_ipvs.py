@@ -1,0 +1,34 @@
+"""Generated dialogues on generated hosts end as they do with IPVS (``tests/interop/packet_differential``)."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from pathlib import Path
+
+import pytest
+
+from tests.conftest import program
+from tests.interop.packet_differential.compare import Ipvs, judge
+from tests.interop.packet_differential.known_differences import REASONS
+from tests.scale import sized
+
+DIFFERENCES = Path(__file__).parents[2] / "docs" / "reference" / "keepalived-differences.md"
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("ebpf", "modprobe")
+def test_clients_and_servers_get_what_they_get_by_ipvs() -> None:
+    program("iptables-legacy")
+    if os.geteuid() != 0:
+        pytest.skip("not root: user-mode Linux would have only this user's access to the files")
+    hosts, dialogues = sized((range(4, 8), 50), (range(500), 20))
+    with contextlib.closing(Ipvs(program("linux.uml"))) as ipvs:
+        report = judge(ipvs, hosts, dialogues, most_faults=1)
+    assert not report.faults, f"\n{report}"
+    assert report.steps > 10 * report.dialogues, f"too little was compared: {report}"
+
+
+def test_what_is_known_has_its_row_in_the_manual() -> None:
+    rows = {line.split(" | ")[0].removeprefix("| ") for line in DIFFERENCES.read_text().splitlines()}
+    assert [reason.row for reason in REASONS if reason.row not in rows] == []

@@ -1,0 +1,79 @@
+"""Each chat gets its format, and what servers and files say stays text there."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+
+from relevo.alerts.message import StoredAlert
+from relevo.alerts.webhook_formats import MOST_SHOWN, receiver_of, request_body
+
+WORKFLOW = "https://a.example:443/powerautomate/automations/direct/workflows/1f/triggers/manual/paths/invoke/?api-version=1"
+CONNECTOR = "https://a.example/webhookb2/1f@2e/IncomingWebhook/3d/4c"
+GOOGLE_CHAT = "https://a.example/v1/spaces/AAAA/messages?key=1&token=2"
+FOR_PROGRAMS = {"text", "router_id", "alerts"}
+HOSTILE = "<users/all> <https://a.example|here> ``` **bold** [here](https://a.example) {{{DATE(2017-02-14T06:00:00Z)}}"
+
+
+def posted(url: str, reason: str = "refused", subject: str = "web_1_a - DOWN", count: int = 1) -> bytes:
+    return request_body(receiver_of(url), [StoredAlert(0.0, subject, f"=> failed <=\n\nReason: {reason}", "")] * count, "lb1")
+
+
+def card_of(body: bytes) -> Any:
+    (attachment,) = json.loads(body)["attachments"]
+    assert attachment["contentType"] == "application/vnd.microsoft.card.adaptive"
+    return attachment["content"]
+
+
+@pytest.mark.parametrize(
+    ("url", "keys"),
+    [
+        ("https://hooks.slack.com/services/T/B/x", {*FOR_PROGRAMS, "mrkdwn"}),
+        ("https://hooks.slack.com/workflows/T/A/1/x", FOR_PROGRAMS),
+        ("https://a.example/hooks/x?from=/workflows/", FOR_PROGRAMS),
+        ("https://a.example/workflows/1f/triggers/manual/paths/invoke", {*FOR_PROGRAMS, "type", "attachments"}),
+        (WORKFLOW, {*FOR_PROGRAMS, "type", "attachments"}),
+        (CONNECTOR, {"type", "attachments"}),
+        (GOOGLE_CHAT, {"text"}),
+    ],
+)
+def test_the_url_tells_the_format(url: str, keys: set[str]) -> None:
+    assert set(json.loads(posted(url))) == keys
+
+
+def test_teams_gets_subject_and_reason_in_elements_that_read_no_markup() -> None:
+    body = posted(WORKFLOW, HOSTILE)
+    card = card_of(body)
+    assert (json.loads(body)["type"], card["type"]) == ("message", "AdaptiveCard")
+    runs = [run for block in card["body"] for run in block["inlines"]]
+    assert {part["type"] for part in (*card["body"], *runs)} == {"RichTextBlock", "TextRun"}
+    assert [run["text"] for run in runs] == ["[lb1] web_1_a - DOWN", HOSTILE.replace("{{{", "{ { {")]
+
+
+def test_nothing_calls_people_or_leaves_its_block_in_google_chat() -> None:
+    opening, subject, reason, closing = json.loads(posted(GOOGLE_CHAT, HOSTILE))["text"].splitlines()
+    assert (opening, subject, closing) == ("```", "[lb1] web_1_a - DOWN", "```")
+    assert "users/all" in reason
+    assert not set("<`") & set(reason)
+
+
+@pytest.mark.parametrize("character", ["x", "\x01", "\N{FIRE}", '"'])
+@pytest.mark.parametrize("url", [CONNECTOR, GOOGLE_CHAT])
+def test_a_thousand_long_alerts_fit_into_one_message(url: str, character: str) -> None:
+    body = posted(url, character * 5000, character * 5000, 1000)
+    assert len(body) < 28_000
+    assert f"and {1000 - MOST_SHOWN} more".encode() in body
+
+
+def test_a_workflow_of_ones_own_gets_every_alert() -> None:
+    assert len(json.loads(posted(WORKFLOW, count=1000))["alerts"]) == 1000
+
+
+def test_slack_gets_its_escapes_and_programs_get_the_words_as_they_are() -> None:
+    subject = "<!channel> & <https://a.example|here>"
+    slack = json.loads(posted("https://hooks.slack.com/services/T01/B02/x", subject=subject))
+    assert (slack["text"], slack["mrkdwn"]) == ("[lb1] &lt;!channel&gt; &amp; &lt;https://a.example|here&gt;", False)
+    assert slack["alerts"][0]["subject"] == subject
+    assert json.loads(posted("https://a.example/services/alerts/lb/in", subject=subject))["text"] == f"[lb1] {subject}"

@@ -1,0 +1,48 @@
+"""The ends of connections, as people write them in options."""
+
+from __future__ import annotations
+
+import click
+import pytest
+
+from relevo.cli import endpoint_args
+from relevo.cli.endpoint_args import End, EndType, virtual_ends
+from relevo.errors import UnknownName
+from relevo.model import Protocol
+from tests.unit.observe.test_health import node, server, service
+
+
+@pytest.mark.parametrize(
+    ("word", "end"),
+    [
+        ("192.0.2.1", End("192.0.2.1")),
+        ("10.0.0.0/8", End("10.0.0.0/8")),
+        ("192.0.2.1:65535", End("192.0.2.1", 65_535)),
+        (":80", End("", 80)),
+        ("2001:db8::1:80", End("2001:db8::1:80")),
+        ("[2001:db8::1]:80", End("2001:db8::1", 80)),
+        ("[192.0.2.1]:udp:53", End("192.0.2.1", 53, Protocol.UDP)),
+        ("web", "web"),
+    ],
+)
+def test_an_end(word: str, end: End | str) -> None:
+    assert EndType(or_group=True).convert(word, None, None) == end
+
+
+@pytest.mark.parametrize(
+    ("word", "or_group"),
+    [("192.0.2.1:65536", True), ("192.0.2.300", True), ("web:80:1", True), ("web", False), ("", False)],
+)
+def test_what_is_none(word: str, or_group: bool) -> None:
+    with pytest.raises(click.BadParameter):
+        EndType(or_group=or_group).convert(word, None, None)
+
+
+def test_a_group_stands_for_its_members_unless_one_is_a_mark(monkeypatch: pytest.MonkeyPatch) -> None:
+    members = [{"group": "web"}, {"group": "web", "port": 443, "protocol": "UDP"}, {"port": 25}, {"group": "marked", "mark": 7}]
+    monkeypatch.setattr(endpoint_args, "ask_daemon", lambda *_: node(*(service(server(1), **member) for member in members)))
+    assert virtual_ends("web", None) == [End("192.0.2.80", 80, Protocol.TCP), End("192.0.2.80", 443, Protocol.UDP)]
+    with pytest.raises(click.UsageError, match="firewall mark"):
+        virtual_ends("marked", None)
+    with pytest.raises(UnknownName):
+        virtual_ends("nonesuch", None)

@@ -1,0 +1,103 @@
+"""``relevo check`` on a machine where keepalived runs: what it says of the way in which that is started."""
+
+from __future__ import annotations
+
+import contextlib
+import shutil
+import subprocess
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from relevo.cli.check import check
+from relevo.compat.keepalived import migration_checks
+from tests.unit.compat.keepalived.test_program import SERVICE
+
+MAILS = "global_defs {\ndata_plane proxy\nsmtp_server 127.0.0.1\nnotification_email {\na@example.com\n}\n}\n"
+TRACKED = """
+vrrp_script web {
+    script "</dev/tcp/127.0.0.1/80"
+}
+vrrp_instance A {
+    interface lo
+    virtual_router_id 1
+    track_script {
+        web
+    }
+}
+"""
+Checked = Callable[..., tuple[object, str]]
+
+
+@pytest.fixture
+def checked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> Iterator[Checked]:
+    """Checks ``usual.conf`` strictly, beside a program that has been started with some options, and some files."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(migration_checks, "DEFAULT_CONFIGURATION", "usual.conf")
+    for name, file in ("PROCESSES", "pid"), ("OWN_UNIT", "unit"), ("DEFAULTS", "defaults"):
+        monkeypatch.setattr(migration_checks, name, Path(file))
+    Path("unit.d").mkdir()
+
+    def run(options: str, files: dict[str, str], program: str = "keepalived", file: str = "usual.conf") -> tuple[object, str]:
+        if not Path(program).exists():
+            shutil.copy("/bin/sh", program)
+        started = stack.enter_context(subprocess.Popen([f"./{program}", "/dev/stdin", *options.split()], stdin=subprocess.PIPE))
+        for name, text in {"pid": f"0\n{started.pid}\n", file: "global_defs {\ndata_plane proxy\n}\n" + SERVICE, **files}.items():
+            Path(name).write_text(text)
+        with pytest.raises(SystemExit) as end:
+            check([file, "--strict"], standalone_mode=False)
+        return end.value.code, capfd.readouterr().err
+
+    with contextlib.ExitStack() as stack:
+        yield run
+
+
+@pytest.mark.parametrize(
+    ("options", "files", "status", "said"),
+    [
+        ("--dont-fork -D", {}, 0, "prints 'alias'"),
+        ("-n --log-facility=3", {"defaults": '#DAEMON_ARGS=\nDAEMON_ARGS="-S 3"\n'}, 0, "prints 'alias'"),
+        ("-n -i high", {"defaults": 'DAEMON_ARGS="-i high"\n'}, 0, "add -i high"),
+        ("-n --snmp", {}, 0, "option 'x', which has no effect here: there is no SNMP agent"),
+        ("-n -V", {}, 0, "option 'V', which has no effect here"),
+        ("-n -i high", {"defaults": 'DAEMON_ARGS=""\n'}, 5, '-i high" there'),
+        ("-n", {"defaults": "DAEMON_ARGS=--vrrp\n"}, 5, "other options"),
+        ("-n", {"unit": "[Service]\n"}, 5, "cannot be enabled"),
+        ("-n", {"unit.d/a.conf": "[Service]\nExecStart=\nExecStart=/usr/sbin/keepalived -n\n"}, 5, "start keepalived again"),
+        ("-n", {"unit.d/a.conf": "[Service]\nExecStartPre=/bin/true\nRestart=always\n"}, 0, "prints 'alias'"),
+    ],
+)
+def test_what_would_differ_is_said(checked: Checked, options: str, files: dict[str, str], status: int, said: str) -> None:
+    ended, findings = checked(options, files)
+    assert (ended, said in findings) == (status, True), findings
+
+
+@pytest.mark.parametrize(
+    ("text", "said"),
+    [
+        (MAILS, "further ones tell of a stop"),
+        (MAILS + SERVICE.replace("TCP_CHECK {", "MISC_CHECK {\nmisc_path /bin/true").replace("9.1", "9.2"), "first success"),
+        ("global_defs {\nnotify_fifo /run/fifo\nnotify_fifo_script /bin/cat\n}\n", "script of a pipe"),
+        ("static_routes {\n10.1.0.0/16 dev lo\n}\n", "scope link"),
+        (TRACKED, "'web' will connect"),
+        (TRACKED, "that a reload adds"),
+        (TRACKED, "umask 0022"),
+        (TRACKED + "global_defs {\nnotify_fifo /run/fifo\n}\nvrrp_sync_group G {\ngroup {\nA\n}\n}\n", "in another order"),
+    ],
+)
+def test_what_others_will_notice_is_said_where_the_file_has_it(
+    checked: Checked, monkeypatch: pytest.MonkeyPatch, text: str, said: str
+) -> None:
+    monkeypatch.setattr(migration_checks, "SHELL", "/nowhere/dash")
+    assert said in checked("-n", {"usual.conf": text + SERVICE})[1]
+    assert said not in checked("-n", {})[1]
+
+
+def test_the_file_of_a_build_from_source_must_be_named(checked: Checked, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(migration_checks, "LOCAL_CONFIGURATION", "local.conf")
+    assert '-f local.conf" there' in checked("-n", {}, file="local.conf")[1]
+
+
+def test_nothing_is_said_of_another_file_or_where_relevo_runs_already(checked: Checked) -> None:
+    assert checked("-f other.conf -x", {}) == checked("-x", {}, program="python3") == (0, "")

@@ -1,0 +1,138 @@
+"""Configurations as people save them: the same meaning as in plain UTF-8. ``fmt`` and ``pair`` give the bytes back."""
+
+from __future__ import annotations
+
+import codecs
+import io
+import json
+import os
+import sys
+
+import pytest
+from click.testing import CliRunner
+
+from relevo.cli import output
+from relevo.cli.check import check
+from relevo.cli.fmt import fmt
+from relevo.cli.pair import pair
+from relevo.config import Severity
+from relevo.daemon.config.configuration import compile_file
+from relevo.daemon.config.reader import read_apart
+from relevo.non_utf8 import bytes_of, text_of
+from relevo.wire.vrrp import secret_of
+from tests.unit.config.compile_shortcuts import compiled, messages, rendered
+
+TEXT = """\
+vrrp_instance VI_1 {
+    state MASTER
+    interface eth0
+    virtual_router_id 5
+    priority 150
+    authentication {
+        auth_type PASS
+        auth_pass secret
+    }
+    virtual_ipaddress {
+        192.0.2.10/24
+    }
+}
+"""
+PEER = TEXT.replace("MASTER", "BACKUP").replace("150", "100")
+WAYS = {
+    "plain": str.encode,
+    "with a mark": lambda text: codecs.BOM_UTF8 + text.encode(),
+    "Windows": lambda text: text.replace("\n", "\r\n").encode(),
+    "old Mac": lambda text: text.replace("\n", "\r").encode(),
+    "UTF-16": lambda text: codecs.BOM_UTF16_LE + text.replace("\n", "\r\n").encode("utf-16-le"),
+    "Latin-1": lambda text: text.replace("secret", "größe").encode("latin-1"),
+}
+ways = pytest.mark.parametrize("saved", WAYS.values(), ids=WAYS)
+
+
+@ways
+def test_however_a_file_is_saved_its_meaning_and_its_bytes_stay(tmp_path, saved):
+    file = tmp_path / "k.conf"
+    file.write_bytes(saved(TEXT))
+    (instance,) = compile_file(str(file), "", None).configuration.vrrp_instances
+    assert (instance.name, instance.priority, len(instance.addresses)) == ("VI_1", 150, 1)
+    run = CliRunner().invoke
+    assert run(fmt, ["--check", str(file)]).exit_code == 0
+    assert run(fmt, [str(file)]).stdout_bytes == saved(TEXT)
+    assert run(pair, [str(file)]).stdout_bytes == saved(PEER)
+    file.write_bytes(saved(TEXT.replace("    ", "  ")))
+    assert run(fmt, ["-w", str(file)]).exit_code == 0
+    assert file.read_bytes() == saved(TEXT)
+
+
+@ways
+def test_an_included_file_is_read_like_the_main_one(tmp_path, saved):
+    (tmp_path / "part").write_bytes(saved(TEXT))
+    (tmp_path / "k.conf").write_bytes(saved("include part\n"))
+    (instance,) = compile_file(str(tmp_path / "k.conf"), "", None).configuration.vrrp_instances
+    assert instance.priority == 150
+
+
+def test_a_password_that_is_no_utf_8_is_sent_as_it_is_written(tmp_path):
+    file = tmp_path / "k.conf"
+    file.write_bytes(TEXT.replace("secret", "grün").encode("latin-1"))
+    reading = read_apart(str(file), "", strict=False)
+    assert secret_of(reading.configuration.vrrp_instances[0]) == b"gr\xfcn\0\0\0\0"
+    assert ["auth_pass" in finding for finding in reading.findings if ":8:19: note" in finding] == [True]
+
+
+def test_folders_and_the_environment_may_have_any_bytes(tmp_path, monkeypatch):
+    folder = os.fsdecode(bytes(tmp_path) + b"/B\xfcro")
+    os.mkdir(folder)
+    monkeypatch.setitem(os.environb, b"NODE", b"L\xfcB")
+    with open(f"{folder}/k.conf", "w") as file:
+        file.write("global_defs {\nrouter_id ${_ENV NODE}\nstartup_script ${_PWD}/x\nnonsense\n}\ninclude ${_PWD}/*.part\n")
+    with open(f"{folder}/one.part", "w") as file:
+        file.write(TEXT)
+    found = json.loads(CliRunner().invoke(check, ["--offline", "-j", f"{folder}/k.conf"]).stdout_bytes)
+    assert {bytes_of(each["file"]) for each in found} == {os.fsencode(f"{folder}/k.conf")}
+    reading = read_apart(f"{folder}/k.conf", "", strict=False)
+    known = reading.configuration.global_defs
+    assert (reading.error, bytes_of(known.router_id)) == ("", b"L\xfcB")
+    assert known.processes.startup_script is not None
+    assert bytes_of(known.processes.startup_script.argv[0]) == bytes(tmp_path) + b"/B\xfcro/x"
+    assert [each.name for each in reading.configuration.vrrp_instances] == ["VI_1"]
+
+
+def test_a_byte_that_is_no_utf_8_is_reported_at_its_word_and_not_in_a_comment():
+    found = compiled(text_of(TEXT.replace("VI_1", "Büro").replace("{", "{ # für", 1).encode("latin-1")))
+    (finding,) = found.findings.in_order()
+    assert (finding.severity, finding.place.line, finding.place.column) == (Severity.NOTE, 1, 15)
+    assert "'vrrp_instance' has a byte that is no UTF-8" in finding.message
+    assert not compiled(text_of(TEXT.replace("{", "{ # für", 1).encode("latin-1"))).findings.in_order()
+
+
+def test_a_quotation_mark_of_a_text_processor_groups_no_words():
+    found = compiled("vrrp_script x {\nscript \u201c/bin/true a\u201d # \u201cwhy\u201d\n}\n" + TEXT)
+    assert 'note: \u201c is a part of the word, in keepalived too: only " groups words' in messages(found)
+    assert not compiled(TEXT.replace("{", "{ # \u201cwhy\u201d", 1)).findings.in_order()
+
+
+def test_joined_files_have_marks_inside():
+    found = compiled(f"\ufeffglobal_defs {{\nrouter_id A\n}}\n\ufeff{TEXT}")
+    assert [instance.name for instance in found.configuration.vrrp_instances] == ["VI_1"]
+    assert [(each.severity, each.place.line) for each in found.findings.in_order()] == [(Severity.NOTE, 1), (Severity.NOTE, 4)]
+
+
+def test_a_control_character_stays_in_no_name_and_reaches_no_terminal():
+    found = compiled(TEXT.replace("VI_1", '"VI\x1b]0;title\x07\r"'))
+    assert found.configuration.vrrp_instances[0].name == "VI\N{REPLACEMENT CHARACTER}]0;title" + 2 * "\N{REPLACEMENT CHARACTER}"
+    assert messages(found) == [r"warning: control character \x1b in a word: � is used"]
+    assert rendered(found).replace("\n", "").isprintable()
+    (instance,) = compiled(TEXT.replace("secret", "a\x01b")).configuration.vrrp_instances
+    assert secret_of(instance)[:3] == b"a\x01b"
+
+
+def test_commands_print_in_any_encoding_and_steer_no_terminal(monkeypatch):
+    printed = io.BytesIO()
+    for name in ("stdout", "stderr"):
+        monkeypatch.setattr(sys, name, io.TextIOWrapper(printed, "latin-1"))
+    output.use_any_encoding()
+    output.echo("Büro \x1b[2J: 1 → 2 ∞")
+    output.echo("\x1b[31mDOWN\x1b[0m \x1b]0;title\x07", styled=True)
+    sys.stdout.flush()
+    assert printed.getvalue() == b"B\xfcro \\x1b[2J: 1 -> 2 \\u221e\nDOWN \\x1b]0;title\\x07\n"

@@ -1,0 +1,120 @@
+"""What ``relevo check`` says, with ``--offline`` too, of files that are right and hardly meant."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from relevo.cli.check import check
+from relevo.config import compile_text
+from tests.unit.daemon.config.test_preflight import INSTANCE, SERVICE, found, places
+
+STRICT = "global_defs {\nvrrp_strict\n%s\n}\n"
+DEAF = "drops every packet for 192.0.2.1 of 'A': nobody reaches a service of the master there"
+SERVED = SERVICE % (80, "NAT", 80, "")
+
+
+def instance(more: str = "") -> str:
+    return INSTANCE % ("A", "eth0", 1, "192.0.2.1", more)
+
+
+def said(tmp_path: Path, text: str) -> list[tuple[str, str]]:
+    assert not compile_text(text, "f").findings, "keepalived -t and relevo run --strict pass the file"
+    return places(found(tmp_path, text, "--offline"), text)
+
+
+@pytest.mark.parametrize(
+    ("text", "word"),
+    [
+        (STRICT % "" + instance(), "vrrp_strict"),
+        (instance("strict_mode"), "strict_mode"),
+        (STRICT % "data_plane proxy" + instance() + SERVED, "vrrp_strict"),
+        (STRICT % "lvs_sync_daemon eth0 A" + instance() + SERVED, ""),
+        (STRICT % "" + instance("no_accept"), ""),
+        (STRICT % "" + instance("version 3\naccept"), ""),
+        (STRICT % "" + instance("state MASTER\npriority 255"), ""),
+        (STRICT % "" + instance("strict_mode off"), ""),
+    ],
+)
+def test_an_address_that_strict_mode_makes_deaf_is_named(tmp_path: Path, text: str, word: str) -> None:
+    assert said(tmp_path, text) == [(word, f"{word} {DEAF}")] * bool(word)
+
+
+@pytest.mark.parametrize(
+    ("more", "weight", "count"),
+    [
+        ("nopreempt", 2, 1),
+        ("nopreempt", 0, 0),
+        ("", 2, 0),
+        ("nopreempt\npreempt_failing_master", 2, 0),
+        ("nopreempt\npreempt_failing_master\npriority 1", -2, 1),
+    ],
+)
+def test_a_weight_beside_nopreempt_is_named(tmp_path: Path, more: str, weight: int, count: int) -> None:
+    text = instance(f"{more}\ntrack_interface {{\neth1 weight {weight}\n}}")
+    message = "the weight of 'eth1' moves nothing beside nopreempt: the address of 'A' stays on a master where it fails"
+    assert said(tmp_path, text) == [("eth1", message)] * count
+
+
+@pytest.mark.parametrize(
+    ("plane", "port", "kind", "server", "count"),
+    [
+        ("ebpf", 25, "FULLNAT", "", 1),
+        ("proxy", 25, "NAT", "", 1),
+        ("proxy", 25, "NAT", "proxy_protocol v2", 0),
+        ("ebpf", 25, "NAT", "", 0),
+        ("ebpf", 80, "FULLNAT", "", 0),
+    ],
+)
+def test_a_mail_server_that_sees_only_the_director_gets_a_note(
+    tmp_path: Path, plane: str, port: int, kind: str, server: str, count: int
+) -> None:
+    findings = found(tmp_path, f"global_defs {{\ndata_plane {plane}\n}}\n" + SERVICE % (port, kind, port, server), "--offline")
+    assert [(finding["severity"], "relays" in finding["message"]) for finding in findings] == [("note", True)] * count
+
+
+OTHER = INSTANCE % ("B", "eth1", 2, "198.51.100.1", "")
+ADVICE = "write lvs_sync_daemon eth0 A into global_defs of both nodes"
+
+
+@pytest.mark.parametrize(
+    ("text", "hints"),
+    [
+        (instance() + SERVED, [ADVICE]),
+        (OTHER + instance() + SERVED + SERVICE % (81, "DR", 81, ""), [ADVICE]),
+        (
+            instance() + SERVICE % (80, "FULLNAT", 80, ""),
+            [f"{ADVICE}; it hands over those of NAT, DR and TUN, and none of FULLNAT"],
+        ),
+        ("global_defs {\nlvs_sync_daemon eth0 A\n}\n" + instance() + SERVED, []),
+        (instance("lvs_sync_daemon_interface eth0") + SERVED, []),
+        ("global_defs {\ndata_plane proxy\n}\n" + instance() + SERVED, []),
+        (instance(), []),
+        (SERVED, []),
+    ],
+)
+def test_a_pair_without_synchronisation_gets_a_note(tmp_path: Path, text: str, hints: list[str]) -> None:
+    notes = [finding for finding in found(tmp_path, text, "--offline") if "no lvs_sync_daemon" in finding["message"]]
+    assert [(note["severity"], note["hint"]) for note in notes] == [("note", hint) for hint in hints]
+
+
+@pytest.mark.parametrize("options", [(), ("--strict",)])
+def test_that_note_changes_no_exit_status(tmp_path: Path, options: tuple[str, ...]) -> None:
+    (file := tmp_path / "file").write_text(instance() + SERVED)
+    checked = CliRunner().invoke(check, ["--offline", *options, str(file)])
+    assert (checked.exit_code, checked.stdout.endswith(": 1 note\n")) == (0, True)
+
+
+@pytest.mark.parametrize(("version", "notes"), [("v2", 1), ("off", 0)])
+def test_a_sorry_server_beside_proxy_protocol_gets_a_note_that_fails_no_check(tmp_path: Path, version: str, notes: int) -> None:
+    lines = f"protocol TCP\nproxy_protocol {version}\nsorry_server 10.0.0.9 80\nreal_server 10.0.0.1 80 {{\n}}\n"
+    (file := tmp_path / "file").write_text(f"virtual_server 192.0.2.1 80 {{\nlb_algo rr\nlb_kind NAT\n{lines}}}\n")
+    checked = CliRunner().invoke(check, ["--offline", "--strict", str(file)])
+    assert (checked.exit_code, checked.stderr.count("the sorry server gets no PROXY header")) == (0, notes)
+
+
+def test_a_database_that_would_ban_all_its_clients_at_once_gets_a_note_whatever_the_port_in_front(tmp_path: Path) -> None:
+    (note,) = found(tmp_path, "global_defs {\ndata_plane proxy\n}\n" + SERVICE % (6446, "NAT", 3306, ""), "--offline")
+    assert (note["severity"], "max_connect_errors shuts everybody out" in note["message"]) == ("note", True)

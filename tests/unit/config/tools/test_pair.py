@@ -1,0 +1,228 @@
+"""``peer_of``: the other node's file, in meaning and to the letter."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+from hypothesis import given
+from hypothesis import strategies as st
+
+from relevo.cli.pair import pair
+from relevo.config import Included, Severity, Surroundings, compile_text
+from relevo.config.tools.pair import other_name, peer_of
+from relevo.observe.config_diff import differences
+
+EXAMPLES = Path(__file__).parents[4] / "examples"
+INSTANCE = "vrrp_instance V {{\n  interface eth0\n  virtual_router_id 1\n{}\n  virtual_ipaddress {{\n    10.0.0.1\n  }}\n}}\n"
+
+
+def instance(text: str):
+    (found,) = compile_text(text, "f").configuration.vrrp_instances
+    return found
+
+
+def messages(text: str) -> list[str]:
+    return [finding.message for finding in peer_of(text, "f").findings.in_order()]
+
+
+@pytest.mark.parametrize(
+    ("one", "other"),
+    [
+        ("two-node-nat/master", "two-node-nat/backup"),
+        ("two-node-nat/backup", "two-node-nat/master"),
+        ("track-script/master", "track-script/backup"),
+    ],
+)
+def test_the_examples_are_pairs_to_the_letter(one, other):
+    texts = [(EXAMPLES / f"{name}.conf").read_text() for name in (one, other)]
+    assert differences(*(compile_text(text, "f").configuration for text in (peer_of(texts[0], "f").text, texts[1]))) == []
+
+
+@pytest.mark.parametrize(
+    ("body", "expected"),
+    [
+        ("state MASTER\npriority 150", (False, 100)),
+        ("state BACKUP\npriority 100", (True, 150)),
+        ("state MASTER", (False, 50)),
+        ("", (False, 150)),
+        ("priority 200", (False, 150)),
+        ("state MASTER\npriority 255", (False, 205)),
+        ("state MASTER\npriority 20", (False, 1)),
+        ("state BACKUP\nnopreempt\npriority 150", (False, 100)),
+        ("state MASTER\nnopreempt\npriority 150", (False, 100)),
+        ("state BACKUP\npriority 90 # low", (True, 140)),
+    ],
+)
+def test_roles_and_priorities_change_places(body, expected):
+    found = instance(peer_of(INSTANCE.format(body), "f").text)
+    assert (found.starts_as_master, found.priority) == expected
+
+
+def test_unicast_addresses_change_places():
+    text = INSTANCE.format("unicast_src_ip 10.0.0.2 # mine\nunicast_peer {\n10.0.0.3 # yours\n10.0.0.4\n}")
+    made = peer_of(text, "f").text
+    found = instance(made)
+    assert (found.source_address, found.unicast_peers) == ("10.0.0.3", ("10.0.0.2", "10.0.0.4"))
+    assert "10.0.0.3 # mine" in made, "comments stay"
+
+
+def test_words_that_are_no_addresses_change_places_too():
+    made = peer_of(INSTANCE.format("unicast_src_ip left\nunicast_peer {\nright\n}"), "f").text
+    assert "unicast_src_ip right\nunicast_peer {\nleft\n}" in made
+
+
+@pytest.mark.parametrize(
+    ("body", "message"),
+    [
+        ("unicast_peer {\n10.0.0.3\n}", "without unicast_src_ip this node's address is not known"),
+        ("unicast_src_ip 10.0.0.3\nunicast_peer {\n10.0.0.3\n}", "the first peer is this node itself"),
+        ("mcast_src_ip 10.0.0.2", "mcast_src_ip 10.0.0.2 is an address of this node: the peer's file needs another one"),
+    ],
+)
+def test_what_only_the_administrator_knows_is_said(body, message):
+    assert messages(INSTANCE.format(body)) == [message]
+
+
+def test_included_and_defined_lines_are_named_and_left_as_they_are():
+    shared = INSTANCE.format("  include role")
+
+    def reader(pattern, including):
+        return [Included("role", "state MASTER\npriority 150\n")]
+
+    made = peer_of(shared, "f", reader)
+    assert made.text == shared
+    assert len(made.findings) == 2
+    assert messages("$P=150\n" + INSTANCE.format("priority $P")) == [
+        "the peer needs '100' here, but the line is included or defined elsewhere"
+    ]
+
+
+def test_the_priority_that_an_included_instance_lacks_is_not_written_into_another_block():
+    text = "include role\nglobal_defs {\n}\n"
+    made = peer_of(text, "f", lambda pattern, including: [Included("role", INSTANCE.format(""))])
+    assert made.text == text
+    assert [finding.message for finding in made.findings] == [
+        "the peer needs 'priority 150' here, but the line is included or defined elsewhere"
+    ]
+
+
+def test_a_name_with_blanks_keeps_its_quotes():
+    assert peer_of('global_defs {\nrouter_id "gate 1"\n}', "f").text == 'global_defs {\nrouter_id "gate 2"\n}'
+
+
+@pytest.mark.parametrize(
+    ("name", "expected"),
+    [
+        ("LVS_EXAMPLE_01", "LVS_EXAMPLE_02"), ("lb2", "lb1"), ("lb0", "lb1"), ("node10", "node9"), ("DIRECTOR_A", "DIRECTOR_B"),
+        ("lb-master", "lb-backup"), ("LB_PRIMARY", "LB_SECONDARY"), ("gate", "gate-2"), ("", "-2"),
+    ],
+)  # fmt: skip
+def test_the_other_node_has_another_name(name, expected):
+    assert other_name(name) == expected
+
+
+@given(st.text(max_size=30))
+def test_a_name_is_never_kept(name):
+    assert other_name(name) != name
+
+
+def test_lines_of_one_node_alone_are_left_as_they_are():
+    text = INSTANCE.format("@a priority 150\n@b priority 100\n@a unicast_src_ip 10.0.0.2\nunicast_peer {\n10.0.0.3\n}")
+    made = peer_of(text, "f", surroundings=Surroundings(config_id="a"))
+    assert "@a priority 150\n@b priority 100\n@a unicast_src_ip 10.0.0.2" in made.text
+    assert [found.severity for found in made.findings.items] == [Severity.WARNING] * 2
+
+
+def test_the_command_can_be_told_for_which_node_the_file_is_read(tmp_path):
+    file = tmp_path / "a.conf"
+    file.write_text(INSTANCE.format("@a priority 150"))
+    made = [CliRunner().invoke(pair, ["-i", name, str(file)]).stdout for name in ("a", "b")]
+    assert [text.count("priority") for text in made] == [1, 2], "node b has none yet"
+
+
+WORDS = st.sampled_from(
+    [
+        "state",
+        "MASTER",
+        "priority",
+        "150",
+        "unicast_src_ip",
+        "unicast_peer",
+        "{",
+        "}",
+        "10.0.0.1",
+        "peer",
+        "\n",
+        '"',
+        "#",
+        "$A",
+        "$A=1",
+    ]
+)
+
+
+@given(st.lists(WORDS, max_size=30).map(" ".join))
+def test_no_text_raises(text):
+    peer_of(f"vrrp_instance V {{\n{text}\n}}\n", "f")
+
+
+CHECKED = "virtual_server 10.0.0.1 80 {{\nreal_server 10.0.1.1 80 {{\nTCP_CHECK {{\n{}\n}}\n}}\n}}\n"
+UNICAST = INSTANCE.format("unicast_src_ip 10.0.0.2\nunicast_peer {\n10.0.0.3\n}")
+OF_ONE_NODE = [
+    "web {{\nlisten {} 9112\n}}\n",
+    CHECKED.replace("{}", "bindto {}"),
+    "bfd_instance B {{\nsource_ip {}\n}}\n",
+    "bfd_instance B {{\nneighbor_ip {}\n}}\n",
+    "global_defs {{\nlvs_sync_daemon eth0 V peer {}\n}}\n",
+    "static_ipaddress {{\n{}/24 dev eth0\n}}\n",
+    "static_routes {{\n10.9.0.0/16 via 10.0.0.254 src {}\n}}\n",
+    "local_address_group G {{\n{}\n}}\n",
+]
+
+
+@pytest.mark.parametrize("block", OF_ONE_NODE)
+def test_an_address_of_one_node_is_exchanged_where_the_file_tells_the_other_and_else_named(block):
+    for known in (UNICAST, "global_defs {\ndirectors 10.0.0.2 10.0.0.3\n}\n"):
+        peer = peer_of(known + block.format("10.0.0.2"), "f")
+        assert peer.text.endswith(block.format("10.0.0.3"))
+        assert not peer.findings
+    (message,) = messages(UNICAST + block.format("10.0.7.2"))
+    assert "10.0.7.2" in message
+
+
+@pytest.mark.parametrize("address", ["10.0.0.1", "127.0.0.1", "0.0.0.0", "::"])
+def test_an_address_that_both_nodes_may_have_stays(address):
+    block = f"web {{\nlisten {address}\n}}\n"
+    peer = peer_of(UNICAST + block, "f")
+    assert peer.text.endswith(block)
+    assert not peer.findings
+
+
+def test_names_of_the_node_are_exchanged_and_its_files_named():
+    text = (
+        "global_defs {{\nrouter_id {0}\nsmtp_helo_name {0}.example.com\nnotification_email_from {0}@example.com\n}}\n"
+        "web {{\nhost_name {0}.example.com lb10\ncertificate /etc/lb1.pem\nkey /etc/web.key\n}}\n"
+    )
+    assert peer_of(text.format("lb1"), "f").text == text.format("lb2")
+    assert messages(text.format("lb1")) == [
+        "host_name lb10 may be of this node alone",
+        "certificate /etc/lb1.pem may be of this node alone",
+    ]
+
+
+@pytest.mark.parametrize("body", ["priority 150", "priority 100"])
+def test_a_weight_that_the_new_priorities_outweigh_is_named(body):
+    tracking = body + "\ntrack_interface {{\neth1 weight {}\n}}"
+    assert messages(INSTANCE.format(tracking.format(-20))) == [
+        "when 'eth1' fails, 'V' has priority 130 and the other node 100: the address stays"
+    ]
+    assert messages(INSTANCE.format(tracking.format(-51))) == []
+
+
+def test_a_file_without_directors_is_given_the_line():
+    text = INSTANCE.format("unicast_src_ip 10.0.0.2\nunicast_peer {\n10.0.0.3\n}")
+    assert peer_of(text, "f").lacking == "directors 10.0.0.2 10.0.0.3"
+    peer = peer_of(f"global_defs {{\ndirectors 10.0.0.2 10.0.0.3\n}}\n{text}", "f")
+    assert (peer.lacking, "directors 10.0.0.2 10.0.0.3" in peer.text) == ("", True)

@@ -1,0 +1,26 @@
+"""Checks that are asked once for a plan."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+
+import pytest
+
+from relevo.daemon.balancer import dry_run_checks
+from relevo.fsm.check import Failure
+from relevo.host.files.tls_files import TlsFiles
+from relevo.model import Endpoint, TcpCheck
+from relevo.model.checks import NEVER, SmtpCheck
+
+
+def test_each_check_has_its_result_and_a_silent_server_keeps_no_plan_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(dry_run_checks, "TRIAL_S", 0.5)
+    with socket.create_server(("127.0.0.1", 0)) as silent, socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        checks = [
+            kind(timing=NEVER, connect=Endpoint(*sock.getsockname()), connect_timeout_s=600.0)
+            for kind, sock in ((TcpCheck, silent), (SmtpCheck, silent), (TcpCheck, closed))
+        ]
+        opened, waiting, refused = asyncio.run(dry_run_checks.ask_once(checks, TlsFiles()))
+    assert (opened.passed, waiting, refused.failure) == (True, None, Failure.REFUSED)

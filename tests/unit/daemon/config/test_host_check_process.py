@@ -1,0 +1,68 @@
+"""Plans and reloads have the warnings of ``relevo check`` about this machine, which forbid nothing."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from relevo.daemon.config import load_protocol, reader
+from relevo.daemon.config.candidate import read_while_serving
+from relevo.daemon.config.preflight import Inspection
+from relevo.daemon.options import Options
+from tests.unit.in_process_daemon import Running
+
+DEAF = """\
+global_defs {
+    vrrp_strict
+}
+vrrp_instance V {
+    interface nonesuch0
+    virtual_router_id 1
+    priority 100
+    virtual_ipaddress {
+        192.0.2.1
+    }
+}
+"""
+
+
+def read_strictly(folder: Path) -> load_protocol.Reading:
+    (folder / "file").write_text(DEAF)
+    return asyncio.run(read_while_serving(str(folder / "file"), Options("-", folder, folder, strict=True)))
+
+
+def test_a_token_that_others_may_read_is_named_by_plan_and_reload(running: Running) -> None:
+    token = running.folder / "token"
+    token.write_text("a token that is long enough")
+    token.chmod(0o600)
+    web = f"web {{\nsocket {running.folder}/web.sock\nread_token {token}\n}}\n"
+    assert running.reload(web + running.file.read_text()).findings == []
+    token.chmod(0o644)
+    for command in ("plan", "reload"):
+        ran = running.relevo(command)
+        assert (ran.status, f"{running.file}:3:" in ran.err, "read_token cannot be used" in ran.err) == (0, True, True)
+
+
+def test_pitfalls_and_what_the_machine_lacks_have_their_places_and_pass_strict(tmp_path: Path) -> None:
+    read = read_strictly(tmp_path)
+    deaf, missing = read.findings
+    assert ("file:2:" in deaf, "vrrp_strict drops every packet" in deaf) == (True, True)
+    assert ("file:5:" in missing, "nonesuch0" in missing) == (True, True)
+    assert (read.error, read.blocking, read.status, read.left_out) == ("", "", 0, "")
+    assert reader.read_apart(str(tmp_path / "file"), None, strict=True).findings == ()
+
+
+@pytest.mark.parametrize("fault", [lambda _: time.sleep(3600), lambda _: os._exit(1)], ids=["hangs", "dies"])
+def test_an_inspector_that_fails_costs_its_findings_alone(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: Callable[[Inspection], None]
+) -> None:
+    monkeypatch.setattr(Inspection, "look_for_daemon", fault)
+    monkeypatch.setattr(reader, "INSPECT_S", 0.1)
+    read = read_strictly(tmp_path)
+    assert (read.error, read.blocking, len(read.configuration.vrrp_instances)) == ("", "", 1)
+    assert ["is not known" in finding for finding in read.findings] == [True, False]

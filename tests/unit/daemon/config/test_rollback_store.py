@@ -1,0 +1,127 @@
+"""The way back: what is kept of a configuration, and that it compiles to the same when the files are others."""
+
+from __future__ import annotations
+
+import asyncio
+import stat
+from pathlib import Path
+
+import pytest
+
+from relevo.daemon.config.candidate import read_while_serving
+from relevo.daemon.config.load_protocol import Reading, Texts
+from relevo.daemon.config.reader import read_apart
+from relevo.daemon.config.rollback_store import KeptConfigurations
+from relevo.daemon.options import Options
+from relevo.errors import ControlError
+
+
+class Node:
+    """A file that includes others, and a state folder."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.kept = KeptConfigurations(folder)
+        self.index = self.kept.folder / "index.json"
+        (folder / "d").mkdir()
+        (folder / "main.conf").write_bytes(b"# B\xfcro\ninclude d/*.conf\ninclude nowhere.conf\n")
+
+    def use(self, name: str, comment: str = "") -> Reading:
+        (self.folder / "d" / "a.conf").write_text(f"global_defs {{\n router_id {name}\n}}\n# {comment}\n")
+        reading = read_apart(str(self.folder / "main.conf"), None, strict=False)
+        self.failure = self.kept.keep(reading.texts, reading.configuration)
+        return reading
+
+    def compiled(self, texts: Texts) -> Reading:
+        return asyncio.run(read_while_serving(texts, Options("-", self.folder, self.folder)))
+
+    def former(self) -> str:
+        return self.compiled(self.kept.former().texts).configuration.global_defs.router_id
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Node:
+    return Node(tmp_path)
+
+
+def test_the_former_configuration_is_whole_whatever_became_of_its_files(node: Node) -> None:
+    good, written = node.use("good"), (node.folder / "main.conf").read_bytes()
+    (node.folder / "d" / "b.conf").write_text("vrrp_sync_group G {\n}\n")
+    node.use("bad")
+    (node.folder / "main.conf").unlink()
+    former = KeptConfigurations(node.folder).former()  # as after a restart
+    assert node.compiled(former.texts) == good
+    assert Path(former.copy).read_bytes() == written
+
+
+def test_only_the_daemons_user_reads_the_copies_and_none_stays_longer_than_needed(node: Node) -> None:
+    for name in ("one", "two", "three"):
+        node.use(name)
+    files = list(node.kept.folder.iterdir())
+    assert stat.S_IMODE(node.kept.folder.stat().st_mode) == 0o700
+    assert {stat.S_IMODE(file.stat().st_mode) for file in files} == {0o600}
+    assert not [file for file in files if b"router_id one" in file.read_bytes()]
+
+
+def test_a_reload_that_changes_no_meaning_does_not_cost_the_way_back(node: Node) -> None:
+    node.use("good")
+    node.use("bad")
+    node.use("bad", "why does it fail?")
+    assert node.former() == "good"
+
+
+def test_going_back_twice_does_not_lead_to_the_bad_one(node: Node) -> None:
+    node.use("good")
+    node.use("bad")
+    node.kept.went_back()
+    assert node.former() == "good"
+    node.use("another try")
+    assert node.former() == "good"
+
+
+def test_a_folder_of_a_release_that_kept_nothing_has_no_way_back_yet(node: Node) -> None:
+    node.use("first")
+    with pytest.raises(ControlError, match="no former configuration is kept"):
+        node.kept.former()
+
+
+def test_what_a_later_release_has_kept_stays_as_it_is(node: Node) -> None:
+    node.kept.folder.mkdir()
+    node.index.write_text(later := '{"format": 2, "present": 7}')
+    node.use("one")
+    assert "a later release" in node.failure
+    assert [file.read_text() for file in node.kept.folder.iterdir()] == [later]
+
+
+def test_a_damaged_index_costs_the_way_back_once(node: Node) -> None:
+    node.use("one")
+    node.index.write_text("{")
+    node.use("two")
+    node.use("three")
+    assert node.former() == "two"
+
+
+def test_a_copy_that_is_not_whole_is_not_used(node: Node) -> None:
+    node.use("good")
+    node.use("bad")
+    next(file for file in node.kept.folder.iterdir() if b"good" in file.read_bytes()).write_text("")
+    with pytest.raises(ControlError, match="is not the text that was kept"):
+        node.kept.former()
+
+
+def test_after_a_configuration_that_was_not_kept_no_older_one_passes_for_the_former(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def full(*_: object) -> None:
+        raise OSError(28, "No space left on device")
+
+    node.use("old")
+    node.use("good")
+    monkeypatch.setattr("relevo.daemon.config.rollback_store.write_at_once", full)
+    node.use("bad")
+    with pytest.raises(ControlError, match="No space left"):
+        node.kept.former()
+
+
+def test_an_include_that_was_not_kept_refuses_the_whole(node: Node) -> None:
+    assert "not among the files that were kept" in node.compiled(Texts(node.use("good").texts.files[:1])).error

@@ -1,0 +1,102 @@
+"""Events outlive their daemon, and the next one says how that ended."""
+
+import asyncio
+import time
+
+import pytest
+
+from relevo.api import schema
+from relevo.daemon.control import event_files
+from relevo.daemon.control.event_persistence import KeptEvents
+from relevo.model.reason import in_words
+from relevo.observe.event_history import EventKind
+from tests.unit.daemon.fake_daemon import House
+
+
+def live(folder, life=lambda record: None, request=None):
+    """Run a daemon; return it, and what it answers at its end."""
+
+    async def work():
+        house = House(folder)
+        house.record.add(EventKind.DAEMON, "relevo", "started")
+        KeptEvents(house).start()
+        life(house.record)
+        await asyncio.sleep(0)
+        return house, (await house.record.answer(request or schema.Events(limit=0, since_at=0.0))).events
+
+    return asyncio.run(work())
+
+
+def night(record):
+    record.add(EventKind.INSTANCE, "VI_1", "MASTER", in_words("silent"))
+    record.add(EventKind.SERVER, "web", "DOWN")
+    record.amend("VI_1", in_words("silent"), in_words("cut off"))
+    record.add(EventKind.DAEMON, "relevo", "stopping")
+
+
+def test_a_period_has_the_events_of_the_former_daemon_with_their_best_reasons(tmp_path):
+    live(tmp_path, night)
+    _, events = live(tmp_path)
+    assert [(event.number, event.state, event.reason) for event in events] == [
+        (0, "started", ""),
+        (0, "MASTER", "cut off"),
+        (0, "DOWN", ""),
+        (0, "stopping", ""),
+        (1, "started", ""),
+    ]
+    assert live(tmp_path, request=schema.Events(since_at=events[1].at, until_at=events[2].at))[1] == events[1:3]
+
+
+def test_who_follows_numbers_gets_no_event_twice(tmp_path):
+    live(tmp_path, night)
+    assert [event.number for event in live(tmp_path, request=schema.Events())[1]] == [1]
+
+
+@pytest.mark.parametrize(
+    ("boot", "cause"), [("first", "its daemon was killed, or crashed"), ("second", "its machine went down without a stop")]
+)
+def test_a_daemon_that_did_not_stop_is_said_to_have_died(tmp_path, monkeypatch, boot, cause):
+    monkeypatch.setattr(event_files, "BOOT", tmp_path / "boot_id")
+    event_files.BOOT.write_text("first")
+    live(tmp_path)
+    event_files.BOOT.write_text(boot)
+    house, events = live(tmp_path)
+    assert (events[-1].state, events[-1].reason, str(house.news[0].death)) == ("had died", cause, cause)
+
+
+def test_a_torn_line_costs_itself_alone(tmp_path):
+    live(tmp_path, night)
+    with (tmp_path / "events.jsonl").open("ab") as file:
+        file.write(b'\xff\n{"run": 1, "bo')
+    live(tmp_path, night)
+    assert [event.state for event in live(tmp_path)[1]].count("started") == 3
+
+
+def test_servers_push_no_takeover_out_and_the_files_do_not_grow(tmp_path, monkeypatch):
+    monkeypatch.setattr(event_files, "MAX_FILE", 4000)
+    live(tmp_path, night)
+    for _ in range(3):
+        live(tmp_path, lambda record: [record.add(EventKind.SERVER, "web", "UP") for _ in range(40)])
+    states = [event.state for event in live(tmp_path)[1]]
+    assert ("MASTER" in states, states.count("UP")) == (True, 40)
+
+
+def test_a_folder_that_cannot_be_written_is_a_condition(tmp_path):
+    house, events = live(tmp_path / "gone")
+    assert [condition.kind for condition in house.ledger.present()] == ["state_not_kept"]
+    assert [event.state for event in events] == ["started"]
+
+
+def test_a_clock_that_is_set_back_is_an_event_and_hides_none(tmp_path, monkeypatch):
+    real = time.time
+
+    def life(record):
+        monkeypatch.setattr(time, "time", lambda: real() - 3600.5)
+        record.add(EventKind.INSTANCE, "VI_1", "MASTER")
+
+    _, events = live(tmp_path, life)
+    assert [(event.state, event.reason[:17]) for event in events] == [
+        ("started", ""),
+        ("set", "back by 1 h 0 min"),
+        ("MASTER", ""),
+    ]

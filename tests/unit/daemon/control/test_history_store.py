@@ -1,0 +1,40 @@
+"""Questions for events: which ones are the answer, and when it comes."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from relevo.api.schema import Events
+from relevo.daemon.control.history_store import Record
+from relevo.observe.event_history import EventKind
+
+
+@pytest.mark.parametrize(
+    ("request_", "names"),
+    [
+        (Events(), "abc"),
+        (Events(limit=2), "bc"),
+        (Events(limit=0), "abc"),
+        (Events(limit=-1), "abc"),
+        (Events(after=1), "bc"),
+        (Events(after=1, limit=1), "b"),
+        (Events(after=3), ""),
+        (Events(after=2, wait_s=30), "c"),
+        (Events(after=3, wait_s=30), "d"),
+        (Events(after=4, wait_s=30), "abc"),
+        (Events(after=2, started_at=1.0), "abc"),
+    ],
+)
+def test_who_knows_every_event_may_wait_and_who_followed_another_daemon_gets_all(request_: Events, names: str) -> None:
+    async def ask() -> str:
+        record = Record()
+        for name in "abc":
+            record.add(EventKind.INSTANCE, name, "MASTER")
+        asyncio.get_running_loop().call_soon(record.add, EventKind.INSTANCE, "d", "MASTER")
+        answer = await record.answer(request_)
+        assert answer.started_at == record.started_at
+        return "".join(event.name for event in answer.events)
+
+    assert asyncio.run(ask()) == names

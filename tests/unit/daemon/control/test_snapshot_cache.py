@@ -1,0 +1,120 @@
+"""A snapshot is collected once for all who ask meanwhile, and never before they ask."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from relevo.daemon.control import snapshot_cache
+from relevo.daemon.control.snapshot_cache import Shared
+
+
+@pytest.mark.parametrize(("hangs_s", "later_get"), [(3600.0, 2), (0.0, 1)])
+def test_who_asks_together_gets_the_same_and_who_asks_later_something_newer_unless_it_hung(monkeypatch, hangs_s, later_get):
+    monkeypatch.setattr(snapshot_cache, "HANGS_S", hangs_s)
+
+    async def work() -> None:
+        begun, gate = 0, asyncio.Event()
+
+        async def collect() -> int:
+            nonlocal begun
+            begun += 1
+            number = begun
+            await gate.wait()
+            return number
+
+        snapshots = Shared(collect)
+        first = [asyncio.create_task(snapshots.get()) for _ in range(5)]
+        while not begun:
+            await asyncio.sleep(0)
+        later = [asyncio.create_task(snapshots.get()) for _ in range(5)]  # the first has begun: it may know nothing of these
+        for _ in range(10):
+            await asyncio.sleep(0)
+        assert begun == 1
+        gate.set()
+        assert await asyncio.gather(*first) == [1] * 5
+        assert await asyncio.gather(*later) == [later_get] * 5
+        assert await snapshots.get() == later_get + 1
+
+    asyncio.run(work())
+
+
+def test_who_is_content_with_something_older_gets_it_without_a_pause(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(snapshot_cache, "LONGEST_PAUSE_S", 3600.0)
+    monkeypatch.setattr(snapshot_cache, "PAUSE", 10**9)
+
+    async def work() -> None:
+        begun, gate = 0, asyncio.Event()
+
+        async def collect() -> int:
+            nonlocal begun
+            begun += 1
+            await gate.wait()
+            return begun
+
+        snapshots = Shared(collect)
+        first = asyncio.create_task(snapshots.get())
+        while not begun:
+            await asyncio.sleep(0)
+        joining = asyncio.create_task(snapshots.get(60.0))
+        gate.set()
+        async with asyncio.timeout(10):
+            assert await asyncio.gather(first, joining) == [1, 1]
+            assert await snapshots.get(60.0) == 1
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(0.01):
+                await snapshots.get(1e-9)
+
+    asyncio.run(work())
+
+
+def test_a_collection_that_takes_long_has_a_pause_behind_it() -> None:
+    async def work() -> float:
+        async def collect() -> None:
+            await asyncio.sleep(0.01)
+
+        snapshots = Shared(collect)
+        loop = asyncio.get_running_loop()
+        await snapshots.get()
+        begun = loop.time()
+        await snapshots.get()
+        return loop.time() - begun
+
+    assert asyncio.run(work()) >= 0.19
+
+
+@pytest.mark.parametrize("age_s", [0.0, 60.0])
+def test_a_collection_that_fails_fails_for_those_who_wait_for_it_alone(age_s: float, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(snapshot_cache, "PAUSE", 0)
+
+    async def work() -> None:
+        results = [RuntimeError("once"), None]
+
+        async def collect() -> str:
+            error = results.pop(0)
+            if error is not None:
+                raise error
+            return "fine"
+
+        snapshots = Shared(collect)
+        with pytest.raises(RuntimeError, match="once"):
+            await snapshots.get()
+        assert await snapshots.get(age_s) == "fine"
+
+    asyncio.run(work())
+
+
+def test_a_client_that_leaves_takes_nothing_from_the_others() -> None:
+    async def work() -> None:
+        async def collect() -> str:
+            await asyncio.sleep(0.02)
+            return "fine"
+
+        snapshots = Shared(collect)
+        one, other = asyncio.create_task(snapshots.get()), asyncio.create_task(snapshots.get())
+        await asyncio.sleep(0.005)
+        one.cancel()
+        assert await other == "fine"
+
+    asyncio.run(work())

@@ -1,0 +1,69 @@
+"""A daemon for a part that is tested alone: it notes what the part says."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, cast
+
+from relevo.daemon.channel import Questions
+from relevo.daemon.child import Process
+from relevo.daemon.component import Daemon
+from relevo.daemon.options import Options
+from relevo.fsm.reporting import Said
+from relevo.model import Configuration
+from relevo.planes.registry import Choice
+
+
+class House(Daemon):
+    """Stands in for the supervisor. ``other`` is what ``find`` finds."""
+
+    def __init__(self, folder: Path, other: Any = None) -> None:
+        super().__init__(Options("-", folder, folder), Configuration())
+        self.plane = Choice("memory", "")
+        self.starting = False
+        self.other = other
+        self.lines: list[str] = []
+        self.news: list[Any] = []
+        self.reloads = 0
+        self.reloaded = asyncio.Event()
+
+    def log(self, text: str, severity: int = 0, process: str = "") -> None:
+        self.lines.append(text)
+
+    def tell(self, news: object) -> None:
+        if not isinstance(news, Said):  # those are in ``lines``, and in the ledger
+            self.news.append(news)
+
+    def find(self, kind: type[Any]) -> Any:
+        return self.other
+
+    def reload(self, *, former: bool = False) -> Any:
+        self.reloads += 1
+        self.reloaded.set()
+        return asyncio.sleep(0, "")
+
+
+class Told:
+    """Stands in for a running process, and its channel: it notes what is sent."""
+
+    def __init__(self, pid: int = 1) -> None:
+        self.pid = pid
+        self.sent: list[Any] = []
+        self.questions: Questions[Any] = Questions()
+        self.started = 0.0
+        self.closed = False
+        self.channel = self
+
+    def send(self, message: Any) -> None:
+        self.sent.append(message)
+
+    def as_process(self) -> Process:
+        return cast(Process, self)
+
+
+async def until(condition: Callable[[], bool]) -> None:
+    async with asyncio.timeout(10):
+        while not condition():
+            await asyncio.sleep(0.005)

@@ -1,0 +1,114 @@
+"""The list of parts: what each line names is there, and every worker runs for those who need it."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import subprocess
+import sys
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from relevo.config import compile_text
+from relevo.daemon import supervisor as supervisors
+from relevo.daemon.channel import AsyncChannel
+from relevo.daemon.component import Entry, later
+from relevo.daemon.components import PARTS, ROLES
+from relevo.daemon.messages import Ready, Stop
+from relevo.daemon.options import Options
+from relevo.daemon.sandbox import Role, confine
+from relevo.daemon.worker_component import WorkerPart
+from relevo.model import Configuration, GlobalDefs
+from tests.unit.daemon.fake_daemon import House, until
+
+WORKERS = [entry for entry in PARTS if entry.needed is not None]
+SERVICE = "virtual_server 192.0.2.1 80 {{\n protocol TCP\n {} \n}}\n"
+
+
+@pytest.mark.parametrize("entry", WORKERS, ids=lambda entry: entry.name)
+def test_a_line_leads_to_the_part_that_has_it(entry, tmp_path):
+    part = entry.make(House(tmp_path))
+    assert isinstance(part, WorkerPart)
+    assert part.entry is entry
+    assert {role.name for role in entry.roles} == {entry.name}
+
+
+@pytest.mark.parametrize(
+    ("text", "plane", "expected"),
+    [
+        ("", "proxy", []),
+        ("vrrp_instance VI {\n interface lo\n virtual_router_id 1\n}\n", "ipvs", ["director"]),
+        (SERVICE.format("real_server 10.0.0.1 80 {\n}"), "ipvs", ["balancer"]),
+        (SERVICE.format("real_server 10.0.0.1 80 {\n}"), "proxy", ["proxy", "balancer"]),
+        (SERVICE.format("discover dns web.example\n real_server * 80 {\n}"), "ipvs", ["balancer", "discovery"]),
+        ("web {\n listen 127.0.0.1 8080\n}\n", "ipvs", ["web"]),
+    ],
+)
+def test_a_configuration_has_the_workers_that_it_needs_in_the_order_of_their_start(text, plane, expected):
+    configuration = compile_text(text, "a.conf").configuration
+    assert [entry.name for entry in WORKERS if entry.needed(configuration, plane)] == expected
+
+
+def test_roles_are_in_the_order_of_their_users():
+    assert [role.number for role in ROLES] == sorted(role.number for role in ROLES)
+
+
+def test_what_nobody_wants_is_not_in_memory():
+    script = "import sys, relevo.daemon.supervisor\nprint(*(name for name in sys.modules if name.startswith('relevo.')))"
+    loaded = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True).stdout.split()
+    unwanted = ("web", "discovery", "daemon.web.part", "daemon.bgp.part", "daemon.discovery.part", "daemon.proxy.part", "config")
+    assert [name for name in loaded if name.startswith(tuple(f"relevo.{each}" for each in unwanted))] == []
+
+
+# -- a new worker: this is all of it, and a line in the list -----------------------------------------------------------
+
+ROLE = Role("idler", "relevo-idler", 64900, "waits", families=(socket.AF_UNIX,))
+IDLER = Entry(
+    "idler",
+    later("tests.unit.daemon.test_components:IdlerPart"),
+    lambda configuration, _: configuration.global_defs.router_id == "idle",
+    (ROLE,),
+)
+
+
+class IdlerPart(WorkerPart[Stop]):
+    entry, says, hears = IDLER, Ready, Stop
+
+    def body(self) -> Callable[[socket.socket], None]:
+        return serve
+
+
+def serve(sock: socket.socket) -> None:
+    channel: AsyncChannel[Stop] = AsyncChannel(sock, Stop, worker=True)
+    confine(ROLE)
+
+    async def run() -> None:
+        await channel.open()
+        channel.send(Ready())
+        await anext(channel.messages(), None)
+
+    asyncio.run(run())
+
+
+def test_a_new_worker_needs_its_folder_and_a_line(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It is started, listed, replaced when it dies, and ended, though nothing else in the daemon has its name."""
+    monkeypatch.setattr(supervisors, "PARTS", (*PARTS, IDLER))
+    idle = Configuration(global_defs=GlobalDefs(router_id="idle"))
+
+    async def work() -> None:
+        supervisor = supervisors.Supervisor(Options("-", tmp_path, tmp_path), Configuration())
+        supervisor.starting = False
+        assert [step.name for step in (await supervisor._use(idle)).steps] == ["idler"]
+        part = supervisor.find(IdlerPart)
+        (first,) = (await supervisor.snapshot()).workers
+        await until(lambda: part._ready)
+        part.hurry()
+        await until(lambda: part.process is not None and part.process.pid != first.pid)
+        (second,) = (await supervisor.snapshot()).workers
+        assert (first.role, first.restarts, second.restarts) == ("idler", 0, 1)
+        await supervisor._use(Configuration())
+        await until(lambda: part.process is None)
+
+    asyncio.run(work())

@@ -1,0 +1,192 @@
+"""The table of privileges, tried out: an intruder in each role, as root and as an ordinary user."""
+
+from __future__ import annotations
+
+import ast
+import importlib.util
+import os
+import pkgutil
+import re
+import socket
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from relevo import config, model
+from relevo.daemon import mail, sandbox
+from relevo.daemon.components import ROLES, SUPERVISOR
+from relevo.daemon.config.compiler import COMPILER
+from relevo.daemon.sandbox import Role, confine, identity
+from relevo.host import libc
+from relevo.host.processes import landlock, privileges, seccomp
+from relevo.host.processes.landlock import READ
+from tests.forked import in_child
+from tests.sandbox_escape_attempts import attempts, files_in
+
+NOT_COMPILED = ("relevo.config.tools.formatting", "relevo.config.tools.pair", "relevo.config.tools.text_edits")
+"""Modules of commands, which no daemon uses."""
+USER = 65533
+"""An ordinary user for tests that run as root."""
+
+pytestmark = pytest.mark.skipif(
+    landlock.version() < landlock.SCOPES_SINCE or not seccomp.available(), reason="needs Landlock with scopes, and libseccomp"
+)
+
+
+@pytest.fixture
+def files() -> Iterator[dict[str, Path]]:
+    with tempfile.TemporaryDirectory() as folder:  # pytest's own is for its user alone
+        Path(folder).chmod(0o755)
+        (Path(folder) / "inside").mkdir()
+        yield files_in(Path(folder) / "inside")
+
+
+@pytest.fixture
+def victim() -> Iterator[int]:
+    with subprocess.Popen(["sleep", "60"]) as process:
+        yield process.pid
+        assert process.poll() is None, "the intruder has killed it"
+        process.kill()
+
+
+def inside(role: Role, files: dict[str, Path], victim: int, *, as_user: bool = False) -> list[str]:
+    """Return what an intruder achieves in a process with this role."""
+    for module in (*sandbox.CODECS, *role.modules):  # the user may not be able to read them
+        importlib.import_module(module)
+    reader, writer = os.pipe()
+    pid = os.fork()
+    if pid == 0:
+        try:
+            if as_user:
+                os.setgroups([])
+                os.setresgid(USER, USER, USER)
+                os.setresuid(USER, USER, USER)
+            done = [f"refused: {each}" for each in confine(role)]
+            wanted = identity(role)
+            done += [f"user {ids}" for ids in ((os.geteuid(), os.getegid()),) if ids != wanted]
+            done += list(attempts(role, files, victim))
+            os.write(writer, "\n".join(done).encode()[:60_000])
+        except BaseException as error:
+            os.write(writer, f"broken: {error!r}".encode())
+        finally:
+            os._exit(0)
+    os.close(writer)
+    with open(reader) as found:
+        text = found.read()
+    os.waitpid(pid, 0)
+    return text.splitlines()
+
+
+@pytest.mark.parametrize("role", ROLES, ids=lambda role: f"{role.name}-{len(role.capabilities)}")
+@pytest.mark.parametrize("as_user", [False, True], ids=["root", "user"])
+def test_an_intruder_achieves_nothing(role: Role, as_user: bool, files: dict[str, Path], victim: int) -> None:
+    if os.geteuid() != 0 and not as_user:
+        pytest.skip("this test is for root")
+    assert inside(role, files, victim, as_user=as_user and os.geteuid() == 0) == []
+    assert files["open"].read_text() == "#!/bin/sh\n"
+
+
+def test_without_confinement_an_intruder_achieves_much(
+    files: dict[str, Path], victim: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The test can fail."""
+    monkeypatch.setattr(landlock, "restrict", os.close)
+    assert {"read a file", "write to a file", "make a file"} <= set(inside(mail.ROLE, files, victim))
+    monkeypatch.undo()
+    monkeypatch.setattr(seccomp, "prepare", lambda *arguments, **named: None)
+    found = inside(COMPILER, files, victim)
+    assert {"fork", "socket of AF_INET", "socket of AF_UNIX"} <= set(found)
+
+
+def late_imports(module: str) -> set[str]:
+    """Return what functions of a module of ours import when they are called."""
+    found = set()
+    source = importlib.util.find_spec(module)
+    assert source is not None
+    assert source.origin is not None
+    for function in ast.walk(ast.parse(Path(source.origin).read_text())):
+        if isinstance(function, ast.FunctionDef | ast.AsyncFunctionDef):
+            for node in ast.walk(function):
+                if isinstance(node, ast.Import):
+                    found |= {each.name for each in node.names}
+                elif isinstance(node, ast.ImportFrom) and node.module is not None:
+                    found.add(node.module)
+    return found
+
+
+def test_what_the_compiler_imports_late_is_imported_before() -> None:
+    rooms = ((config, "relevo.config."), (model, "relevo.model."))
+    names = [each.name for room, prefix in rooms for each in pkgutil.walk_packages(room.__path__, prefix)]
+    late = set().union(*(late_imports(name) for name in names if name not in NOT_COMPILED))
+    late |= {"random"}  # of the surroundings
+    assert late == set(COMPILER.modules)
+
+
+def test_every_role_has_a_user_of_its_own() -> None:
+    names = {role.name: role.user for role in ROLES}
+    numbers = {role.name: role.number for role in ROLES}
+    assert len(set(names.values())) == len(set(numbers.values())) == len(names)
+
+
+def test_every_request_that_a_process_may_make_of_an_interface_is_a_question() -> None:
+    """SIOCG… (netdevice(7)). SIOCETHTOOL asks too, and changes a card for those with CAP_NET_ADMIN."""
+    of_interfaces = {name for name in sandbox.IOCTLS if name.startswith("SIOC")}
+    assert {name for name in of_interfaces if not name.startswith("SIOCG")} == set()
+
+
+def test_what_was_opened_before_stays_usable(tmp_path: Path) -> None:
+    ours, theirs = socket.socketpair()
+    (tmp_path / "file").write_text("content")
+    with open(tmp_path / "file") as file:
+        if os.fork() == 0:
+            confine(COMPILER)
+            theirs.sendall(file.read().encode())
+            os._exit(0)
+    theirs.close()
+    assert ours.recv(100) == b"content"
+    os.wait()
+
+
+def test_files_that_were_given_to_a_role_can_be_read(tmp_path: Path) -> None:
+    (tmp_path / "file").write_text("content")
+    reader, writer = os.pipe()
+    if os.fork() == 0:
+        os.chdir(tmp_path)
+        role = Role("test", "", os.geteuid(), "", calls=sandbox.RUN | sandbox.DESCRIPTORS | sandbox.LOOK)
+        confine(role, ((tmp_path / "file", READ),))
+        os.write(writer, Path("file").read_bytes())
+        os._exit(0)
+    os.close(writer)
+    with open(reader) as found:
+        assert found.read() == "content"
+    os.wait()
+
+
+def test_every_codec_that_the_program_names_is_there_before_files_are_out_of_reach() -> None:
+    """A file read with ``encoding="ascii"`` was "Permission denied" in a daemon that is not root: Python looked for the codec."""
+    sources = Path(config.__file__).parents[1].rglob("*.py")
+    named = {each for path in sources for each in re.findall(r'(?:encoding=|coding\(|code\()"([a-z0-9_-]+)"', path.read_text())}
+    assert {"ascii", "utf-8"} <= named
+    script = (
+        "import codecs, sys\nfrom relevo.daemon.config.compiler import COMPILER, sandbox\nsandbox.confine(COMPILER)\n"
+        "sys.path_importer_cache.clear()\n[codecs.lookup(name) for name in sys.argv[1:]]\n"
+    )
+    done = subprocess.run([sys.executable, "-c", script, *sorted(named)], capture_output=True, text=True, check=False)
+    assert done.stderr == ""
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="not root: workers keep this user")
+def test_workers_that_could_not_be_killed_keep_this_user_and_get_their_files(tmp_path: Path) -> None:
+    def without_cap_kill() -> tuple[int, list[str]]:
+        libc.keep_capabilities(SUPERVISOR - {privileges.CAP_KILL})
+        sandbox._lacking.cache_clear()
+        sandbox.give(mail.ROLE, tmp_path)
+        return identity(mail.ROLE)[0], sandbox.shortcomings(ROLES)[:1]
+
+    os.chown(tmp_path, USER, USER)
+    assert in_child(without_cap_kill) == (0, ["workers keep this user: the daemon lacks CAP_KILL"])
+    assert tmp_path.stat().st_uid == 0

@@ -1,0 +1,237 @@
+"""Forked workers: the loop that they were forked from, what they say, and what becomes of one that cannot start."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import socket
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from relevo.daemon import child, worker_component
+from relevo.daemon.channel import pack
+from relevo.daemon.child import Process, end_of
+from relevo.daemon.vrrp.component import DirectorPart
+from relevo.daemon.vrrp.messages import FromWorker
+from relevo.daemon.worker_component import GivenUp
+from relevo.host.processes import fork as forks
+from relevo.host.processes.fork import fork
+from relevo.host.processes.run_command import Outcome, run_command, wait_by_descriptors
+from relevo.model import Configuration, VrrpInstance
+from relevo.node.vrrp.effects import GroupChanged
+from relevo.node.vrrp.inputs import Synced
+from tests.unit.daemon.fake_daemon import House, Told, until
+
+ONE_INSTANCE = Configuration(vrrp_instances=(VrrpInstance(name="VI", interface="lo", virtual_router_id=1),))
+
+
+def test_a_fork_leaves_the_loop_s_commands_alone(tmp_path: Path) -> None:
+    """The command runs before, during and after the fork, and its end is noticed."""
+    begun, go = tmp_path / "begun", tmp_path / "go"
+
+    async def work() -> Outcome:
+        wait_by_descriptors()
+        script = f"touch {begun}; while ! test -e {go}; do sleep 0.02; done"
+        command = asyncio.create_task(run_command(["/bin/sh", "-c", script], limit_s=30.0))
+        async with asyncio.timeout(20):
+            while not begun.exists():
+                await asyncio.sleep(0.01)
+            pid = fork(lambda: None, "forked", [])
+            assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == 0
+            go.touch()
+            return (await command).outcome
+
+    assert asyncio.run(work()) is Outcome.EXITED
+
+
+def test_a_worker_has_a_loop_of_its_own() -> None:
+    async def work() -> int:
+        wait_by_descriptors()
+        pid = fork(lambda: asyncio.run(asyncio.sleep(0)), "forked", [])
+        return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+
+    assert asyncio.run(work()) == 0
+
+
+def test_a_signal_that_a_child_gets_at_once_is_not_told_to_its_parent(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Who ends a worker that has just begun would end the daemon."""
+    leave = forks._leave_event_loop
+
+    def leave_late() -> None:
+        os.kill(os.getpid(), signal.SIGUSR1)
+        leave()
+
+    monkeypatch.setattr(forks, "_leave_event_loop", leave_late)
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        ours.setblocking(False)
+        theirs.setblocking(False)
+        handler, descriptor = signal.signal(signal.SIGUSR1, lambda *_: None), signal.set_wakeup_fd(theirs.fileno())
+        try:
+            assert os.waitstatus_to_exitcode(os.waitpid(fork(lambda: None, "forked", []), 0)[1]) == 0
+        finally:
+            signal.set_wakeup_fd(descriptor)
+            signal.signal(signal.SIGUSR1, handler)
+        with pytest.raises(BlockingIOError):
+            ours.recv(1)
+
+
+def says(data: bytes, sock: socket.socket) -> None:
+    """Say something, and wait for the end."""
+    sock.sendall(data)
+    sock.recv(1)
+
+
+@pytest.mark.parametrize("data", [b"\xff" * 64, b"\0\0\0\1\xc1", b"\0\0\0\2\x93\1", pack(Synced(True))])
+def test_a_worker_that_sends_what_is_no_message_of_its_own_is_killed(data: bytes) -> None:
+    """Also one that speaks for another: it has been broken into."""
+    complaints: list[str] = []
+
+    async def work() -> int:
+        process = Process(partial(says, data), "lies", FromWorker)
+        async with asyncio.timeout(10):
+            await process.listen(complaints.append, complaints.append)
+            return await end_of(process.pid)
+
+    assert asyncio.run(work()) == -9
+    assert "a message that is none" in complaints[0]
+    assert data != pack(Synced(True)) or "Synced" in complaints[0]
+
+
+def test_a_message_that_cannot_be_processed_is_logged_and_the_next_one_is_heard(tmp_path: Path) -> None:
+    heard: list[Any] = []
+
+    def take(message: Any) -> None:
+        heard.append(message)
+        if len(heard) == 1:
+            raise OSError("no process")
+
+    part = DirectorPart(house := House(tmp_path))
+    part.take = take  # type: ignore[method-assign]
+    for _ in range(2):
+        part._handle(GroupChanged("VG", "MASTER"))
+    assert house.lines == ["director worker: its GroupChanged was not processed: OSError: no process"]
+    assert len(heard) == 2
+
+
+def test_a_worker_for_which_there_is_no_process_is_given_up_and_started_later(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its addresses are not left without adverts, and the daemon does not forget it."""
+    real, refused = child.fork_connected, []
+
+    def refuse_once(*how: Any) -> Any:
+        if not refused:
+            refused.append(how)
+            raise BlockingIOError(11, "Resource temporarily unavailable")
+        return real(*how)
+
+    async def work() -> None:
+        house = House(tmp_path)
+        house.configuration = ONE_INSTANCE
+        part = DirectorPart(house)
+        monkeypatch.setattr(child, "fork_connected", refuse_once)
+        monkeypatch.setattr(worker_component, "SLOW_RESTART_S", 0.01)
+        monkeypatch.setattr(part, "body", lambda: lambda sock: signal.pause())
+        part.start()
+        assert house.news[0] == GivenUp("director")
+        async with asyncio.timeout(10):
+            while part.process is None:
+                await asyncio.sleep(0.01)
+            house.stopping = True
+            part.process.kill()
+            await part.process.ended.wait()
+
+    asyncio.run(work())
+
+
+def test_a_dead_worker_for_which_there_is_no_process_is_not_said_to_be_restarted(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(*_: Any) -> Any:
+        raise BlockingIOError(11, "Resource temporarily unavailable")
+
+    async def work() -> list[str]:
+        house = House(tmp_path)
+        house.configuration = ONE_INSTANCE
+        part = DirectorPart(house)
+        part.process = Told().as_process()
+        part._ready = True
+        monkeypatch.setattr(part, "body", lambda: lambda sock: None)
+        monkeypatch.setattr(child, "fork_connected", refuse)
+        part._replace(part.process, "was ended by signal 9")
+        assert house.lines[-1].endswith("worker cannot be started: Resource temporarily unavailable: next try in 5 s")
+        return [event.state for event in house.record.history.latest(10)]
+
+    assert asyncio.run(work()) == []
+
+
+def test_a_worker_that_nobody_needs_any_more_is_not_renewed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def work() -> None:
+        house = House(tmp_path)
+        house.configuration = ONE_INSTANCE
+        part = DirectorPart(house)
+        monkeypatch.setattr(part, "body", lambda: lambda sock: sock.recv(1))
+        part.start()
+        monkeypatch.setattr(part, "depends_on", lambda: "another configuration")
+        part.reloaded()
+        house.configuration = Configuration()  # another reload, before it has ended
+        try:
+            await until(lambda: part.process is None)
+        finally:
+            part.hurry()
+
+    asyncio.run(work())
+
+
+@pytest.mark.parametrize("needed", [True, False])
+def test_a_reload_decides_about_a_worker_that_was_given_up_and_the_next_try_starts_no_other(
+    needed: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def work() -> None:
+        house, started, tried = House(tmp_path), [], asyncio.Event()
+        part = DirectorPart(house)
+
+        def spawn() -> None:
+            part.process = Told().as_process()
+            started.append(part.process)
+
+        monkeypatch.setattr(worker_component, "SLOW_RESTART_S", 0.0)
+        monkeypatch.setattr(part, "_spawn", spawn)
+        part.process = Told().as_process()
+        part._give_up("it died")
+        if needed:
+            house.configuration = ONE_INSTANCE
+            part.start()
+            assert started == [part.process]
+        asyncio.get_running_loop().call_later(0.001, tried.set)
+        await tried.wait()
+        assert [part.process] == (started if needed else [None])
+
+    asyncio.run(work())
+
+
+def test_a_worker_has_ended_when_its_last_messages_are_processed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    count, heard = 20_000, []
+
+    def say_much(sock: socket.socket) -> None:
+        sock.sendall(pack(GroupChanged("VG", "MASTER")) * count)
+
+    async def work() -> int:
+        house = House(tmp_path)
+        house.configuration = ONE_INSTANCE
+        part = DirectorPart(house)
+        lost = asyncio.get_running_loop().create_future()
+        monkeypatch.setattr(part, "body", lambda: say_much)
+        monkeypatch.setattr(part, "take", heard.append)
+        monkeypatch.setattr(part, "lost", lambda: lost.set_result(len(heard)))
+        monkeypatch.setattr(part, "_replace", lambda *_: None)
+        part.start()
+        async with asyncio.timeout(10):
+            return int(await lost)
+
+    assert asyncio.run(work()) == count

@@ -1,0 +1,390 @@
+"""Answers that are partial, filtered, or of another protocol, and credentials that expire: as each source gives them."""
+
+import asyncio
+import contextlib
+import json
+import time
+from base64 import b64encode
+from types import SimpleNamespace
+
+import dns.resolver
+import pytest
+
+from relevo.discovery import consul, etcd, http, kubernetes, resolve_hosts, streams
+from relevo.discovery.base import checked
+from relevo.discovery.dns import KEPT_S, LOOKED_AT, Questions, Rotation
+from relevo.model import Protocol
+from relevo.model.discovery import FoundServer, PartialAnswer, Source, SourceKind
+
+ONE, TWO, THREE = (FoundServer(f"10.0.0.{n}", 80) for n in (1, 2, 3))
+
+
+class Server:
+    """What a source asks, and the next answers: a status, headers and the documents of the body; ``...`` has no end."""
+
+    def __init__(self, monkeypatch, *answers):
+        self.left, self.asked = list(answers), []
+        for module in (consul, etcd, http, kubernetes, streams):
+            monkeypatch.setattr(module, "request", self.request)
+
+    @contextlib.asynccontextmanager
+    async def request(self, url, headers, body=b"", **_):
+        self.asked.append((url.partition("192.0.2.1/")[2], headers, json.loads(body or "null")))
+        if not self.left:
+            await asyncio.Event().wait()
+        status, found, *documents = self.left.pop(0)
+
+        async def pieces():
+            for each in documents:
+                if each is ...:
+                    await asyncio.Event().wait()
+                yield json.dumps(each).encode() + b"\n"
+            if not self.left:
+                await asyncio.Event().wait()
+
+        async def read():
+            return json.dumps(documents[0]).encode()
+
+        yield SimpleNamespace(status=status, headers=found, body=pieces(), read=read)
+
+
+@pytest.fixture
+def heard(monkeypatch):
+    """Return a function that returns so many answers of a source, which does not pause."""
+
+    async def sleep(_, real=asyncio.sleep):
+        await real(0)
+
+    def hear(module, count, token="", **source):
+        async def story():
+            found = []
+            monkeypatch.setattr(asyncio, "sleep", sleep)
+            monkeypatch.setattr("relevo.discovery.base.REFUSED_S", (0.0,))
+            asked = Source(at="http://192.0.2.1", **source)
+            async with asyncio.timeout(5), contextlib.aclosing(module.watch(asked, lambda: token)) as answers:
+                async for answer in answers:
+                    found.append(answer)
+                    if len(found) == count:
+                        break
+            return found
+
+        return asyncio.run(story())
+
+    return hear
+
+
+# -- Consul ------------------------------------------------------------------------------------------------------------
+
+
+def instance(address, **service):
+    return {"Node": {"Address": address}, "Service": {"ID": "web", "Port": 80, "Weights": {"Passing": 1}, **service}}
+
+
+BOTH = [instance("10.0.0.1"), instance("10.0.0.2")]
+
+
+def test_servers_that_consul_hides_from_a_token_are_not_gone(monkeypatch, heard):
+    filtered = {"x-consul-results-filtered-by-acls": "true"}
+    Server(monkeypatch, (200, {}, BOTH), (200, filtered, []), (200, filtered, [instance("10.0.0.3")]), (200, {}, BOTH[:1]))
+    answers = heard(consul, 4, "t", kind=SourceKind.CONSUL, name="web")
+    assert answers == [
+        (ONE, TWO),
+        PartialAnswer((ONE, TWO), consul.NO_RIGHTS),
+        PartialAnswer((ONE, TWO, THREE), consul.NO_RIGHTS),
+        (ONE,),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("headers", "token", "problem"),
+    [
+        ({"x-consul-results-filtered-by-acls": "true"}, "t", "access rules"),
+        ({"x-consul-default-acl-policy": "deny"}, "", "shown no token"),
+        ({"x-consul-knownleader": "false"}, "t", "cut off from its leader"),
+    ],
+)
+def test_an_empty_answer_of_consul_may_have_a_reason(monkeypatch, heard, headers, token, problem):
+    Server(monkeypatch, (200, headers, []))
+    (answer,) = heard(consul, 1, token, kind=SourceKind.CONSUL, name="web")
+    assert problem in getattr(answer, "problem", answer)
+
+
+def test_an_agent_s_own_copy_knows_no_leader_and_is_right(monkeypatch, heard):
+    Server(monkeypatch, (200, {"x-consul-knownleader": "false", "x-consul-query-backend": "streaming"}, BOTH))
+    assert heard(consul, 1, kind=SourceKind.CONSUL, name="web") == [(ONE, TWO)]
+
+
+def test_an_instance_without_a_port_costs_itself(monkeypatch, heard):
+    Server(monkeypatch, (200, {}, [*BOTH, instance("10.0.0.3", Port=None, ID="odd"), None]))
+    (answer,) = heard(consul, 1, kind=SourceKind.CONSUL, name="web")
+    assert answer.servers == (ONE, TWO)
+    assert answer.problem.startswith("instance odd: it has no address and port; instance ?: ")
+
+
+# -- refused credentials -------------------------------------------------------------------------------------------------
+
+
+def test_a_refusal_says_why_and_does_not_repeat_what_it_was_shown(monkeypatch, heard):
+    Server(monkeypatch, (403, {}, {"message": "ACL not found: secret-1"}))
+    assert heard(consul, 1, "secret-1", kind=SourceKind.CONSUL, name="web") == ["status 403: ACL not found: ***"]
+
+
+@pytest.mark.parametrize(
+    ("module", "status", "message"),
+    [(http, 401, ""), (consul, 403, ""), (kubernetes, 403, "long " * 99), (etcd, 400, "etcdserver: user name is empty")],
+    ids=["http", "consul", "kubernetes", "etcd"],
+)
+def test_a_refusal_of_no_token_says_how_to_give_one(monkeypatch, heard, module, status, message):
+    Server(monkeypatch, (status, {}, {"message": message}))
+    (answer,) = heard(module, 1, kind=SourceKind(module.__name__.rpartition(".")[2]), name="web/shop")
+    assert checked(answer).endswith("token file:PATH")
+
+
+@pytest.mark.parametrize("old", ["old", ""])
+@pytest.mark.parametrize(("status", "times"), [(401, 1), (403, 1), (503, 30)])
+def test_a_request_that_was_refused_is_repeated_when_the_token_is_another(monkeypatch, status, times, old):
+    shown, pauses = [old], []
+
+    async def sleep(seconds, real=asyncio.sleep):
+        pauses.append(seconds)
+        if len(pauses) == 30:
+            shown[0] = "new"
+        await real(0)
+
+    async def story():
+        server = Server(monkeypatch, *[(status, {}, {})] * 40)
+        monkeypatch.setattr(asyncio, "sleep", sleep)
+        source = Source(kind=SourceKind.HTTP, at="http://192.0.2.1/")
+        async with asyncio.timeout(5), contextlib.aclosing(http.watch(source, lambda: shown[0])) as answers:
+            async for _ in answers:
+                if shown[0] == "new":
+                    break
+        return [headers.get("Authorization", "").removeprefix("Bearer ") for _, headers, _ in server.asked]
+
+    assert asyncio.run(story()) == [old] * times + ["new"]
+
+
+# -- etcd --------------------------------------------------------------------------------------------------------------
+
+
+def key(name, value="", **more):
+    return {"key": b64encode(name.encode()).decode(), "value": b64encode(value.encode()).decode(), **more}
+
+
+def listed(*keys):
+    return 200, {}, {"header": {"revision": "7"}, "kvs": list(keys)}
+
+
+CREATED = {"result": {"created": True}}
+ETCD = {"kind": SourceKind.ETCD, "name": "/web/"}
+
+
+def test_a_key_of_etcd_that_is_no_server_is_named_and_a_lock_is_none(monkeypatch, heard):
+    lock = key("/web/lock/694d77aa9e38260f", lease=str(0x694D77AA9E38260F))
+    server = Server(monkeypatch, listed(key("/web/1", "10.0.0.1:80"), key("/web/note", "10.0.0.300"), lock))
+    problem, remark = "key /web/note: line 1: '10.0.0.300' is no server", "locks are no servers, and are passed over: /web/lock"
+    assert heard(etcd, 1, "abc.9", **ETCD) == [PartialAnswer((ONE,), problem, remark)]
+    assert server.asked[0][1] == {"Grpc-Metadata-hasleader": "true", "Authorization": "abc.9"}
+
+
+def test_a_lock_is_no_problem_and_another_empty_key_with_a_lease_is_one(monkeypatch, heard):
+    def put(name):
+        return {"result": {"events": [{"kv": key(name, lease="255")}]}}
+
+    for name, problem, remarks in (
+        ("/web/deploy/ff", "", True),
+        ("/web/10.0.0.2:80", "key /web/10.0.0.2:80: it is empty", False),
+    ):
+        Server(monkeypatch, listed(key("/web/1", "10.0.0.1:80")), (200, {}, put(name)))
+        answer = heard(etcd, 2, **ETCD)[-1]
+        assert (answer.servers, answer.problem, bool(answer.remark)) == ((ONE,), problem, remarks)
+
+
+def test_an_account_of_etcd_gets_another_token_when_one_has_expired(monkeypatch, heard):
+    good, expired = listed(key("/web/1", "10.0.0.1:80")), (401, {}, {"message": "etcdserver: invalid auth token"})
+    tokens = [(200, {}, {"token": f"t.{n}"}) for n in (1, 2)]
+    server = Server(monkeypatch, tokens[0], good, (200, {}, CREATED), expired, tokens[1], good)
+    assert set(heard(etcd, 3, "relevo:hunter2", **ETCD)) == {(ONE,)}
+    assert [path for path, *_ in server.asked].count("v3/auth/authenticate") == 2
+    assert server.asked[0][2] == {"name": "relevo", "password": "hunter2"}
+    assert server.asked[-1][1]["Authorization"] == "t.2"
+
+
+def test_an_account_of_etcd_that_lacks_a_right_does_not_log_in_again_at_once(monkeypatch, heard):
+    Server(monkeypatch, (200, {}, {"token": "t.1"}), listed(key("/web/1", "10.0.0.1:80")), (403, {}, {"message": "denied"}))
+    assert heard(etcd, 2, "relevo:hunter2", **ETCD)[-1] == PartialAnswer((ONE,), "status 403: denied")
+
+
+def test_an_account_that_etcd_does_not_know_is_not_tried_without_end(monkeypatch, heard):
+    wrong = (400, {}, {"message": "etcdserver: authentication failed, invalid user ID or password"})
+    Server(monkeypatch, wrong, wrong)
+    (answer,) = heard(etcd, 1, "relevo:hunter2", **ETCD)
+    assert answer == "status 400: etcdserver: authentication failed, invalid user ID or password"
+
+
+def test_a_watch_of_etcd_does_not_outlive_its_token(monkeypatch, heard):
+    monkeypatch.setattr(etcd, "TOKEN_S", 0.01)
+    good = listed(key("/web/1", "10.0.0.1:80"))
+    server = Server(monkeypatch, *[good, (200, {}, CREATED, ...)] * 2, good)
+    heard(etcd, 5, "abc.9", **ETCD)
+    assert [path.rpartition("/")[2] for path, *_ in server.asked] == ["range", "watch", "range", "watch", "range"]
+
+
+def test_a_watch_that_lost_its_leader_is_a_problem_and_the_servers_stay(monkeypatch, heard):
+    good, lost = listed(key("/web/1", "10.0.0.1:80")), {"error": {"message": "etcdserver: no leader"}}
+    Server(monkeypatch, good, (200, {}, CREATED, lost), good, (200, {}, CREATED))
+    answers = heard(etcd, 5, **ETCD)
+    assert answers[2:] == [PartialAnswer((ONE,), "etcdserver: no leader")] * 2 + [(ONE,)], "until another watch has begun"
+
+
+# -- Kubernetes ----------------------------------------------------------------------------------------------------------
+
+
+def of_kubernetes(*ports, name="default/web", **more):
+    endpoints = [{"addresses": ["10.0.0.1"]}, {"addresses": ["10.0.0.2"], "conditions": {"ready": False}}]
+    described = [dict(zip(("port", "name", "protocol"), each, strict=False)) for each in ports]
+    source = Source(kind=SourceKind.KUBERNETES, at="http://192.0.2.1", name=name, **{"protocol": Protocol.TCP, **more})
+    return kubernetes.servers_of({"web-1": {"ports": described, "endpoints": endpoints}}, source)
+
+
+HTTPS, HTTP3, METRICS = (8443, "https", "TCP"), (8443, "http3", "UDP"), (9100, "metrics")
+
+
+@pytest.mark.parametrize("name", ["default/web", "default/web:8443"])
+def test_tcp_and_udp_may_share_a_number(name):
+    assert of_kubernetes(HTTPS, HTTP3, name=name) == (FoundServer("10.0.0.1", 8443),)
+    assert of_kubernetes(HTTPS, (9443, "http3", "UDP"), name=name) == (FoundServer("10.0.0.1", 8443),)
+    assert of_kubernetes(HTTPS, HTTP3, name=name, protocol=None) == (FoundServer("10.0.0.1", 8443),)
+
+
+def test_of_several_ports_the_file_s_counts_or_it_is_said():
+    assert of_kubernetes(HTTPS, METRICS, port=8443) == (FoundServer("10.0.0.1"),)
+    assert of_kubernetes(HTTPS, METRICS, name="default/web:metrics") == (FoundServer("10.0.0.1", 9100),)
+    answer = of_kubernetes(HTTPS, METRICS)
+    assert (answer.servers, "several ports" in answer.problem) == ((FoundServer("10.0.0.1"),), True)
+
+
+def test_a_service_that_kubernetes_does_not_know_is_named():
+    source = Source(kind=SourceKind.KUBERNETES, at="http://192.0.2.1", name="default/wbe:http")
+    assert kubernetes.servers_of({}, source) == PartialAnswer((), "there are no EndpointSlices of a service default/wbe")
+
+
+def test_endpoints_without_the_port_that_is_wanted_are_named():
+    assert of_kubernetes(HTTPS, name="default/web:80") == "some endpoints have no TCP port 80, but TCP 8443 https"
+    assert of_kubernetes(HTTP3) == "some endpoints have no TCP port, but UDP 8443 http3"
+
+
+def test_a_watch_that_is_not_allowed_is_a_problem_of_a_list_that_is(monkeypatch, heard):
+    slices = {"metadata": {"resourceVersion": "1"}, "items": []}
+    slices["items"] = [{"metadata": {"name": "web-1"}, "ports": [{"port": 80}], "endpoints": [{"addresses": ["10.0.0.1"]}]}]
+    Server(monkeypatch, *[(200, {}, slices), (403, {}, {"message": "cannot watch resource"})] * 2)
+    answers = heard(kubernetes, 4, "token", kind=SourceKind.KUBERNETES, name="default/web")
+    assert answers == [(ONE,), *[PartialAnswer((ONE,), "status 403: cannot watch resource")] * 3]
+
+
+# -- HTTP ----------------------------------------------------------------------------------------------------------------
+
+
+def test_the_first_of_several_pages_is_not_taken_as_the_whole(monkeypatch, heard):
+    Server(monkeypatch, (200, {"link": '<https://192.0.2.1/?page=2>; rel="next"'}, ["10.0.0.1:80"]))
+    (answer,) = heard(http, 1, kind=SourceKind.HTTP)
+    assert (answer.servers, "first page" in answer.problem) == ((ONE,), True)
+
+
+# -- names in place of addresses -----------------------------------------------------------------------------------------
+
+
+def test_names_have_their_addresses_which_may_change_and_a_dead_name_keeps_them(monkeypatch):
+    monkeypatch.setattr(resolve_hosts, "AGAIN_S", 0)
+    known = iter([["10.0.0.1"], ["10.0.0.1", "10.0.0.2"], OSError(-3, "Temporary failure in name resolution"), []])
+
+    async def source():
+        yield (FoundServer("web.example", 80), THREE)
+        await asyncio.Event().wait()
+
+    async def look_up(name, *_, **__):
+        assert name == "web.example"
+        found = next(known)
+        if isinstance(found, OSError):
+            raise found
+        return [(2, 1, 6, "", (address, 0)) for address in found]
+
+    async def story():
+        monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", look_up)
+        answers = resolve_hosts.with_addresses(source())
+        async with asyncio.timeout(5), contextlib.aclosing(answers):
+            return [await anext(answers) for _ in range(3)]
+
+    first, second, third = asyncio.run(story())
+    assert (first, second) == ((ONE, THREE), (ONE, TWO, THREE))
+    assert third == PartialAnswer((ONE, TWO, THREE), "web.example: Temporary failure in name resolution")
+
+
+# -- DNS -----------------------------------------------------------------------------------------------------------------
+
+
+class NameServer:
+    """Answers by ``tcp``, by ``edns`` or by ``plain`` UDP with these addresses; an exception is raised."""
+
+    def __init__(self, **ways):
+        self.ways, self.asked = ways, []
+
+    def resolver(self):
+        made = SimpleNamespace(edns=False)
+
+        async def resolve(_name, _kind, tcp=False, **_):
+            way = "tcp" if tcp else "edns" if made.edns else "plain"
+            self.asked.append(way)
+            found = self.ways[way]
+            if isinstance(found, Exception):
+                raise found
+            return found
+
+        made.resolve, made.use_edns = resolve, lambda *_: setattr(made, "edns", True)
+        return made
+
+
+def asking(server, monkeypatch, *steps):
+    """Ask at these times, with other ways from then on; return the answers."""
+    questions, found = Questions(server.resolver), []
+    for at, ways in steps:
+        server.ways |= ways
+        monkeypatch.setattr(time, "monotonic", lambda at=at: 1000.0 + at)
+        try:
+            found.append(asyncio.run(questions.resolve("web", "A")))
+        except dns.resolver.NoNameservers:
+            found.append(None)
+    return found
+
+
+GONE = dns.resolver.NoNameservers()
+
+
+def test_an_answer_by_tcp_is_whole_and_one_by_udp_does_not_replace_it_soon(monkeypatch):
+    server = NameServer(tcp=10, edns=3, plain=3)
+    assert asking(server, monkeypatch, (0, {}), (1, {"tcp": GONE}), (KEPT_S, {})) == [10, None, 3]
+
+
+def test_a_server_without_tcp_is_asked_by_udp_and_without_edns_if_it_must_be(monkeypatch):
+    server = NameServer(tcp=GONE, edns=GONE, plain=3)
+    assert asking(server, monkeypatch, (0, {}), (1, {})) == [3, 3]
+    assert server.asked == ["tcp", "edns", "plain", "edns", "plain"], "TCP is not tried each time"
+
+
+def test_servers_that_take_turns_are_joined_and_one_that_leaves_is_gone():
+    rotation = Rotation()
+    for answer in ((ONE, TWO), (TWO,), (ONE, TWO), (TWO, THREE), (THREE,)):
+        assert rotation.joined(answer) == answer, "servers are away, return, and are replaced"
+    for answer in ((ONE, TWO), (TWO, THREE), (ONE, THREE)):
+        last = rotation.joined(answer)
+    assert (last.servers, "joined" in last.problem) == ((ONE, TWO, THREE), True)
+    assert rotation.joined(()) == ()
+    for _ in range(LOOKED_AT):
+        last = rotation.joined((ONE,))
+    assert last == (ONE,)
+
+
+def test_a_name_that_fails_over_and_back_has_one_site_at_a_time():
+    rotation = Rotation()
+    for answer in ((ONE,), (TWO,), (ONE,), (ONE,), (TWO,)):
+        assert rotation.joined(answer) == answer

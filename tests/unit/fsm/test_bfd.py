@@ -1,0 +1,227 @@
+"""One end of a BFD session, and two of them on a wire that loses packets (RFC 5880 §6)."""
+
+import random
+from heapq import heappop, heappush
+
+import msgspec
+import pytest
+
+from relevo.fsm.bfd import BfdMachine, Send, Symbol, Verdict
+from relevo.model.bfd import BfdSession
+from relevo.wire.bfd import ControlPacket, Diagnostic, SessionState
+from tests.unit.fsm.transition_coverage import assert_sound, force, walk
+
+ADMIN_DOWN, DOWN, INIT, UP = SessionState
+SESSION = BfdSession(name="B", neighbour="10.0.0.2", multiplier=3)
+STATES = {
+    Symbol.NEIGHBOUR_ADMIN_DOWN: ADMIN_DOWN,
+    Symbol.NEIGHBOUR_DOWN: DOWN,
+    Symbol.NEIGHBOUR_INIT: INIT,
+    Symbol.NEIGHBOUR_UP: UP,
+}
+
+
+def fresh(now=0.0, **changes):
+    return BfdMachine(msgspec.structs.replace(SESSION, **changes), 7, lambda: 0.5, now)
+
+
+def packet(state, **changes):
+    values = {"state": state, "multiplier": 3, "own": 9, "yours": 7, "desired_min_tx_s": 0.01, "required_min_rx_s": 0.01}
+    return ControlPacket(**values | changes)
+
+
+def reached(*states, **changes):
+    machine = fresh(**changes)
+    for number, state in enumerate(states):
+        machine.receive(packet(state), 0.1 * number)
+    return machine
+
+
+def stopped():
+    machine = fresh()
+    machine.stop(0.0)
+    return machine
+
+
+REACH = {ADMIN_DOWN: stopped, DOWN: fresh, INIT: lambda: reached(DOWN), UP: lambda: reached(DOWN, INIT)}
+
+
+def feed(machine, symbol):
+    if symbol.name.endswith("_TIMER"):
+        return force(machine, symbol)
+    return machine.stop(1.0) if symbol is Symbol.STOP else machine.receive(packet(STATES[symbol]), 1.0)
+
+
+def test_the_table_is_sound():
+    assert_sound(BfdMachine, {DOWN}, SessionState)
+
+
+def test_every_pair_of_the_table_is_walked(monkeypatch):
+    walk(monkeypatch, BfdMachine, REACH, feed)
+
+
+def sent(effects):
+    return [effect.packet for effect in effects if isinstance(effect, Send)]
+
+
+def verdicts(effects):
+    return [(effect.up, effect.reason) for effect in effects if isinstance(effect, Verdict)]
+
+
+def test_a_session_comes_up_with_three_packets_and_then_sends_often():
+    machine = fresh()
+    (first,) = sent(machine.expire(0.0))
+    assert (first.state, first.yours, first.desired_min_tx_s) == (DOWN, 0, 1.0)
+    (second,) = sent(machine.receive(packet(DOWN), 0.1))
+    assert (second.state, second.yours) == (INIT, 9)
+    effects = machine.receive(packet(INIT), 0.2)
+    assert verdicts(effects) == [(True, "the neighbour hears this end")]
+    (third,) = sent(effects)
+    assert (third.state, third.desired_min_tx_s, third.poll) == (UP, 0.01, True)
+    assert machine.deadline() == pytest.approx(0.2 + 0.01 * 0.875)
+    (again,) = sent(machine.expire(machine.deadline()))
+    assert again.poll, "until the neighbour has confirmed the interval"
+    machine.receive(packet(UP, final=True), 0.21)
+    (quiet,) = sent(machine.expire(machine.deadline()))
+    assert not quiet.poll
+
+
+def test_a_neighbour_that_is_silent_is_lost_after_its_multiplier():
+    machine = reached(DOWN, INIT)
+    machine.receive(packet(UP, multiplier=4, desired_min_tx_s=0.02), 1.0)
+    lost = []
+    while machine.deadline() <= 1.08 + 1e-9:
+        lost += machine.expire(machine.deadline())
+    assert verdicts(lost) == [(False, "no packet from 10.0.0.2 for 0.08 s")]
+    assert (sent(lost)[-1].state, sent(lost)[-1].diagnostic) == (DOWN, Diagnostic.EXPIRED)
+
+
+def test_a_poll_is_answered_at_once():
+    (answer,) = sent(reached(DOWN, INIT).receive(packet(UP, poll=True), 1.0))
+    assert (answer.final, answer.poll) == (True, False)
+
+
+def test_a_session_that_does_not_come_up_counts_as_down_after_a_while():
+    machine = fresh()
+    found = []
+    while machine.deadline() <= 3.0:
+        found += machine.expire(machine.deadline())
+    assert verdicts(found) == [(False, "no packet received")]
+
+
+def test_a_passive_end_waits_for_its_neighbour():
+    machine = fresh(passive=True)
+    assert machine.deadline() == 3.0
+    assert sent(machine.receive(packet(DOWN, yours=0), 0.5))[0].state is INIT
+
+
+def test_an_end_that_is_passive_no_more_begins_to_send():
+    machine = fresh(passive=True)
+    machine.reconfigure(fresh().session, 1.0)
+    assert sent(machine.expire(1.0))
+
+
+def test_a_neighbour_that_wants_no_packets_gets_none():
+    machine = reached(DOWN, INIT)
+    machine.receive(packet(UP, required_min_rx_s=0.0), 1.0)
+    machine.expire(machine.deadline())
+    assert not sent(machine.expire(1.02))
+
+
+def test_a_longer_interval_counts_when_the_neighbour_knows_of_it():
+    machine = reached(DOWN, INIT)
+    machine.receive(packet(UP, final=True), 1.0)
+    machine.reconfigure(msgspec.structs.replace(SESSION, min_tx_s=0.1), 1.0)
+    (told,) = sent(machine.expire(1.0 + 0.00875))
+    assert (told.poll, told.desired_min_tx_s) == (True, 0.1)
+    assert machine.deadline() < 1.03
+    machine.receive(packet(UP, final=True), 1.02)
+    machine.expire(machine.deadline())
+    assert machine._timers.get(Symbol.TRANSMIT_TIMER) > 1.09
+
+
+def test_a_shorter_detection_time_counts_when_the_neighbour_sends_more_often():
+    machine = reached(DOWN, INIT, min_rx_s=1.0)
+    machine.receive(packet(UP, final=True), 1.0)
+    machine.reconfigure(msgspec.structs.replace(SESSION, min_rx_s=0.01), 1.0)
+    assert machine.detection_s == 3.0
+    machine.receive(packet(UP, final=True), 1.5)
+    assert machine.detection_s == pytest.approx(0.03)
+
+
+def test_a_neighbour_that_wants_packets_more_often_gets_the_next_one_soon():
+    machine = reached(DOWN, INIT)
+    machine.receive(packet(UP, final=True, required_min_rx_s=1.0), 1.0)
+    machine.expire(1.0)
+    assert machine._timers.get(Symbol.TRANSMIT_TIMER) > 1.8
+    machine.receive(packet(UP, required_min_rx_s=0.01), 1.1)
+    assert machine._timers.get(Symbol.TRANSMIT_TIMER) <= 1.11
+
+
+def test_a_neighbour_that_wants_packets_more_often_gets_the_next_one_no_later():
+    machine = reached(DOWN, INIT)
+    machine.receive(packet(UP, final=True, required_min_rx_s=1.0), 1.0)
+    machine.expire(1.0)
+    due = machine._timers.get(Symbol.TRANSMIT_TIMER)
+    machine.receive(packet(UP, required_min_rx_s=0.9), due - 0.01)
+    assert machine._timers.get(Symbol.TRANSMIT_TIMER) == due
+
+
+def test_a_session_comes_up_with_the_detection_time_that_a_reload_gave_it_before():
+    machine = fresh(min_rx_s=1.0)
+    machine.reconfigure(msgspec.structs.replace(SESSION, min_rx_s=0.01), 0.0)
+    machine.receive(packet(DOWN), 0.1)
+    machine.receive(packet(INIT), 0.2)
+    assert machine.detection_s == pytest.approx(0.03)
+
+
+def test_a_stop_says_that_it_is_on_purpose():
+    (last,) = sent(reached(DOWN, INIT).stop(1.0))
+    assert (last.state, last.diagnostic) == (ADMIN_DOWN, Diagnostic.ADMIN_DOWN)
+
+
+class Wire:
+    """Two ends; each packet takes a millisecond, and ``lost`` says which are lost."""
+
+    def __init__(self, seed, loss):
+        self.draw = random.Random(seed)
+        self.loss = loss
+        self.ends = [BfdMachine(SESSION, number, self.draw.random, 0.0) for number in (1, 2)]
+        self.packets = []
+        self.verdicts = ([], [])
+        self.number = 0
+
+    def run(self, until, cut=lambda now: False):
+        while True:
+            due = min(*(end.deadline() for end in self.ends), *(at for at, *_ in self.packets[:1]))
+            if due > until:
+                return
+            if self.packets and self.packets[0][0] == due:
+                _, _, to, sent_packet = heappop(self.packets)
+                self.take(to, self.ends[to].receive(sent_packet, due), due, cut)
+            for number, end in enumerate(self.ends):
+                if end.deadline() <= due:
+                    self.take(number, end.expire(due), due, cut)
+
+    def take(self, number, effects, now, cut):
+        self.verdicts[number].extend((now, effect.up) for effect in effects if isinstance(effect, Verdict))
+        for each in sent(effects):
+            self.number += 1
+            if not cut(now) and self.draw.random() >= self.loss:
+                heappush(self.packets, (now + 0.001, self.number, 1 - number, each))
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_two_ends_find_each_other_notice_a_cut_and_find_each_other_again(seed):
+    wire = Wire(seed, loss=0.05)
+    wire.run(8.0)
+    assert [end.state for end in wire.ends] == [UP, UP]
+    for found in wire.verdicts:
+        found.clear()
+    wire.run(9.0, cut=lambda now: now >= 8.0)
+    for found in wire.verdicts:
+        (at, up), *more = found
+        assert (up, more) == (False, [])
+        assert 8.0 < at < 8.0 + 3 * 0.01 + 0.012, "three intervals, and the packet that was on its way"
+    wire.run(18.0)
+    assert [end.state for end in wire.ends] == [UP, UP]

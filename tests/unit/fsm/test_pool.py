@@ -1,0 +1,564 @@
+import re
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from relevo.fsm.events import Log, QuorumChanged, ServerChanged
+from relevo.fsm.pool import CheckVerdict, Grown, PoolMachine, State, Symbol
+from relevo.model import Endpoint, Forwarding, Protocol, RealServer, ServerMode, ServerOrder, ServiceKey, VirtualServer
+from relevo.model.diff import CheckName
+from relevo.model.service_table import ServerEntry, ServiceEntry
+from relevo.planes.ipvs import convert
+from tests.unit.fsm.transition_coverage import assert_sound, walk
+from tests.unit.reasons import because
+
+VIP = Endpoint("192.0.2.1", 80)
+SORRY = Endpoint("127.0.0.1", 8080)
+TCP, OTHER = CheckName("TCP_CHECK", 0), CheckName("TCP_CHECK", 1)
+"""Names of two checks of a server."""
+
+
+def at(number):
+    return Endpoint(f"10.0.0.{number}", 80)
+
+
+def server(number, weight=1, **changes):
+    return RealServer(endpoint=at(number), weight=weight, **changes)
+
+
+def service(*servers, **changes):
+    return VirtualServer(endpoint=VIP, protocol=Protocol.TCP, real_servers=servers, **changes)
+
+
+def four(down=(), **changes):
+    """Four servers of weight 1 and one of weight 0; with quorum 2 ± 1: up at 3, down at 0."""
+    servers = (*(server(n) for n in range(1, 5)), server(5, 0))
+    return PoolMachine(service(*servers, quorum=2, hysteresis=1, **changes), 0.0, [(at(n), TCP, "starts down") for n in down])
+
+
+def turn(machine, number, up, *, check=TCP, now=1.0, reason="timeout"):
+    return news(machine.receive(CheckVerdict(at(number), check, up, "" if up else reason), now))
+
+
+def news(effects):
+    """Effects without the lines that say the same as an event; ``test_balancer`` has those."""
+    return [
+        effect for effect in effects if not isinstance(effect, Log) or re.match("Changing weight|.* sorry server", effect.text)
+    ]
+
+
+def changed(number, up, check=TCP, reason="", *, transition=False):
+    kind = "reload" if check is None else check.kind
+    return ServerChanged("[192.0.2.1]:tcp:80", f"[10.0.0.{number}]:tcp:80", up, transition, kind, because(reason))
+
+
+def turned(number, up, check=TCP, reason=""):
+    return changed(number, up, check, because(reason), transition=True)
+
+
+def quorum(up, weight):
+    return QuorumChanged("[192.0.2.1]:tcp:80", up, weight)
+
+
+def sorry(endpoint, used):
+    verb, word = ("Adding", "to") if used else ("Removing", "from")
+    return Log(f"{verb} sorry server {endpoint.formatted(Protocol.TCP)} {word} VS [192.0.2.1]:tcp:80")
+
+
+def weights(machine):
+    return {entry.endpoint: entry.weight for entry in machine.desired()[0].servers}
+
+
+def feed(machine, symbol):
+    """Let one server after the other change until the live weight gives the symbol."""
+    live = {Symbol.ENOUGH: 3, Symbol.BETWEEN: 2, Symbol.TOO_LITTLE: 0}[symbol]
+    if machine.state is State.DOWN:
+        turn(machine, 5, True)
+    for number in range(1, 5):
+        if machine.servers[at(number)].up is not (number <= live):
+            turn(machine, number, number <= live)
+
+
+REACH = {State.UP: four, State.DOWN: lambda: four(down=(1, 2, 3, 4, 5))}
+
+
+def test_the_table_is_sound():
+    assert_sound(PoolMachine, {State.UP}, State)
+
+
+def test_every_pair_of_the_table_is_walked(monkeypatch):
+    walk(monkeypatch, PoolMachine, REACH, feed)
+
+
+def test_nothing_happens_by_time_alone():
+    assert four().deadline() is None
+    assert four().expire(1e9) == []
+
+
+# -- quorum -----------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("down", "quorum", "hysteresis", "state"),
+    [
+        ((), 1, 0, State.UP),
+        ((1, 2), 2, 0, State.UP),
+        ((1, 2), 2, 1, State.DOWN),
+        ((1, 2), 3, 0, State.DOWN),
+        ((1, 2, 3, 4), 1, 0, State.DOWN),
+        ((), 3, 1, State.UP),
+        ((), 4, 1, State.DOWN),
+    ],
+)
+def test_the_hysteresis_counts_at_the_start_too(down, quorum, hysteresis, state):
+    """As in keepalived (update_quorum_state): ``tests/interop/test_pools_vs_keepalived.py`` has found it."""
+    servers = [server(n) for n in range(1, 5)]
+    machine = PoolMachine(service(*servers, quorum=quorum, hysteresis=hysteresis), 0.0, [(at(n), TCP, "") for n in down])
+    assert machine.state is state
+
+
+def test_a_pool_without_servers_is_down():
+    assert PoolMachine(service(sorry_server=SORRY), 0.0).uses_sorry
+
+
+def test_a_pool_of_weight_0_only_is_down():
+    assert PoolMachine(service(server(1, 0), quorum=1), 0.0).state is State.DOWN
+
+
+def test_a_verdict_on_a_removed_server_is_ignored():
+    machine = PoolMachine(service(server(1)), 0.0, [(at(9), TCP, "timeout")])
+    assert machine.state is State.UP
+
+
+def test_hysteresis_keeps_the_quorum_between_the_two_limits():
+    machine = four()
+    story = [(1, False, []), (2, False, []), (3, False, []), (4, False, [False]), (1, True, []), (2, True, []), (3, True, [True])]
+    for number, up, quorum in story:
+        assert [e.up for e in turn(machine, number, up) if isinstance(e, QuorumChanged)] == quorum
+
+
+def test_the_quorum_is_lost_below_quorum_minus_hysteresis():
+    machine = PoolMachine(service(server(1, 3), server(2, 2), server(3, 1), quorum=4, hysteresis=1), 0.0)
+    assert turn(machine, 2, False)[1:] == []  # 4 live
+    assert turn(machine, 3, False)[1:] == []  # 3 live, 3 is the lower limit
+    turn(machine, 3, True)
+    assert turn(machine, 1, False)[1:] == [quorum(False, 1)]
+
+
+def test_losing_the_last_server_reports_changes_in_order():
+    machine = PoolMachine(service(server(1)), 0.0)
+    effects = turn(machine, 1, False, now=7.0)
+    assert effects == [turned(1, False, TCP, because("timeout")), quorum(False, 0)]
+    assert machine.since == machine.servers[at(1)].since == 7.0
+
+
+def test_a_server_that_returns_reports_changes_in_order():
+    machine = PoolMachine(service(server(1), sorry_server=SORRY), 0.0, [(at(1), TCP, "")])
+    effects = turn(machine, 1, True)
+    assert effects == [turned(1, True, TCP, because("")), quorum(True, 1), sorry(SORRY, False)]
+
+
+# -- checks -----------------------------------------------------------------------------------------------------------
+
+
+def test_a_server_with_several_checks_is_up_when_all_are():
+    machine = PoolMachine(service(server(1), server(2)), 0.0)
+    assert turn(machine, 1, False, check=TCP) == [turned(1, False, TCP, because("timeout"))]
+    assert turn(machine, 1, False, check=OTHER, reason="tls") == [changed(1, False, OTHER, because("tls"))]
+    assert machine.servers[at(1)].failing == {TCP: "timeout", OTHER: "tls"}
+    assert turn(machine, 1, True, check=TCP) == [changed(1, True, TCP, because(""))]
+    assert turn(machine, 1, True, check=OTHER) == [turned(1, True, OTHER, because(""))]
+
+
+def test_a_second_failing_check_of_a_server_does_not_move_the_quorum():
+    machine = PoolMachine(service(server(1)), 0.0)
+    turn(machine, 1, False, check=TCP)
+    assert turn(machine, 1, False, check=OTHER) == [changed(1, False, OTHER, because("timeout"))]
+
+
+def test_a_server_that_was_in_service_is_not_found_down_by_a_second_check():
+    machine = four(down=(1,))
+    turn(machine, 1, True)
+    turn(machine, 1, False)
+    assert turn(machine, 1, False, check=OTHER) == [changed(1, False, OTHER, because("timeout"))]
+
+
+def test_since_is_kept_while_a_server_does_not_move():
+    machine = PoolMachine(service(server(1)), 0.0)
+    turn(machine, 1, False, check=TCP, now=2.0)
+    turn(machine, 1, False, check=OTHER, now=3.0)
+    assert machine.servers[at(1)].since == 2.0
+
+
+# -- what the plane should hold ---------------------------------------------------------------------------------------
+
+
+def test_the_service_is_passed_to_the_plane_as_declared():
+    declared = service(
+        server(1), scheduler="sh", scheduler_flags=("sh-port",), persistence_timeout_s=50, persistence_granularity=24
+    )
+    assert PoolMachine(declared, 0.0).desired()[0].service == ServiceEntry(
+        key=ServiceKey(Protocol.TCP, VIP),
+        scheduler="sh",
+        scheduler_flags=("sh-port",),
+        persistence_timeout_s=50,
+        persistence_granularity=24,
+    )
+
+
+@pytest.mark.parametrize(
+    ("scheduler", "declared", "flags"),
+    [
+        ("mh", ("mh-port", "mh-fallback"), ("mh-fallback", "mh-port")),
+        ("sh", ("flag-2", "sh-fallback", "flag-1"), ("sh-fallback", "sh-port")),
+        ("rr", ("flag-3", "flag-1"), ("flag-1", "flag-3")),
+    ],
+)
+def test_flags_are_passed_as_a_plane_reads_them_back(scheduler, declared, flags):
+    entry = PoolMachine(service(server(1), scheduler=scheduler, scheduler_flags=declared), 0.0).desired()[0].service
+    assert entry.scheduler_flags == flags
+    assert convert.entry_of(convert.service_of(entry), entry.key) == entry
+
+
+def test_a_server_is_passed_to_the_plane_as_declared():
+    declared = server(1, 3, forwarding=Forwarding.DR, upper_threshold=9, lower_threshold=4, proxy_protocol=2)
+    assert PoolMachine(service(declared), 0.0).desired()[0].servers == (
+        ServerEntry(endpoint=at(1), weight=3, forwarding=Forwarding.DR, upper_threshold=9, lower_threshold=4, proxy_protocol=2),
+    )
+
+
+def test_servers_stand_in_the_declared_order():
+    machine = PoolMachine(service(server(2), server(1), server(3)), 0.0)
+    turn(machine, 2, False)
+    turn(machine, 2, True)
+    assert list(weights(machine)) == [at(2), at(1), at(3)]
+
+
+def test_a_failing_server_is_taken_out():
+    machine = PoolMachine(service(server(1), server(2)), 0.0)
+    turn(machine, 1, False)
+    assert weights(machine) == {at(2): 1}
+
+
+def test_with_inhibit_on_failure_it_stays_at_weight_0():
+    machine = PoolMachine(service(server(1, 5, inhibit_on_failure=True), server(2)), 0.0)
+    turn(machine, 1, False)
+    assert weights(machine) == {at(1): 0, at(2): 1}
+    turn(machine, 1, True)
+    assert weights(machine) == {at(1): 5, at(2): 1}
+
+
+def test_losing_the_quorum_without_a_sorry_server_leaves_the_remaining_servers():
+    machine = PoolMachine(service(server(1), server(2), quorum=2), 0.0)
+    assert turn(machine, 1, False)[1:] == [quorum(False, 1)]
+    assert not machine.uses_sorry
+    assert weights(machine) == {at(2): 1}
+
+
+def test_losing_the_quorum_with_a_sorry_server_swaps_it_for_all_live_servers():
+    machine = PoolMachine(service(server(1), server(2), quorum=2, sorry_server=SORRY, forwarding=Forwarding.DR), 0.0)
+    assert turn(machine, 1, False)[1:] == [quorum(False, 1), sorry(SORRY, True)]
+    assert machine.desired()[0].servers == (ServerEntry(endpoint=SORRY, weight=1, forwarding=Forwarding.DR),)
+    assert turn(machine, 1, True)[1:] == [quorum(True, 2), sorry(SORRY, False)]
+    assert weights(machine) == {at(1): 1, at(2): 1}
+
+
+def test_inhibited_servers_that_live_stay_beside_the_sorry_server_too():
+    machine = PoolMachine(service(server(1, 5, inhibit_on_failure=True), server(2), quorum=6, sorry_server=SORRY), 0.0)
+    turn(machine, 2, False)
+    assert weights(machine) == {at(1): 0, SORRY: 1}
+
+
+def test_inhibited_servers_keep_their_connections_beside_the_sorry_server():
+    machine = PoolMachine(service(server(1, inhibit_on_failure=True), sorry_server=SORRY), 0.0)
+    turn(machine, 1, False)
+    assert weights(machine) == {at(1): 0, SORRY: 1}
+
+
+def test_sorry_server_inhibit_keeps_it_at_weight_0():
+    machine = PoolMachine(service(server(1), sorry_server=SORRY, sorry_server_inhibit=True), 0.0)
+    assert weights(machine) == {at(1): 1, SORRY: 0}
+    turn(machine, 1, False)
+    assert weights(machine) == {SORRY: 1}
+
+
+@pytest.mark.parametrize("inhibit", [True, False])
+def test_a_sorry_server_that_is_also_a_real_server_is_listed_once(inhibit):
+    declared = server(1, inhibit_on_failure=True)
+    machine = PoolMachine(service(declared, server(2), sorry_server=at(1), sorry_server_inhibit=inhibit, quorum=2), 0.0)
+    for number in (1, 2):
+        turn(machine, number, False)
+        endpoints = [entry.endpoint for entry in machine.desired()[0].servers]
+        assert len(endpoints) == len(set(endpoints))
+
+
+@given(st.lists(st.tuples(st.integers(1, 4), st.integers(0, 1), st.booleans()), max_size=30), st.integers(1, 4), st.booleans())
+def test_the_plane_holds_what_the_checks_leave_or_the_sorry_server_alone(verdicts, quorum, sorry):
+    machine = PoolMachine(service(*(server(n) for n in range(1, 5)), quorum=quorum, sorry_server=SORRY if sorry else None), 0.0)
+    failing = set()
+    for number, check, up in verdicts:
+        was = machine.state
+        effects = turn(machine, number, up, check=(TCP, OTHER)[check])
+        (failing.discard if up else failing.add)((number, check))
+        live = {at(n) for n in range(1, 5)} - {at(n) for n, _ in failing}
+        assert machine.live_weight() == len(live)
+        assert (machine.state is State.UP) is (len(live) >= quorum)
+        assert set(weights(machine)) == ({SORRY} if machine.uses_sorry else live)
+        assert any(isinstance(e, QuorumChanged) for e in effects) is (machine.state is not was)
+        assert machine.uses_sorry is (sorry and machine.state is State.DOWN)
+
+
+def test_a_live_server_that_is_also_the_inhibited_sorry_server_keeps_its_weight():
+    machine = PoolMachine(service(server(1, weight=3), server(2), sorry_server=at(1), sorry_server_inhibit=True), 0.0)
+    held = {entry.endpoint: entry.weight for entry in machine.desired()[0].servers}
+    assert held == {at(1): 3, at(2): 1}
+
+
+def test_a_group_is_passed_to_the_plane_once_for_every_member():
+    keys = (ServiceKey(Protocol.TCP, VIP), ServiceKey(Protocol.TCP, Endpoint("192.0.2.2", 8080)), ServiceKey.of_mark(4))
+    anywhere = RealServer(endpoint=Endpoint("10.0.0.9"))
+    machine = PoolMachine(service(server(1), anywhere, group="G", members=keys, sorry_server=Endpoint("10.0.0.99")), 0.0)
+    handed = machine.desired()
+    assert [item.service.key for item in handed] == list(keys)
+    assert [[entry.endpoint.port for entry in item.servers] for item in handed] == [[80, 80], [80, 8080], [80, 0]]
+    machine.receive(CheckVerdict(at(1), TCP, False, "gone"), 1.0)
+    machine.receive(CheckVerdict(anywhere.endpoint, TCP, False, "gone"), 1.0)
+    assert [[str(entry.endpoint) for entry in item.servers] for item in machine.desired()] == [
+        ["10.0.0.99:80"],
+        ["10.0.0.99:8080"],
+        ["10.0.0.99:0"],
+    ]
+
+
+def test_source_addresses_go_to_servers_behind_fullnat_alone():
+    both = (server(1, forwarding=Forwarding.FULLNAT), server(2))
+    entries = PoolMachine(service(*both, local_addresses=("10.0.0.7", "fd00::7")), 0.0).desired()[0].servers
+    assert [entry.local_addresses for entry in entries] == [("10.0.0.7",), ()]
+
+
+# -- reloads ----------------------------------------------------------------------------------------------------------
+
+
+def reconfigure(machine, *servers, down=(), now=5.0, **changes):
+    return news(machine.reconfigure(service(*servers, **changes), {at(n): {TCP: "timeout"} for n in down}, now))
+
+
+def test_an_equal_declaration_changes_nothing():
+    machine = PoolMachine(service(server(1), server(2)), 0.0)
+    turn(machine, 2, False)
+    assert reconfigure(machine, server(1), server(2), down=(2,)) == []
+    assert [health.since for health in machine.servers.values()] == [0.0, 1.0]
+
+
+def test_removing_the_last_live_server_loses_the_quorum():
+    machine = PoolMachine(service(server(1), server(2), sorry_server=SORRY), 0.0)
+    turn(machine, 2, False)
+    assert reconfigure(machine, server(2), down=(2,), sorry_server=SORRY) == [
+        turned(1, False, None, because("removed from the configuration")),
+        quorum(False, 0),
+        sorry(SORRY, True),
+    ]
+
+
+def test_adding_a_live_server_gains_it():
+    machine = PoolMachine(service(server(1)), 0.0)
+    turn(machine, 1, False)
+    assert reconfigure(machine, server(1), server(2), down=(1,)) == [
+        turned(2, True, None, because("added to the configuration")),
+        quorum(True, 1),
+    ]
+
+
+def test_hysteresis_outlives_a_reload():
+    machine = PoolMachine(service(server(1), server(2), server(3), quorum=2, hysteresis=1), 0.0)
+    turn(machine, 2, False)
+    turn(machine, 3, False)
+    assert reconfigure(machine, server(1), server(2), server(3, 2), down=(2, 3), quorum=2, hysteresis=1) == []
+    assert machine.state is State.UP
+
+
+def test_a_quorum_that_is_raised_beyond_what_lives_is_lost():
+    machine = PoolMachine(service(server(1), server(2)), 0.0)
+    assert reconfigure(machine, server(1), server(2), quorum=3) == [quorum(False, 2)]
+
+
+def test_a_changed_weight_of_a_server_in_service_is_reported():
+    machine = PoolMachine(service(server(1), server(2)), 0.0)
+    turn(machine, 2, False)
+    assert reconfigure(machine, server(1, 3), server(2, 3), down=(2,)) == [
+        Log("Changing weight from 1 to 3 for active service [10.0.0.1]:tcp:80 of VS [192.0.2.1]:tcp:80")
+    ]
+
+
+def test_a_server_whose_failed_check_is_removed_returns():
+    machine = PoolMachine(service(server(1), server(2)), 0.0)
+    turn(machine, 2, False)
+    assert reconfigure(machine, server(1), server(2)) == [turned(2, True, None, because("its failed check was removed"))]
+    assert machine.servers[at(2)].since == 5.0
+
+
+OTHER_SORRY = Endpoint("127.0.0.1", 9090)
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "changes"),
+    [
+        (SORRY, OTHER_SORRY, [sorry(SORRY, False), sorry(OTHER_SORRY, True)]),
+        (SORRY, None, [sorry(SORRY, False)]),
+        (None, SORRY, [sorry(SORRY, True)]),
+        (SORRY, SORRY, []),
+    ],
+)
+def test_a_replaced_sorry_server_in_service_is_reported(before, after, changes):
+    machine = PoolMachine(service(server(1), sorry_server=before), 0.0)
+    turn(machine, 1, False)
+    assert reconfigure(machine, server(1), down=(1,), sorry_server=after) == changes
+
+
+def test_a_quorum_gained_by_the_reload_that_exchanges_the_sorry_server_removes_the_former_one():
+    machine = PoolMachine(service(server(1), sorry_server=SORRY), 0.0)
+    turn(machine, 1, False)
+    effects = reconfigure(machine, server(1), server(2), down=(1,), sorry_server=OTHER_SORRY)
+    assert effects[-2:] == [quorum(True, 1), sorry(SORRY, False)]
+
+
+# -- servers that must not leave at once -------------------------------------------------------------------------------
+
+
+def up(machine):
+    return [number for number in range(1, 7) if at(number) in machine.servers and machine.servers[at(number)].up]
+
+
+def guarded(count=4, most=50, **changes):
+    return PoolMachine(service(*(server(n) for n in range(1, count + 1)), max_unavailable=most, **changes), 0.0)
+
+
+def test_failed_checks_take_no_more_servers_out_than_they_may():
+    machine = guarded(sorry_server=SORRY)
+    assert [type(turn(machine, number, False)[0]) for number in (2, 4)] == [ServerChanged] * 2
+    assert turn(machine, 1, False) == [changed(1, False, TCP, because("timeout"))]
+    assert turn(machine, 3, False) == [changed(3, False, TCP, because("timeout"))]
+    assert (up(machine), machine.state, machine.uses_sorry) == ([1, 3], State.UP, False)
+
+
+def test_a_server_that_was_kept_leaves_when_another_returns():
+    machine = guarded()
+    for now, number in enumerate((2, 4, 3, 1)):
+        turn(machine, number, False, now=float(now))
+    assert turn(machine, 4, True, now=9.0) == [
+        turned(4, True, TCP, because("")),
+        turned(3, False, TCP, because("timeout")),
+    ]
+    assert up(machine) == [1, 4]
+    assert machine.servers[at(3)].since == 9.0
+    assert turn(machine, 1, True) == [changed(1, True, TCP, because(""))]
+    assert up(machine) == [1, 4]
+
+
+def test_one_server_at_least_may_leave_and_all_may_without_a_limit():
+    assert [len(up(machine)) for machine in (guarded(4, 1), guarded(4, 0)) if [turn(machine, n, False) for n in range(1, 5)]] == [
+        3,
+        0,
+    ]
+
+
+def test_a_limit_that_a_reload_removes_lets_every_failed_server_leave():
+    machine = guarded()
+    for number in range(1, 5):
+        turn(machine, number, False)
+    failing = {at(number): {TCP: "timeout"} for number in range(1, 5)}
+    unlimited = service(*(server(n) for n in range(1, 5)))
+    assert machine.reconfigure(guarded().service, failing, 2.0) == []
+    assert up(machine) == [3, 4]
+    assert [type(each) for each in news(machine.reconfigure(unlimited, failing, 2.0))] == [
+        ServerChanged,
+        ServerChanged,
+        QuorumChanged,
+    ]
+
+
+@given(st.lists(st.tuples(st.integers(1, 6), st.booleans(), st.sampled_from([TCP, OTHER]))), st.integers(1, 100))
+def test_what_is_out_of_service_is_bounded_and_ends_with_the_failures(verdicts, most):
+    machine = guarded(6, most)
+    for now, (number, passes, check) in enumerate(verdicts):
+        turn(machine, number, passes, check=check, now=float(now))
+        out = 6 - len(up(machine))
+        failing = sum(not health.passes for health in machine.servers.values())
+        assert out == min(failing, max(1, 6 * most // 100))
+        assert machine.live_weight() == len(up(machine))
+    for number in range(1, 7):
+        for check in (TCP, OTHER):
+            turn(machine, number, True, check=check, now=1e6)
+    assert up(machine) == [1, 2, 3, 4, 5, 6]
+
+
+# -- slow start --------------------------------------------------------------------------------------------------------
+
+
+def slow(weight=100, **changes):
+    return PoolMachine(service(server(1, weight, slow_start_s=20.0), server(2, weight), **changes), 0.0)
+
+
+def test_a_server_that_comes_back_gets_its_weight_in_steps():
+    machine = slow()
+    assert (weights(machine), machine.deadline()) == ({at(1): 100, at(2): 100}, None)
+    turn(machine, 1, False)
+    turn(machine, 1, True, now=10.0)
+    assert (weights(machine)[at(1)], machine.deadline()) == (5, 11.0)
+    assert machine.expire(10.9) == []
+    assert machine.expire(11.0) == [Grown()]
+    assert weights(machine)[at(1)] == 10
+    machine.expire(20.0)
+    assert weights(machine)[at(1)] == 55
+    machine.expire(29.0)
+    assert (weights(machine)[at(1)], machine.deadline()) == (100, None)
+
+
+def test_a_slow_start_has_no_weight_of_its_own_for_the_quorum():
+    machine = slow(quorum=200)
+    turn(machine, 1, False)
+    assert machine.state is State.DOWN
+    turn(machine, 1, True, now=10.0)
+    assert (machine.state, machine.live_weight()) == (State.UP, 200)
+
+
+def test_a_reload_goes_on_with_a_slow_start_and_begins_one_for_a_new_server():
+    machine = slow()
+    turn(machine, 1, False)
+    turn(machine, 1, True, now=10.0)
+    machine.expire(15.0)
+    more = service(server(1, 50, slow_start_s=20.0), server(3, 40, slow_start_s=10.0))
+    machine.reconfigure(more, {}, 15.5)
+    assert weights(machine) == {at(1): 15, at(3): 2}
+    machine.reconfigure(service(server(1, 50), server(3, 40)), {}, 16.0)
+    assert (weights(machine), machine.deadline()) == ({at(1): 50, at(3): 40}, None)
+
+
+def test_a_server_with_little_weight_has_some_all_the_time():
+    machine = slow(2)
+    turn(machine, 1, False)
+    turn(machine, 1, True, now=10.0)
+    assert weights(machine)[at(1)] == 1
+
+
+def test_a_kept_server_that_comes_out_of_maintenance_leaves_when_it_may():
+    machine = guarded(3, 34)
+    turn(machine, 1, False)
+    turn(machine, 2, False)
+    machine.set_order(at(2), ServerOrder("", "", ServerMode.MAINT), 2.0)
+    turn(machine, 1, True)
+    machine.set_order(at(2), None, 3.0)
+    assert up(machine) == [1, 3]
+
+
+def test_weights_of_many_servers_grow_together():
+    machine = PoolMachine(service(*(server(n, 100, slow_start_s=20.0) for n in range(1, 5))), 0.0)
+    for number in range(1, 5):
+        turn(machine, number, False)
+        turn(machine, number, True, now=10.0 + number / 10)
+    assert machine.deadline() == 11.1
+    machine.expire(11.1)
+    assert machine.deadline() == 12.1
+    machine.expire(12.1)
+    assert weights(machine) == {at(1): 15, at(2): 10, at(3): 10, at(4): 10}

@@ -1,0 +1,166 @@
+"""The folders of daemons: each has its own, and finds what a former one left."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from relevo.daemon.options import Options, with_own_folders
+from relevo.errors import HostError
+from relevo.host.files import run_dir, state_dir, state_format
+from relevo.host.files.run_dir import SOCKET_NAME, directory_of_daemon, runtime_directory
+from relevo.host.files.state_dir import state_directory
+
+HOLDER = """
+import sys
+from pathlib import Path
+from relevo.host.files.run_dir import take
+print(take(Path(sys.argv[1])), flush=True)
+input()
+"""
+
+
+@pytest.fixture(autouse=True)
+def _nothing_stays_taken() -> Iterator[None]:
+    yield
+    while run_dir._taken:
+        os.close(run_dir._taken.pop())
+
+
+def options(tmp_path: Path, apart: str) -> Options:
+    return Options("-", runtime_directory(str(tmp_path / "run")), state_directory(str(tmp_path / "state"), tmp_path), apart=apart)
+
+
+def test_folders_are_found_from_other_working_folders(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The process that sends mails works in the folder of its queue."""
+    monkeypatch.chdir(tmp_path)
+    assert runtime_directory("run") == tmp_path / "run"
+    assert state_directory("state", tmp_path / "run") == tmp_path / "state"
+
+
+def test_a_daemon_beside_another_has_folders_of_its_own_until_the_other_ends(tmp_path: Path) -> None:
+    second = options(tmp_path, "second")
+    with subprocess.Popen(
+        [sys.executable, "-c", HOLDER, tmp_path / "run"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+    ) as first:
+        assert first.stdout is not None
+        assert first.stdout.readline() == "True\n"
+        used = with_own_folders(second)
+        assert (used.runtime, used.state) == (tmp_path / "run-second", tmp_path / "state")
+        assert with_own_folders(options(tmp_path, "")).runtime == tmp_path / "run", "this one says that another is running"
+        first.communicate("\n")
+    used = with_own_folders(second)
+    assert (used.runtime, used.state) == (tmp_path / "run", tmp_path / "state" / "second")
+
+
+def test_commands_find_the_only_daemon_and_name_several(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(run_dir, "_runtime_path", lambda given: Path(given) if given else tmp_path / "relevo")
+    for name in ("relevo-one", "relevo-two", "relevo-bgp"):
+        (tmp_path / name).mkdir(mode=0o700)
+    (tmp_path / "relevo-one" / SOCKET_NAME).touch()
+    assert directory_of_daemon(None) == tmp_path / "relevo-one"
+    (tmp_path / "relevo-two" / SOCKET_NAME).touch()
+    with pytest.raises(HostError, match="2 daemons are running") as caught:
+        directory_of_daemon(None)
+    assert f"--run-dir: {tmp_path}/relevo-one, {tmp_path}/relevo-two" in caught.value.hint
+    (tmp_path / "relevo").mkdir(mode=0o700)
+    (tmp_path / "relevo" / SOCKET_NAME).touch()
+    assert directory_of_daemon(None) == tmp_path / "relevo"
+
+
+def test_what_a_later_release_has_written_is_left_as_it_is(tmp_path: Path) -> None:
+    used = with_own_folders(options(tmp_path, ""))
+    assert (used.state, used.notes) == (tmp_path / "state", ())
+    mark = tmp_path / "state" / "format.json"
+    later = mark.read_text().replace(f'"format":{state_format.FORMAT}', f'"format":{state_format.FORMAT + 1}')
+    mark.write_text(later)
+    used = with_own_folders(options(tmp_path, ""))
+    assert used.state == tmp_path / "run" / "state"
+    assert "a later release has written it" in used.notes[0]
+    assert mark.read_text() == later
+
+
+def test_a_daemon_with_a_name_keeps_the_folder_of_a_release_that_had_one_daemon(tmp_path: Path) -> None:
+    assert not state_format.is_of(tmp_path, "router-1"), "nobody was here: the one without a name may still come"
+    (tmp_path / "orders.json").write_text("[]")
+    assert state_format.is_of(tmp_path, "router-1")
+    state_format.mark(tmp_path, "router-1")
+    assert state_format.is_of(tmp_path, "router-1")
+    assert not state_format.is_of(tmp_path, "router-2")
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can take over what is another user's")
+def test_root_takes_over_the_state_of_another_user(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A link of that user changes the owner of nothing else."""
+    state, other = tmp_path / "state", tmp_path / "other"
+    monkeypatch.setattr(state_dir, "STATE", state)
+    (state / "mail").mkdir(parents=True, mode=0o700)
+    (state / "mail" / "1.mail").touch()
+    other.touch()
+    (state / "link").symlink_to(other)
+    (state / "second-name").hardlink_to(other)
+    state.chmod(0o700)
+    for path in (state, state / "mail", state / "mail" / "1.mail", other):
+        os.chown(path, 65534, 65534)
+    assert state_directory(None, tmp_path) == state
+    assert [path.stat().st_uid for path in (state, state / "mail", state / "mail" / "1.mail", other)] == [0, 0, 0, 65534]
+
+
+def test_the_environment_names_the_folders_for_the_daemon_and_for_commands(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("RELEVO_RUN_DIR", str(tmp_path / "run"))
+    monkeypatch.setenv("RELEVO_STATE_DIR", str(tmp_path / "state"))
+    assert runtime_directory(None) == directory_of_daemon(None) == tmp_path / "run"
+    assert state_directory(None, tmp_path / "run") == tmp_path / "state"
+    assert runtime_directory(str(tmp_path / "other")) == tmp_path / "other", "an option comes first"
+
+
+@pytest.mark.parametrize("name", ["relevo", "relevo-router"])
+@pytest.mark.parametrize("named", [False, True])
+def test_a_user_without_the_right_is_told_of_sudo(
+    name: str, named: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / name).mkdir(mode=0o700)
+    monkeypatch.setattr(run_dir, "RUN", tmp_path / "relevo")
+    monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path / "user"))
+    monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
+    monkeypatch.setattr(os, "access", lambda *_: False)
+    with pytest.raises(HostError, match=f"{name} belongs to .*: you may not ask a daemon there") as caught:
+        directory_of_daemon(str(tmp_path / name) if named else None)
+    assert "sudo" in caught.value.hint
+
+
+def test_a_usual_state_folder_that_is_passed_over_is_named_if_it_has_something(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    usual = tmp_path / "usual"
+    monkeypatch.setattr(state_dir, "_usual_state", lambda: usual)
+    monkeypatch.delenv("RELEVO_STATE_DIR", raising=False)
+    usual.mkdir()
+    usual.chmod(0o775)
+    assert (state_directory(None, tmp_path), state_dir.passed_over(None)) == (tmp_path / "state", ())
+    (usual / "orders.json").touch()
+    assert str(usual) in state_dir.passed_over(None)[0]
+    usual.chmod(0o700)
+    assert (state_directory(None, tmp_path), state_dir.passed_over(None)) == (usual, ())
+
+
+def test_what_the_user_of_the_daemon_may_not_read_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    tmp_path.chmod(0o755)
+    (tmp_path / "mail").mkdir(mode=0o755)
+    (tmp_path / "mail" / "1.mail").touch(mode=0)
+    user = os.geteuid()
+    os.seteuid(user or 65534)
+    try:
+        assert state_dir.why_unreadable(Path()) == "./mail/1.mail: Permission denied"
+    finally:
+        os.seteuid(user)
+    (tmp_path / "mail" / "1.mail").chmod(0o600)
+    assert state_dir.why_unreadable(Path()) == ""

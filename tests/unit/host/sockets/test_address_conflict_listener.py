@@ -1,0 +1,48 @@
+"""What a node announces of an address is what another one hears as a claim to it."""
+
+from __future__ import annotations
+
+import socket
+from contextlib import closing
+
+import pytest
+from msgspec.structs import replace
+
+from relevo.host.sockets.address_conflict_listener import MAX_CLAIMS, ClaimListener, OwnerListener
+from relevo.host.sockets.garp_sender import NeighbourSender
+from relevo.wire.arp import Claim
+from relevo.wire.vrrp import PROTOCOL
+from tests.unit.host.sockets.conftest import Cable, await_input, link_here
+
+pytestmark = pytest.mark.namespaces
+
+
+@pytest.mark.parametrize(("ours", "other"), [("10.3.0.100", "10.3.0.101"), ("fd03::100", "fd03::101")])
+def test_claims_to_our_addresses_are_heard_some_at_a_time_and_no_others(cable: Cable, ours: str, other: str) -> None:
+    made, _ = cable
+    with made.inside("here"):
+        listener = ClaimListener(ipv6=":" in ours)
+        listener.listen_for({ours})
+    with made.inside("there"), closing(NeighbourSender()) as sender, closing(listener):
+        link = link_here()
+        for address in (other, *[ours] * (MAX_CLAIMS + 1)):
+            assert sender.send(link, address) == ""
+        await_input(listener)
+        claim = ("eth0", Claim(link.hardware_address, ours, gratuitous=True))
+        assert [listener.receive() for _ in range(3)] == [[claim] * MAX_CLAIMS, [claim], []]
+        assert sender.send(replace(link, name="gone"), ours) == "No such device"
+
+
+def test_of_all_packets_only_the_advert_of_an_owner_on_this_link_is_heard(cable: Cable) -> None:
+    made, _ = cable
+    with made.inside("here"):
+        listener = OwnerListener()
+        listener.listen_for({"10.3.0.100"})
+    with made.inside("there"), socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM) as sender, closing(listener):
+        owner = {"ttl": 255, "protocol": PROTOCOL, "source": "10.3.0.100", "priority": 255, "type": 0x0800}
+        for change in ({"ttl": 254}, {"protocol": 17}, {"source": "10.3.0.101"}, {"priority": 254}, {"type": 0x88B5}, {}):
+            ttl, protocol, source, priority, ethertype = (owner | change).values()
+            header = bytes((0x45, 0, 0, 24, 0, 0, 0, 0, ttl, protocol, 0, 0)) + socket.inet_aton(source) + bytes((224, 0, 0, 18))
+            sender.sendto(header + bytes((0x21, 51, priority, not change)), ("eth0", ethertype, 0, 0, b"\xff" * 6))
+        await_input(listener)
+        assert [arrived.payload for _, arrived in listener.receive()] == [bytes((0x21, 51, 255, 1))]

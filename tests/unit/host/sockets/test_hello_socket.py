@@ -1,0 +1,64 @@
+"""The socket between directors: which address it takes, whom it tells, and whom it believes."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from relevo.errors import HostError
+from relevo.host.files import key_files
+from relevo.host.files.key_files import Key
+from relevo.host.sockets.hello_socket import DirectorPort
+from relevo.wire.hello import Hello
+from tests.conftest import shell
+from tests.unit.host.sockets.conftest import MASTER, OURS, STRANGER, Cable, await_input
+
+pytestmark = pytest.mark.namespaces
+
+HELLO = Hello("lb2", 1000.0, 1)
+UNREACHABLE = "192.0.2.9"
+
+
+@pytest.mark.parametrize(
+    ("known", "their_key", "heard"),
+    [(MASTER, "ours", [(MASTER, HELLO)]), (MASTER, "other", [(MASTER, "another key")]), (STRANGER, "ours", [])],
+)
+def test_a_director_of_the_file_is_heard_if_it_has_the_key(
+    cable: Cable, monkeypatch: pytest.MonkeyPatch, known: str, their_key: str, heard: list[object]
+) -> None:
+    made, _ = cable
+    monkeypatch.setattr(key_files, "_keys", {})
+    key_files.use_keys({"ours": Key(b"1" * 32), "other": Key(b"2" * 32)})
+    with made.inside("here"):
+        ours = DirectorPort([known, "fd03::2", OURS], "ours")
+    with made.inside("there"), closing(DirectorPort([UNREACHABLE, OURS, MASTER], their_key)) as theirs, closing(ours):
+        theirs.send(HELLO)
+        await_input(ours)
+        assert (ours.others, ours.receive()) == ([known], heard)
+
+
+def test_a_node_that_cannot_take_part_is_told_why(cable: Cable, monkeypatch: pytest.MonkeyPatch) -> None:
+    made, _ = cable
+    monkeypatch.setattr(key_files, "_keys", key_files.keys_in(["/no/such/key"]))
+    with made.inside("here"), closing(DirectorPort([OURS], "")):
+        for directors, key_file, said in (
+            ([MASTER, UNREACHABLE], "", "no address"),
+            ([OURS], "", "Address already in use"),
+            ([OURS], "/no/such/key", "/no/such/key"),
+        ):
+            with pytest.raises(HostError, match=said):
+                DirectorPort(directors, key_file)
+
+
+@pytest.mark.usefixtures("lone_host")
+@pytest.mark.parametrize(("network", "length"), [("10.3.0.", 24), ("fd03::", 64)])
+def test_a_second_address_in_a_network_is_its_own_and_one_that_it_may_only_bind_is_not(network: str, length: int) -> None:
+    first, second, other = (f"{network}{number}" for number in (1, 2, 3))
+    for address in (first, second):
+        shell(f"ip address add {address}/{length} dev eth0 nodad")
+    for family in ("ipv4", "ipv6"):
+        Path(f"/proc/sys/net/{family}/ip_nonlocal_bind").write_text("1")
+    with closing(DirectorPort([other, second], "")) as port:
+        assert port.others == [other]

@@ -1,0 +1,82 @@
+"""Certificates of servers that administrators name."""
+
+import asyncio
+import os
+import ssl
+import subprocess
+import sys
+from pathlib import Path
+
+import h11
+import pytest
+
+from relevo.host.sockets.http_client import request
+from relevo.host.sockets.tcp_connect import verifying_context
+from tests.conftest import program
+from tests.unit.probes.certificates import self_signed
+
+
+def test_an_authority_is_judged_as_every_python_does_it_before_3_13(monkeypatch, tmp_path):
+    def strict(*_, make=ssl.create_default_context, **named):
+        context = make(**named)
+        context.verify_flags |= ssl.VERIFY_X509_STRICT
+        return context
+
+    monkeypatch.setattr(ssl, "create_default_context", strict)
+    certificate, _ = self_signed(Path(tmp_path))
+    for authority in ("", certificate):
+        assert not verifying_context(authority).verify_flags & ssl.VERIFY_X509_STRICT
+        assert verifying_context(authority).verify_mode is ssl.CERT_REQUIRED
+
+
+@pytest.mark.parametrize("content", [None, "no certificate"])
+def test_a_file_that_is_no_authority_is_named(tmp_path, content):
+    file = tmp_path / "ca.pem"
+    if content is not None:
+        file.write_text(content)
+
+    async def ask():
+        async with request("https://127.0.0.1/", authority=str(file)):
+            pass
+
+    with pytest.raises(ValueError, match=r"ca\.pem: "):
+        asyncio.run(ask())
+
+
+@pytest.mark.parametrize("scheme", ["http", "https"])
+def test_a_server_of_another_protocol_is_named_as_one(scheme):
+    async def speak(reader, writer):
+        await reader.read(1)
+        writer.write(b"220 mail.example\r\n" if scheme == "https" else b"\x15\x03\x01\x00\x02\x02F\r\n\r\n")
+        writer.close()
+
+    async def ask():
+        server = await asyncio.start_server(speak, "127.0.0.1", 0)
+        async with server, request(f"{scheme}://127.0.0.1:{server.sockets[0].getsockname()[1]}/"):
+            pass
+
+    other = "no HTTP: is the URL one with https" if scheme == "http" else "no TLS: is the URL one with http:"
+    with pytest.raises((ValueError, h11.RemoteProtocolError), match=other):
+        asyncio.run(ask())
+
+
+OPENSSL_CNF = "openssl_conf = a\n[a]\nssl_conf = b\n[b]\nsystem_default = c\n[c]\n"
+OFFERED = """
+from relevo.host.sockets.tcp_connect import verifying_context
+context = verifying_context()
+print(":".join(suite["name"] for suite in context.get_ciphers()), context.security_level, context.minimum_version.name)
+"""
+
+
+@pytest.mark.parametrize(
+    ("suites", "level", "written", "oldest"), [("DEFAULT", 0, "TLSv1", "TLSv1"), ("ECDHE+AESGCM", 3, "TLSv1.3", "TLSv1_3")]
+)
+def test_suites_and_versions_are_those_of_the_system_s_openssl_cnf(tmp_path, suites, level, written, oldest):
+    """In a process of its own: OpenSSL reads the file once."""
+    (tmp_path / "cnf").write_text(f"{OPENSSL_CNF}CipherString = {suites}:@SECLEVEL={level}\nMinProtocol = {written}\n")
+
+    def words_of(*command):
+        environment = {**os.environ, "OPENSSL_CONF": str(tmp_path / "cnf")}
+        return subprocess.run(command, env=environment, check=True, capture_output=True, text=True, timeout=60).stdout.split()
+
+    assert words_of(sys.executable, "-Werror", "-c", OFFERED) == [*words_of(program("openssl"), "ciphers"), str(level), oldest]

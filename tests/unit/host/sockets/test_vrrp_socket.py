@@ -1,0 +1,200 @@
+"""The sockets for adverts: what arrives how. In a flood the kernel passes on known senders, and a sample of the others."""
+
+from __future__ import annotations
+
+import socket
+from contextlib import closing
+
+import pytest
+from msgspec.structs import replace
+
+from relevo.errors import HostError
+from relevo.host.sockets.icmp_errors import UndeliveredListener
+from relevo.host.sockets.vrrp_socket import Arrived, RawPort, UdpPort, open_port
+from relevo.lab.namespaces import NetworkNamespaces
+from relevo.model.reason import Reason, Why
+from relevo.node.flood_guard import SAMPLE
+from relevo.node.vrrp.effects import PortSpec
+from relevo.wire import ah
+from relevo.wire.vrrp import TOS, Envelope
+from tests.unit.host.sockets.conftest import MASTER, OURS, STRANGER, Cable, await_input, link_here
+
+pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
+
+GROUP = "224.0.0.18"
+COUNT = 64 * SAMPLE
+
+
+def send(made: NetworkNamespaces, source: str, count: int, *, protocol: int = 112) -> None:
+    kind = socket.SOCK_RAW if protocol == 112 else socket.SOCK_DGRAM
+    with made.inside("there"), socket.socket(socket.AF_INET, kind, protocol) as sock:
+        sock.bind((source, 0))
+        sock.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton(source))
+        for _ in range(count):
+            sock.sendto(b"advert", (GROUP, 0) if protocol == 112 else (OURS, 3117))
+
+
+def received(port: RawPort | UdpPort) -> list[str]:
+    found = []
+    while (arrived := port.receive()) is not None:
+        assert arrived.envelope is not None
+        found.append(arrived.envelope.source)
+    return found
+
+
+def test_a_socket_that_listens_to_everybody_can_be_told_so(cable: Cable) -> None:
+    made, link = cable
+    with made.inside("here"):
+        port = RawPort(PortSpec(OURS, link, GROUP), link)
+    try:
+        assert port.limit(None) == ""
+    finally:
+        port.close()
+
+
+@pytest.mark.parametrize("kind", ["raw", "udp"])
+def test_in_a_flood_a_known_sender_is_heard_and_others_now_and_then(cable: Cable, kind: str) -> None:
+    made, link = cable
+    with made.inside("here"):
+        port = RawPort(PortSpec(OURS, link, GROUP), link) if kind == "raw" else UdpPort(OURS, 3117)
+    protocol = 112 if kind == "raw" else 17
+    try:
+        send(made, STRANGER, 10, protocol=protocol)
+        assert received(port) == [STRANGER] * 10
+        assert port.limit([MASTER]) == ""
+        heard: list[str] = []
+        for _ in range(64):  # the queue holds no more than a sample and the known sender's
+            send(made, STRANGER, COUNT // 64, protocol=protocol)
+            send(made, MASTER, 1, protocol=protocol)
+            heard += received(port)
+        assert heard.count(MASTER) == 64
+        assert 16 <= heard.count(STRANGER) <= 256, "64 on the average"
+        assert port.limit([]) == ""
+        send(made, MASTER, 100, protocol=protocol)
+        assert len(received(port)) <= 5
+        assert port.limit(None) == ""
+        send(made, STRANGER, 10, protocol=protocol)
+        assert received(port) == [STRANGER] * 10
+    finally:
+        port.close()
+
+
+def test_the_same_over_ipv6(cable: Cable) -> None:
+    made, link = cable
+    senders = ("fe80::2", "fe80::3")
+    with made.inside("here"):
+        port = RawPort(PortSpec("fe80::1", link, "ff02::12"), link)
+
+    def say(source: str, count: int) -> None:
+        with made.inside("there"), socket.socket(socket.AF_INET6, socket.SOCK_RAW, 112) as sock:
+            index = socket.if_nametoindex("eth0")
+            sock.bind((source, 0, 0, index))
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_IF, index)
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_HOPS, 255)
+            for _ in range(count):
+                sock.sendto(b"advert", ("ff02::12", 0, 0, index))
+
+    try:
+        say(senders[0], 1)
+        arrived = port.receive()
+        assert arrived is not None
+        assert (arrived.payload, arrived.envelope) == (b"advert", Envelope(senders[0], "ff02::12", 255))
+        assert port.limit([f"fe80::4:{n}" for n in range(31)] + [senders[1]]) == ""
+        say(senders[0], 40)
+        say(senders[1], 5)
+        heard = received(port)
+        assert heard.count(senders[1]) == 5
+        assert heard.count(senders[0]) <= 3
+        assert port.limit(None) == ""
+        say(senders[0], 10)
+        assert received(port) == [senders[0]] * 10
+    finally:
+        port.close()
+
+
+def test_a_filter_has_room_for_many_senders(cable: Cable) -> None:
+    made, link = cable
+    with made.inside("here"):
+        port = RawPort(PortSpec(OURS, link, GROUP), link)
+    try:
+        assert port.limit([f"10.4.0.{n}" for n in range(31)] + [MASTER]) == ""
+        send(made, MASTER, 5)
+        assert received(port) == [MASTER] * 5
+    finally:
+        port.close()
+
+
+@pytest.mark.parametrize(
+    ("spec", "receiver", "ttl"),
+    [
+        (PortSpec(MASTER, group=GROUP, ttl=7), OURS, 255),
+        (PortSpec(MASTER, ttl=7), OURS, 7),
+        (PortSpec(MASTER, ttl=0), OURS, 1),
+        (PortSpec(STRANGER, udp_port=3118), OURS, None),
+        (PortSpec("fe80::2", group="ff02::12", ttl=7), "fe80::1", 255),
+        (PortSpec("fe80::3", ttl=7), "fe80::1", 7),
+        (PortSpec("fd03::2", udp_port=3118), "fd03::1", None),
+    ],
+)
+def test_an_advert_arrives_with_its_envelope_and_not_at_its_sender(
+    cable: Cable, spec: PortSpec, receiver: str, ttl: int | None
+) -> None:
+    made, link = cable
+    destination = spec.group or receiver
+    with made.inside("here"):
+        ours = open_port(replace(spec, source=receiver, link=link))
+    with made.inside("there"), closing(open_port(replace(spec, link=link_here()))) as theirs, closing(ours):
+        assert theirs.send(b"advert", destination) == ""
+        await_input(ours)
+        assert ours.receive() == Arrived(b"advert", Envelope(spec.source, destination, ttl))
+        assert (ours.receive(), theirs.receive()) == (None, None)
+
+
+def test_adverts_have_the_precedence_of_network_control(cable: Cable) -> None:
+    made, link = cable
+    with made.inside("there"):
+        wire = socket.socket(socket.AF_INET, socket.SOCK_RAW, 112)
+    with made.inside("here"), closing(RawPort(PortSpec(OURS, link), link)) as port, wire:
+        port.send(b"advert", MASTER)
+        await_input(wire)
+        assert wire.recv(100)[1] == TOS
+
+
+def test_an_advert_with_an_authentication_header_arrives_as_it_was_signed(cable: Cable) -> None:
+    made, link = cable
+    with made.inside("here"):
+        ours = open_port(PortSpec(OURS, link, GROUP, ah=True))
+    with made.inside("there"), closing(open_port(PortSpec(MASTER, link_here(), GROUP, ah=True))) as theirs, closing(ours):
+        assert theirs.send(ah.wrap(b"advert..", ah.Header(MASTER, GROUP, 255, 1, 9), b"key"), GROUP) == ""
+        await_input(ours)
+        arrived = ours.receive()
+    assert arrived is not None and arrived.envelope is not None
+    assert (arrived.payload, ah.verify(arrived.payload, arrived.envelope, b"key")) == (b"advert..", 9)
+
+
+@pytest.mark.parametrize("udp_port", [0, 3118])
+def test_what_cannot_be_opened_or_sent_has_its_reason(cable: Cable, udp_port: int) -> None:
+    made, link = cable
+    with made.inside("here"):
+        with pytest.raises(HostError, match=f"{MASTER}.*Cannot assign requested address"):
+            open_port(PortSpec(MASTER, link, udp_port=udp_port))
+        with closing(open_port(PortSpec(OURS, link, udp_port=udp_port))) as port:
+            assert port.send(bytes(70_000), MASTER) == "Message too long"
+
+
+def test_a_macvlan_sends_from_an_ipv6_address_that_it_has_not(cable: Cable) -> None:
+    made, link = cable
+    with made.inside("here"):
+        open_port(PortSpec("fe80::99", link, "ff02::12", sender=link)).close()
+        with pytest.raises(HostError):
+            open_port(PortSpec("fe80::99", link, "ff02::12"))
+
+
+@pytest.mark.parametrize(("ours", "peer"), [(OURS, STRANGER), ("fd03::1", "fd03::2")])
+def test_a_peer_on_which_no_program_takes_adverts_is_named(cable: Cable, ours: str, peer: str) -> None:
+    made, link = cable
+    with made.inside("here"), closing(open_port(PortSpec(ours, link))) as port:
+        listener = UndeliveredListener(ipv6=":" in ours, with_ah=False)
+        port.send(bytes(8), peer)  # the kernel takes no error about fewer bytes
+        await_input(listener)
+        assert (listener.receive(), listener.receive()) == ({peer: Reason(Why.NO_PROGRAM)}, {})

@@ -1,0 +1,130 @@
+"""Which servers keep their connections while checks fail: whatever moment a link chooses to blink, and what ends the waiting."""
+
+from __future__ import annotations
+
+import heapq
+import random
+from collections.abc import Callable
+from itertools import count
+from typing import Any
+
+import pytest
+
+from relevo.fsm.check import Failure, Result
+from relevo.model import Endpoint, GlobalDefs, Protocol, ServerMode, ServerOrder, Sysctl
+from relevo.node.balancer.balancer import Balancer
+from relevo.node.balancer.effects import Effect, MatchTable, StartProbe
+from relevo.node.balancer.inputs import Orders, ProbeFinished, UseConfiguration
+from tests.unit.node.balancer.test_balancer import NAME, at, file, server, service, tcp
+
+TIMEOUT_S = 3.0
+SORRY = Endpoint("10.0.0.99", 80)
+Fault = Callable[[int, float], Failure | None]
+"""How the probe of a server, by its number, fails if it begins at a time."""
+
+
+class Pool:
+    """Three servers on a virtual clock. ``cut`` says when the plane has reset the connections of each."""
+
+    def __init__(self, fault: Fault, seed: int = 0, *, timing: dict[str, Any] | None = None, **changes: Any) -> None:
+        settings = changes.pop("global_defs", GlobalDefs())
+        servers = (server(number, tcp(number, warmup_s=5.0, **timing or {})) for number in (1, 2, 3))
+        self.balancer = Balancer(draw=random.Random(seed).random)
+        self.now = 0.0
+        self.cut: dict[int, float] = {}
+        self._fault, self._order = fault, count()
+        self._probes: list[tuple[float, int, ProbeFinished]] = []
+        self.give(UseConfiguration(file(service(*servers, **changes), global_defs=settings)))
+
+    def give(self, observed: Any) -> None:
+        self._execute(self.balancer.receive(observed, self.now))
+
+    def run(self, until: float) -> dict[int, float]:
+        while self.now < until:
+            self.now = min(self.balancer.deadline() or until, self._probes[0][0] if self._probes else until, until)
+            while self._probes and self._probes[0][0] <= self.now:
+                self.give(heapq.heappop(self._probes)[2])
+            self._execute(self.balancer.expire(self.now))
+        return self.cut
+
+    def _execute(self, effects: list[Effect]) -> None:
+        for effect in effects:
+            if isinstance(effect, StartProbe):
+                failure = self._fault(int(effect.key.server.address[-1]), self.now)
+                ends = self.now + (TIMEOUT_S if failure is Failure.TIMEOUT else 0.01)
+                heapq.heappush(self._probes, (ends, next(self._order), ProbeFinished(effect.key, Result(failure))))
+            elif isinstance(effect, MatchTable) and self.now > 10:
+                kept = {entry.endpoint for entry in self.balancer.table.desired()[0].servers}
+                kept |= {endpoint for _, endpoint in self.balancer.table.spared(frozenset({"expire_nodest_conn"}))}
+                self.cut = {number: self.now for number in (1, 2, 3) if at(number) not in kept} | self.cut
+
+
+@pytest.mark.parametrize("failure", [Failure.TIMEOUT, Failure.UNREACHABLE])
+@pytest.mark.parametrize("changes", [{}, {"sorry_server": SORRY, "quorum": 3}, {"max_unavailable": 50}], ids=str)
+def test_a_link_that_blinks_costs_no_connection(failure: Failure, changes: dict[str, Any]) -> None:
+    for seed in range(60):
+        chosen = random.Random(seed)
+        timing = {"delay_loop_s": chosen.choice((1.0, 3.0, 6.0, 20.0)), "retry": chosen.choice((0, 1, 3))}
+        begins, lasts = 20 + 20 * chosen.random(), chosen.choice((1, 4, 10, 10, 25))
+
+        def blink(_: int, now: float, begins: float = begins, lasts: float = lasts) -> Failure | None:
+            return failure if begins <= now < begins + lasts else None
+
+        assert Pool(blink, seed, timing=timing, **changes).run(100) == {}, (seed, timing, begins, lasts)
+
+
+def test_a_server_that_stays_away_loses_its_connections_one_round_after_it_has_left() -> None:
+    pool = Pool(lambda number, now: Failure.TIMEOUT if number == 1 and now > 20 else None)
+    cut = pool.run(60)
+    left_at = pool.balancer.services.pools[NAME].servers[at(1)].since
+    assert cut == {1: pytest.approx(left_at + 5 + TIMEOUT_S, abs=0.1)}
+
+
+def test_one_that_does_not_come_back_with_the_others_loses_them_then() -> None:
+    pool = Pool(lambda number, now: Failure.TIMEOUT if now > 20 and (number == 1 or now < 200) else None)
+    assert pool.run(200) == {}
+    assert pool.run(230).keys() == {1}
+
+
+@pytest.mark.parametrize(("changes", "lost"), [({}, 2), ({"sorry_server": SORRY}, 3)], ids=["alone", "sorry-server"])
+@pytest.mark.parametrize("failure", [Failure.STATUS, Failure.SCRIPT])
+def test_one_that_answers_loses_them_at_once_if_clients_have_somewhere_to_go(
+    failure: Failure, changes: dict[str, Any], lost: int
+) -> None:
+    pool = Pool(lambda _, now: failure if now > 20 else None, **changes)
+    cut = pool.run(60)
+    servers = pool.balancer.services.pools[NAME].servers
+    assert len(cut) == lost
+    assert all(time == servers[at(number)].since for number, time in cut.items())
+
+
+def test_whom_an_administrator_removes_loses_them_at_once() -> None:
+    pool = Pool(lambda _, now: Failure.TIMEOUT if now > 20 else None)
+    assert pool.run(60) == {}
+    pool.give(Orders((ServerOrder(service=NAME, server=str(at(1)), mode=ServerMode.MAINT),)))
+    assert pool.cut == {1: 60}
+    pool.give(UseConfiguration(file(service(server(1), server(3)))))
+    pool.give(Orders(()))
+    assert pool.cut.keys() == {1, 2}
+
+
+@pytest.mark.parametrize(
+    "changes", [{"protocol": Protocol.UDP}, {"global_defs": GlobalDefs(lvs_sysctls=(Sysctl("expire_nodest_conn", (1,)),))}]
+)
+def test_datagrams_do_not_wait_nor_anybody_where_the_file_says_so(changes: dict[str, Any]) -> None:
+    assert len(Pool(lambda _, now: Failure.TIMEOUT if now > 20 else None, **changes).run(60)) == 3
+
+
+@pytest.mark.parametrize("changes", [{}, {"sorry_server": SORRY, "quorum": 3}], ids=["alone", "sorry-server"])
+def test_servers_that_start_as_down_keep_a_former_daemons_connections_until_they_fail(changes: dict[str, Any]) -> None:
+    pool = Pool(lambda number, _: Failure.STATUS if number == 1 else None, timing={"alpha": True}, **changes)
+    runners = pool.balancer.services.checks.runners
+    for tenth in range(60):
+        pool.run(tenth / 10)
+        spared = {endpoint for _, endpoint in pool.balancer.table.spared(frozenset())}
+        unasked = {key.server for key, runner in runners.items() if runner.machine.last is None}
+        if unasked:
+            kept = spared | {entry.endpoint for entry in pool.balancer.table.desired()[0].servers}
+            assert kept - {SORRY} == {at(2), at(3)} | unasked
+    assert not unasked
+    assert not spared

@@ -1,0 +1,66 @@
+"""What a node tells of its shields."""
+
+from __future__ import annotations
+
+from relevo.fsm.events import Log
+from relevo.model import Endpoint, Protocol, ServiceKey
+from relevo.model.service_table import Offender, ServiceEntry, ServiceState, ShieldState
+from relevo.node.balancer.flood_protection import MAX_NAMED, SAID_EVERY_S, ShieldChanged, ShieldWatch
+
+FAST = Offender(source="198.51.100.7", refused=9)
+
+
+def table(*up: bool, above: int = 1000, offenders: tuple[Offender, ...] = ()) -> list[ServiceState]:
+    return [
+        ServiceState(
+            service=ServiceEntry(key=ServiceKey(Protocol.TCP, Endpoint("192.0.2.1", 80 + number))),
+            shield=ShieldState(up=each, above=above, strangers_per_s=5000, offenders=offenders),
+        )
+        for number, each in enumerate(up)
+    ]
+
+
+def told(effects: list[ShieldChanged | Log]) -> list[str]:
+    return [each.text if isinstance(each, Log) else f"{each.service} {each.state} {each.reason}".strip() for each in effects]
+
+
+def test_a_shield_that_goes_up_or_down_is_told_once() -> None:
+    watch = ShieldWatch()
+    assert watch.follow(table(False), 0.0) == []
+    assert told(watch.follow(table(True), 5.0)) == [
+        "TCP 192.0.2.1:80 UP 5000 SYNs a second of unknown clients",
+        "shield: up for TCP 192.0.2.1:80: unknown clients prove their address first",
+    ]
+    assert watch.follow(table(True), 10.0) == []
+    assert told(watch.follow(table(False), 100.0)) == ["TCP 192.0.2.1:80 DOWN", "shield: down for TCP 192.0.2.1:80"]
+
+
+def test_sources_above_their_limits_are_named() -> None:
+    watch = ShieldWatch()
+    assert told(watch.follow(table(False, offenders=(FAST,)), 0.0)) == [
+        "TCP 192.0.2.1:80 LIMITS 198.51.100.7",
+        "shield: refuses sources above the limits of TCP 192.0.2.1:80",
+    ]
+    assert told(watch.follow(table(False), 1.0)) == ["TCP 192.0.2.1:80 LIMITS NOBODY"]
+    assert told(watch.follow(table(False), 61.0)) == ["shield: refuses nobody any more for TCP 192.0.2.1:80"]
+
+
+def test_the_log_has_a_line_a_minute_at_the_most_and_names_a_few() -> None:
+    watch = ShieldWatch()
+    lines = []
+    for second in range(0, int(2 * SAID_EVERY_S), 5):
+        up = [number <= second // 5 for number in range(30)]
+        lines += [each.text for each in watch.follow(table(*up), float(second)) if isinstance(each, Log)]
+    assert len(lines) == 2
+    assert lines[1].count("192.0.2.1:") == MAX_NAMED
+    assert "and 9 others" in lines[1]
+
+
+def test_one_that_is_always_up_is_no_news() -> None:
+    assert ShieldWatch().follow(table(True, above=0), 0.0) == []
+
+
+def test_a_service_that_goes_takes_its_shield_down() -> None:
+    watch = ShieldWatch()
+    watch.follow(table(True), 0.0)
+    assert told(watch.follow([], 100.0))[0] == "TCP 192.0.2.1:80 DOWN"

@@ -1,0 +1,241 @@
+"""Directors that compare their virtual servers: who differs from most is told so, and nobody can make all withdraw."""
+
+import msgspec
+import pytest
+
+from relevo.fsm.events import Log
+from relevo.model import Configuration, Endpoint, Protocol, ServiceKey
+from relevo.model.bgp import Bgp
+from relevo.model.checks import CheckTiming, TcpCheck
+from relevo.model.configuration import Directors, GlobalDefs
+from relevo.model.service_table import ServerEntry, ServerState, ServiceEntry, ServiceState
+from relevo.node.balancer.config_consistency import FILE_PATIENCE_S, TABLE_PATIENCE_S
+from relevo.node.balancer.hello_exchange import Cluster, DirectorChanged, SendHello
+from relevo.node.balancer.peer_table import LOST_S
+from relevo.wire.hello import MAX_HELLO, Hello
+from relevo.wire.signed_hello import decode, encode
+from tests.unit.node.balancer.test_balancer import server, service
+
+BGP = Bgp(directors=("10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4"))
+KEY = b"a key that nobody knows"
+
+
+def table(*numbers, weight=1):
+    key = ServiceKey(Protocol.TCP, Endpoint("192.0.2.1", 80))
+    servers = (ServerState(server=ServerEntry(endpoint=Endpoint(f"10.0.0.{n}", 80), weight=weight)) for n in numbers)
+    return [ServiceState(service=ServiceEntry(key=key), servers=tuple(servers))]
+
+
+class Group:
+    """Directors that hear each other; ``files`` say which servers each one's file has."""
+
+    def __init__(self, *files):
+        self.now = 100.0
+        self.directors = [Cluster(f"d{number}", 50.0) for number in range(len(files))]
+        self.log = []
+        self.seen = [table(1, 2) for _ in files]
+        self.silenced = set()
+        for number, numbers in enumerate(files):
+            self.load(number, numbers)
+
+    def load(self, number, numbers):
+        services = (service(*(server(number) for number in numbers)),)
+        self.directors[number].configure(Configuration(virtual_servers=services, bgp=BGP), self.now)
+
+    def talk(self, seconds, silent=()):
+        end = self.now + seconds
+        while self.now < end:
+            for number, director in enumerate(self.directors):
+                director.observe(self.seen[number])
+                for effect in director.expire([] if number in self.silenced else ["192.0.2.1/32"], self.now):
+                    if isinstance(effect, SendHello) and number not in silent:
+                        self._send(number, effect.hello)
+            self.now += 0.5
+            self.differing = [director.differing(self.now) for director in self.directors]
+
+    def _send(self, source, hello):
+        for number, director in enumerate(self.directors):
+            if number != source:
+                effects = director.hear(f"10.0.0.{source + 1}", hello, self.now)
+                self.log += [effect.text for effect in effects if isinstance(effect, Log)]
+
+
+def test_directors_of_one_file_differ_in_nothing():
+    group = Group((1, 2), (1, 2), (2, 1))
+    group.talk(60)
+    assert group.differing == ["", "", ""]
+
+
+def test_discovered_servers_are_no_part_of_the_file():
+    group = Group((1, 2), (1, 2), (1, 2))
+    found = msgspec.structs.replace(server(3), source="dns web.example.com")
+    group.directors[0].configure(Configuration(virtual_servers=(service(server(1), server(2), found),), bgp=BGP), group.now)
+    group.talk(FILE_PATIENCE_S + 3)
+    assert group.differing == ["", "", ""]
+
+
+def test_the_one_with_another_file_is_told_after_a_while():
+    group = Group((1, 2), (1, 2), (1, 3))
+    group.talk(FILE_PATIENCE_S - 1)
+    assert group.differing == ["", "", ""]
+    group.talk(3)
+    assert group.differing == ["", "", "2 of 3 directors have other virtual servers in their file"]
+
+
+@pytest.mark.parametrize("files", [((1,), (2,)), ((1,), (1,), (2,), (2,)), ((1,), (2,), (3,)), ((1,), (1,), (2,), (3,))])
+def test_without_a_majority_nobody_withdraws(files):
+    group = Group(*files)
+    group.talk(60)
+    assert set(group.differing) == {""}
+
+
+def test_a_new_file_that_all_read_one_after_the_other_always_leaves_a_majority():
+    group = Group(*[(1, 2)] * 5)
+    group.talk(5)
+    for number in range(5):
+        group.load(number, (1, 2, 3))
+        group.talk(60)
+        assert sum(not reason for reason in group.differing) >= 3
+    assert set(group.differing) == {""}
+    assert "director d0 (10.0.0.1) reads another file now, with other virtual servers" in group.log
+
+
+def test_a_copy_that_judges_does_not_make_others_differ_earlier():
+    group = Group((1, 2), (1, 2), (1, 2))
+    group.talk(3)
+    group.load(2, (1, 3))
+    group.directors[2].copy().differing(group.now - 2 * FILE_PATIENCE_S)
+    assert group.directors[2].differing(group.now) == ""
+
+
+def test_another_table_counts_after_longer():
+    group = Group((1, 2), (1, 2), (1, 2))
+    group.seen[0] = table(1)
+    group.talk(TABLE_PATIENCE_S - 1)
+    assert group.differing == ["", "", ""]
+    group.talk(3)
+    assert group.differing == ["2 of 3 directors have another table of servers", "", ""]
+    group.seen[0] = table(2, 1, weight=7)  # the order and a weight that grows make no difference
+    group.talk(2)
+    assert group.differing == ["", "", ""]
+
+
+def test_a_server_without_weight_is_as_good_as_none():
+    group = Group((1, 2), (1, 2), (1, 2))
+    [state], [resting] = table(1, 2), table(3, weight=0)
+    group.seen[0] = [msgspec.structs.replace(state, servers=state.servers + resting.servers)]
+    group.talk(TABLE_PATIENCE_S + 3)
+    assert group.differing == ["", "", ""]
+
+
+def test_it_announces_all_the_same_where_the_file_says_so():
+    group = Group((1, 2), (1, 2), (1, 3))
+    stubborn = msgspec.structs.replace(BGP, announce_differing=True)
+    group.directors[2].configure(Configuration(virtual_servers=(service(server(9)),), bgp=stubborn), group.now)
+    group.talk(60)
+    assert group.differing[2] == ""
+
+
+def test_who_falls_silent_counts_no_more():
+    group = Group((1, 2), (1, 2), (1, 3))
+    group.talk(2)
+    group.talk(LOST_S + 3, silent=(0,))
+    assert group.differing == ["", "", ""]
+    assert "10.0.0.1" not in group.directors[1].roster.peers
+
+
+def test_who_announces_nothing_has_no_say():
+    """Two racks without servers must not make the last one withdraw that has some."""
+    group = Group((1, 2), (1, 2), (1, 2))
+    group.seen[0] = group.seen[1] = table()
+    group.silenced = {0, 1}
+    group.talk(TABLE_PATIENCE_S + 10)
+    assert group.differing[2] == ""
+
+
+def test_slow_checks_are_waited_for():
+    timing = CheckTiming(delay_loop_s=60.0, retry=1, delay_before_retry_s=1.0, warmup_s=0.0, alpha=False)
+    slow = TcpCheck(timing=timing, connect=Endpoint("10.0.0.1", 80), connect_timeout_s=5.0)
+    group = Group((1, 2), (1, 2), (1, 2))
+    for director in group.directors:
+        servers = (server(1), msgspec.structs.replace(server(2), checks=(slow,)))
+        director.configure(Configuration(virtual_servers=(service(*servers),), bgp=BGP), group.now)
+    group.seen[0] = table(1)
+    group.talk(60 + 5 + 1 + 5)
+    assert group.differing == ["", "", ""]
+    group.talk(10)
+    assert group.differing[0]
+
+
+def test_a_recorded_message_does_not_bring_back_who_fell_silent():
+    group = Group((1,), (1,))
+    group.talk(5)
+    heard = group.directors[0].roster.peers["10.0.0.2"].hello
+    group.talk(LOST_S + 3, silent=(1,))
+    assert group.directors[0].hear("10.0.0.2", heard, group.now) == []
+    assert not group.directors[0].roster.peers
+    assert group.directors[0].hear("10.0.0.2", msgspec.structs.replace(heard, number=1000), group.now)
+    assert list(group.directors[0].roster.peers) == ["10.0.0.2"]
+
+
+def test_old_messages_do_not_count():
+    group = Group((1,), (1,))
+    group.talk(5)
+    heard = group.directors[0].roster.peers["10.0.0.2"].hello
+    old = msgspec.structs.replace(heard, number=1, services="other")
+    assert group.directors[0].hear("10.0.0.2", old, group.now) == []
+    assert group.directors[0].roster.peers["10.0.0.2"].hello == heard
+    assert group.directors[0].roster.refused == {"old": 1}
+
+
+def test_messages_are_signed():
+    hello = Hello("d1", 1.5, 2, "a", "b", 30, tuple(f"2001:db8:ffff:ffff:ffff:ffff:ffff:{n:x}/128" for n in range(16)), 7)
+    way = "10.0.0.1", "10.0.0.2"
+    sent = encode(hello, KEY, *way)
+    assert decode(sent, KEY, *way) == hello
+    assert len(sent) < MAX_HELLO
+    assert decode(sent, b"another one", *way) == decode(encode(hello, b"", *way), KEY, *way) == "another key"
+    assert decode(sent, KEY, "10.0.0.3", "10.0.0.2") == "another key", "a message of one director is none of another"
+    for nonsense in (encode(hello, b"", *way)[32:-1], b"\xc1", b"\x91" * 1300):
+        assert decode(bytes(32) + nonsense, b"", *way) == "not readable"
+    assert decode(bytes(5000), b"", *way) == "too long"
+
+
+def test_a_director_says_hello_by_the_name_that_its_file_gives_it_now():
+    cluster, names = Cluster("host", 50.0), []
+    for second, router_id in enumerate(("lb1", "paris", "")):
+        cluster.configure(Configuration(global_defs=GlobalDefs(router_id=router_id), bgp=BGP), second)
+        names += [effect.hello.name for effect in cluster.expire([], second) if isinstance(effect, SendHello)]
+    assert names == ["lb1", "paris", "host"]
+
+
+def test_a_director_that_a_reload_removes_is_not_missed_until_another_one_brings_it_back():
+    cluster, told = Cluster("a", 50.0), []
+    three = ("10.0.0.1", "10.0.0.2", "10.0.0.3")
+    for now, addresses in ((100.0, three), (110.0, three[:1]), (120.0, three)):
+        cluster.configure(Configuration(global_defs=GlobalDefs(directors=Directors(addresses))), now)
+        cluster.roster.await_others(addresses[1:], now)
+        if now == 100.0:
+            cluster.hear("10.0.0.2", Hello("b", 50.0, 1, "", "", 0, (), 0), now + 5)
+        told.append([effect.address for effect in cluster.expire([], now + 5) if isinstance(effect, DirectorChanged)])
+    assert told == [["10.0.0.3"], [], ["10.0.0.2", "10.0.0.3"]]
+
+
+def test_a_director_that_falls_silent_is_told_once_and_so_is_its_return():
+    """One that was never heard is told too: its daemon may not run, or a firewall keeps it out."""
+    cluster, now = Cluster("a", 50.0), 100.0
+    cluster.configure(Configuration(global_defs=GlobalDefs(directors=Directors(("10.0.0.1", "10.0.0.2", "10.0.0.3")))), now)
+    cluster.roster.await_others(("10.0.0.2", "10.0.0.3"), now)
+    told = []
+    for second in range(30):
+        now += 1
+        told += [(second, each) for each in cluster.expire([], now) if isinstance(each, DirectorChanged)]
+        if not 10 <= second < 20:
+            hello = Hello("b", 50.0, second + 1, "", "", 0, (), 0)
+            told += [(second, each) for each in cluster.hear("10.0.0.2", hello, now) if isinstance(each, DirectorChanged)]
+    assert told == [
+        (3, DirectorChanged("10.0.0.3", "", heard=False)),
+        (13, DirectorChanged("10.0.0.2", "b", heard=False)),
+        (20, DirectorChanged("10.0.0.2", "b", heard=True)),
+    ]
+    assert list(cluster.roster.silent) == ["10.0.0.3"]

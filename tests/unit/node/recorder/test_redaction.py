@@ -1,0 +1,137 @@
+"""A recording has no secrets, and its replay accepts and refuses the adverts that the node accepted and refused."""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Iterator
+
+import pytest
+from msgspec.structs import replace
+
+from relevo.model import (
+    Authentication,
+    AuthenticationType,
+    AuthHmac,
+    Configuration,
+    GlobalDefs,
+    HmacKey,
+    VirtualAddress,
+    VrrpInstance,
+)
+from relevo.model.configuration import Mail
+from relevo.model.tls import TlsClient
+from relevo.node.recorder.decode_calls import calls
+from relevo.node.recorder.file import read, written
+from relevo.node.recorder.records import unpacked
+from relevo.node.recorder.replay import replay
+from relevo.node.recorder.ring_buffer import segments
+from relevo.node.vrrp.effects import InstanceChanged
+from relevo.node.vrrp.inputs import Configure, PacketReceived, SetAddress
+from relevo.sim.host import Host
+from relevo.sim.lan import Simulation
+
+PASSWORD, OTHER, WEBHOOK, TLS = "kT9#xQ2m", "vB7!zR4w", "https://hooks.example/T0/sesame", "openSesame"
+SIGNATURE = 12
+"""Bytes at the end of an authentication header, and of a signed advert, that only the key can make."""
+KEY, OTHER_KEY = b"\x9d\xe1" * 16, b"\x7c\x0b" * 16
+
+
+def plain(password: str) -> dict[str, object]:
+    return {"version": 2, "authentication": Authentication(AuthenticationType.PASS, password)}
+
+
+def sealed(password: str) -> dict[str, object]:
+    return {"version": 2, "authentication": Authentication(AuthenticationType.AH, password)}
+
+
+def signed(key: bytes, **changes: object) -> dict[str, object]:
+    return {"version": 3, "auth_hmac": AuthHmac((HmacKey(1, key),), active_key=1), **changes}
+
+
+def configuration(priority: int, changes: dict[str, object], subnet: str) -> Configuration:
+    instance = VrrpInstance(
+        name="V", interface="eth0", virtual_router_id=51, priority=priority, addresses=(VirtualAddress(address=f"{subnet}100"),)
+    )
+    mail = Mail(webhook=WEBHOOK)
+    return Configuration(
+        vrrp_instances=(replace(instance, **changes),), global_defs=GlobalDefs(mail=mail), tls=TlsClient(password=TLS)
+    )
+
+
+def pair(ours: dict[str, object], theirs: dict[str, object], subnet: str = "10.0.0.") -> Host:
+    """Run two directors until the one of higher priority dies; return the other, which says whose adverts it has missed."""
+    simulation = Simulation()
+    hosts = []
+    for number, (priority, changes) in enumerate(((100, ours), (150, theirs)), 1):
+        host = Host(f"lb{number}", simulation)
+        index = host.kernel.add_link("eth0").index
+        host.kernel.add(SetAddress(index, f"{subnet}{number}", 64 if ":" in subnet else 24))
+        host.attach("eth0", "lan")
+        host.start(configuration(priority, changes, subnet))
+        hosts.append(host)
+    simulation.run(until=10.0)
+    hosts[1].crash()
+    simulation.run(until=20.0)
+    return hosts[0]
+
+
+def packets(host: Host) -> list[PacketReceived]:
+    """What it heard, with the secrets, as the worker has it in memory."""
+    (segment,) = segments(host.recording)
+    heard = [given for call in calls(unpacked(segment.notes)) for given in call.inputs]
+    return [given for given in heard if isinstance(given, PacketReceived)]
+
+
+def spellings(secret: bytes) -> Iterator[bytes]:
+    """A secret as it may stand in a text: as it is, in hexadecimal digits, and in base64 at each of its three places."""
+    yield secret
+    yield secret.hex().encode()
+    yield secret.hex().upper().encode()
+    for before in range(3):
+        encoded = base64.b64encode(b"\0" * before + secret)
+        yield encoded[(before * 8 + 5) // 6 : len(secret + b"\0" * before) * 8 // 6]
+
+
+CASES = {
+    "password": (plain, PASSWORD, OTHER, "10.0.0."),
+    "authentication header": (sealed, PASSWORD, OTHER, "10.0.0."),
+    "signature": (signed, KEY, OTHER_KEY, "10.0.0."),
+    "signature, version 2": (lambda key: signed(key, version=2), KEY, OTHER_KEY, "10.0.0."),
+    "signature, IPv6": (lambda key: signed(key, multicast_group="ff02::12"), KEY, OTHER_KEY, "fe80::"),
+}
+
+
+@pytest.mark.parametrize("agrees", [True, False], ids=["the same", "another"])
+@pytest.mark.parametrize("case", CASES)
+def test_a_replay_without_secrets_accepts_and_refuses_the_same_adverts(case: str, agrees: bool) -> None:
+    made, secret, other, subnet = CASES[case]
+    host = pair(made(secret), made(secret if agrees else other), subnet)
+    masters = [str(event.reason) for event in host.events if isinstance(event, InstanceChanged) and event.state == "MASTER"]
+    assert masters[0].startswith("master " if agrees else "no advert received")
+    content = written({"director": host.recording}, "0.2", "lb1", 10.0)
+    outcome = replay(read(content))
+    assert outcome.difference is None
+    assert [moment.what for moment in outcome.moments] == [event for event in host.events if isinstance(event, InstanceChanged)]
+    secrets = [known if isinstance(known, bytes) else known.encode() for known in (secret, other, WEBHOOK, TLS)]
+    if made is not plain:  # from what a short password has signed, it could be found by trying
+        secrets += [(packet.envelope.headers or packet.payload)[-SIGNATURE:] for packet in packets(host) if packet.envelope]
+    assert not [spelling for known in secrets for spelling in spellings(known) if spelling in content]
+
+
+def test_the_secret_of_a_reload_and_of_packets_that_are_no_adverts_stays_too() -> None:
+    host = pair(plain(PASSWORD), plain(PASSWORD))
+    assert host.director is not None
+    packet = packets(host)[0]
+    for payload in (
+        packet.payload + OTHER.encode(),
+        packet.payload[:10] + OTHER.encode(),
+        b"\x21" + OTHER.encode(),
+        b"",
+        b"\x21",
+    ):
+        host._give(replace(packet, payload=payload))
+        host._give(replace(packet, payload=payload, envelope=None))
+    host._give(Configure(configuration(100, plain(OTHER), "10.0.0."), host.look(host.director.configuration)))
+    content = written({"director": host.recording}, "0.2", "lb1", 10.0)
+    assert replay(read(content)).difference is None
+    assert not [each for secret in (PASSWORD, OTHER) for each in spellings(secret.encode()) if each in content]

@@ -1,0 +1,72 @@
+"""Two masters say so as long as they are two, and a takeover is no split."""
+
+import pytest
+
+from relevo.model import VirtualAddress
+from relevo.model.problems import Kind
+from relevo.node.vrrp.inputs import SetAddress
+from relevo.sim.host import Host
+from tests.sim.test_segment import VIP, Cluster
+
+
+def pair(**changes):
+    cluster = Cluster((150, 100), **changes)
+    cluster.at(0.0, 0, "start")
+    cluster.at(0.0, 1, "start")
+    return cluster.run(10.0)
+
+
+def kinds(cluster):
+    return [[condition.kind for condition in host.conditions()] for host in cluster.hosts[:2]]
+
+
+def stranger(cluster, address):
+    """Return a host that runs no director, has this address, and announces it once."""
+    host = Host("printer", cluster.simulation)
+    host.kernel.add(SetAddress(host.kernel.add_link("eth0").index, address, 24))
+    host.attach("eth0", "lan")
+    cluster.simulation.announce(host, "lan", address)
+    return host
+
+
+@pytest.mark.parametrize(
+    "changes", [{}, {"version": 3, "addresses": (VirtualAddress(address="2001:db8::99", prefix_length=64),)}]
+)
+def test_two_masters_that_hear_no_adverts_both_say_so_for_an_hour_and_not_after_it(changes):
+    cluster = pair(**changes)
+    cluster.lan.deaf.add("n1")
+    for time in (18.0, 700.0, 1300.0):  # by then one announces once in ten minutes, and the other never
+        assert kinds(cluster.run(time)) == [[Kind.TWO_MASTERS]] * 2
+    assert [len([line for line in host.log if "may have two masters" in line.text]) for host in cluster.hosts] == [1, 1]
+    cluster.lan.deaf.clear()
+    assert kinds(cluster.run(1308.0)) == [[], []]
+
+
+@pytest.mark.parametrize("end", ["stop", "crash"])
+def test_takeovers_are_no_split(end):
+    cluster = pair()
+    cluster.at(11.0, 0, end)
+    cluster.at(20.0, 0, "start")
+    cluster.run(40.0)
+    assert [line.text for host in cluster.hosts for line in host.log if "two masters" in line.text] == []
+
+
+def test_a_printer_with_the_virtual_address_is_named_as_long_as_it_has_it():
+    cluster = pair()
+    printer = stranger(cluster, VIP.address)
+    (condition,) = cluster.run(100.0).hosts[0].conditions()
+    assert str(condition) == f"VI_1 may have two masters: 70:72:69:6e:74:65 uses {VIP.address} too"
+    printer.kernel.addresses.clear()
+    assert kinds(cluster.run(106.0)) == [[], []]
+
+
+def test_a_clone_with_the_own_address_is_named():
+    cluster = pair()
+    stranger(cluster, "10.0.0.2")
+    assert kinds(cluster.run(60.0)) == [[], [Kind.ADDRESS_TAKEN]]
+
+
+def test_a_host_that_used_the_address_once_is_no_rival():
+    cluster = pair()
+    stranger(cluster, VIP.address).kernel.addresses.clear()
+    assert kinds(cluster.run(13.0)) == [[], []]

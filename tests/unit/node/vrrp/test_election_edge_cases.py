@@ -1,0 +1,199 @@
+"""The edges of an election: whose adverts count, a node that stood still, two masters, and BFD that is shut down."""
+
+import pytest
+
+from relevo.fsm.vrrp import State
+from relevo.model import Authentication, AuthenticationType, VirtualAddress
+from relevo.model.problems import Kind
+from relevo.model.vrrp import PeerLimits
+from relevo.node.vrrp.inputs import StoodStill
+from relevo.wire import vrrp as wire
+from relevo.wire.bfd import SessionState
+from relevo.wire.vrrp import Advert
+from tests.unit.node.vrrp.test_address_conflicts import pair
+from tests.unit.node.vrrp.test_director import (
+    PEER,
+    bfd_packet,
+    file,
+    instance,
+    machine,
+    receive_advert,
+    started,
+    texts,
+    wait,
+    with_session,
+)
+
+GROUP = "224.0.0.18"
+
+
+def hear(host, *addresses, source=PEER, destination=GROUP, version=2, **how):
+    advert = Advert(version, 51, 200, 1.0, addresses or ("10.0.0.9",))
+    host.deliver("eth0", source, destination, wire.encode(advert, source, destination, **how))
+    return machine(host).state
+
+
+def kinds(host):
+    return [condition.kind for condition in host.conditions()]
+
+
+# -- whose adverts count ----------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("settings", "heard", "listens"),
+    [({}, None, True), ({}, 255, True), ({}, 200, False), ({"starts_as_master": True}, None, False)],
+    ids=["alone", "after-the-owner", "after-another", "state-master"],
+)
+def test_only_a_master_that_may_stand_in_for_an_owner_listens_for_it(settings, heard, listens):
+    host = started(instance(**settings), settle=0.1)
+    if heard:
+        receive_advert(host, heard)
+    assert not host.director.hearing._heard.borrowed
+    wait(host, 10)
+    assert machine(host).state is State.MASTER
+    assert host.director.hearing._heard.borrowed == ({"10.0.0.9"} if listens else set())
+
+
+@pytest.mark.parametrize("changes", [{}, {"authentication": Authentication(type=AuthenticationType.PASS, password="ours")}])
+def test_another_cluster_with_the_same_number_takes_nothing_away_and_is_named(changes):
+    host = started(instance(**changes))
+    assert hear(host, "10.0.0.8") is State.MASTER
+    (condition,) = host.conditions()
+    assert (condition.kind, PEER in str(condition)) == (Kind.ROUTER_ID_SHARED, True)
+    assert host.director.routers["V"].dropped is None, "which would be told as two masters"
+
+
+def test_an_advert_with_one_of_our_addresses_counts_and_so_do_later_ones_of_that_master():
+    host = started()
+    assert hear(host, "10.0.0.8", "10.0.0.9") is State.BACKUP
+    for _ in range(5):
+        wait(host, 1.0)
+        assert hear(host, "10.0.0.8") is State.BACKUP
+
+
+@pytest.mark.parametrize("ours", [False, True])
+def test_adverts_count_with_the_other_kind_of_checksum(ours):
+    host = started(instance(version=3, checksum_with_pseudo_header=ours))
+    assert hear(host, version=3, pseudo_header=not ours) is State.BACKUP
+
+
+@pytest.mark.parametrize(
+    ("changes", "address", "state"),
+    [
+        ({}, "10.0.0.9", State.BACKUP),
+        ({}, "10.0.0.8", State.MASTER),
+        ({"check_unicast_src": True}, "10.0.0.9", State.MASTER),
+        ({"peer_limits": (PeerLimits("10.0.0.21", min_ttl=255),)}, "10.0.0.9", State.MASTER),
+    ],
+)
+def test_a_peer_may_send_from_another_address_unless_sources_are_checked(changes, address, state):
+    host = started(instance(unicast_peers=("10.0.0.21",), **changes))
+    assert [hear(host, address, destination="10.0.0.1") for _ in range(2)] == [state] * 2
+    assert sum("no unicast_peer" in text for text in texts(host)) == (state is State.BACKUP)
+
+
+def test_a_listed_peer_counts_whatever_addresses_it_has():
+    assert hear(started(instance(unicast_peers=(PEER,))), "10.0.0.8", destination="10.0.0.1") is State.BACKUP
+
+
+def test_a_node_with_the_source_address_of_the_master_follows_it_and_takes_over():
+    host = started(instance(source_address=PEER), settle=0.1)
+    for _ in range(5):
+        receive_advert(host, 100)
+        wait(host, 1.0)
+    assert machine(host).state is State.BACKUP
+    wait(host, 3.0)
+    receive_advert(host, 100)
+    assert (machine(host).state, machine(host).counters.refused) == (State.MASTER, {"own": 1})
+    assert hear(host) is State.BACKUP
+
+
+@pytest.mark.parametrize("changes", [{"track_src_ip": True}, {"unicast_peers": ("10.0.0.3",)}])
+def test_a_missing_source_address_is_a_fault_where_it_is_tracked_or_must_receive(changes):
+    assert machine(started(instance(source_address=PEER, **changes))).state is State.FAULT
+
+
+def test_secondaries_are_promoted_where_the_file_says_so():
+    other = instance("W", interface="eth1", addresses=(VirtualAddress(address="10.0.1.9", prefix_length=24),))
+    host = started(instance(promote_secondaries=True), other)
+    assert host.director.promoting_links == {host.kernel.links["eth0"].index}
+    host.reload(file(instance(), other))
+    assert host.director.promoting_links == set()
+
+
+# -- a node that stood still ------------------------------------------------------------------------------------------
+
+
+def following():
+    host = started(settle=0.1)
+    receive_advert(host, 200)
+    return host
+
+
+def stand_still(host, seconds):
+    """Let time pass in which no timer of the director fires; return the time at its end."""
+    now = host.simulation.now + seconds
+    host.director.receive(StoodStill(seconds), now)
+    return now
+
+
+@pytest.mark.parametrize(("seconds", "listens_s"), [(5.0, 1.25), (3.5, 1.25), (0.2, 3.41)])
+def test_a_backup_that_stood_still_listens_for_an_advert_before_it_takes_over(seconds, listens_s):
+    host = following()
+    now = stand_still(host, seconds)
+    host.director.expire(now + listens_s - 0.01)
+    assert machine(host).state is State.BACKUP
+    host.director.expire(now + listens_s + 0.01)
+    assert machine(host).state is State.MASTER
+
+
+def test_a_stall_does_not_delay_the_takeover_from_a_master_that_gave_up():
+    host = following()
+    receive_advert(host, 0)
+    host.director.expire(stand_still(host, 0.7))
+    assert machine(host).state is State.MASTER
+
+
+def test_a_backup_that_stalls_all_the_time_takes_over_from_a_dead_master():
+    host = following()
+    for second in range(1, 9):
+        host.director.expire(stand_still(host, second))
+    assert machine(host).state is State.MASTER
+
+
+# -- two masters ------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("interval_s", [0.1, 1.0, 3.0])
+def test_two_masters_that_hear_no_adverts_leave_the_clients_with_the_first_until_it_dies(interval_s, monkeypatch):
+    cluster = pair(version=3, advert_interval_s=interval_s).run(30.0)
+    announced, announce = [], cluster.simulation.announce
+
+    def note(host, *rest):
+        announced.extend([] if announced[-1:] == [host.name] else [host.name])
+        announce(host, *rest)
+
+    monkeypatch.setattr(cluster.simulation, "announce", note)
+    cluster.lan.deaf.update(("n0", "n1"))
+    cluster.run(300.0)
+    assert announced == ["n1", "n0"]
+    cluster.at(301.0, 0, "crash")
+    cluster.run(306.0)
+    assert announced[-1] == "n1"
+
+
+# -- BFD --------------------------------------------------------------------------------------------------------------
+
+
+def test_a_session_that_the_neighbour_shuts_down_keeps_its_verdict_and_says_so():
+    host = with_session()
+    for state in (SessionState.DOWN, SessionState.INIT, SessionState.ADMIN_DOWN):
+        bfd_packet(host, state)
+    wait(host, 10.0)
+    assert (machine(host).state, kinds(host)) == (State.MASTER, [Kind.BFD_SHUT_DOWN])
+    for state in (SessionState.DOWN, SessionState.INIT):
+        bfd_packet(host, state)
+    assert kinds(host) == []
+    wait(host, 10.0)
+    assert machine(host).state is State.FAULT, "silence is a failure again"

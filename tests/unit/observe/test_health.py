@@ -1,0 +1,369 @@
+"""Whether all is well: each situation has its problem, and what is as configured or ordered has none."""
+
+from __future__ import annotations
+
+import shlex
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from relevo.cli.explain import explain
+from relevo.cli.status_summary import verdict_lines
+from relevo.model.certificate import Certificate
+from relevo.model.condition import Condition
+from relevo.model.problems import Kind, Level
+from relevo.model.reason import Reason, Why
+from relevo.model.service_table import Offender, ShieldState, SyncPeer, SyncRole, SyncState
+from relevo.observe.health import verdict
+from relevo.observe.snapshot import (
+    BalancerSnapshot,
+    BgpSnapshot,
+    CheckSnapshot,
+    DirectorPeerSnapshot,
+    DirectorSnapshot,
+    DroppedSnapshot,
+    InstanceSnapshot,
+    MailSnapshot,
+    MissingPeerSnapshot,
+    ServerSnapshot,
+    ServiceSnapshot,
+    SilentDirectorSnapshot,
+    Snapshot,
+    SourceSnapshot,
+    TrackerSnapshot,
+    WorkerSnapshot,
+)
+from relevo.observe.snapshot_filter import select
+
+NOW = 1_800_000_000.0
+OFFENDER = Offender(source="198.51.100.7", refused=9)
+REFUSED = CheckSnapshot(kind="TCP_CHECK", target="x", up=False, state="DOWN", last_result="connection refused", last_at=NOW)
+AWAITED = CheckSnapshot(kind="TCP_CHECK", target="x", up=True, state="unproven-up", awaited=True)
+ENDED = Certificate(name="shop.example.com", fingerprint_sha256="ab", begins_at=NOW - 9e6, ends_at=NOW - 1)
+TLS = CheckSnapshot(kind="SSL_GET", target="10.0.0.1:80", up=True, state="UP", certificate=ENDED)
+
+MISSING = MissingPeerSnapshot(address="192.0.2.2", reason="no VRRP there", since_at=NOW - 9)
+BEHIND = SyncPeer(address="192.0.2.2", state="syncing", heard_at=NOW, missing_here=3, missing_there=0)
+
+
+def instance(**changes: Any) -> InstanceSnapshot:
+    usual = InstanceSnapshot(
+        name="VI_1",
+        state="MASTER",
+        reason="started",
+        since_at=NOW - 60,
+        interface="eth0",
+        virtual_router_id=51,
+        version=2,
+        priority=150,
+        base_priority=150,
+        advert_interval_s=1.0,
+        master_down_s=3.6,
+        addresses=("192.0.2.80/24",),
+        advertised=1,
+        own_address="192.0.2.1",
+        master_address="",
+        master_priority=0,
+    )
+    return replace(usual, **changes)
+
+
+def server(number: int, **changes: Any) -> ServerSnapshot:
+    usual = ServerSnapshot(
+        address=f"10.0.0.{number}",
+        port=80,
+        up=True,
+        in_plane=True,
+        weight=1,
+        declared_weight=1,
+        forwarding="NAT",
+        since_at=NOW - number,
+    )
+    return replace(usual, **changes)
+
+
+DOWN = {"up": False, "in_plane": False, "checks": (REFUSED,)}
+
+
+def service(*servers: ServerSnapshot, **changes: Any) -> ServiceSnapshot:
+    usual = ServiceSnapshot(
+        name="[192.0.2.80]:tcp:80",
+        protocol="TCP",
+        address="192.0.2.80",
+        port=80,
+        scheduler="wrr",
+        persistence_timeout_s=0,
+        persistence_granularity=32,
+        up=any(server.up for server in servers),
+        since_at=NOW - 30,
+        quorum=1,
+        live_weight=sum(server.weight for server in servers if server.up),
+        uses_sorry_server=False,
+        servers=servers,
+    )
+    return replace(usual, **changes)
+
+
+def node(*services: ServiceSnapshot, balancer: dict[str, Any] | None = None, **changes: Any) -> Snapshot:
+    usual = Snapshot(
+        version="1",
+        router_id="node-1",
+        pid=1,
+        file="/etc/keepalived/keepalived.conf",
+        started_at=NOW - 100,
+        taken_at=NOW,
+        reloaded_at=NOW - 100,
+        workers=(WorkerSnapshot(role="director", pid=2, restarts=0, since_at=NOW - 100),),
+        director=DirectorSnapshot(instances=(instance(),)),
+        balancer=BalancerSnapshot(plane="ebpf", services=services, **(balancer or {})),
+    )
+    return replace(usual, **changes)
+
+
+def router(**changes: Any) -> dict[str, Any]:
+    return {"director": DirectorSnapshot(instances=(instance(**changes),))}
+
+
+PEER = DirectorPeerSnapshot(name="node-1", services="a", table="a", heard_at=NOW)
+STUCK = MailSnapshot(waiting=3, last_error="connection refused")
+
+WELL = {
+    "healthy": node(service(server(1), server(2))),
+    "nothing is configured": node(director=DirectorSnapshot()),
+    "a backup": node(service(server(1)), **router(state="BACKUP", master_address="192.0.2.2")),
+    "a server is drained": node(service(server(1), server(2, order="drain", weight=0))),
+    "a server is out for maintenance, and fails meanwhile": node(service(server(1), server(2, order="maint", **DOWN))),
+    "a server of a source has not been checked yet": node(service(server(1, source="dns", checks=(AWAITED,)))),
+    "a tracker that shall be down is": node(
+        **router(trackers=(TrackerSnapshot(kind="script", name="chk", weight=5, reverse=True, value=0),))
+    ),
+    "a mail is on its way": node(mail=MailSnapshot(waiting=1)),
+    "adverts that came each second have ceased": node(**router(dropped=DroppedSnapshot("192.0.2.2", "version", NOW - 6))),
+    "an advert was dropped an hour ago": node(**router(dropped=DroppedSnapshot("192.0.2.2", "version", NOW - 3600))),
+}
+
+
+@pytest.mark.parametrize("what", WELL)
+def test_what_is_as_configured_is_no_problem(what: str) -> None:
+    judged = verdict(WELL[what])
+    assert (judged.level, judged.problems) == (Level.OK, ())
+
+
+PROBLEMS = {
+    "a process is silent": (
+        node(workers=(WorkerSnapshot(role="director", pid=2, restarts=0, since_at=NOW, answered=False),)),
+        (Level.CRITICAL, Kind.PROCESS_SILENT, "process director does not answer"),
+    ),
+    "the plane fails": (
+        node(service(server(1)), balancer={"plane_error": "Permission denied"}),
+        (Level.CRITICAL, Kind.PLANE_FAILED, "data plane ebpf fails: nothing new is forwarded: Permission denied"),
+    ),
+    "a fault, and nobody else is master": (
+        node(**router(state="FAULT", faults=("eth0 is down",))),
+        (Level.CRITICAL, Kind.INSTANCE_FAULT, "VI_1 is in FAULT: eth0 is down"),
+    ),
+    "a fault, and another node is master": (
+        node(**router(state="FAULT", faults=("eth0 is down",), master_address="192.0.2.2")),
+        (Level.WARNING, Kind.INSTANCE_FAULT, "VI_1 is in FAULT: eth0 is down"),
+    ),
+    "two masters": (
+        node(**router(dropped=DroppedSnapshot("192.0.2.2", "version", NOW - 1))),
+        (Level.CRITICAL, Kind.TWO_MASTERS, "VI_1 may have two masters: adverts of 192.0.2.2 are dropped: version"),
+    ),
+    "two masters, of which the other sends rarely": (
+        node(**router(dropped=DroppedSnapshot("192.0.2.2", "interval", NOW - 29, pace_s=30.0))),
+        (Level.CRITICAL, Kind.TWO_MASTERS, "VI_1 may have two masters: adverts of 192.0.2.2 are dropped: interval"),
+    ),
+    "no server answers": (
+        node(service(server(1, **DOWN))),
+        (
+            Level.CRITICAL,
+            Kind.SERVICE_DOWN,
+            "TCP 192.0.2.80:80 is down: 1 of 1 servers fail: 10.0.0.1:80 TCP_CHECK: connection refused",
+        ),
+    ),
+    "the sorry server answers": (
+        node(service(server(1, **DOWN), server(9, sorry=True), up=False, uses_sorry_server=True)),
+        (
+            Level.CRITICAL,
+            Kind.SERVICE_ON_SORRY_SERVER,
+            "TCP 192.0.2.80:80 is answered by its sorry server: 1 of 1 servers fail: 10.0.0.1:80 TCP_CHECK: connection refused",
+        ),
+    ),
+    "an administrator took the last server out": (
+        node(service(server(1, order="maint"), up=False)),
+        (Level.CRITICAL, Kind.SERVICE_DOWN, "TCP 192.0.2.80:80 is down: 1 taken out by relevo server"),
+    ),
+    "half of the servers are out": (
+        node(service(server(1), server(2, **DOWN))),
+        (
+            Level.WARNING,
+            Kind.SERVERS_DOWN,
+            "TCP 192.0.2.80:80 lacks servers: 1 of 2 servers fail: 10.0.0.2:80 TCP_CHECK: connection refused",
+        ),
+    ),
+    "a shield has gone up": (
+        node(
+            service(
+                server(1),
+                shield=ShieldState(up=True, above=1000, since_at=NOW - 60, strangers_per_s=250_000, asked=9_000_000, proven=7),
+            )
+        ),
+        (
+            Level.WARNING,
+            Kind.UNDER_ATTACK,
+            "TCP 192.0.2.80:80 is under attack, and its shield is up: 250000 SYNs a second of unknown clients",
+        ),
+    ),
+    "sources are above their limits": (
+        node(service(server(1), shield=ShieldState(up=False, above=None, refused=9, refused_at=NOW, offenders=(OFFENDER,)))),
+        (
+            Level.WARNING,
+            Kind.SOURCES_LIMITED,
+            "TCP 192.0.2.80:80 refuses sources above their limits: 198.51.100.7 9 times",
+        ),
+    ),
+    "mails are stuck": (
+        node(mail=STUCK),
+        (Level.WARNING, Kind.ALERTS_STUCK, "mails do not leave: 3 waiting: connection refused"),
+    ),
+    "a reload was refused": (
+        node(reload_error="line 3: …"),
+        (
+            Level.WARNING,
+            Kind.RELOAD_REFUSED,
+            "/etc/keepalived/keepalived.conf was refused at the last reload: the former one counts: line 3: …",
+        ),
+    ),
+    "a source is silent": (
+        node(sources=(SourceSnapshot(service="s", source="dns web", servers=1, changed_at=NOW, problem="no answer"),)),
+        (Level.WARNING, Kind.SOURCE_UNUSABLE, "dns web of s gives no usable answer: no answer"),
+    ),
+    "synchronisation fails": (
+        node(balancer={"sync": SyncState(problem="eth0: no such device")}),
+        (Level.WARNING, Kind.SYNC_FAILS, "synchronisation fails: a takeover would lose connections: eth0: no such device"),
+    ),
+    "the routing daemon is away": (
+        node(bgp=BgpSnapshot(daemon="BIRD", error="connection refused")),
+        (Level.CRITICAL, Kind.ROUTES_FAIL, "BIRD cannot be told what to announce: connection refused"),
+    ),
+    "the backup is silent": (
+        node(balancer={"silent_directors": (SilentDirectorSnapshot(address="192.0.2.2", name="node-2", since_at=NOW - 9),)}),
+        (
+            Level.WARNING,
+            Kind.DIRECTOR_SILENT,
+            "director node-2 is silent: if this node fails, it may not take over",
+        ),
+    ),
+    "the backup takes no adverts": (
+        node(director=DirectorSnapshot(instances=(instance(),), missing_peers=(MISSING,))),
+        (
+            Level.WARNING,
+            Kind.BACKUP_UNREACHABLE,
+            "director 192.0.2.2 takes no adverts: if this node fails, it may not take over: no VRRP there",
+        ),
+    ),
+    "connections of the master are missing": (
+        node(balancer={"sync": SyncState(roles=(SyncRole.BACKUP,), in_sync=False, directors=(BEHIND,))}),
+        (
+            Level.WARNING,
+            Kind.SYNC_INCOMPLETE,
+            "synchronisation is not complete: a takeover now would lose connections: connections of 192.0.2.2 are missing here",
+        ),
+    ),
+    "another director is master of the same instance, and nobody hears adverts": (
+        node(balancer={"directors": (PEER, replace(PEER, name="node-2", masters=("VI_1",)))}),
+        (
+            Level.CRITICAL,
+            Kind.TWO_MASTERS,
+            "VI_1 may have two masters: node-2 is master too: adverts do not pass between them",
+        ),
+    ),
+    "the file is empty": (
+        node(workers=(), director=DirectorSnapshot()),
+        (
+            Level.WARNING,
+            Kind.NOTHING_CONFIGURED,
+            "/etc/keepalived/keepalived.conf has no virtual router, server or route: this node does nothing",
+        ),
+    ),
+    "the certificate of a server has ended": (
+        node(service(server(1, checks=(TLS,)))),
+        (
+            Level.CRITICAL,
+            Kind.CERTIFICATE_ENDS,
+            "certificate shop.example.com must be replaced: it ended on 2027-01-15 07:59 UTC; shown by 10.0.0.1:80",
+        ),
+    ),
+    "a script with a weight fails": (
+        node(**router(trackers=(TrackerSnapshot(kind="script", name="chk", weight=-5, value=0, contribution=-5),))),
+        (Level.WARNING, Kind.TRACKER_FAILS, "VI_1 has a tracker that fails: vrrp_script chk fails"),
+    ),
+    "directors differ": (
+        node(balancer={"directors": (PEER, replace(PEER, name="node-2", services="b"))}),
+        (Level.WARNING, Kind.DIRECTORS_DIFFER, "director node-2 has other services than this node"),
+    ),
+}
+# No state shows the other kinds: somebody holds them.
+PROBLEMS |= {
+    f"held: {kind}": (
+        node(conditions=(Condition.of(Level.WARNING, kind, "it", "no room"),)),
+        (Level.WARNING, kind, f"it {kind.sentence}: no room"),
+    )
+    for kind in Kind
+    if kind not in {shown for _, (_, shown, _) in PROBLEMS.values()}
+}
+
+
+@pytest.mark.parametrize("what", PROBLEMS)
+def test_what_is_wrong_has_a_name_a_level_and_a_reason(what: str) -> None:
+    snapshot, expected = PROBLEMS[what]
+    judged = verdict(snapshot)
+    assert [(problem.level, problem.kind, str(problem)) for problem in judged.problems] == [expected]
+    assert judged.level is expected[0]
+
+
+@pytest.mark.parametrize(
+    "snapshot", [node(service(server(1, **DOWN), name="FWM 7", mark=7)), *(snapshot for snapshot, _ in PROBLEMS.values())]
+)
+def test_the_command_that_a_problem_recommends_can_be_typed_as_it_is(snapshot: Snapshot) -> None:
+    for problem in verdict(snapshot).problems:
+        if problem.ask.startswith("relevo explain"):
+            subject = explain.make_context("explain", shlex.split(problem.ask)[2:]).params["subject"]
+            assert select(snapshot, subject) is not None
+
+
+def test_servers_that_were_never_asked_have_no_reason() -> None:
+    (problem,) = verdict(node(service(*(server(number, up=False, in_plane=False) for number in (1, 2))))).problems
+    assert str(problem) == "TCP 192.0.2.80:80 is down: 2 of 2 servers fail"
+
+
+def test_what_clients_feel_comes_first_and_the_latest_before_the_older() -> None:
+    down = [service(server(1, **DOWN), port=port, since_at=NOW - port) for port in (80, 81)]
+    judged = verdict(node(*down, mail=STUCK))
+    assert [problem.subject for problem in judged.problems] == ["TCP 192.0.2.80:80", "TCP 192.0.2.80:81", "mails"]
+
+
+@pytest.mark.parametrize(
+    "snapshot",
+    [
+        node(service(server(1, up=False), waits=True)),
+        node(**router(state="INIT", why=Reason(Why.AWAITS_TRACKER, ("chk",)))),
+        node(**router(state="BACKUP", why=Reason(Why.STARTED))),
+    ],
+)
+def test_what_has_had_no_time_to_fail_is_not_called_well(snapshot: Snapshot) -> None:
+    assert [(problem.level, problem.kind) for problem in verdict(snapshot).problems] == [(Level.WARNING, Kind.STARTING)]
+
+
+def test_a_server_before_its_first_check_is_no_warning_at_each_reload_and_is_counted_as_not_known() -> None:
+    judged = verdict(node(service(server(1), server(2, checks=(AWAITED, AWAITED)))))
+    assert (judged.level, verdict_lines(judged, NOW)) == (
+        Level.OK,
+        ["all is well as far as is known; servers not checked yet: 1"],
+    )
+
+
+def test_an_instance_that_has_stopped_is_not_starting() -> None:
+    assert not verdict(node(**router(state="INIT", why=Reason(Why.STOPPED)))).problems

@@ -1,0 +1,144 @@
+"""keepalived's files of state, as its probes and exporters read them. ``tests/interop`` holds them against a real one's."""
+
+from __future__ import annotations
+
+import json
+import time
+
+import pytest
+
+from relevo.config import compile_text
+from relevo.observe import keepalived_dumps
+from relevo.observe.snapshot import DirectorSnapshot, GroupSnapshot, Snapshot, TrackerSnapshot
+from tests.unit.observe.test_health import instance, node
+
+CONFIGURATION = compile_text(
+    """
+    vrrp_script well {
+        script "/bin/test -e /well"
+        interval 2
+        timeout 3
+        rise 4
+        fall 5
+    }
+    vrrp_instance VI_1 {
+        interface eth0
+        virtual_router_id 51
+        priority 150
+        nopreempt
+        track_script {
+            well
+        }
+        garp_master_delay 6
+        garp_master_repeat 7
+        garp_master_refresh 8
+        garp_master_refresh_repeat 9
+        unicast_peer {
+            192.0.2.2
+        }
+        virtual_ipaddress {
+            192.0.2.80
+            192.0.2.81/24 dev eth1 scope link label eth1:a
+        }
+        virtual_ipaddress_excluded {
+            2001:db8::80/64
+        }
+    }
+    """,
+    "keepalived.conf",
+    lambda *_: [],
+).configuration
+REFUSED = {"truncated": 1, "length": 10, "ttl": 12, "type": 13, "interval": 14, "authentication_type": 15, "authentication": 16}
+COUNTED = {"adverts_received": 1, "adverts_sent": 2, "became_master": 3, "released_master": 4, "address_list_mismatches": 5}
+
+
+def snapshot(state: str, script: int = 1) -> Snapshot:
+    ours = instance(
+        state=state,
+        priority=140,
+        own_address="192.0.2.1",
+        master_address="192.0.2.2",
+        master_priority=200,
+        trackers=(TrackerSnapshot(kind="script", name="well", weight=0, value=script),),
+        refused=REFUSED,
+        priority_zero_received=6,
+        priority_zero_sent=7,
+        **COUNTED,
+    )
+    group = GroupSnapshot(name="G", state=state, members=("VI_1",))
+    return node(director=DirectorSnapshot(instances=(ours, instance(name="removed just now")), groups=(group,)))
+
+
+def test_the_data_of_a_backup() -> None:
+    since = instance().since_at
+    assert keepalived_dumps.data(CONFIGURATION, snapshot("BACKUP")) == (
+        f"""\
+------< Global definitions >------
+ Router ID = node-1
+------< VRRP Topology >------
+ VRRP Instance = VI_1
+   VRRP Version = 2
+   State = BACKUP
+   Master router = 192.0.2.2
+   Master priority = 200
+   Wantstate = BACKUP
+   Last transition = {since:.6f} ({time.ctime(since)})
+   Interface = eth0
+   Using src_ip = 192.0.2.1
+   Gratuitous ARP delay = 6
+   Gratuitous ARP repeat = 7
+   Gratuitous ARP refresh = 8
+   Gratuitous ARP refresh repeat = 9
+   Virtual Router ID = 51
+   Priority = 150
+   Effective priority = 140
+   Advert interval = 1 sec
+   Accept = enabled
+   Preempt = disabled
+   Virtual IP (2):
+     192.0.2.80 dev eth0 scope global
+     192.0.2.81/24 dev eth1 scope link label eth1:a
+   Virtual IP Excluded :
+     2001:db8::80/64 dev eth0 scope global preferred_lft forever
+   Unicast Peer :
+     192.0.2.2
+------< VRRP Sync groups >------
+ VRRP Sync Group = G, BACKUP
+   VRRP member instances :
+     VI_1
+------< VRRP Scripts >------
+ VRRP Script = well
+   Command = /bin/test -e /well
+   Interval = 2 sec
+   Timeout = 3 sec
+   Rise = 4
+   Fall = 5
+   Status = GOOD
+   State = idle
+"""
+    )
+    assert "Status = BAD" in keepalived_dumps.data(CONFIGURATION, snapshot("FAULT", script=0))
+
+
+@pytest.mark.parametrize(
+    ("state", "name", "number", "master_priority"),
+    [("BACKUP", "BACKUP", 1, 200), ("MASTER", "MASTER", 2, 0), ("HANDING_OVER", "MASTER", 2, 0), ("FAULT", "FAULT", 3, 0)],
+)
+def test_whoever_has_the_addresses_is_master(state: str, name: str, number: int, master_priority: int) -> None:
+    ((data, _),) = (entry.values() for entry in json.loads(keepalived_dumps.as_json(CONFIGURATION, snapshot(state))))
+    assert (data["state"], data["master_priority"], data["base_priority"], data["effective_priority"]) == (
+        number,
+        master_priority,
+        150,
+        140,
+    )
+    assert (data["nopreempt"], data["dont_track_primary"], data["track_script"], "vroutes" in data) == (True, 0, ["well"], False)
+    assert data["vipset"] == data["vips"][0].endswith(" set") == (name == "MASTER")
+    assert f"   State = {name}\n" in keepalived_dumps.data(CONFIGURATION, snapshot(state))
+
+
+def test_each_counter_is_at_its_place() -> None:
+    text = keepalived_dumps.statistics(snapshot("MASTER")).partition("VRRP Instance: removed")[0]
+    assert [int(word) for word in text.split() if word.isdigit()] == [1, 2, 3, 4, 11, 12, 13, 14, 5, 15, 0, 16, 6, 7]
+    counters = json.loads(keepalived_dumps.as_json(CONFIGURATION, snapshot("MASTER")))[0]["stats"]
+    assert list(counters.values()) == [1, 2, 3, 4, 5, 6, 7, 11, 14, 12, 13, 15, 0, 16]

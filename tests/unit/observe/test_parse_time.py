@@ -1,0 +1,56 @@
+"""Times as people write them."""
+
+from datetime import datetime
+from zoneinfo import ZoneInfo
+
+import pytest
+
+from relevo.observe.parse_time import period
+
+MADRID = ZoneInfo("Europe/Madrid")
+
+
+def meant(since, until, now="2027-01-10 09:00"):
+    times = period(since, until, datetime.fromisoformat(now).replace(tzinfo=MADRID).timestamp(), MADRID)
+    return [datetime.fromtimestamp(at, MADRID).strftime("%d %H:%M:%S%z")[:14] for at in times]
+
+
+@pytest.mark.parametrize(
+    ("word", "first", "last"),
+    [
+        ("3:12", "10 03:12:00", "10 03:12:59"),
+        ("22:00:07", "09 22:00:07", "09 22:00:07"),
+        ("Yesterday", "09 00:00:00", "09 23:59:59"),
+        ("yesterday 3:12", "09 03:12:00", "09 03:12:59"),
+        ("2h", "10 07:00:00", "10 07:00:00"),
+        ("1 h 30 min ago", "10 07:30:00", "10 07:30:00"),
+        ("2027-01-08", "08 00:00:00", "08 23:59:59"),
+        ("2027-01-10 03:12:07.250", "10 03:12:07", "10 03:12:07"),
+        ("2027-01-10T03:12:07Z", "10 04:12:07", "10 04:12:07"),
+        ("2027-01-10T03:12-05:00", "10 09:12:00", "10 09:12:59"),
+        ("1800000000", "15 09:00:00", "15 09:00:00"),
+    ],
+)
+def test_a_word_means_all_of_its_day_minute_or_second(word, first, last):
+    assert meant(word, word) == [f"{first}+01", f"{last}+01"]
+
+
+def test_a_period_that_is_not_over_ends_today():
+    assert meant("3:00", "3:30", now="2027-01-10 03:15") == ["10 03:00:00+01", "10 03:30:59+01"]
+
+
+def test_the_hour_that_the_clock_shows_twice_is_meant_both_times():
+    assert meant("2:30", "2:30", now="2027-10-31 09:00") == ["31 02:30:00+02", "31 02:30:59+01"]
+
+
+@pytest.mark.parametrize(
+    "word", ["lunch", "25:00", "2027-02-30", "2 moons", "12", " ", "0000-01-01", "3:12+99", "1h" * 5000 + "!"]
+)
+def test_what_is_no_time_is_refused_with_examples(word):
+    with pytest.raises(ValueError, match="is no time: write 3:12"):
+        period(word, "", 1.8e9)
+
+
+def test_an_end_before_the_beginning_is_refused():
+    with pytest.raises(ValueError, match="'yesterday' is before 'today'"):
+        meant("today", "yesterday")

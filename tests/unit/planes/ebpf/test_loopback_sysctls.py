@@ -1,0 +1,51 @@
+"""What the plane sets on its host."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import pytest
+
+from relevo.planes.ebpf import loopback_sysctls
+from relevo.planes.ebpf.loopback_sysctls import AnySource
+
+
+@pytest.mark.parametrize(
+    ("everywhere", "before", "expected"),
+    [("0", "0", "0"), ("1", "0", "2"), ("0", "1", "2"), ("1", "1", "2"), ("2", "1", "1")],
+)
+def test_lo_accepts_clients_whatever_makes_the_kernel_check_sources(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, everywhere: str, before: str, expected: str
+) -> None:
+    """Red Hat's systems set the switch of each interface, and leave out that of all."""
+    monkeypatch.setattr(loopback_sysctls, "_SWITCHES", tmp_path)
+    switches = {"all": {"rp_filter": everywhere}, "lo": {"rp_filter": before, "accept_local": "0"}}
+    for interface, values in switches.items():
+        folder = tmp_path / "ipv4" / "conf" / interface
+        folder.mkdir(parents=True)
+        for name, value in values.items():
+            (folder / name).write_text(f"{value}\n")
+    source = AnySource()
+    source.accept()
+    switch = tmp_path / "ipv4" / "conf" / "lo" / "rp_filter"
+    assert switch.read_text() == f"{expected}\n"
+    source.restore()
+    assert switch.read_text() == f"{before}\n"
+
+
+@pytest.mark.parametrize(("name", "shown"), [("señal".encode(), "señal"), (b"se\xf1al", "se\U0010fef1al")])
+def test_an_advertised_route_is_found_at_an_interface_of_any_name(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: bytes, shown: str
+) -> None:
+    monkeypatch.setattr(loopback_sysctls, "_SWITCHES", tmp_path)
+    monkeypatch.setattr(loopback_sysctls, "_ROUTES", tmp_path / "ipv6_route")
+    anywhere = b"0" * 32
+    route = b"%s 00 %s 00 %s 00000400 00000001 00000000 00450003 %8s\n" % (anywhere, anywhere, anywhere, name)
+    (tmp_path / "ipv6_route").write_bytes(route)
+    accept_ra = tmp_path / "ipv6" / "conf" / os.fsdecode(name) / "accept_ra"
+    accept_ra.parent.mkdir(parents=True)
+    accept_ra.write_text("1\n")
+    assert loopback_sysctls.advertised_route() == shown
+    accept_ra.write_text("2\n")
+    assert loopback_sysctls.advertised_route() == ""

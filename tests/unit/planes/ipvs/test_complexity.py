@@ -1,0 +1,31 @@
+"""The kernel's table is emptied when the daemon ends: that must not take longer for each of many services."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, cast
+
+from relevo.model import Endpoint, Protocol, ServiceKey
+from relevo.model.service_table import AddServer, AddService, DeleteService, ServerEntry, ServiceEntry
+from relevo.planes.ipvs.plane import IpvsPlane
+from tests.unit.complexity import grows_evenly
+
+SERVER = ServerEntry(endpoint=Endpoint("10.0.0.1", 80))
+
+
+class Obeying:
+    """A kernel that carries everything out."""
+
+    def change(self, wanted: Sequence[tuple[int, bytes]]) -> list[int]:
+        return [0] * len(wanted)
+
+
+def test_many_services_are_removed() -> None:
+    def leaving(count: int) -> Callable[[], object]:
+        plane, kernel = IpvsPlane(), cast(Any, Obeying())
+        keys = [ServiceKey(Protocol.TCP, Endpoint(f"192.0.2.{number}", 80)) for number in range(count)]
+        for key in keys:
+            plane._apply(kernel, [AddService(ServiceEntry(key=key)), AddServer(key, SERVER)])
+        return lambda: plane._apply(kernel, [DeleteService(key) for key in keys])
+
+    assert grows_evenly(leaving)

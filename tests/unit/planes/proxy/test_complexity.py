@@ -1,0 +1,42 @@
+"""The proxy's process serves connections while its table changes: that must not take longer for each of many services."""
+
+import pytest
+
+from relevo.model import Endpoint, Protocol, ServiceKey
+from relevo.model.service_table import AddServer, AddService, DeleteServer, ServerEntry, ServiceEntry
+from relevo.planes.proxy.engine import Engine
+from relevo.planes.table import ServiceTable
+from tests.unit.complexity import grows_evenly
+
+SERVER = ServerEntry(endpoint=Endpoint("127.0.0.1", 9))
+
+
+@pytest.mark.parametrize("protocol", [Protocol.TCP, Protocol.UDP])
+def test_a_server_leaves_each_of_many_services(protocol):
+    engines = []
+
+    def leaving(count):
+        keys = [ServiceKey(protocol, Endpoint(f"127.77.{count}.{number}", 7780)) for number in range(count)]
+        engine = Engine()
+        engines.append(engine)
+        for key in keys:
+            assert engine.apply([AddService(ServiceEntry(key=key, scheduler="rr")), AddServer(key, SERVER)]) == []
+        return lambda: engine.apply([DeleteServer(key, SERVER.endpoint) for key in keys])
+
+    try:
+        assert grows_evenly(leaving)
+    finally:
+        for engine in engines:
+            engine.close()
+
+
+def test_many_servers_come_into_one_service():
+    key = ServiceKey(Protocol.TCP, Endpoint("192.0.2.1", 80))
+
+    def coming(count):
+        table = ServiceTable()
+        table.apply([AddService(ServiceEntry(key=key, scheduler="rr"))])
+        servers = [ServerEntry(endpoint=Endpoint("10.0.0.1", 1 + number)) for number in range(count)]
+        return lambda: table.apply([AddServer(key, server) for server in servers])
+
+    assert grows_evenly(coming)

@@ -1,0 +1,125 @@
+"""A node that lacks ports, descriptors or a route: open connections stay, and new ones are refused with the reason."""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from relevo.model import Endpoint, ServiceKey
+from relevo.model.service_table import DeleteService, EditService, ServerEntry, ServiceEntry
+from relevo.planes.proxy.engine import COMES_BACK_S, RETRY_S
+from relevo.planes.proxy.listener import QUEUED_S
+from tests.unit.planes.proxy.rig import CLIENT, SERVERS, Backend, echo, reset
+from tests.unit.planes.proxy.test_engine import Bench
+
+Make = Callable[..., Backend]
+Dial = Callable[[ServiceKey], socket.socket]
+PORTS = 2
+
+
+@pytest.fixture
+def bench(lone_host: None, relay: str) -> Iterator[Bench]:
+    made = Bench(relay)
+    yield made
+    made.engine.close()
+
+
+@pytest.fixture
+def dial(bench: Bench) -> Iterator[Dial]:
+    """Connects clients, from the first of which on the node has only ``PORTS`` ports."""
+    ports = iter(range(2000, 3000))
+    with contextlib.ExitStack() as stack:
+
+        def connect(key: ServiceKey) -> socket.socket:
+            Path("/proc/sys/net/ipv4/ip_local_port_range").write_text(f"20000 {20_000 + PORTS - 1}")
+            address = (key.endpoint.address, key.endpoint.port)
+            return stack.enter_context(socket.create_connection(address, 5.0, (CLIENT, next(ports))))
+
+        yield connect
+
+
+def hold(bench: Bench, dial: Dial, key: ServiceKey, count: int = PORTS) -> list[socket.socket]:
+    clients = [dial(key) for _ in range(count)]
+    assert [bench.read(client, 9) for client in clients] == [b"A\n"] * count
+    return clients
+
+
+def assert_refused(bench: Bench, client: socket.socket, reason: str, text: str) -> None:
+    with pytest.raises(ConnectionResetError):
+        bench.read(client, 9)
+    assert bench.service().refused == {reason: 1}
+    (event,) = bench.engine.shortages.take()
+    assert (event.about, event.felt, event.text.partition(", open ones stay")[0]) == (
+        reason,
+        True,
+        f"{text}: new connections are refused",
+    )
+
+
+def test_without_a_port_the_new_client_is_refused_and_the_others_stay(bench: Bench, backend: Make, dial: Dial) -> None:
+    server = backend(echo("A"))
+    key = bench.serve(server.entry)
+    held = hold(bench, dial, key)
+    assert_refused(bench, dial(key), "no_port", f"no free port for {server.endpoint}")
+    for client in held:
+        client.sendall(b"x")
+        assert bench.read(client, 9) == b"x"
+    assert (bench.service().servers[0].active, bench.engine.shortages.take()) == (PORTS, [])
+
+
+@pytest.mark.parametrize("persistent", [False, True])
+def test_without_a_port_a_client_gets_another_server_unless_it_is_persistent(
+    bench: Bench, backend: Make, dial: Dial, persistent: bool
+) -> None:
+    other, first = backend(echo("B"), SERVERS + "2"), backend(echo("A"))
+    key = bench.serve(other.entry, ServerEntry(endpoint=first.endpoint, weight=9))
+    bench.engine.apply([EditService(ServiceEntry(key=key, scheduler="fo", persistence_timeout_s=60 * persistent))])
+    hold(bench, dial, key)
+    if persistent:
+        assert_refused(bench, dial(key), "no_port", f"no free port for {first.endpoint}")
+    else:
+        assert bench.read(dial(key), 9) == b"B\n"
+        assert [event.felt for event in bench.engine.shortages.take()] == [False]
+
+
+@pytest.mark.parametrize("then", ["a port comes back", "none does", "the service goes"])
+def test_a_client_waits_for_a_port_while_connections_end(bench: Bench, backend: Make, dial: Dial, then: str) -> None:
+    server = backend(echo("A"))
+    key = bench.serve(server.entry)
+    reset(hold(bench, dial, key, 1)[0])
+    bench.turn(lambda: not bench.states())
+    held, late = hold(bench, dial, key), dial(key)
+    bench.turn(lambda: bench.service().servers[0].active > len(bench.states()))
+    if then == "none does":
+        bench.clock.now += COMES_BACK_S
+        assert_refused(bench, late, "no_port", f"no free port for {server.endpoint}")
+        return
+    reset(held[0])
+    bench.turn(lambda: len(bench.states()) < PORTS)
+    bench.clock.now += RETRY_S
+    if then == "a port comes back":
+        assert (bench.read(late, 9), bench.service().refused) == (b"A\n", {})
+    else:
+        bench.engine.apply([DeleteService(key)])
+        with pytest.raises(ConnectionResetError):
+            bench.read(late, 9)
+
+
+def test_a_proxy_that_stays_full_refuses(bench: Bench, backend: Make, dial: Dial) -> None:
+    key = bench.serve(backend(echo("A")).entry)
+    bench.engine.max_connections = 1
+    hold(bench, dial, key, 1)
+    late = dial(key)
+    bench.turn(lambda: [event.felt for event in bench.engine.shortages.take()] == [False])
+    bench.clock.now += QUEUED_S
+    assert_refused(bench, late, "too_many_connections", f"no free descriptor for {key.endpoint}")
+    assert bench.states() == ["ESTABLISHED"]
+
+
+def test_a_missing_route_is_named(bench: Bench, dial: Dial) -> None:
+    key = bench.serve(ServerEntry(endpoint=Endpoint("192.0.2.1", 80)))  # the namespace of the test has no route
+    assert_refused(bench, dial(key), "no_route", "no route to 192.0.2.1:80")

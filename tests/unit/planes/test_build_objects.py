@@ -1,0 +1,40 @@
+"""Objects are made when a source is newer, and whole or not at all."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import pytest
+
+from relevo.planes.build_objects import Target, build
+
+
+@pytest.mark.parametrize(
+    ("object_at", "last_step", "status", "content", "said"),
+    [
+        (None, ["true"], 0, "new", "compiling"),
+        (1999, ["true"], 0, "new", "compiling"),
+        (2000, ["true"], 0, "old", ""),
+        (1999, ["sh", "-c", "echo a mistake >&2; false"], 1, "old", "a mistake"),
+        (1999, ["/no/such/linker"], 1, "old", "/no/such/linker"),
+    ],
+)
+def test_an_object(
+    tmp_path: Path,
+    capsys: pytest.CaptureFixture[str],
+    object_at: int | None,
+    last_step: list[str],
+    status: int,
+    content: str,
+    said: str,
+) -> None:
+    source, header, made = tmp_path / "source", tmp_path / "header", tmp_path / "objects/made"
+    for file, text, at in ((source, "new", 1000), (header, "", 2000), (made, "old", object_at)):
+        if at is not None:
+            file.parent.mkdir(exist_ok=True)
+            file.write_text(text)
+            os.utime(file, (at, at))
+    assert build([Target(made, (source, header), lambda fresh: [["cp", str(source), str(fresh)], last_step])]) == status
+    printed = capsys.readouterr().err
+    assert (made.read_text(), list(made.parent.iterdir()), said in printed, bool(printed)) == (content, [made], True, bool(said))

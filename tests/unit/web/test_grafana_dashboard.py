@@ -1,0 +1,92 @@
+"""The board for Grafana: what it asks for exists, and only of the nodes that are chosen."""
+
+from __future__ import annotations
+
+import json
+import re
+import subprocess
+from collections import Counter
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from relevo.web.metrics import exposition
+from tests.conftest import program
+from tests.unit.web.fake_client import snapshot
+
+BOARD = json.loads((Path(__file__).parents[3] / "packaging" / "monitoring" / "grafana.json").read_text())
+PANELS: list[dict[str, Any]] = [panel for panel in BOARD["panels"] if panel["type"] != "row"]
+QUERIES = [target["expr"] for panel in PANELS for target in panel["targets"]]
+QUERIES += [annotation["target"]["expr"] for annotation in BOARD["annotations"]["list"] if "builtIn" not in annotation]
+CHOSEN = 'cluster=~"$cluster", job=~"$job", instance=~"$instance"'
+
+
+def test_it_asks_for_metrics_that_exist() -> None:
+    known = set(re.findall(r"^# TYPE (\S+)", exposition(snapshot(), keepalived=False).decode(), re.MULTILINE))
+    variables = [variable["query"]["query"] for variable in BOARD["templating"]["list"] if variable["type"] == "query"]
+    assert {name for asked in (*QUERIES, *variables) for name in re.findall(r"\brelevo_\w+", asked)} <= known
+
+
+def test_every_series_is_of_the_nodes_that_are_chosen() -> None:
+    for asked in QUERIES:
+        assert len(re.findall(r"\b(?:relevo_\w+|up)\b", asked)) == asked.count(f"{{{CHOSEN}"), asked
+
+
+def test_prometheus_understands_every_query(tmp_path: Path) -> None:
+    rules = [
+        {"record": f"query_{number}", "expr": asked.replace("$__rate_interval", "1m").replace("$__range", "1h")}
+        for number, asked in enumerate(QUERIES)
+    ]
+    (tmp_path / "rules.yml").write_text(json.dumps({"groups": [{"name": "board", "rules": rules}]}))  # JSON is YAML
+    done = subprocess.run([program("promtool"), "check", "rules", str(tmp_path / "rules.yml")], capture_output=True, check=False)
+    assert done.returncode == 0, done.stdout.decode() + done.stderr.decode()
+
+
+def test_clusters_with_the_same_addresses_and_names_stay_apart_in_every_panel(tmp_path: Path) -> None:
+    labels = 'job="relevo",instance="lb1",vrrp_instance="VI_1",local_address="192.0.2.80",remote_address="10.0.0.1"'
+    names = {name for asked in QUERIES for name in re.findall(r"\brelevo_\w+", asked)}
+    series = [
+        {"series": f'{name}{{cluster="{cluster}",{labels},state="{state}"}}', "values": f"{int(name != 'relevo_server_up')}+0x10"}
+        for cluster in ("paris", "rome")
+        for name in names
+        for state in (("MASTER", "FAULT") if name == "relevo_vrrp_state" else ("",))
+    ]
+    both = [{"labels": f'{{cluster="{cluster}"}}', "value": 1} for cluster in ("paris", "rome")]
+    filled = (re.sub(r"\$[a-z]+", ".*", re.sub(r"\$__\w+", "5m", asked)) for asked in QUERIES)
+    questions = [{"expr": f"count by (cluster) ({asked})", "eval_time": "9m", "exp_samples": both} for asked in filled]
+    file = tmp_path / "test.yml"
+    file.write_text(json.dumps({"tests": [{"interval": "1m", "input_series": series, "promql_expr_test": questions}]}))
+    done = subprocess.run([program("promtool"), "test", "rules", str(file)], capture_output=True, check=False)
+    assert done.returncode == 0, done.stdout.decode() + done.stderr.decode()
+
+
+def test_no_query_matches_across_clusters() -> None:
+    assert [labels for asked in QUERIES for labels in re.findall(r"\bon \((.*?)\)", asked) if "cluster" not in labels] == []
+
+
+@pytest.mark.parametrize("panel", PANELS, ids=lambda panel: panel["title"])
+def test_a_panel_names_the_cluster(panel: dict[str, Any]) -> None:
+    if panel["type"] == "table":
+        assert "cluster" not in panel["transformations"][0]["options"]["excludeByName"]
+    else:
+        assert all("{{cluster}}" in target["legendFormat"] for target in panel["targets"])
+
+
+def test_nothing_is_there_twice() -> None:
+    assert [asked for asked, count in Counter(QUERIES).items() if count > 1] == []
+    assert len({panel["id"] for panel in BOARD["panels"]}) == len(BOARD["panels"])
+    places = [panel["gridPos"] for panel in BOARD["panels"]]
+    covered = Counter(
+        (x, y) for at in places for x in range(at["x"], at["x"] + at["w"]) for y in range(at["y"], at["y"] + at["h"])
+    )
+    assert max(covered.values()) == 1
+    assert max(x for x, _ in covered) == 23
+
+
+@pytest.mark.parametrize("panel", PANELS, ids=lambda panel: panel["title"])
+def test_a_panel_says_what_it_shows_and_in_what_unit(panel: dict[str, Any]) -> None:
+    assert panel["description"]
+    if panel["type"] in ("timeseries", "bargauge"):
+        assert panel["fieldConfig"]["defaults"]["unit"]
+        assert all(target["legendFormat"] for target in panel["targets"])

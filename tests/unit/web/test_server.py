@@ -1,0 +1,96 @@
+"""The HTTP server on real sockets: clients that dawdle, smuggle or send too much."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+from collections.abc import Callable
+
+import pytest
+
+from relevo.web import request_body
+from relevo.web import server as serving
+from relevo.web.access_control import Access
+from relevo.web.app import Application
+from relevo.web.server import MAX_HEAD, Serving
+from tests.unit.web.fake_client import FakeDaemon
+
+HEAD = b"GET /api/v1/status HTTP/1.1\r\nHost: 127.0.0.1\r\n"
+
+
+def answered(send: Callable[[socket.socket], None]) -> bytes:
+    """Return all that a client gets until the server closes its connection."""
+    listener = socket.create_server(("127.0.0.1", 0))
+    server = Serving([([listener], Application(FakeDaemon()).guarded(Access()), None)])
+
+    def client() -> bytes:
+        with socket.create_connection(listener.getsockname(), timeout=20) as sock:
+            send(sock)
+            answer = b""
+            try:
+                while data := sock.recv(65_536):
+                    answer += data
+            except ConnectionResetError:
+                pass
+            return answer
+
+    async def run() -> bytes:
+        running = asyncio.create_task(server.run())
+        answer = await asyncio.to_thread(client)
+        server.stop()
+        await running
+        return answer
+
+    return asyncio.run(run())
+
+
+def test_a_client_is_answered() -> None:
+    answer = answered(lambda sock: sock.sendall(HEAD + b"Connection: close\r\n\r\n"))
+    assert answer.startswith(b"HTTP/1.1 200 ")
+
+
+@pytest.mark.parametrize("sent", [b"", b"GET / HTTP/1.1\r\nHos"])
+def test_who_asks_for_nothing_is_disconnected(sent: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(serving, "REQUEST_S", 0.1)
+    assert answered(lambda sock: sock.sendall(sent)) == b""
+
+
+@pytest.mark.parametrize(
+    ("sent", "last"),
+    [
+        (b"GET / HTTP/1.1\r\nHos", b""),  # the second head on its connection
+        (b"POST /login HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: 9\r\n\r\nto", b"HTTP/1.1 408 "),
+    ],
+)
+def test_who_begins_a_request_must_end_it(sent: bytes, last: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(serving, "REQUEST_S", 0.3)
+    monkeypatch.setattr(request_body, "BODY_S", 0.1)
+
+    def send(sock: socket.socket) -> None:
+        sock.sendall(HEAD + b"\r\n")
+        assert sock.recv(65_536).startswith(b"HTTP/1.1 200 ")
+        sock.sendall(sent)
+
+    assert last in answered(send)
+
+
+@pytest.mark.parametrize(
+    "sent",
+    [
+        b"X" * (MAX_HEAD + 1000),
+        HEAD + b"X: " + b"x" * 20 * MAX_HEAD + b"\r\n\r\n",
+        b"GET / HTTP/1.1\r\nHost : x\r\n\r\n",
+        HEAD + b"Transfer-Encoding: chunked\r\nTransfer-Encoding: identity\r\n\r\n",
+        HEAD + b"Content-Length: 5\r\nContent-Length: 6\r\n\r\nhello",
+        b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03",
+    ],
+)
+def test_what_is_no_request_is_refused(sent: bytes) -> None:
+    def send(sock: socket.socket) -> None:
+        with contextlib.suppress(OSError):  # the server may have ended the connection
+            sock.sendall(sent)
+            sock.shutdown(socket.SHUT_WR)
+
+    answer = answered(send)
+    assert answer.partition(b"\r\n")[0] in (b"", b"HTTP/1.1 400 Bad Request", b"HTTP/1.1 400 ", b"HTTP/1.1 501 Not Implemented")
