@@ -20,7 +20,7 @@ import msgspec
 
 from relevo.config.language.cursor import Cursor
 from relevo.config.language.defaults import default_of
-from relevo.config.language.inheritance import NO_BLOCKS, plan_of
+from relevo.config.language.inheritance import NO_BLOCKS, BlockValues, plan_of
 from relevo.config.language.registry import Block, Keyword
 from relevo.config.text.diagnostics import Findings, Severity
 from relevo.config.text.tree import Statement
@@ -30,10 +30,10 @@ D = TypeVar("D")
 S = TypeVar("S", bound=msgspec.Struct)
 
 
-class Fields(dict[str, Any]):
+class Fields(BlockValues):
     """The values written in one block, by ``Keyword.key``. ``block`` declares its keywords; ``cursor`` stands on its head."""
 
-    __slots__ = ("above", "block", "cursor", "origin")
+    __slots__ = ("above", "cursor", "origin")
 
     def __init__(self, cursor: Cursor, block: Block) -> None:
         self.cursor = cursor

@@ -21,40 +21,45 @@ come from, and depends on the declarations alone. An ``Outer`` caches the values
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterable
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from functools import cache
+from typing import Any, Final, TypeVar
 
 import msgspec
 
 from relevo.config.language.defaults import default_of, defaults_of, inheritable
 from relevo.config.language.registry import Block, Keyword
 
-if TYPE_CHECKING:
-    from relevo.config.language.fields import Fields
-
 T = TypeVar("T")
+
+
+class BlockValues(dict[str, Any]):
+    """The values written in one block, by ``Keyword.key``. Inheritance needs only this part of ``Fields``."""
+
+    __slots__ = ("block",)
+    block: Block
 
 
 class Outer(msgspec.Struct, eq=False):
     """The blocks from which a block inherits: the ``nearest``, and the ``rest`` around that. Siblings share one object."""
 
-    nearest: Fields | None = None
+    nearest: BlockValues | None = None
     rest: Outer | None = None
-    by_name: dict[str, Fields] = {}
+    by_name: dict[str, BlockValues] = {}
     """All of these blocks, by the keyword that opens them."""
     by_plan: dict[Plan, Inherited] = {}
     """The cache of ``inherited``."""
     checks: dict[Hashable, Any] = {}
     """A cache of the health checks that were built below these blocks, by their settings."""
 
-    def with_block(self, fields: Fields) -> Outer:
+    def with_block(self, fields: BlockValues) -> Outer:
         """Return these blocks with ``fields`` as the new nearest one."""
         return Outer(fields, self, {**self.by_name, fields.block.name: fields})
 
-    def with_heritage(self, fields: Fields) -> Outer:
+    def with_heritage(self, fields: BlockValues) -> Outer:
         """Like ``with_block``, but keep this object and its caches if ``fields`` sets nothing inheritable, like most servers."""
         return self if inheritable(fields.block.name).isdisjoint(fields) else self.with_block(fields)
 
-    def serves(self, sibling: Fields) -> bool:
+    def serves(self, sibling: BlockValues) -> bool:
         """Whether ``sibling`` hands down the same values as the nearest block, so that its inner blocks can use this object."""
         nearest = self.nearest
         if nearest is None or nearest.block is not sibling.block:
@@ -118,24 +123,20 @@ class Plan(msgspec.Struct, frozen=True, eq=False):
     source_keys: dict[str, set[str]] = {}
     """The sources of all ``fallbacks``: their keywords by the name of their block."""
 
-    def inherits_from(self, outer: Fields) -> bool:
+    def inherits_from(self, outer: BlockValues) -> bool:
         """Whether the block ``outer`` sets a value that the model may inherit."""
         keys = self.source_keys.get(outer.block.name)
         return keys is not None and not keys.isdisjoint(outer)
 
 
+@cache
 def plan_of(block: Block, model: type[msgspec.Struct]) -> Plan:
-    """Return the plan for ``model``, one of ``block.models``. The first call makes the plans of all models of the block."""
-    if not block.plans:
-        plans = {owner: Plan() for owner in block.models}
-        # Reversed, so that the first model wins a field that several have.
-        owners = {field: owner for owner in reversed(block.models) for field in owner.__struct_fields__}
-        for row in block.keywords:
-            owner = owners.get(row.target or row.name)
-            if owner is not None and row.key == row.name:  # an alias stores its value under the key of another row
-                _add_row(plans[owner], owner, block, row)
-        block.plans.update(plans)
-    return block.plans[model]
+    """Return the plan for ``model``, one of ``block.models``."""
+    plan = Plan()
+    for row in block.keywords:
+        if row.key == row.name and block.model_of(row) is model:  # an alias stores its value under the key of another row
+            _add_row(plan, model, block, row)
+    return plan
 
 
 def _add_row(plan: Plan, model: type[msgspec.Struct], block: Block, row: Keyword[Any]) -> None:

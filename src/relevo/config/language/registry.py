@@ -21,7 +21,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 import msgspec
 from msgspec.structs import force_setattr
@@ -29,10 +29,6 @@ from msgspec.structs import force_setattr
 from relevo.config.language.arguments import Argument
 from relevo.config.language.cursor import Cursor
 from relevo.config.text.secrets import is_secret
-
-if TYPE_CHECKING:
-    from relevo.config.language.fields import Fields
-    from relevo.config.language.inheritance import Plan
 
 T = TypeVar("T")
 
@@ -148,8 +144,8 @@ class Block(msgspec.Struct, frozen=True, eq=False):
     keywords: tuple[Keyword[Any], ...]
     models: tuple[type[msgspec.Struct], ...] = ()
     """The structs that are built from the values. If two have a field of the same name, the first receives the value."""
-    header: Callable[[Cursor, Fields], None] | None = None
-    """The parser of the words between the keyword and the opening brace."""
+    header: Callable[[Cursor, Any], None] | None = None
+    """The parser of the words between the keyword and the opening brace. Its second argument is the block's ``Fields``."""
     syntax: str = ""
     """These words as the reference page shows them."""
 
@@ -157,8 +153,7 @@ class Block(msgspec.Struct, frozen=True, eq=False):
     table: dict[str, Keyword[Any]] = {}
     """``keywords`` by name."""
     defaults: dict[str, Any] = {}
-    plans: dict[type[msgspec.Struct], Plan] = {}
-    """Two caches: of ``default_of``, and of ``plan_of``."""
+    """The cache of ``default_of``."""
 
     def __post_init__(self) -> None:
         BLOCKS.setdefault(self.name, self)

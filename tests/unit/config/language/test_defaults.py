@@ -17,6 +17,7 @@ import pytest
 from relevo.config import Findings, compile_text
 from relevo.config.language.cursor import Cursor, Rejected
 from relevo.config.language.defaults import default_of, default_owners, defaults_of
+from relevo.config.language.inheritance import plan_of
 from relevo.config.language.reference import HOLE, entry, explain
 from relevo.config.language.registry import Block, Keyword, Standing
 from relevo.config.root import ROOT
@@ -227,8 +228,8 @@ class Contributor:
 
     @staticmethod
     def _forget() -> None:
+        plan_of.cache_clear()
         for block in ALL.values():
-            block.plans.clear()
             block.defaults.clear()
 
     def leave(self) -> None:
