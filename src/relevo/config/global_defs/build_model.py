@@ -67,8 +67,8 @@ def _directors(defaults: Fields) -> Directors:
                 message = f"{keyword.key} has no effect without directors"
                 defaults.report(Severity.WARNING, keyword.key, message, "write the addresses of all directors")
     elif directors.yields_without_proof and not directors.witnesses and len(directors.addresses) < 3:
-        message = "without_proof yield has no effect on a pair without a witness: it would not survive the loss of either node"
-        defaults.report(Severity.WARNING, WITHOUT_PROOF.key, message, "name a witness, such as the router of the clients")
+        message = "no_quorum_policy yield is ignored for two nodes without a witness: if one failed, the other would yield"
+        defaults.report(Severity.WARNING, WITHOUT_PROOF.key, message, "add a witness, such as the clients' router")
     return directors
 
 

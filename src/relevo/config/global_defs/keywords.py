@@ -60,9 +60,10 @@ WITNESS: Final = Keyword(
     since=OURS,
 )
 WITHOUT_PROOF: Final = Keyword(
-    "without_proof",
-    words_for({"serve": False, "yield": True}, "what to do"),
-    "what a director does that hears neither most directors nor a witness: serve as in VRRP, or go into FAULT",
+    "no_quorum_policy",
+    words_for({"serve": False, "yield": True}, "a policy"),
+    "behaviour of a node that reaches neither a majority of the nodes nor a witness; `serve`: it may be master, as in plain VRRP, at "
+    "the risk of split brain; `yield`: it enters FAULT",
     target=ASSEMBLED,
     default_text="serve",
     since=OURS,
@@ -88,6 +89,7 @@ GLOBAL_DEFS: Final = Block(
         DIRECTORS_KEY,
         WITNESS,
         WITHOUT_PROOF,
+        Keyword("without_proof", WITHOUT_PROOF.argument, "old name of no_quorum_policy", sets=WITHOUT_PROOF.key, since=OURS),
         FENCE_SCRIPT,
         SCRIPT_USER,
         Keyword("script_timeout", seconds(0.1, 3600, "a time limit"), "time limit of notify scripts", target="script_timeout_s", since=OURS),

@@ -2,7 +2,7 @@
 
 ::
 
-    syn_proof above 10000            # unknown clients prove their address while so many SYNs a second come
+    syn_challenge above 10000        # unknown clients prove their address while so many SYNs a second come
     src_conn_rate 50 burst 500       # new connections a second of one source
     src_conn_cur 2000                # open ones
     src_ipmask 24 56                 # a source is a /24, or a /56 of IPv6
@@ -69,13 +69,15 @@ def _ipmask(cursor: Cursor) -> tuple[int, int]:
 
 
 SYN_PROOF: Final[Keyword[int | None]] = Keyword(
-    "syn_proof",
+    "syn_challenge",
     Argument(_syn_proof, "[on|off|above N]", "SYNs/s", "1..2³²-1"),
-    "unknown clients prove that they have their address before they reach a server; `above N`: while more than N SYNs a second come "
-    "from such",
+    "SYN flood protection (ebpf data plane): an unverified client must answer a challenge before it reaches a real server; `on`: "
+    "always; `above N`: while unverified clients send more than N SYNs per second; `off`: never",
+    target="syn_proof",
     default_text="off",
     since=OURS,
 )
+_OLD_NAME: Final = Keyword("syn_proof", SYN_PROOF.argument, "old name of syn_challenge", sets=SYN_PROOF.key, since=OURS)
 SRC_CONN_RATE: Final[Keyword[ConnectionRate]] = Keyword(
     "src_conn_rate",
     Argument(_conn_rate, "[N [burst N]]", "/s", f"1..{MAX_CONN_RATE}"),
@@ -98,7 +100,7 @@ SRC_IPMASK: Final[Keyword[tuple[int, int]]] = Keyword(
     default=DEFAULT_PREFIXES,
     since=OURS,
 )
-SHIELD_ROWS: Final = (SYN_PROOF, SRC_CONN_RATE, SRC_CONN_CUR, SRC_IPMASK)
+SHIELD_ROWS: Final = (SYN_PROOF, _OLD_NAME, SRC_CONN_RATE, SRC_CONN_CUR, SRC_IPMASK)
 _KEYS: Final = frozenset(row.key for row in SHIELD_ROWS)
 
 
@@ -109,7 +111,7 @@ def shield(fields: Fields, protocol: Protocol) -> Shield:
         return Shield(src_prefix_v4=v4, src_prefix_v6=v6)
     syn_proof, rate, open_ones = fields.effective(SYN_PROOF), fields.given(SRC_CONN_RATE), fields.effective(SRC_CONN_CUR)
     if syn_proof is not None and protocol is not Protocol.TCP:
-        fields.report(Severity.WARNING, SYN_PROOF.key, "syn_proof is for TCP alone: ignored", "remove the line")
+        fields.report(Severity.WARNING, SYN_PROOF.key, "syn_challenge applies only to TCP: ignored", "remove the line")
         syn_proof = None
     if SRC_IPMASK.key in fields and rate is None and not open_ones:
         message = "src_ipmask has no effect without src_conn_rate or src_conn_cur"

@@ -298,3 +298,12 @@ def test_a_second_block_of_sysctls_keeps_what_it_does_not_name():
 
 def test_a_director_that_is_named_twice_counts_once():
     assert declared("directors 192.0.2.11 192.0.2.12\ndirectors 192.0.2.12").directors.addresses == ("192.0.2.11", "192.0.2.12")
+
+
+@pytest.mark.parametrize(("policy", "yields"), [("serve", False), ("yield", True)])
+def test_without_proof_is_a_silent_synonym_of_no_quorum_policy(policy, yields):
+    nodes = "directors 192.0.2.11 192.0.2.12 192.0.2.13\n"
+    new, old = with_globals(f"{nodes}no_quorum_policy {policy}"), with_globals(f"{nodes}without_proof {policy}")
+    assert new.configuration.global_defs.directors.yields_without_proof is yields
+    assert old.configuration == new.configuration
+    assert messages(old) == messages(new) == []
