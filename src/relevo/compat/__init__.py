@@ -1,1 +1,1 @@
-"""The command lines of other programs."""
+"""Drop-in replacements for the keepalived and ipvsadm commands."""

@@ -1,8 +1,8 @@
-"""``ipvsadm`` 1.31 for administrators and their scripts: its command line, layouts, messages and exit statuses.
+"""A replacement for ``ipvsadm`` 1.31, with the same command line, output layouts, messages and exit statuses.
 
-    reading     ``options`` lists commands and options, ``words`` splits a command line, ``grammar`` makes a request of it
-    tables      ``tables`` has their interface and the kernel's table, ``daemon_table`` the table of a daemon's plane
-    printing    ``listing`` is ``-L``, ``saving`` is ``-S``, ``messages`` words what the kernel refuses
+    parsing     ``options`` lists commands and options, ``grammar`` parses a command line, ``records`` builds IPVS records
+    tables      ``tables`` has the interface and the kernel's table, ``daemon_table`` the table of a daemon's data plane
+    printing    ``listing`` implements ``-L``, ``save_format`` implements ``-S``
 
-``program`` joins them. Intended differences are in docs/reference/keepalived-differences.md.
+``program`` is the entry point. Intended differences are listed in docs/reference/keepalived-differences.md.
 """

@@ -1,8 +1,8 @@
-"""The table of a running daemon's plane, shown and changed as if it were the kernel's.
+"""Presents the service table of a running daemon's data plane as if it were the kernel's IPVS table.
 
-``DaemonTable`` is a ``tables.Table``, so that ipvsadm's commands work where the plane is ``ebpf`` or ``proxy``. It speaks the
-kernel's types to its caller and the model's to the daemon, and fails as the kernel would: by ``OSError`` with its number.
-What has no such number is a ``ControlError`` with the reason: a daemon that does not answer, or refuses time-outs.
+``DaemonTable`` implements ``tables.Table``, so that ipvsadm commands also work on the ``ebpf`` and ``proxy`` data planes. It
+converts between kernel records and model types, and fails like the kernel: with ``OSError`` and an errno. Failures without an
+errno (the daemon does not respond, or rejects the timeouts) raise ``ControlError``.
 """
 
 from __future__ import annotations
@@ -41,9 +41,9 @@ from relevo.wire.ipvs_proc import ConnectionLine
 IPVS_VERSION: Final = 0x010201
 """1.2.1, the version of every kernel since 2005."""
 MEASURE_S: Final = 1.0
-"""How long traffic is counted for rates, which a plane does not have."""
+"""The sampling interval for rates, which the data planes do not compute themselves."""
 BATCH: Final = 100
-"""Operations in a request, whose size is limited."""
+"""The maximum number of operations per request; the size of a request is limited."""
 _ROLES: Final = {SyncRole.MASTER: DaemonState.MASTER, SyncRole.BACKUP: DaemonState.BACKUP}
 _ERRNOS: Final[Mapping[str, int]] = {
     Kind.SERVICE_EXISTS: errno.EEXIST,
@@ -54,11 +54,11 @@ _ERRNOS: Final[Mapping[str, int]] = {
     Kind.NO_SCHEDULER: errno.ENOENT,
     Kind.NO_SCTP: errno.EPROTONOSUPPORT,
 }
-"""The kernel's error numbers for what a plane refuses; EINVAL for every other kind."""
+"""The errno for each kind of data plane error; all other kinds map to EINVAL."""
 
 
 class Change(NamedTuple):
-    """A service, or a ``destination`` of it, is added, edited or deleted."""
+    """An add, edit or delete command for a service, or for one of its destinations."""
 
     command: Command
     service: Service
@@ -66,7 +66,7 @@ class Change(NamedTuple):
 
 
 class _Reading(NamedTuple):
-    """The table at one time. Services are found by identity: a listing asks for each of thousands."""
+    """A snapshot of the table. Services are indexed by identity, because a listing may look up thousands of them."""
 
     at: float
     settings: PlaneSettings
@@ -74,7 +74,7 @@ class _Reading(NamedTuple):
 
 
 class DaemonTable:
-    """The table of a running daemon's plane, through its control socket. It is read once, and again after a change."""
+    """The data plane table of a running daemon, accessed through its control socket. It is cached until the next change."""
 
     def __init__(self, run_dir: Path) -> None:
         self._run_dir = run_dir
@@ -84,7 +84,7 @@ class DaemonTable:
     # -- requests ----------------------------------------------------------------------------------------------
 
     def _ask(self, request: schema.Table) -> schema.TableAnswer:
-        """Send a request and keep the table of its answer; ``ControlError`` when the plane refuses time-outs."""
+        """Send a request and cache the returned table; raise ``ControlError`` if the data plane rejects the timeouts."""
         answer = ask(self._run_dir, request)
         if answer.problem:
             raise ControlError(answer.problem)
@@ -103,7 +103,7 @@ class DaemonTable:
     # -- reading -----------------------------------------------------------------------------------------------
 
     def info(self) -> Info:
-        """Return IPVS's version, and the size of the plane's connection table."""
+        """Return the IPVS version and the size of the data plane's connection table."""
         return Info(IPVS_VERSION, self._read().settings.table_size)
 
     def measure(self) -> None:
@@ -131,7 +131,7 @@ class DaemonTable:
                 persistent=server.persistent,
                 counters=self._counters(server.traffic, traffic.get(server.server.endpoint)),
             )
-            for server in reversed(state.servers)  # as the kernel does: ``--nosort`` shows the newest first
+            for server in reversed(state.servers)  # like the kernel: ``--nosort`` shows the newest first
         ]
 
     def _state(self, identity: Identity) -> ServiceState:
@@ -141,21 +141,21 @@ class DaemonTable:
         return state
 
     def _former_state(self, identity: Identity) -> ServiceState | None:
-        """Return the service as ``measure`` read it first."""
+        """Return the service from the first sample of ``measure``."""
         return self._former.services.get(identity) if self._former else None
 
     def _counters(self, present: Traffic, former: Traffic | None) -> Counters:
-        """Return the kernel's counters, which have the names of ``Traffic``; after ``measure``, with a rate for each."""
+        """Convert ``Traffic`` to the kernel's counters of the same names. After ``measure``, the rates are included."""
         values = {name: getattr(present, name) for name in Traffic.__struct_fields__}
         if former is not None and self._former is not None:
             passed = self._read().at - self._former.at
-            # Not below 0: a server that was removed and added again meanwhile counts anew.
+            # Clamp to 0: the counters of a server restart if it was removed and added again between the samples.
             values |= {f"{name}_rate": max(0, round((value - getattr(former, name)) / passed)) for name, value in values.items()}
         return Counters(**values)
 
     def connections(self) -> Iterable[ConnectionLine]:
         for connection in ask(self._run_dir, schema.Connections()).connections:
-            # A template of a firewall mark, as /proc/net/ip_vs_conn has it: the mark is an address.
+            # As in /proc/net/ip_vs_conn, the template of a firewall mark service shows the mark as an address.
             virtual = str(IPv4Address(connection.mark)) if connection.mark else connection.virtual.address
             yield ConnectionLine(
                 "IP" if connection.mark else connection.protocol.value,
@@ -174,7 +174,7 @@ class DaemonTable:
         return Timeouts(timeouts.tcp_s, timeouts.tcp_fin_s, timeouts.udp_s)
 
     def daemons(self) -> list[Daemon]:
-        """Return a daemon for each role of this node in synchronisation."""
+        """Return one sync daemon for each connection sync role of this node."""
         state = ask(self._run_dir, schema.Sync()).state
         if state is None:
             return []
@@ -183,12 +183,12 @@ class DaemonTable:
     # -- changing ----------------------------------------------------------------------------------------------
 
     def change(self, changes: Sequence[Change]) -> list[int]:
-        """Make at most ``BATCH`` changes by one request; return the error number of each, 0 for success.
+        """Apply at most ``BATCH`` changes in one request; return the errno of each, 0 for success.
 
-        A service that is added here stays, though the configuration does not have it.
+        A service that is added here persists, although it is not in the configuration.
         """
         errors = [0] * len(changes)
-        operations: dict[int, Operation] = {}  # by index: a change that no plane can make is not sent
+        operations: dict[int, Operation] = {}  # by index: a change that no data plane supports is not sent
         for index, change in enumerate(changes):
             try:
                 operations[index] = self._operation(change)
@@ -196,7 +196,7 @@ class DaemonTable:
                 errors[index] = error.errno or errno.EINVAL
         if operations:
             answer = self._ask(schema.Table(operations=list(operations.values()), show=False))
-            kinds = answer.kinds or [""] * len(operations)  # a daemon of a former release sends none
+            kinds = answer.kinds or [""] * len(operations)  # a daemon of an older release sends none
             for index, reason, kind in zip(operations, answer.refused, kinds, strict=True):
                 errors[index] = _ERRNOS.get(kind, errno.EINVAL) if reason else 0
         return errors
@@ -211,14 +211,14 @@ class DaemonTable:
         if command == Command.DEL_SERVICE:
             return DeleteService(key)
         if service.engine:
-            raise OSError(errno.ENOENT, "the planes of a daemon have no persistence engines")
+            raise OSError(errno.ENOENT, "the daemon's data plane does not support persistence engines")
         return (AddService if command == Command.NEW_SERVICE else EditService)(convert.entry_of(service, key))
 
     @staticmethod
     def _key(identity: Identity) -> ServiceKey:
         key = convert.key_of(identity)
         if key is None:
-            raise OSError(errno.EPROTONOSUPPORT, "no such protocol here")
+            raise OSError(errno.EPROTONOSUPPORT, "unsupported protocol")
         return key
 
     def set_timeouts(self, timeouts: Timeouts) -> None:
@@ -229,20 +229,20 @@ class DaemonTable:
         if identity is None:
             self._ask(schema.Table(zero_all=True))
             return
-        self._state(identity)  # the daemon would not tell that there is none
+        self._state(identity)  # the daemon would not report a missing service
         self._ask(schema.Table(zero=self._key(identity)))
 
     def flush(self) -> None:
-        """Remove every service. The daemon adds those of the configuration again."""
+        """Remove every service. The daemon then restores the configured ones."""
         keys = [state.service.key for state in self._read().services.values()]
         for first in range(0, len(keys), BATCH):
             removals: list[Operation] = [DeleteService(key) for key in keys[first : first + BATCH]]
             self._ask(schema.Table(operations=removals, show=False))
 
     def start_daemon(self, daemon: Daemon) -> None:
-        """Refuse: the configuration starts and stops it."""
-        raise OSError(errno.EOPNOTSUPP, "write lvs_sync_daemon into the configuration")
+        """Fail: only the configuration can start connection sync."""
+        raise OSError(errno.EOPNOTSUPP, "add lvs_sync_daemon to the configuration")
 
     def stop_daemon(self, daemon: Daemon) -> None:
-        """Refuse: the configuration starts and stops it."""
+        """Fail: only the configuration can stop connection sync."""
         raise OSError(errno.EOPNOTSUPP, "remove lvs_sync_daemon from the configuration")

@@ -1,13 +1,13 @@
-"""Parses a command line of ipvsadm 1.31 into a ``Request``, or raises ``Usage`` with the original's message and exit status.
+"""Parses an ipvsadm 1.31 command line into a ``Request``, or raises ``Usage`` with ipvsadm's message and exit status.
 
     -a -t 192.0.2.10:80 -r 10.0.0.1 -m -w 3
 
-becomes the command ``add-server``, with the service's ``identity`` and the ``destination`` in the form that the kernel takes.
+becomes the command ``add-server``, with the service's ``identity`` and the ``destination`` as kernel records.
 
-Scripts depend on the messages, and only the first error is reported. So the checks must stay in the original's order: each option
-by itself, then the combination of options (``check``), then the combination of their values (``records``).
+Scripts depend on the messages, and only the first error is reported. So the checks must stay in ipvsadm's order: each option by
+itself, then the combination of options (``check``), then the combination of their values (``records``).
 
-The caller supplies the look-ups of host and port names, so parsing does no I/O.
+The caller supplies the resolvers for host and port names, so parsing does no I/O.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class Names(msgspec.Struct, frozen=True):
 
 
 class Request(msgspec.Struct):
-    """A parsed command line: the command, the options given, and the records made of them."""
+    """A parsed command line: the command, the options given, and the records built from them."""
 
     command: str
     given: set[str] = set()
@@ -65,19 +65,19 @@ class Request(msgspec.Struct):
 
     @property
     def format(self) -> str:
-        """The layout of a listing, empty for the plain one; of several options the first counts."""
+        """The layout of a listing, empty for the default. If several are given, the first in ``FORMATS`` wins."""
         return next((name for name in FORMATS if name in self.given), "")
 
 
 def parse(words: Sequence[str], names: Names) -> Request:
-    """Parse a command line without the program's name; ``Usage`` when it is wrong."""
+    """Parse a command line without the program name; raise ``Usage`` if it is invalid."""
     if not words:
         return Request("list")
     return _Parser(words, names).parse()
 
 
 class _Parser:
-    """Reads the options of one command line from left to right: an address before them decides what ``-r`` and ``-M`` take."""
+    """Parses options from left to right: the syntax of ``-r`` and ``-M`` depends on the service address before them."""
 
     def __init__(self, words: Sequence[str], names: Names) -> None:
         self._names = names
@@ -112,7 +112,7 @@ class _Parser:
         return states[role]
 
     def _timeouts(self) -> Timeouts:
-        """Take the three values of ``--set`` from the words that are no options."""
+        """Take the three values of ``--set`` from the positional arguments."""
         words = self._words.others
         seconds = [_seconds(word, least=0) for word in words[:3]]
         if len(seconds) < 3:
@@ -168,7 +168,7 @@ class _Parser:
     def _set_ipv6(self) -> None:
         identity = self._given.identity
         if identity is None or not identity.mark:
-            raise Usage("-6 used before -f\n")  # the original prints two line feeds
+            raise Usage("-6 used before -f\n")  # ipvsadm prints two line feeds
         self._given.identity = Identity(mark=identity.mark, family=wire.AF_INET6)
 
     def _netmask(self, value: str) -> int:
@@ -244,7 +244,7 @@ def _seconds(value: str, least: int) -> int:
 
 def _number(text: str, least: int, most: int) -> int | None:
     """Parse a decimal number from ``least`` to ``most``; ``None`` for anything else."""
-    if not text.isascii() or not text.isdigit() or len(text) > 20:  # int() accepts other scripts, and raises on 4300 digits
+    if not text.isascii() or not text.isdigit() or len(text) > 20:  # int() accepts non-ASCII digits, and raises on 4300 digits
         return None
     return int(text) if least <= int(text) <= most else None
 
@@ -256,22 +256,22 @@ def _ipv6(text: str) -> str | None:
         return None
 
 
-# The words of a command line, as the original has popt read them.
+# Command line splitting, compatible with popt as ipvsadm uses it.
 #
-# Letters may stand in one word, and the last may have its argument there too: ``-Ln``, ``-t192.0.2.1:80``. Long names may have it
-# behind ``=``. Words that are neither options nor their arguments are kept for the end, wherever they stand.
+# Short options may be combined, and the last may have its argument attached: ``-Ln``, ``-t192.0.2.1:80``. A long option may have
+# its argument after ``=``. Positional arguments are collected for the end, wherever they appear.
 
 
 TRY_HELP: Final = "Try `ipvsadm -h' or 'ipvsadm --help' for more information."
 
 
 class Words:
-    """Words to read: first the ``command``, then each ``option``. ``others`` are neither."""
+    """Returns first the ``command``, then each ``option`` of a command line. ``others`` collects the positional arguments."""
 
     def __init__(self, words: Sequence[str]) -> None:
         self._words = list(words)
-        self._word = ""  # one such as -Ln: a message names all of it, whichever letter is wrong
-        self._letters = ""  # what is left of it
+        self._word = ""  # the current word, such as -Ln: an error quotes all of it, whichever letter is invalid
+        self._letters = ""  # its unread letters
         self.others: list[str] = []
 
     def command(self) -> str:
@@ -292,7 +292,7 @@ class Words:
         return command
 
     def next_word(self) -> str:
-        """Return the next word, whatever it looks like; ``Usage`` if there is none."""
+        """Return the next word, even if it looks like an option; raise ``Usage`` if there is none."""
         if not self._words:
             raise Usage(TRY_HELP, REFUSED)
         return self._words.pop(0)

@@ -1,11 +1,11 @@
-"""The listings of ipvsadm 1.31, equal byte for byte, trailing blanks included::
+"""The listings of ipvsadm 1.31, identical byte for byte, trailing spaces included::
 
     Prot LocalAddress:Port Scheduler Flags
       -> RemoteAddress:Port           Forward Weight ActiveConn InActConn
     TCP  192.0.2.10:80 rr persistent 360
       -> 10.2.0.11:8080               Masq    3      0          0
 
-Scripts cut them by columns. Only the order differs: it is numerical, as the original intends.
+Scripts parse them by column. Only the order differs: it is numerical, as ipvsadm intends.
 
 Each public function returns the text of one kind of listing, from records that the caller has read. Nothing here does I/O.
 """
@@ -45,7 +45,8 @@ _METHODS: dict[int, str] = {
     Method.BYPASS: "Bypass",
     FULLNAT: "FullNat",
 }
-_FLAG_NAMES = {"sh": ("sh-fallback", "sh-port"), "mh": ("mh-fallback", "mh-port")}  # the original has no third, and prints ()
+# Ipvsadm has no name for the third, and prints ().
+_FLAG_NAMES = {"sh": ("sh-fallback", "sh-port"), "mh": ("mh-fallback", "mh-port")}
 _OTHER_FLAGS = ("flag-1", "flag-2", "flag-3")
 _CHECKSUMS = {wire.TUNNEL_CHECKSUM: "+c", wire.TUNNEL_REMOTE_CHECKSUM: "r+c"}
 _SERVICE_TITLE, _SERVER_TITLE = "Prot LocalAddress:Port", "  -> RemoteAddress:Port"
@@ -64,7 +65,7 @@ class Naming(msgspec.Struct, frozen=True):
     port: Callable[[int, str], str] | None = None
 
     def place(self, address: str, port: int, protocol: str, width: int = 0) -> str:
-        """Return ``address:port``; an IPv4 name longer than ``width`` is cut there."""
+        """Return ``address:port``. For IPv4, the result is truncated to ``width``."""
         host = self.host(address) if self.host else address
         service = self.port(port, protocol) if self.port else str(port)
         if ":" in address:
@@ -82,7 +83,7 @@ def header(info: Info) -> str:
 
 
 def services(table: Services, request: Request, naming: Naming) -> str:
-    """Return services with their servers, in the layout that the request asks for."""
+    """Return services with their servers, in the requested layout."""
     layout = _counter_lines if request.format in _COUNTERS else _setting_lines
     return "".join(f"{line}\n" for line in layout(in_order(table, request), request, naming))
 
@@ -90,7 +91,7 @@ def services(table: Services, request: Request, naming: Naming) -> str:
 def in_order(table: Services, request: Request) -> Services:
     """Sort services and servers, unless ``--nosort`` is given.
 
-    The original subtracts addresses as signed numbers: there 192.0.2.10 comes before 10.2.0.11, and the order may contradict
+    ipvsadm compares addresses by signed subtraction: it sorts 192.0.2.10 before 10.2.0.11, and its order may contradict
     itself.
     """
     if request.has("nosort"):
@@ -166,7 +167,7 @@ _COLUMNS = {
 def _setting_lines(table: Services, request: Request, naming: Naming) -> Iterator[str]:
     columns = _COLUMNS[request.format]
     titles = " ".join(column.title.ljust(column.width) for column in columns)
-    if _FORWARD in columns:  # the original has the titles of these layouts in the second line, and of the others in the first
+    if _FORWARD in columns:  # ipvsadm prints the titles of these layouts in the second line, and the others in the first
         yield f"{_SERVICE_TITLE} Scheduler Flags"
         yield f"{_SERVER_TITLE:<{_NAME_WIDTH}} {titles.rstrip()}"
     else:
@@ -204,7 +205,7 @@ def scheduler_flags(service: Service) -> str | None:
 
 
 def persistence_mask(service: Service) -> str:
-    """Return the mask of persistence, or an empty string where it covers one address."""
+    """Return the persistence mask, or an empty string if it covers a single address."""
     if service.identity.family == wire.AF_INET6:
         return "" if service.netmask == 128 else str(service.netmask)
     return "" if service.netmask == 0xFFFFFFFF else str(IPv4Address(service.netmask))
@@ -263,7 +264,7 @@ def _exact(number: int) -> str:
     return f" {number:>8}"
 
 
-# -- connections, time-outs and sync daemons --------------------------------------------------------------------------
+# -- connections, timeouts and sync daemons --------------------------------------------------------------------------
 
 
 def connections(lines: Iterable[ConnectionLine], *, engines: bool, naming: Naming) -> Iterable[str]:
@@ -285,12 +286,12 @@ def connections(lines: Iterable[ConnectionLine], *, engines: bool, naming: Namin
 
 
 def timeouts(present: Timeouts) -> str:
-    """Return the line of time-outs."""
+    """Return the line of timeouts."""
     return f"Timeout (tcp tcpfin udp): {present.tcp_s} {present.tcp_fin_s} {present.udp_s}\n"
 
 
 def daemons(running: Iterable[Daemon]) -> str:
-    """Return a line for each synchronisation daemon, the master first."""
+    """Return a line for each sync daemon, the master first."""
     lines = []
     for daemon in sorted(running, key=lambda daemon: daemon.state):
         role = "master" if daemon.state == DaemonState.MASTER else "backup"

@@ -1,7 +1,7 @@
-"""The commands and options of ipvsadm 1.31: their names and arguments, which go together, and the errors of those that do not.
+"""The commands and options of ipvsadm 1.31: their names, arguments and valid combinations.
 
-Scripts read these messages and statuses, so they stay as ipvsadm has them, grammar included. ``words`` looks up how an
-option is written, ``grammar`` what its argument may be, and ``check`` whether the command takes it.
+Scripts depend on these messages and exit statuses, so they match ipvsadm exactly, grammatical errors included. ``grammar`` looks
+up the spelling and the argument of an option here, and ``check`` verifies that the command accepts it.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from relevo.wire import ipvs_netlink as wire
 from relevo.wire.ipvs_netlink import Method
 
 USAGE, REFUSED, FAILED = 2, 255, 1
-"""Exit statuses: of a wrong command line; of a change that the kernel refuses, or an unknown option; of a failed listing."""
+"""Exit statuses: invalid command line; change rejected by the kernel, or unknown option; failed listing."""
 MAX_INT: Final = 2**31 - 1
 
 
@@ -27,7 +27,7 @@ class Argument(enum.Enum):
 
 
 class Number(NamedTuple):
-    """An argument that is a number. A wrong one is an "illegal ``noun``"."""
+    """A numeric argument. An invalid value is reported as "illegal ``noun``"."""
 
     noun: str
     least: int
@@ -35,7 +35,7 @@ class Number(NamedTuple):
 
 
 class Option(NamedTuple):
-    """How an option is written. Those of one ``group`` exclude each other, and messages call them by its name."""
+    """The syntax of an option. Options in one ``group`` are mutually exclusive, and messages use the group's name."""
 
     letter: str = ""
     argument: Argument | Number = Argument.NONE
@@ -56,7 +56,7 @@ OPTIONS: Final = {
     "masquerading": Option("m", group="forwarding-method"),
     "ipip": Option("i", group="forwarding-method"),
     "gatewaying": Option("g", group="forwarding-method"),
-    "weight": Option("w", Number("weight", 0, MAX_INT)),  # as in Debian; the release stops at 65535
+    "weight": Option("w", Number("weight", 0, MAX_INT)),  # as in Debian; upstream's maximum is 65535
     "u-threshold": Option("x", Number("u_threshold", 0, MAX_INT)),
     "l-threshold": Option("y", Number("l_threshold", 0, MAX_INT)),
     "mcast-interface": Option("", Argument.REQUIRED),
@@ -85,13 +85,13 @@ OPTIONS: Final = {
     "tun-csum": Option(),
     "tun-remcsum": Option(),
 }
-"""Options by their long names, in the order in which the original checks them: only the first error is reported."""
+"""Options by long name, in the order in which ipvsadm checks them: only the first error is reported."""
 LETTERS: Final = {option.letter: name for name, option in OPTIONS.items() if option.letter}
 NAMES: Final = tuple(dict.fromkeys(option.group or name for name, option in OPTIONS.items()))
-"""What messages call the options, in the same order. The tables below have these names."""
+"""The option names used in messages and in the tables below, in the same order."""
 
 FORMATS: Final = ("stats", "rate", "thresholds", "persistent-conn", "tun-info")
-"""Options that choose the columns of a listing. Of several, the first one here counts."""
+"""Options that select the columns of a listing. If several are given, the first in this tuple wins."""
 LIST_KINDS: Final = ("service-address", "connection", "timeout", "daemon")
 """Options that choose what is listed. They exclude each other."""
 CHECKSUMS: Final = ("tun-nocsum", "tun-csum", "tun-remcsum")
@@ -101,7 +101,7 @@ _OF_SERVER: Final = ("forwarding-method", "weight", "u-threshold", "l-threshold"
 
 
 class Syntax(NamedTuple):
-    """A command's letter if it has one, the options that it needs, and the further ones that it takes."""
+    """A command's letter, if any, with its required and its optional options."""
 
     letter: str = ""
     required: tuple[str, ...] = ()
@@ -132,7 +132,7 @@ COMMAND_LETTERS: Final = {syntax.letter: name for name, syntax in COMMANDS.items
 DAEMON_COMMANDS: Final = ("start-daemon", "stop-daemon")
 
 TUNNEL_TYPES: Final = {"ipip": (), "gue": ("tun-port", *CHECKSUMS), "gre": ("tun-nocsum", "tun-csum")}
-"""The options that each type of tunnel takes. One that takes a port needs it."""
+"""The options that each tunnel type accepts. If ``tun-port`` is accepted, it is also required."""
 METHODS: Final = {"masquerading": Method.MASQUERADE, "ipip": Method.TUNNEL, "gatewaying": Method.ROUTE}
 PROTOCOLS: Final = {"tcp-service": wire.TCP, "udp-service": wire.UDP, "sctp-service": wire.SCTP}
 SCHEDULER_FLAGS: Final = {
@@ -148,7 +148,7 @@ SCHEDULER_FLAGS: Final = {
 
 
 class Usage(Exception):
-    """A wrong command line; ``str`` is the message for standard error, ``status`` the exit status."""
+    """An invalid command line; ``str`` is the message for standard error, ``status`` the exit status."""
 
     def __init__(self, message: str, status: int = USAGE) -> None:
         super().__init__(message)
@@ -175,7 +175,7 @@ def check(command: str, options: Collection[str]) -> None:
 
 
 def _check_list(options: Collection[str]) -> None:
-    """Refuse columns that the listed things do not have."""
+    """Reject column options that do not apply to the kind of listing."""
     lists_settings = "timeout" in options or "daemon" in options
     lists_services = not lists_settings and "connection" not in options
     has_counters = any(name in options for name in ("stats", "rate", "thresholds"))

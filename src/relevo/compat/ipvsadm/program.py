@@ -1,7 +1,7 @@
 """``relevo-ipvsadm``: parses a command line, runs it on a table, prints, and returns an exit status.
 
-Scripts that were written for ipvsadm read its messages and statuses, so those are the original's, wording and quirks included.
-The ``Table`` is the kernel's or that of a running daemon. Both refuse with the kernel's error numbers.
+Scripts that were written for ipvsadm depend on its messages and exit statuses, so both are reproduced, quirks included.
+The ``Table`` is the kernel's or that of a running daemon. Both fail with the kernel's error numbers.
 
 ``main`` connects a ``Program`` to the streams of the process. ``listing_of`` runs a ``Program`` for other commands of Relevo.
 """
@@ -43,7 +43,7 @@ relevo-ipvsadm: the commands, options and layouts of ipvsadm 1.31.
 
   ipvsadm -A|E SERVICE [-s SCHEDULER] [-p [SECONDS]] [-M MASK] [--pe ENGINE] [-b FLAGS] [-o]
   ipvsadm -D SERVICE
-  ipvsadm -a|e SERVICE -r SERVER [-g|-i|-m] [-w WEIGHT] [-x MOST] [-y LEAST] [--tun-type TYPE ...]
+  ipvsadm -a|e SERVICE -r SERVER [-g|-i|-m] [-w WEIGHT] [-x UPPER] [-y LOWER] [--tun-type TYPE ...]
   ipvsadm -d SERVICE -r SERVER
   ipvsadm -L [SERVICE] [-n] [-c|--timeout|--daemon] [--stats|--rate|--thresholds|--persistent-conn|--tun-info] [-X] [--nosort]
   ipvsadm -C | -Z [SERVICE] | -S [-n] | -R
@@ -55,7 +55,7 @@ relevo-ipvsadm: the commands, options and layouts of ipvsadm 1.31.
   SERVICE is -t ADDRESS:PORT, -u ADDRESS:PORT, --sctp-service ADDRESS:PORT or -f MARK [-6]. With -j first, -L prints JSON.
 """
 _WITHOUT_TABLE = ("-h", "--help", "-v", "--version")
-"""First words of the command lines that work where there is no IPVS."""
+"""The commands that also work without IPVS."""
 _CHANGES = {
     "add-service": Command.NEW_SERVICE,
     "edit-service": Command.SET_SERVICE,
@@ -80,16 +80,16 @@ def main(words: list[str] | None = None) -> int:
         if notice:
             sys.stderr.write(f"{notice}\n")
         return status
-    except OSError as error:  # of the output: ``Program`` reports those of the table
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # Python flushes once more at its end
-        if isinstance(error, BrokenPipeError):  # the reader has seen enough, as with ``| head``
+    except OSError as error:  # an output error: ``Program`` reports table errors itself
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # Python flushes again at exit
+        if isinstance(error, BrokenPipeError):  # the reader has closed the pipe, as with ``| head``
             return 0
         sys.stderr.write(f"{error.strerror}\n")
         return FAILED
 
 
 def listing_of(run_dir: Path) -> str:
-    """Return what ``ipvsadm -L -n`` prints of the table of the daemon with this run folder."""
+    """Return the output of ``ipvsadm -L -n`` for the daemon with this run directory."""
     out, err = StringIO(), StringIO()
     if Program(lambda: DaemonTable(run_dir), StringIO(), out, err).run(["-L", "-n"]):
         raise ControlError(err.getvalue().strip())
@@ -97,7 +97,7 @@ def listing_of(run_dir: Path) -> str:
 
 
 class Program:
-    """One run of the command. ``table`` opens the table of services; it is called once, when that is first needed."""
+    """One run of the command. ``table`` opens the service table; it is called once, on first use."""
 
     def __init__(self, table: Callable[[], Table], in_: TextIO, out: TextIO, err: TextIO, *, as_json: bool = False) -> None:
         self._open = cache(table)
@@ -112,13 +112,13 @@ class Program:
         """Run a command line; return the exit status."""
         try:
             if not words or words[0] not in _WITHOUT_TABLE:
-                self._open()  # as the original, before parsing the command line
+                self._open()  # like ipvsadm, before parsing the command line
             return self._execute_or_report(_parse(words))
         except Usage as refused:
             self._report(str(refused))
             return refused.status
         except NoText as error:
-            self._report(f"the saved table cannot be read: {error}")
+            self._report(f"cannot read the saved table: {error}")
             return REFUSED
         except PlaneError as error:
             self._report(f"Can't initialize ipvs: {error}")
@@ -128,7 +128,7 @@ class Program:
     def _execute_or_report(self, request: Request) -> int:
         try:
             return self._execute(request)
-        except BrokenPipeError:  # of the output, not of the table
+        except BrokenPipeError:  # an output error, not a table error
             raise
         except OSError as error:
             self._report(message(request.command, error.errno or 0))
@@ -167,7 +167,7 @@ class Program:
         return 0
 
     def _change(self, requests: Sequence[Request]) -> int:
-        """Make changes of services and servers, and report those that are refused; return the status of the last."""
+        """Apply changes to services and servers, and report the rejected ones; return the exit status of the last."""
         changes = []
         for request in requests:
             assert request.identity is not None
@@ -187,14 +187,14 @@ class Program:
             self._report(FULLNAT_SAVED)
 
     def _restore(self) -> int:
-        """Run every line of the input. A line that the kernel refuses is reported and skipped; a wrong line stops the run."""
+        """Run every input line. A line that the kernel rejects is reported and skipped; a syntax error stops the run."""
         status = 0
         for batch in _batches(self._in):
             status = self._change(batch) if batch[0].command in _CHANGES else self._execute_or_report(batch[0])
         return status
 
     def _report(self, text: str) -> None:
-        self._out.flush()  # what was printed before comes first, also where both go into one file
+        self._out.flush()  # keep the order of the lines if both streams go to one file
         self._err.write(f"{text}\n")
 
 
@@ -208,7 +208,7 @@ def _parse(words: Sequence[str]) -> Request:
 def _batches(saved: TextIO) -> Iterator[list[Request]]:
     """Yield the commands of a saved table: consecutive changes together, and any other command, such as ``-C``, alone.
 
-    A daemon answers 50 requests a second, so a request for each line would make a large table take minutes.
+    A daemon serves 50 requests per second, so a request for each line would make a large table take minutes.
     """
     changes: list[Request] = []
     lines = text_lines(saved.buffer) if isinstance(saved, TextIOWrapper) else saved
@@ -223,7 +223,7 @@ def _batches(saved: TextIO) -> Iterator[list[Request]]:
             if request is not None and stands_alone:
                 yield [request]
     except Usage:
-        if changes:  # the lines before a wrong line take effect
+        if changes:  # the lines before an invalid line take effect
             yield changes
         raise
     if changes:
@@ -251,7 +251,7 @@ def _pauses(stream: TextIO) -> bool:
 
 
 def _as_text(table: Table, request: Request) -> Iterator[str]:
-    """Yield what ``-L`` prints."""
+    """Yield the output of ``-L``."""
     naming = _naming(request)
     if request.has("connection"):
         yield from listing.connections(table.connections(), engines=request.has("persistent-conn"), naming=naming)
@@ -266,7 +266,7 @@ def _as_text(table: Table, request: Request) -> Iterator[str]:
 
 
 def _as_json(table: Table, request: Request) -> Iterator[str]:
-    """Yield what ``-j -L`` prints."""
+    """Yield the output of ``-j -L``."""
     listed: object
     if request.has("connection"):
         listed = [connection._asdict() for connection in table.connections()]
@@ -297,9 +297,9 @@ def _naming(request: Request) -> listing.Naming:
     return listing.Naming() if request.has("numeric") else listing.Naming(host_name, port_name)
 
 
-# ipvsadm's messages for the error numbers of the kernel.
+# ipvsadm's messages for the kernel's error numbers.
 #
-# The kernel answers with few numbers, so the meaning of a number depends on the command, as in ipvs_strerror() of libipvs.
+# The kernel uses few error numbers, so their meaning depends on the command, as in ipvs_strerror() of libipvs.
 
 
 _SERVICE_ERRORS = {
@@ -331,19 +331,19 @@ def message(command: str, error_number: int) -> str:
     return _ERRORS.get(command, _SERVICE_ERRORS).get(error_number) or os.strerror(error_number)
 
 
-# What ipvsadm has no words for. It goes to standard error after a command that has worked: output and status stay its own.
+# Relevo's own notices. They go to standard error after a successful command; stdout and the exit status are unaffected.
 
 
 FULLNAT_SAVED: Final = "relevo: ipvsadm has no option for FULLNAT: such servers are saved with -m, and would be restored as NAT"
 
 
 def of_changes(changed: Collection[Identity], *, flushed: bool) -> str:
-    """Return that the daemon undoes changes of these services, or of all, if its file declares one; else nothing."""
+    """Return a warning if the daemon will revert these changes to services in its configuration; else an empty string."""
     if not (changed or flushed):
         return ""
     try:
         services = ask(directory_of_daemon(None), schema.Status()).balancer.services
-    except (HostError, ControlError, msgspec.MsgspecError):  # none runs, or it is another user's
+    except (HostError, ControlError, msgspec.MsgspecError):  # no daemon is running, or it belongs to another user
         return ""
     names = {_name_of_key(key) for key in map(key_of, changed) if key is not None}
     undone = [title(virtual) for virtual in services if flushed or _name(virtual) in names]
@@ -351,8 +351,8 @@ def of_changes(changed: Collection[Identity], *, flushed: bool) -> str:
         return ""
     what = f"{undone[0]} is" if len(undone) == 1 else f"{undone[0]} and {len(undone) - 1} more are"
     return (
-        f"relevo: {what} in the daemon's file: it undoes this within 5 s\n"
-        "  hint: relevo server SERVICE SERVER drain (or weight N) lasts; for the rest, edit the file and reload"
+        f"relevo: {what} in the daemon's configuration: the daemon will revert this change within 5 s\n  hint: for a "
+        "lasting change, use 'relevo server SERVICE SERVER drain' (or 'weight N'), or edit the configuration and reload"
     )
 
 
@@ -364,7 +364,7 @@ def _name_of_key(key: ServiceKey) -> tuple[str, str, int]:
     return ("", key.endpoint.address, key.mark) if key.mark else (key.protocol.value, key.endpoint.address, key.endpoint.port)
 
 
-# Names of hosts and ports, from the system's resolver: on the command line, and in a listing without ``-n``.
+# Resolution of host and port names, for the command line and for listings without ``-n``.
 
 
 def find_host(name: str) -> str | None:

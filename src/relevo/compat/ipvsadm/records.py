@@ -1,4 +1,4 @@
-"""Makes the kernel's records of services, servers and daemons from the options of a command line.
+"""Builds the kernel's records of services, servers and daemons from the options of a command line.
 
 ``grammar`` has checked each option by itself. The checks here concern several values together, such as a tunnel's type and its
 port. They raise ``Usage`` with the messages of ipvsadm 1.31, and in its order, because only the first error is reported.
@@ -20,7 +20,7 @@ DEFAULT_PERSISTENCE_S: Final = 360
 MAX_SCHEDULER_NAME: Final = 15
 MAX_ENGINE_NAME: Final = 16
 MAX_INTERFACE_NAME: Final = 15
-"""Characters that the kernel's fields hold. A longer name is cut, and is no error."""
+"""The sizes of the kernel's fields. A longer name is silently truncated."""
 _CHECKSUM_FLAGS: Final = {"tun-csum": wire.TUNNEL_CHECKSUM, "tun-remcsum": wire.TUNNEL_REMOTE_CHECKSUM}
 
 
@@ -31,7 +31,7 @@ class _Tunnel(NamedTuple):
 
 
 class Given(msgspec.Struct):
-    """What a command line has given so far. ``options`` has every argument as text; the other fields have parsed arguments."""
+    """The options parsed so far. ``options`` has every argument as text; the other fields have parsed values."""
 
     options: dict[str, str] = {}
     identity: Identity | None = None
@@ -128,7 +128,7 @@ class Given(msgspec.Struct):
         return _CHECKSUM_FLAGS.get(chosen, 0)
 
     def daemon(self, command: str, state: int) -> Daemon:
-        """Return the synchronisation daemon that is started or stopped."""
+        """Return the sync daemon to start or stop."""
         default_interface = "eth0" if command == "start-daemon" else ""
         return Daemon(
             state=state,

@@ -1,9 +1,9 @@
-"""``ipvsadm -S``: a table as the command lines that ``ipvsadm -R`` restores it from::
+"""``ipvsadm -S``: prints a table as command lines for ``ipvsadm -R``::
 
     -A -t 192.0.2.10:80 -s rr -p 360
     -a -t 192.0.2.10:80 -r 10.2.0.11:8080 -m -w 3
 
-The lines are those of ipvsadm 1.31, plus the thresholds (``-x``, ``-y``), which the original omits.
+The lines are those of ipvsadm 1.31, plus the thresholds (``-x``, ``-y``), which ipvsadm omits.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _CHECKSUM_SWITCHES = {wire.TUNNEL_CHECKSUM: "--tun-csum", wire.TUNNEL_REMOTE_CHE
 
 
 def command_lines(table: Services, request: Request, naming: Naming) -> str:
-    """Return the command lines that make the table."""
+    """Return the command lines that recreate the table."""
     lines = []
     for service, servers in in_order(table, request):
         address = _address_switches(service.identity, naming)

@@ -1,6 +1,6 @@
-"""The tables that ipvsadm works on: the kernel's, or that of a running daemon's plane.
+"""The tables that ipvsadm works on: the kernel's IPVS table, or that of a running daemon's data plane.
 
-Commands, records and error numbers are the kernel's for both, so that the program does not know which one it has.
+Both use the kernel's commands, records and error numbers, so the rest of the program treats them alike.
 """
 
 from __future__ import annotations
@@ -42,25 +42,25 @@ class Table(Protocol):
         """Return a service's servers, newest first."""
 
     def change(self, changes: Sequence[Change]) -> list[int]:
-        """Make changes in this order; return the error number of each, 0 if it is made."""
+        """Apply changes in order; return the errno of each, 0 for success."""
 
     def connections(self) -> Iterable[ConnectionLine]:
         """Return connections and templates."""
 
     def timeouts(self) -> Timeouts:
-        """Return the three time-outs."""
+        """Return the three timeouts."""
 
     def set_timeouts(self, timeouts: Timeouts) -> None:
-        """Change time-outs; 0 leaves one as it is."""
+        """Change the timeouts; 0 leaves a timeout unchanged."""
 
     def daemons(self) -> list[Daemon]:
-        """Return the synchronisation daemons that run."""
+        """Return the running sync daemons."""
 
     def start_daemon(self, daemon: Daemon) -> None:
-        """Start a synchronisation daemon."""
+        """Start a sync daemon."""
 
     def stop_daemon(self, daemon: Daemon) -> None:
-        """Stop the synchronisation daemon of the same role."""
+        """Stop the sync daemon of the same role."""
 
     def zero(self, identity: Identity | None) -> None:
         """Zero the counters of a service, or of all."""
@@ -73,11 +73,11 @@ class Table(Protocol):
 
 
 class KernelTable:
-    """IPVS of this network namespace."""
+    """The kernel's IPVS table in this network namespace."""
 
     def __init__(self, kernel: Kernel) -> None:
         self._kernel = kernel
-        # Methods that are the same are taken over as they are.
+        # Methods with the same signature are delegated directly.
         self.info, self.services, self.service = kernel.info, kernel.services, kernel.service
         self.destinations, self.timeouts, self.daemons = kernel.destinations, kernel.timeouts, kernel.daemons
         self.set_timeouts, self.start_daemon = kernel.set_timeouts, kernel.start_daemon
@@ -112,25 +112,25 @@ class KernelTable:
 
 
 def table_in_charge() -> Table:
-    """Return the table in use on this machine: that of a running daemon's plane, or the kernel's.
+    """Return the table in use on this host: that of a running daemon's data plane, or the kernel's.
 
-    ``PlaneError`` when a daemon runs and does not answer which plane it uses: a table that is not in use must not be changed.
+    Raise ``PlaneError`` if a daemon is running but does not report its data plane, so that the wrong table is never changed.
     """
     try:
         run_dir = directory_of_daemon(None)
     except (HostError, ControlError):
-        return KernelTable(Kernel())  # there is no daemon, or it is another user's
-    if not listens(run_dir / SOCKET_NAME):  # a daemon that was killed leaves its folder behind
+        return KernelTable(Kernel())  # no daemon is running, or it belongs to another user
+    if not listens(run_dir / SOCKET_NAME):  # a killed daemon leaves its run directory behind
         return KernelTable(Kernel())
     try:
         name = ask(run_dir, schema.Plane()).plane
     except (ControlError, msgspec.MsgspecError) as error:
-        raise PlaneError(f"the daemon at {run_dir} does not answer which plane it uses: {error}") from error
+        raise PlaneError(f"cannot determine the data plane of the daemon at {run_dir}: {error}") from error
     return KernelTable(Kernel()) if is_kernel_table(name) else DaemonTable(run_dir)
 
 
 def listens(control: Path) -> bool:
-    """Whether a daemon may listen on a control socket. Only two errors prove that none does."""
+    """Whether a daemon may be listening on a control socket. Only ENOENT and ECONNREFUSED rule it out."""
     with socket.socket(socket.AF_UNIX) as probe:
         probe.settimeout(ANSWER_S)
         return probe.connect_ex(str(control)) not in (errno.ENOENT, errno.ECONNREFUSED)

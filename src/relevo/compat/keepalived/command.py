@@ -1,11 +1,11 @@
-"""``relevo-keepalived``: Relevo under keepalived's name, options, exit statuses and PID files.
+"""``relevo-keepalived``: Relevo with keepalived's name, options, exit statuses and PID files.
 
-Unit files, scripts, and roles of Ansible and Puppet that call ``keepalived`` work when this program is linked in its place. So
-texts and statuses that such a caller may look at are keepalived's, to the letter. ``tests/compat`` runs both programs with the
-same options; ``docs/reference/keepalived-differences.md`` lists where they differ on purpose.
+Unit files, scripts, Ansible roles and Puppet modules that call ``keepalived`` work when this program is linked in its place. So
+all texts and exit statuses that they may depend on match keepalived's exactly. ``tests/compat`` runs both programs with the same
+options; ``docs/reference/keepalived-differences.md`` lists the intended differences.
 
-``run`` answers a question such as ``--version``, tests a file (``-t``), or prepares the start of the daemon. ``options`` reads
-the command line, and ``places`` says where the daemon's files go.
+``run`` handles informational options such as ``--version``, tests a configuration (``-t``), or prepares the start of the daemon.
+``options`` parses the command line.
 """
 
 from __future__ import annotations
@@ -36,13 +36,13 @@ from relevo.model.process import PlaneAtStop, Processes
 from relevo.observe.redacted_config import without_secrets
 
 KEEPALIVED_VERSION: Final = "2.4.3"
-"""Release of keepalived whose language this is; scripts look for it in the first line of ``--version``."""
+"""The keepalived release whose configuration language Relevo implements. Scripts parse it from line 1 of ``--version``."""
 EXIT_FATAL: Final = 1
 EXIT_CONFIG: Final = 2
 EXIT_NO_CONFIG: Final = 6
 """keepalived's exit statuses (lib/scheduler.h)."""
 WITHOUT_DAEMON: Final = ("version", "help", "signum", "genhash", "config-test")
-"""Options that answer something and start no daemon."""
+"""Options that print a result and do not start the daemon."""
 
 
 def main() -> None:
@@ -61,10 +61,10 @@ def main() -> None:
 
 
 def run(arguments: Arguments) -> int:
-    """Do what the options say. Return the exit status, unless the options start a daemon."""
+    """Execute the command line. Return the exit status, unless the options start a daemon."""
     facility = arguments.given.get("log-facility")
     if facility is not None and facility not in FACILITIES:
-        sys.stderr.write(f"Invalid log facility '{facility}'\n")  # and it goes on with daemon, as keepalived does
+        sys.stderr.write(f"Invalid log facility '{facility}'\n")  # continue with the facility "daemon", as keepalived does
     if arguments.has("version"):
         sys.stderr.write(f"Keepalived v{KEEPALIVED_VERSION} (Relevo {__version__} in its place)\n")
         return 0
@@ -78,11 +78,11 @@ def run(arguments: Arguments) -> int:
         sys.stdout.write(f"{int(number)}\n")
         return 0
     if arguments.has("genhash"):
-        _fail("genhash is not part of Relevo: curl -s URL | md5sum prints the same digest")
+        _fail("keepalived: --genhash is not supported: run 'relevo digest URL' to compute the digest for HTTP_GET or SSL_GET")
     if arguments.rest:
-        sys.stdout.write(f"Unexpected argument(s): {' '.join(arguments.rest)} \n")  # and it goes on, as keepalived does
+        sys.stdout.write(f"Unexpected argument(s): {' '.join(arguments.rest)} \n")  # not fatal, as in keepalived
     for name, reason in arguments.without_effect():
-        sys.stderr.write(f"keepalived: option '{name}' has no effect here: {reason}\n")
+        sys.stderr.write(f"keepalived: option '{name}' has no effect in Relevo: {reason}\n")
     file = arguments.value("use-file", DEFAULT_CONFIGURATION)
     config_id = arguments.given.get("config-id")
     if arguments.has("config-test"):
@@ -93,8 +93,8 @@ def run(arguments: Arguments) -> int:
 
 
 def _test_configuration(file: str, config_id: str | None, out: TextIO) -> int:
-    """Check a file as ``keepalived -t`` does: write the findings to ``out``, and return the status of the gravest."""
-    # Imported here because the daemon has this module in memory, and never the compiler: `read_apart` runs that elsewhere.
+    """Check a file like ``keepalived -t``: write the diagnostics to ``out``, and return the exit status of the most severe."""
+    # Imported late: the daemon loads this module but must not load the compiler, which `read_apart` runs in another process.
     from relevo.config import STATUS_UNREADABLE, Places, Severity, exit_status, render
     from relevo.config.text.includes import INCLUDES
     from relevo.daemon.config.configuration import compile_file
@@ -109,7 +109,7 @@ def _test_configuration(file: str, config_id: str | None, out: TextIO) -> int:
     Preflight(compiled, places, file).look()
     for finding in compiled.findings.in_order():
         out.write(render(finding, compiled.sources) + "\n")
-    # keepalived does not count a file that is not there to be included: it may be written later.
+    # For keepalived, a missing include file does not affect the exit status: the file may be created later.
     return exit_status(
         finding for finding in compiled.findings if not (finding.severity is Severity.WARNING and finding.keyword in INCLUDES)
     )
@@ -120,7 +120,7 @@ def _test_log(path: str) -> contextlib.AbstractContextManager[TextIO]:
     if not path:
         return contextlib.nullcontext(sys.stderr)
     try:
-        # Root writes into a folder that may be everybody's, such as /tmp: a link there could lead to any file.
+        # O_NOFOLLOW: root may be writing to a world-writable directory such as /tmp, where a symlink could point to any file.
         descriptor = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NOFOLLOW, 0o644)
     except OSError as error:
         _fail(f"Unable to open config-test log file {path} {error.errno} - {error.strerror}")
@@ -128,10 +128,10 @@ def _test_log(path: str) -> contextlib.AbstractContextManager[TextIO]:
 
 
 def _prepare_start(arguments: Arguments, file: str, config_id: str | None) -> Start:
-    """Return all that the daemon needs to start; exit with keepalived's status if the daemon must not start."""
+    """Return the daemon's start parameters; exit with keepalived's status if the daemon must not start."""
     reading = _read_or_exit(file, config_id)
     pid_files = pid_files_of(arguments, reading.configuration.global_defs.processes)
-    with contextlib.suppress(OSError):  # a daemon runs without its PID file too; the log says that it cannot be written
+    with contextlib.suppress(OSError):  # the daemon also runs without a PID file, and logs that it cannot write it
         pid_files["main"].parent.mkdir(mode=0o755, parents=True, exist_ok=True)
     other_pid = running_daemon(pid_files["main"])
     if other_pid is not None:
@@ -149,7 +149,7 @@ def _prepare_start(arguments: Arguments, file: str, config_id: str | None) -> St
 
 
 def _read_or_exit(file: str, config_id: str | None) -> Reading:
-    """Read the configuration and print its findings; exit if no daemon can start with it."""
+    """Load the configuration and print its diagnostics; exit if the daemon cannot start with it."""
     reading = read_apart(file, config_id, strict=False)
     if reading.error:
         _fail(f"keepalived: {reading.error}", EXIT_NO_CONFIG)
@@ -161,10 +161,10 @@ def _read_or_exit(file: str, config_id: str | None) -> Reading:
 
 
 def _options(arguments: Arguments, file: str, config_id: str | None, reading: Reading, pid_files: dict[str, Path]) -> Options:
-    """Translate keepalived's options into the daemon's, and make the daemon's folders."""
+    """Translate keepalived's options into the daemon's, and create the daemon's directories."""
     umask = _parse_umask(arguments.value("umask")) if arguments.has("umask") else None
     if umask is not None:
-        os.umask(umask)  # for the folders below; the daemon is another process, and sets its own
+        os.umask(umask)  # for the directories below; the daemon is another process and sets its own
     processes = reading.configuration.global_defs.processes
     name = daemon_name(arguments, processes, pid_files["main"])
     runtime, state = make_folders(processes, name)
@@ -197,7 +197,7 @@ def _scope(arguments: Arguments) -> Scope:
 
 
 def _log_file(name: str) -> str:
-    """Return the file of ``-g``. As in keepalived, a name that is no full path is in the folder of temporary files."""
+    """Return the path for ``-g``. As in keepalived, a relative name is resolved in the temporary directory."""
     return os.path.abspath(os.path.join(os.environ.get("TMPDIR") or "/tmp", name or "keepalived.log"))  # noqa: S108
 
 
@@ -215,25 +215,25 @@ def _fail(text: str, status: int = EXIT_FATAL) -> NoReturn:
     sys.exit(status)
 
 
-# Where a daemon that is started as keepalived has its PID files, its sockets and its state.
+# Locations of the PID files, run directory and state directory of a daemon that is started as keepalived.
 #
-# Several keepaliveds can share a machine, if each has its own PID file, ``instance`` or network namespace. The same options must
-# keep several Relevos apart. So the PID files are where keepalived has them, and such a daemon also gets its own folders.
+# Several keepalived daemons can share a host if each has its own PID file, ``instance`` or network namespace. The same options
+# must separate Relevo daemons, so the PID files are at keepalived's paths, and each such daemon gets its own directories.
 
 
 PID_FOLDER: Final = "/run"
 MAX_NAME: Final = 40
-"""Characters of a PID file's name that go into a folder's name: the path of a socket may have 107 bytes (unix(7))."""
+"""The maximum length of the PID file stem in a directory name: a socket path is limited to 107 bytes (unix(7))."""
 DAEMONS: Final = frozenset((b"keepalived", b"relevo", b"relevo-keepalived"))
 """The names of programs by which a process is recognised as a daemon."""
 
 
 def pid_files_of(arguments: Arguments, processes: Processes) -> dict[str, Path]:
-    """Return the PID file of each process: as the options name it, else where keepalived has it."""
+    """Return the PID file of each process: the path given in the options, else keepalived's default."""
     folder = Path(PID_FOLDER)
     namespace = _namespace(arguments, processes)
     if processes.use_pid_dir or processes.instance or namespace:
-        # keepalived mounts the namespace's folder over the one above, for itself alone (core/namespaces.c, set_run_mount).
+        # keepalived privately mounts the namespace's directory over its parent (core/namespaces.c, set_run_mount).
         folder = folder / "keepalived" / os.path.basename(namespace)
     suffix = f"_{processes.instance}" if processes.instance else ""
     return {  # the names that keepalived writes; its manual page has other names
@@ -260,21 +260,21 @@ def running_daemon(pid_file: Path) -> int | None:
 
 
 def daemon_name(arguments: Arguments, processes: Processes, pid_file: Path) -> str:
-    """Return the name that tells a daemon apart from others: from its PID file, else its namespace. The usual daemon has none."""
+    """Return a unique name for a daemon, derived from its PID file or else its namespace; empty for the default daemon."""
     path = os.path.realpath(pid_file)
     if not arguments.has("pid") or path == os.path.realpath(f"{PID_FOLDER}/keepalived.pid"):
         return _namespace(arguments, processes)
-    # The stem is for people. The digest tells apart PID files that have the same name in different folders.
+    # The stem is for readability. The digest distinguishes PID files of the same name in different directories.
     stem = re.sub("[^A-Za-z0-9.]+", "-", pid_file.stem)[:MAX_NAME]
     digest = hashlib.sha256(os.fsencode(path)).hexdigest()[:8]
     return f"{stem}-{digest}"
 
 
 def make_folders(processes: Processes, name: str) -> tuple[Path, Path]:
-    """Return the folders of a daemon's sockets and of its state. ``name`` is from ``daemon_name``.
+    """Return the daemon's run directory and state directory. ``name`` is the result of ``daemon_name``.
 
-    A named daemon gets folders of its own, because an unnamed daemon may start later and need the usual folders. There are two
-    exceptions: a folder was chosen explicitly, or the usual state folder already belongs to the named daemon.
+    A named daemon gets its own directories, because an unnamed daemon may start later and need the default ones. There are two
+    exceptions: a directory was chosen explicitly, or the default state directory already belongs to the named daemon.
     """
     run_dir, state_dir = run_folder(processes), os.environ.get("RELEVO_STATE_DIR")
     runtime = runtime_directory(run_dir)
@@ -287,7 +287,7 @@ def make_folders(processes: Processes, name: str) -> tuple[Path, Path]:
 
 
 def run_folder(processes: Processes) -> str | None:
-    """Return the folder of sockets that the environment names, or that an ``instance`` has to itself; ``None``: the usual one."""
+    """Return the run directory from the environment, or the one for a named ``instance``; ``None`` for the default."""
     folder = os.environ.get("RELEVO_RUN_DIR")
     if folder is None and processes.instance and os.geteuid() == 0:
         return f"/run/relevo-{processes.instance}"

@@ -1,8 +1,8 @@
-"""Findings of ``relevo check`` on a host where keepalived is running with the checked file, and is about to be replaced.
+"""Migration diagnostics of ``relevo check``, for a host on which keepalived is still running with the checked file.
 
-They concern what no configuration shows: keepalived's command line, systemd units that would start it again, and differences
-that monitoring or the readers of mails would notice. The options are read from the process in ``/proc``, because every
-distribution and Ansible role keeps them elsewhere. Nothing is changed on the host.
+They cover aspects outside the configuration: keepalived's command line, systemd units that would start it again, and differences
+that affect monitoring or email alerts. The options are read from the process in ``/proc``, because every distribution and Ansible
+role stores them in a different place. Nothing is changed on the host.
 """
 
 from __future__ import annotations
@@ -26,22 +26,22 @@ from relevo.model.checks import MiscCheck
 from relevo.model.routes import Route
 
 PROCESSES: Final = Path("/sys/fs/cgroup/system.slice/keepalived.service/cgroup.procs")
-"""Those of the unit that is to be replaced. Its PID file may be anywhere, and other keepaliveds may be those of containers."""
+"""The PIDs of keepalived.service. Its PID file may be anywhere, and other keepalived processes may belong to containers."""
 OWN_UNIT: Final = Path("/etc/systemd/system/keepalived.service")
-"""Where ``systemctl enable relevo-keepalived`` puts its link. What is in the folder ``.d`` beside it then counts for Relevo."""
+"""The symlink that ``systemctl enable relevo-keepalived`` creates. Drop-ins in its ``.d`` directory then apply to Relevo."""
 DEFAULTS: Final = Path("/etc/default/keepalived")
-"""Where ``relevo-keepalived.service`` has its options."""
+"""The file from which ``relevo-keepalived.service`` reads its options."""
 LOCAL_CONFIGURATION: Final = f"/usr/local{DEFAULT_CONFIGURATION}"
 """The other file that a keepalived built from source reads without ``-f`` (its core/main.c, OLD_DEFAULT_CONFIG_FILE)."""
 ALWAYS: Final = ("dont-fork", "log-detail")
-"""Options that hold whether they are given or not: the unit has the one, and the log always has its details."""
+"""Options that always apply: the unit passes --dont-fork, and the log is always detailed."""
 SHELL: Final = "/bin/sh"
 BASH_ONLY: Final = ("</dev/tcp/", "</dev/udp/")
-"""Commands that keepalived leaves to ``SHELL``, and that only bash understands."""
+"""Commands that keepalived passes to ``SHELL`` and that only work in bash."""
 
 
 def changeover(configuration: Configuration, file: str, config_id: str | None) -> Iterator[Remark]:
-    """Yield warnings of what would keep Relevo from taking keepalived's place, and notes of what others would notice."""
+    """Yield warnings for obstacles to replacing keepalived, and notes for visible changes in behaviour."""
     words = _options_of_keepalived()
     if words is None or (running := _parsed(words)) is None:
         return
@@ -53,74 +53,79 @@ def changeover(configuration: Configuration, file: str, config_id: str | None) -
     yield from _conflicting_units()
     if _effective(running) != _effective(_parsed(_daemon_args()) or Arguments()):
         options = " ".join(word for word in words if word not in ("-n", "--dont-fork"))
-        message = f"keepalived runs with other options than relevo-keepalived.service would get from {DEFAULTS}"
-        yield _remark(Severity.WARNING, message, f'write DAEMON_ARGS="{options}" there')
+        message = f"keepalived is running with options that differ from those in {DEFAULTS}, which relevo-keepalived.service uses"
+        yield _remark(Severity.WARNING, message, f'set DAEMON_ARGS="{options}" in that file')
     for name, reason in running.without_effect():
-        yield _remark(Severity.NOTE, f"keepalived runs with the option '{name}', which has no effect here: {reason}")
+        yield _remark(Severity.NOTE, f"keepalived is running with the option '{name}', which has no effect in Relevo: {reason}")
     if (their_id := running.given.get("config-id", config_id)) != config_id:
-        yield _remark(Severity.NOTE, "keepalived reads other @ID lines than were checked", f"add -i {their_id}")
+        yield _remark(
+            Severity.NOTE,
+            "keepalived is running with a different config ID, so it uses other @ID lines than this check did",
+            f"add -i {their_id}",
+        )
     for message in _visible_differences(configuration, has_umask=running.has("umask")):
         yield _remark(Severity.NOTE, message)
 
 
 def _options_of_keepalived() -> list[str] | None:
-    """Return the words behind the name of the keepalived in ``PROCESSES``; ``None`` if none is seen."""
+    """Return the arguments of the keepalived process in ``PROCESSES``; ``None`` if there is none."""
     for pid in _text(PROCESSES).split():
         process = Path("/proc", pid)
-        with contextlib.suppress(OSError):  # a script has ended, or the process is another user's
-            if (process / "exe").readlink().name in ("keepalived", "keepalived (deleted)"):  # as an upgrade leaves it
+        with contextlib.suppress(OSError):  # a script has exited, or the process belongs to another user
+            if (process / "exe").readlink().name in ("keepalived", "keepalived (deleted)"):  # "(deleted)" after an upgrade
                 return os.fsdecode((process / "cmdline").read_bytes()).split("\0")[1:-1]
     return None
 
 
 def _conflicting_units() -> Iterator[Remark]:
-    """Yield the files of systemd's that would go on starting keepalived."""
+    """Yield a warning for each systemd file that would still start keepalived."""
     if OWN_UNIT.is_file() and not OWN_UNIT.is_symlink():
-        message = f"{OWN_UNIT} has the name that relevo-keepalived.service needs: it cannot be enabled"
+        message = f"cannot enable relevo-keepalived.service: {OWN_UNIT} already uses the name that it needs as an alias"
         yield _remark(Severity.WARNING, message, "move that file to /usr/local/lib/systemd/system")
     for drop_in in sorted(Path(f"{OWN_UNIT}.d").glob("*.conf")):
         if re.search(r"^\s*ExecStart\s*=(?!.*relevo).*\S", _text(drop_in), re.MULTILINE):
-            message = f"{drop_in} counts for relevo-keepalived.service too: its ExecStart would start keepalived again"
-            yield _remark(Severity.WARNING, message, f"remove ExecStart there, and have the options in {DEFAULTS}")
+            message = f"{drop_in} also applies to relevo-keepalived.service: its ExecStart would start keepalived again"
+            yield _remark(Severity.WARNING, message, f"remove ExecStart from that file, and put the options in {DEFAULTS}")
 
 
 def _daemon_args() -> list[str]:
-    """Return the options that the unit would pass. systemd removes the quotes, and splits what was in them at blanks."""
+    """Return the options that the unit would pass. systemd removes the quotes and splits their contents at whitespace."""
     values = re.findall(r"^\s*DAEMON_ARGS\s*=(.*)", _text(DEFAULTS), re.MULTILINE)
     try:
         return " ".join(shlex.split(values[-1])).split() if values else []
-    except ValueError:  # a quote that is not closed
+    except ValueError:  # unterminated quote
         return []
 
 
 def _effective(arguments: Arguments) -> dict[str, str]:
-    """Return the options that change what Relevo does."""
+    """Return the options that affect Relevo."""
     options = {"use-file": DEFAULT_CONFIGURATION} | arguments.given
     return {name: value for name, value in options.items() if name not in ALWAYS and not OPTIONS[name].unneeded}
 
 
 def _visible_differences(configuration: Configuration, *, has_umask: bool) -> Iterator[str]:
-    """Yield what behaves otherwise than under keepalived with the same file. ``docs/reference/keepalived-differences.md`` has
-    each.
-    """
+    """Yield the differences in behaviour from keepalived for this file; see ``docs/reference/keepalived-differences.md``."""
     yield (
-        "keepalived runs with this file. With Relevo in its place, workers have users of their own, keepalived.data has fewer "
-        "lines, and systemctl is-enabled keepalived prints 'alias'"
+        "keepalived is running with this file. After migration to Relevo, worker processes will run as separate users, "
+        "keepalived.data will have fewer lines, and 'systemctl is-enabled keepalived' will print 'alias'"
     )
     settings = configuration.global_defs
     if settings.mail.server is not None:
         yield (
-            "mails will have keepalived's sender and subjects, with other bodies; further ones tell of a stop, and of problems "
-            "such as a notify script whose status is not 0"
+            "emails will keep keepalived's sender and subjects but have different bodies; additional emails report a "
+            "shutdown, and problems such as a notify script with a non-zero exit status"
         )
         if any(isinstance(check, MiscCheck) for check, _ in references.checks(configuration)):
-            yield "the first success of a MISC_CHECK will send no mail: its server is up already"
+            yield "the first success of a MISC_CHECK will not send an email, because its server is already up"
     if any(fifo.script for fifo in (settings.fifos.everything, settings.fifos.vrrp, settings.fifos.services)):
-        yield "a reload will not start the script of a pipe again"
+        yield "a reload will not restart a notify FIFO script"
     if configuration.sync_groups and (settings.fifos.everything.path or settings.fifos.vrrp.path):
-        yield "in a pipe, the members of a sync group may come in another order; the group follows them, at a start too"
+        yield (
+            "a notify FIFO may list the members of a sync group in a different order; the group's line follows theirs, "
+            "also at startup"
+        )
     if configuration.trackers.scripts:
-        yield "an instance that a reload adds will wait for the first result of its track_script, as at a start"
+        yield "an instance added by a reload will wait for the first result of its track_script, as it does at startup"
     if not has_umask and settings.processes.umask is None and any(references.scripts(configuration)):
         yield "scripts will have the umask 0022, not 0177: others can read what they create, unless global_defs has umask 0177"
     routes = chain(configuration.static.routes, *(instance.routes for instance in configuration.vrrp_instances))
@@ -129,7 +134,10 @@ def _visible_differences(configuration: Configuration, *, has_umask: bool) -> It
     if not os.path.realpath(SHELL).endswith("bash"):
         for tracker in configuration.trackers.scripts:
             if tracker.script.argv[0].startswith(BASH_ONLY):
-                yield f"vrrp_script '{tracker.name}' will connect; with keepalived it always fails, since sh is not bash here"
+                yield (
+                    f"vrrp_script '{tracker.name}' will attempt its connection; under keepalived it always fails, because "
+                    "/bin/sh is not bash on this host"
+                )
 
 
 def _gets_link_scope(route: Route) -> bool:

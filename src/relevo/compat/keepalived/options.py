@@ -1,7 +1,7 @@
-"""The options of keepalived(8), read as keepalived's getopt_long reads them.
+"""The options of keepalived(8), parsed as keepalived's getopt_long parses them.
 
-Python's own parsers read some of these words otherwise: ``-tlog`` is ``-t`` with a value, ``-t log`` is ``-t`` without one and a
-word left over.
+Python's parsers treat optional values differently: ``-tlog`` is ``-t`` with a value, while ``-t log`` is ``-t`` without a value
+followed by a positional argument.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION
 
 
 class Value(enum.Enum):
-    """Whether an option takes a value. An optional one counts only in the same word: ``-tlog``, ``--config-test=log``."""
+    """Whether an option takes a value. An optional value must be attached: ``-tlog``, ``--config-test=log``."""
 
     NONE = enum.auto()
     REQUIRED = enum.auto()
@@ -25,7 +25,7 @@ class Value(enum.Enum):
 
 
 class Option(NamedTuple):
-    """How an option is written. ``unneeded`` says why it has no effect here, if it has none."""
+    """The syntax of an option. If it has no effect in Relevo, ``unneeded`` gives the reason."""
 
     letter: str = ""
     value: Value = Value.NONE
@@ -59,19 +59,19 @@ OPTIONS: Final = {
     "help": Option("h"),
     "no_bfd": Option("B", unneeded="there is no BFD process"),
     "bfd_pid": Option("b", Value.REQUIRED, unneeded="there is no BFD process"),
-    "all": Option(unneeded="processes run where they have something to do"),
+    "all": Option(unneeded="processes are started as the configuration requires"),
     "release-vips": Option("X", unneeded="addresses are always removed"),
     "dont-release-vrrp": Option("V", unneeded="addresses and routes are removed at every stop"),
-    "all-config": Option("e", unneeded="a file that cannot be included is reported, and the others are used"),
+    "all-config": Option("e", unneeded="an unreadable include file is always reported, and the other files are still used"),
     "snmp": Option("x", unneeded="there is no SNMP agent"),
     "snmp-agent-socket": Option("A", Value.REQUIRED, unneeded="there is no SNMP agent"),
-    "core-dump-pattern": Option("M", Value.OPTIONAL, unneeded="the pattern of core dumps is the system's"),
-    "flush-log-file": Option(unneeded="every line is written at once"),
-    "no-mem-check": Option(unneeded="there is nothing to check"),
+    "core-dump-pattern": Option("M", Value.OPTIONAL, unneeded="the system's core dump pattern is always used"),
+    "flush-log-file": Option(unneeded="every log line is written immediately"),
+    "no-mem-check": Option(unneeded="there is no memory checker"),
     "config-fd": Option(value=Value.REQUIRED, unneeded="the configuration is not passed between processes"),
-    "perf": Option(value=Value.OPTIONAL, unneeded="there is no profile"),
+    "perf": Option(value=Value.OPTIONAL, unneeded="there is no built-in profiling"),
     "debug": Option(value=Value.OPTIONAL, unneeded="there are no debugging options"),
-    "address-monitoring": Option("a", unneeded="changes of addresses are always logged"),
+    "address-monitoring": Option("a", unneeded="address changes are always logged"),
 }
 """The options by their long names."""
 _LONG_NAMES: Final = {option.letter: name for name, option in OPTIONS.items() if option.letter}
@@ -83,7 +83,7 @@ SIGNALS: Final = {
     "STATS_CLEAR": signal.SIGRTMAX - 1,
     "JSON": signal.SIGRTMIN + 2,
 }
-"""``--signum``: the signals that the daemon understands. Scripts ask for the numbers, because they differ between builds."""
+"""The signals for ``--signum``. Scripts query the numbers because they differ between builds."""
 _UNNEEDED: Final = sorted(
     f"-{option.letter}" if option.letter else f"--{name}" for name, option in OPTIONS.items() if option.unneeded
 )
@@ -116,11 +116,11 @@ Accepted without effect: {" ".join(_UNNEEDED)}
 
 
 class BadOption(Exception):
-    """keepalived's message about an option."""
+    """An invalid option, with keepalived's error message."""
 
 
 class Arguments(msgspec.Struct):
-    """A command line. ``given`` has its options by their long names, each with its last value; ``rest`` has the other words."""
+    """A parsed command line. ``given`` maps long option names to their last value; ``rest`` has the positional arguments."""
 
     given: dict[str, str] = {}
     rest: list[str] = []
@@ -134,12 +134,12 @@ class Arguments(msgspec.Struct):
         return self.given.get(name, default)
 
     def without_effect(self) -> list[tuple[str, str]]:
-        """Return the given options that have no effect here, each by its shortest name and with the reason."""
+        """Return the given options that have no effect in Relevo, each as its shortest name and the reason."""
         return sorted((OPTIONS[name].letter or name, OPTIONS[name].unneeded) for name in self.given if OPTIONS[name].unneeded)
 
 
 def read(words: list[str]) -> Arguments:
-    """Read a command line; ``BadOption`` has keepalived's message."""
+    """Parse a command line; raise ``BadOption`` with keepalived's message if it is invalid."""
     arguments = Arguments()
     waiting = list(words)
     while waiting:
@@ -157,7 +157,7 @@ def read(words: list[str]) -> Arguments:
 
 
 def _long(text: str, waiting: list[str], arguments: Arguments) -> None:
-    """Read an option that is written out, or its unambiguous beginning. The value may be the next of the ``waiting`` words."""
+    """Parse a long option or an unambiguous prefix of one. Its value may be the next word in ``waiting``."""
     beginning, equals, value = text.partition("=")
     names = [beginning] if beginning in OPTIONS else [name for name in OPTIONS if name.startswith(beginning)]
     if len(names) != 1:
@@ -172,7 +172,7 @@ def _long(text: str, waiting: list[str], arguments: Arguments) -> None:
 
 
 def _short(letters: str, waiting: list[str], arguments: Arguments) -> None:
-    """Read a word of short options. What follows one with a value is the value: ``-nffile`` is ``-n -f file``."""
+    """Parse combined short options. An option with a value takes the rest of the word: ``-nffile`` is ``-n -f file``."""
     while letters:
         letter, letters = letters[0], letters[1:]
         if letter not in _LONG_NAMES:

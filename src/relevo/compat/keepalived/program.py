@@ -1,4 +1,4 @@
-"""Where ``relevo-keepalived`` begins. ``command`` has what it does, and takes long to import."""
+"""The entry point of ``relevo-keepalived``. The implementation is in ``command``, which is slow to import."""
 
 from relevo.host.processes import early_signals
 
