@@ -1,4 +1,4 @@
-"""The configuration language: text → lines → tree → blocks → model, with a source position for every finding.
+"""The configuration language: text → lines → tree → blocks → model, with a source position for every diagnostic.
 
 ``compile_text`` is the whole compiler; it reads no file. The caller passes a ``Reader``, which reads included files.
 """

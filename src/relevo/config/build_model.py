@@ -1,6 +1,6 @@
-"""Evaluated blocks → model: defaults across blocks, and the checks that look at more than one of them.
+"""Builds the model from the evaluated blocks: applies defaults across blocks and runs the checks that span several blocks.
 
-Blocks stand in any order in a file. Here each comes after those that it needs, and each concern has its functions in its folder.
+Blocks may appear in any order in a file; here they are processed in dependency order. Each feature has its own package.
 """
 
 from __future__ import annotations
@@ -39,14 +39,14 @@ from relevo.model.web import Web
 
 
 def configuration(root: Fields, places: Places, surroundings: Surroundings = NOWHERE) -> Configuration:
-    """Assemble the evaluated blocks of ``root``."""
+    """Build the model from the evaluated blocks of ``root``."""
     defaults: Fields = root.given(GLOBALS) or Fields(root.cursor, GLOBAL_DEFS)
     places.record(_positions(root))
     route_names = RouteNames(surroundings.tables)
     instances = Instances(defaults, root.given(GARP_GROUPS, []), places, route_names)
     built = instances.build(root.given(INSTANCES, []))
 
-    # What checks must know of other blocks they find in global_defs, which every block inherits.
+    # Health checks need data from other blocks. It is stored in global_defs, from which every block inherits.
     trackers = declared(root)
     tls = tls_client(root)
     defaults[FILE_WEIGHTS] = trackers.weights[TrackerKind.FILE]
@@ -57,7 +57,7 @@ def configuration(root: Fields, places: Places, surroundings: Surroundings = NOW
 
     sync_daemon = defaults.given(SYNC_DAEMON) or instances.sync_daemon
     routes = None
-    if BGP.key in root:  # imported late, as is the dashboard: a file without the block does not pay for loading it
+    if BGP.key in root:  # imported late, like the dashboard, so that files without the block load faster
         from relevo.config.bgp.build_model import announced, bgp, sysctls
 
         plane = defaults.get("data_plane", "")
@@ -65,7 +65,7 @@ def configuration(root: Fields, places: Places, surroundings: Surroundings = NOW
         virtual_servers = announced(routes, virtual_servers)
         defaults["lvs_sysctls"] = sysctls(routes, plane, defaults.get("lvs_sysctls", ()))
 
-    # Tracking comes last: an instance may track a virtual server, and its sync group decides which weights count.
+    # Tracking comes last: an instance may track a virtual server, and its sync group determines which weights apply.
     groups = sync_groups(root, defaults, {instance.name for instance in built})
     built = with_settings_of_groups(built, instances.blocks, groups)
     built = track(built, instances.blocks, groups, trackers, virtual_servers, places)
@@ -96,25 +96,25 @@ def _web(root: Fields) -> Web | None:
 
 
 def _nothing_to_run(root: Fields) -> None:
-    """Report a file without anything to run. That is fatal, unless the file may be meant so and is waiting to be filled."""
+    """Report a file with nothing to run. This is fatal, unless the file may be intentionally empty for now."""
     pools = [block for block in root.given(SERVICES, []) if not is_empty(block)]  # the last server of a pool may be deleted
     left_out: list[Fields] = [*root.given(INSTANCES, []), *pools]
     if left_out:
-        message = "nothing to run: every vrrp_instance and virtual_server was left out"
-        left_out[0].report(Severity.FATAL, "", message, "see the findings about them")
+        message = "nothing to run: every vrrp_instance and virtual_server is ignored"
+        left_out[0].report(Severity.FATAL, "", message, "fix the errors and warnings reported for these blocks")
         return
     has_content = root.cursor.statement.block or any(finding.severity is Severity.ERROR for finding in root.findings)
     top = root.cursor.statement.source.place()
-    if has_content and not root.origin:  # not one line of it was understood
+    if has_content and not root.origin:  # no line was valid
         message = "nothing to run: no vrrp_instance and no virtual_server"
-        root.findings.add(Severity.FATAL, top, message, "is this the right file?")
+        root.findings.add(Severity.FATAL, top, message, "check that this is the right file")
     else:
         message = "nothing to run yet: no vrrp_instance and no virtual_server"
-        root.findings.add(Severity.NOTE, top, message, "a daemon waits for a reload")
+        root.findings.add(Severity.NOTE, top, message, "the daemon will start and wait for a reload")
 
 
 def _positions(root: Fields) -> Iterator[Position]:
-    """Yield where the lines are of blocks that record nothing themselves."""
+    """Yield the source positions for the blocks that do not record their own."""
     if SSL.key in root.origin:
         yield (SSL.key,), root.origin[SSL.key], 0
     for row in (GLOBALS, BGP):
@@ -124,7 +124,7 @@ def _positions(root: Fields) -> Iterator[Position]:
         if block.keyword in (WEB.key, "bfd_instance"):
             for line in block.block or ():
                 path = (block.keyword, *block.args[:1], line.keyword)
-                yield _at_argument((*path, *line.args[:1]), line)  # a keyword may stand there several times: this tells which
+                yield _at_argument((*path, *line.args[:1]), line)  # the argument distinguishes repeated keywords
                 yield _at_argument(path, line)
     blocks: list[Fields] = [fields for row in (SCRIPTS, SYNC_GROUPS) for fields in root.given(row, [])]
     for fields in blocks:

@@ -31,7 +31,7 @@ from relevo.model import Configuration
 
 
 class Compiled(msgspec.Struct, frozen=True):
-    """The model of a configuration, and its findings.
+    """The model of a configuration, and its diagnostics.
 
     ``tree`` holds the evaluated blocks only to keep them alive: freeing them takes a while, and a command exits before that.
     """
@@ -42,7 +42,7 @@ class Compiled(msgspec.Struct, frozen=True):
 
     @property
     def sources(self) -> dict[str, list[str]]:
-        """Return the lines of every file, for displaying the findings."""
+        """The lines of every file, for displaying the diagnostics."""
         return self.findings.sources
 
 
@@ -54,9 +54,9 @@ def compile_text(
     places: Places | None = None,
     surroundings: Surroundings = NOWHERE,
 ) -> Compiled:
-    """Compile ``text``, known as ``file`` in findings. It never raises: what cannot be used is left out and reported.
+    """Compile ``text``; ``file`` is its name in diagnostics. Never raises: invalid parts are reported and ignored.
 
-    ``places`` gets the positions of all declarations; ``surroundings`` is what the file can ask about the machine.
+    ``places`` receives the positions of all declarations. ``surroundings`` provides the host information that the file may use.
     """
     with _without_collector():
         findings = Findings()
@@ -74,7 +74,7 @@ def compile_text(
 
 @contextmanager
 def _without_collector() -> Iterator[None]:
-    """Pause the garbage collector: what the compiler makes has no cycles, and walking it is a third of the time."""
+    """Pause the garbage collector: the compiler creates no cycles, and collection would take a third of the time."""
     enabled = gc.isenabled()
     gc.disable()
     try:

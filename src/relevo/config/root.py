@@ -1,6 +1,6 @@
-"""The top level of the language: the list of its blocks, each of which is declared in the folder of its concern.
+"""The top level of the language: the list of its blocks, each of which is declared in the package of its feature.
 
-A new block needs three things: its keywords in that folder, its entry in ``ROOT``, and its step in ``assembly.py``.
+A new block needs three things: its keywords in that package, an entry in ``ROOT``, and a step in ``build_model.py``.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""What a keyword is: its argument, its default, where it belongs, and what keepalived makes of it."""
+"""The keyword framework: argument types, defaults, inheritance, evaluation and keepalived compatibility."""

@@ -2,7 +2,7 @@
 
     Keyword("weight", integer(0, 65535, "a weight"), "the server's share of the connections")
 
-``expected`` describes the value in error messages, with its article. A type that only one keyword needs is defined beside that
+``expected`` describes the value in error messages, with its article. A type that only one keyword needs is defined next to that
 keyword.
 """
 
@@ -45,7 +45,7 @@ class Argument(msgspec.Struct, Generic[T], frozen=True):
     """The type of a keyword's argument."""
 
     read: Callable[[Cursor], T]
-    """The parser. On invalid input it records a finding and raises ``Rejected``."""
+    """The parser. On invalid input it records a diagnostic and raises ``Rejected``."""
     syntax: str = ""
     """As the reference page shows it, such as ``ADDRESS``; empty for a keyword without an argument."""
     unit: str = ""
@@ -73,12 +73,12 @@ def text(expected: str) -> Argument[str]:
 
 
 def interface() -> Argument[str]:
-    """Name of an interface, at most 15 characters: keepalived ignores a longer one."""
+    """An interface name of at most 15 characters; keepalived ignores a longer one."""
 
     def read(cursor: Cursor) -> str:
         word = cursor.interface()
         if not 0 < len(word) <= MAX_INTERFACE_NAME:
-            raise cursor.reject(f"'{word}' is no interface's name", f"names have 1 to {MAX_INTERFACE_NAME} characters")
+            raise cursor.reject(f"invalid interface name '{word}'", f"use a name of 1 to {MAX_INTERFACE_NAME} characters")
         return word
 
     return Argument(read, "INTERFACE")
@@ -96,14 +96,14 @@ def integer(
         used = min(top, max(bottom, value))
         if used != value:
             side = "at least" if used > value else "at most"
-            cursor.warn(f"{expected} is {side} {used}: {used} is used", f"write {cursor.statement.keyword} {used}")
+            cursor.warn(f"{expected} must be {side} {used}: using {used}", f"write {cursor.statement.keyword} {used}")
         return used
 
     return Argument(read, "N", unit, _range(bottom, top))
 
 
 def whole_seconds(low: int, high: int, expected: str, *, least: int | None = None) -> Argument[float]:
-    """A time in whole seconds. As in keepalived, a fraction is cut off with a warning."""
+    """A time in whole seconds. As in keepalived, a fraction is truncated with a warning."""
     numbers = integer(low, high, expected, "s", least=least)
     return Argument(lambda cursor: float(numbers.read(cursor)), numbers.syntax, numbers.unit, numbers.limits)
 
@@ -123,7 +123,7 @@ def seconds_or(otherwise: float, low: float, high: float) -> Argument[float]:
 
 
 def choice(allowed: Iterable[str], expected: str, *, any_case: bool = False) -> Argument[str]:
-    """One word of a closed list; its case counts unless ``any_case``."""
+    """One word from a fixed list; case-sensitive unless ``any_case`` is set."""
     listed = tuple(allowed)
     return Argument(lambda cursor: cursor.choice(listed, expected, any_case=any_case), "WORD", "", " ".join(listed))
 
@@ -156,10 +156,10 @@ def flag(*, value: bool = True) -> Argument[bool]:
     def read(cursor: Cursor) -> bool:
         if cursor.peek() in (*TRUE, *FALSE, "0", "1"):
             keyword, word = cursor.statement.keyword, cursor.word()
-            message = f"'{keyword}' takes no argument: '{word}' is ignored, in keepalived too"
-            severity, hint = Severity.NOTE, f"write {keyword} alone"
+            message = f"'{keyword}' takes no argument: '{word}' is ignored, as in keepalived"
+            severity, hint = Severity.NOTE, f"write {keyword} without an argument"
             if word in (*FALSE, "0"):
-                severity, hint = Severity.WARNING, f"remove the line if '{keyword}' is not wanted"
+                severity, hint = Severity.WARNING, f"to turn '{keyword}' off, remove the line"
             cursor.report(severity, message, hint)
         return value
 
@@ -172,7 +172,7 @@ def address(expected: str) -> Argument[str]:
 
 
 def address_with_zone(expected: str) -> Argument[str]:
-    """An IP address literal, which may name its interface."""
+    """An IP address literal, optionally with a zone (interface name)."""
     return Argument(lambda cursor: cursor.address_with_zone(expected), "ADDRESS")
 
 
@@ -182,19 +182,19 @@ def host_name(expected: str) -> Argument[str]:
     def read(cursor: Cursor) -> str:
         word = text(expected).read(cursor)
         if re.fullmatch(r"[\w.:%*\[\]-]+", word) is None:
-            cursor.warn(f"'{word}' is not {expected}; it is sent as it is written", "such as www.example.com")
+            cursor.warn(f"'{word}' is not {expected}; it is sent unchanged", "write a host name such as www.example.com")
         return word
 
     return Argument(read, _placeholder(expected))
 
 
 def multicast(version: int | None = None) -> Argument[str]:
-    """A multicast address, of one IP version if one is named."""
+    """A multicast address, optionally restricted to one IP version."""
 
     def read(cursor: Cursor) -> str:
         group = cursor.address("a multicast address")
         if not is_multicast(group) or (version is not None and (version == 6) is not (":" in group)):
-            hint = "such as 224.0.0.18" if version == 4 else "such as ff02::12"
+            hint = "write an address such as 224.0.0.18" if version == 4 else "write an address such as ff02::12"
             raise cursor.reject(f"'{group}' is not a multicast address", hint)
         return group
 
@@ -219,26 +219,26 @@ def user() -> Argument[tuple[str, str]]:
 
 
 def full_path(expected: str) -> Argument[str]:
-    """An absolute path: the daemon's working directory is not the administrator's."""
+    """An absolute path, because the daemon's working directory differs from the administrator's."""
 
     def read(cursor: Cursor) -> str:
         path = cursor.word(expected)
         if not path.startswith("/"):
-            raise cursor.reject(f"'{path}' is not a full path", f"write the full path of {expected}")
+            raise cursor.reject(f"'{path}' is not an absolute path", f"write the absolute path of {expected}")
         return path
 
     return Argument(read, "PATH")
 
 
 def secret_file(expected: str) -> Argument[str]:
-    """``file:PATH``: a secret in a file of its own, because the configuration may be readable by all users."""
+    """``file:PATH``: a secret in a separate file, because the configuration may be world-readable."""
 
     def read(cursor: Cursor) -> str:
         path = cursor.word("file:PATH")
         if not path.startswith("file:/"):
             cursor.rest()
             raise cursor.reject(
-                f"the {expected} is read from a file, not from the configuration", "write file:/full/path", word=1
+                f"the {expected} must be in a separate file, not in the configuration", "write file:/full/path", word=1
             )
         return path.removeprefix("file:")
 
@@ -280,14 +280,14 @@ def entries(cursor: Cursor) -> Iterator[Cursor]:
         raise cursor.reject(f"'{cursor.statement.keyword}' needs a block", "open it with '{'", word=0)
     for line in cursor.statement.block:
         if line.block is not None:
-            cursor.findings.add(Severity.ERROR, line.place(), "no block is expected here: ignored")
+            cursor.findings.add(Severity.ERROR, line.place(), "unexpected block in this list: ignored")
         if type(line.keyword) is Brace or not line.keyword:
             continue
         yield Cursor(Entry(cursor.statement.keyword, [line.keyword, *line.args], line.source, line.first - 1), cursor.findings)
 
 
 def usable_entries(cursor: Cursor, read: Callable[[Cursor], T]) -> tuple[Located[T], ...]:
-    """Return what ``read`` makes of each line of the block. A line that it rejects is left out, as in keepalived."""
+    """Parse each line of the block with ``read``. Rejected lines are ignored, as in keepalived."""
     usable = []
     for line in entries(cursor):
         with suppress(Rejected):
@@ -296,7 +296,7 @@ def usable_entries(cursor: Cursor, read: Callable[[Cursor], T]) -> tuple[Located
 
 
 class Located(msgspec.Struct, Generic[T], frozen=True):
-    """A value from a list, with its statement for later findings."""
+    """A value from a list, with its statement for later diagnostics."""
 
     value: T
     at: Statement
@@ -306,7 +306,7 @@ class Entry(Statement):
     """A line of a list, presented as a statement with the list's keyword, so that all its words are arguments."""
 
     def place(self, word: int = 0) -> Place:
-        """Return the place of a word, from 1. The keyword is not on this line, so 0 means the first word too."""
+        """Return the position of a word, counted from 1. The keyword is not on this line, so 0 also means the first word."""
         return super().place(max(1, word))
 
 

@@ -1,15 +1,15 @@
-"""A cursor over the arguments of one statement: typed reads whose findings have a source position.
+"""A cursor over the arguments of one statement: typed reads that report errors with a source position.
 
-The reader of a keyword asks for each argument by type, and handles no errors itself::
+The parser of a keyword reads each argument by type, and does not handle errors itself::
 
     address = cursor.address()                          # "10.0.0.300": an error at that word
     port = cursor.port() if cursor.more() else 0        # an optional argument
 
-A read that fails records a finding at its word, with file, line and column, and raises ``Rejected``. The caller in ``reading``
-catches that and skips the keyword. The model is Caddy's dispenser.
+A failed read records a diagnostic with the word's file, line and column, and raises ``Rejected``. ``evaluate`` catches the
+exception and skips the keyword. The design follows Caddy's dispenser.
 
-``expected`` always describes the argument for messages, with its article: "a port number". A method such as ``address`` consumes the
-next word; its sibling ``as_address`` checks a text that the reader has already taken apart.
+``expected`` always describes the argument for messages, with its article: "a port number". A method such as ``address`` consumes
+the next word; its counterpart ``as_address`` validates a text that the caller has already extracted.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _INTEGER = re.compile(r"[+-]?[0-9]+")
 _OCTET = "(?:25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])"
 _IPV4 = re.compile(rf"{_OCTET}(?:\.{_OCTET}){{3}}")
 MAX_DIGITS: Final = 20
-"""Digits of a number that are read: a longer one is out of every range, and ``int`` raises beyond 4300 digits."""
+"""The number of digits that are parsed: a longer number exceeds every range, and ``int`` raises beyond 4300 digits."""
 
 _PORTS: Final[dict[str, int]] = {}
 """A cache of valid ports by their text: ten thousand servers use only a few."""
@@ -41,7 +41,7 @@ FALSE = ("off", "false", "no")
 
 
 class Rejected(Exception):
-    """The statement is invalid. A finding with the reason has been recorded."""
+    """The statement is invalid. A diagnostic with the reason has been recorded."""
 
 
 class Cursor(msgspec.Struct, eq=False, gc=False):
@@ -53,16 +53,16 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
     """The value that applies if the statement is rejected, for the error message."""
     position: int = 0
 
-    # -- findings ----------------------------------------------------------------------------------------------
+    # -- diagnostics -------------------------------------------------------------------------------------------
 
     def report(self, severity: Severity, message: str, hint: str = "", *, word: int | None = None) -> None:
-        """Record a finding at argument ``word`` (0 is the keyword; by default the argument read last)."""
+        """Record a diagnostic at argument ``word`` (0 is the keyword; by default the argument read last)."""
         at = self.position if word is None else word
         self.findings.add(severity, self.statement.place(at), message, hint, self.statement.keyword)
 
     def reject(self, message: str, hint: str = "", *, word: int | None = None) -> Rejected:
         """Record an error and return the exception to raise."""
-        consequence = f": {self.instead} is used" if self.instead else ""
+        consequence = f": using {self.instead}" if self.instead else ""
         self.report(Severity.ERROR, message + consequence, hint, word=word)
         return Rejected()
 
@@ -90,9 +90,11 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
         if type(word) is not Quoted:
             return str(word)
         if word in ("{", "}"):
-            self.report(Severity.NOTE, "a brace in quotes is a word here; keepalived takes it for a brace")
-        if '"' in word:  # keepalived knows escapes in commands alone, and peers must have one password
-            self.warn("a backslash does not escape a quote here: the value ends at it, as in keepalived", "leave the quote out")
+            self.report(Severity.NOTE, "a quoted brace is an ordinary word in Relevo; keepalived treats it as a block delimiter")
+        if '"' in word:  # keepalived supports escapes only in commands, and peers must use the same password
+            self.warn(
+                "a backslash does not escape a quote here: the value ends at the quote, as in keepalived", "remove the quote"
+            )
             return word.partition('"')[0]
         return str(word)
 
@@ -109,7 +111,7 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
             raise self._lack(expected)
 
     def _lack(self, expected: str) -> Rejected:
-        from relevo.config.language.keepalived_keywords import FORGIVEN  # imported late: most files lack nothing
+        from relevo.config.language.keepalived_keywords import FORGIVEN  # imported late: rarely needed
 
         keyword = self.statement.keyword
         severity = Severity.ERROR if keyword in FORGIVEN else Severity.MISSING
@@ -119,7 +121,7 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
     def need(self, option: str, expected: str) -> None:
         """Reject the statement unless a value follows ``option``, which has just been read."""
         if not self.peek():
-            raise self.reject(f"'{option}' needs {expected}: left out", f"write {option} <{_bare(expected)}>", word=self.position)
+            raise self.reject(f"'{option}' needs {expected}: ignored", f"write {option} <{_bare(expected)}>", word=self.position)
 
     def value_of(self, option: str, expected: str) -> str:
         """Return the value that follows ``option``, as ``eth0`` follows ``dev``."""
@@ -138,12 +140,12 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
         """Return a decimal integer from ``low`` to ``high``.
 
         With ``lenient``, text after the digits is only a warning, as for most of keepalived's keywords. With ``words`` too, a
-        word without digits counts as 0 if that is in the range.
+        word without digits is treated as 0 if that is in the range.
         """
         text = self.word(expected)
         number = _INTEGER.match(text)
         if number is None and lenient and words and low <= 0 <= high:
-            self.report(Severity.ERROR, f"'{text}' is not {expected}: 0 is used, as in keepalived", "write a decimal number")
+            self.report(Severity.ERROR, f"'{text}' is not {expected}: using 0, as in keepalived", "write a decimal number")
             return 0
         if number is None or (number[0] != text and not lenient):
             raise self.reject(f"'{text}' is not {expected}", "write a decimal number")
@@ -151,7 +153,7 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
         if number[0] != text:
             self.warn(f"'{text[number.end() :]}' after the number {value} is ignored", f"write {value}")
         if not low <= value <= high:
-            raise self.reject(f"{value} is out of range", f"{expected} lies in {low}..{high}")
+            raise self.reject(f"{value} is out of range", f"{expected} must be in the range {low}..{high}")
         return value
 
     def seconds(self, low: float, high: float, expected: str = "seconds") -> float:
@@ -164,14 +166,18 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
             value = float(text if "_" not in text else "")  # Python would accept 1_000
         except ValueError:
             if low <= 0 and text[:1].isalpha():
-                self.report(Severity.ERROR, f"'{text}' is not a time: 0 is used, as in keepalived", "write decimal seconds")
+                self.report(
+                    Severity.ERROR, f"'{text}' is not a valid time: using 0, as in keepalived", "write a number of seconds"
+                )
                 return 0.0
-            raise self.reject(f"'{text}' is not a time", "write decimal seconds, such as 1 or 0.25") from None
+            raise self.reject(f"'{text}' is not a valid time", "write a number of seconds, such as 1 or 0.25") from None
         if not math.isfinite(value) or not low <= value <= high:
-            raise self.reject(f"{text} is out of range", f"{expected} lies in {low:g}..{high:g}")
+            raise self.reject(f"{text} is out of range", f"{expected} must be in the range {low:g}..{high:g}")
         if "e" in text.lower():
             self.report(
-                Severity.NOTE, f"keepalived knows no exponent: it does not take {text} for {value:g} s", f"write {value:g}"
+                Severity.NOTE,
+                f"keepalived does not support exponents: it would not read {text} as {value:g} s",
+                f"write {value:g}",
             )
         return round(value, 6)
 
@@ -184,7 +190,7 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
             return True
         if text in FALSE:
             return False
-        raise self.reject(f"'{text}' is neither on nor off", "write on, true, yes, off, false or no")
+        raise self.reject(f"invalid boolean value '{text}'", "write on, true, yes, off, false or no")
 
     def choice(self, allowed: Iterable[str], expected: str, *, any_case: bool = False) -> str:
         """Return one of ``allowed``, as listed; ``any_case`` ignores case. Nearly all of keepalived is case-sensitive."""
@@ -196,11 +202,13 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
         if any_case and text.casefold() in folded:
             return folded[text.casefold()]
         if text.casefold() in folded:
-            raise self.reject(f"'{text}' is not {expected}: case counts, in keepalived too", f"write {folded[text.casefold()]}")
-        from difflib import get_close_matches  # imported late, like ipaddress below: for a quick start
+            raise self.reject(
+                f"'{text}' is not {expected}: values are case-sensitive, as in keepalived", f"write {folded[text.casefold()]}"
+            )
+        from difflib import get_close_matches  # imported late, like ipaddress below, for faster startup
 
         similar = get_close_matches(text.casefold(), folded, n=1)
-        hint = f"did you mean '{folded[similar[0]]}'?" if similar else f"one of: {' '.join(listed)}"
+        hint = f"did you mean '{folded[similar[0]]}'?" if similar else f"use one of: {' '.join(listed)}"
         raise self.reject(f"'{text}' is not {expected}", hint)
 
     # -- network -----------------------------------------------------------------------------------------------
@@ -208,7 +216,7 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
     def address(self, expected: str = "an IP address") -> str:
         """Return the canonical text of an IPv4 or IPv6 literal. A prefix length or range after it causes a warning."""
         text = self.word(expected)
-        if "/" in text or "-" in text:  # keepalived cuts both off without a message
+        if "/" in text or "-" in text:  # keepalived silently discards both
             literal = re.sub(r"[-/].*", "", text)
             address = self.as_address(literal, expected)
             self.warn(f"'{text[len(literal) :]}' after the address {literal} is ignored", f"write {literal}")
@@ -237,12 +245,12 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
         address = self.as_address(literal, expected, shown=text)
         max_length = 128 if ":" in address else 32
         if slash and not is_decimal(length, max_length):
-            raise self.reject(f"'/{length}' is not a prefix length: left out", f"it lies in 0..{max_length}")
+            raise self.reject(f"invalid prefix length '/{length}': ignored", f"use a length in the range 0..{max_length}")
         from ipaddress import ip_network
 
         network = ip_network(f"{address}/{int(length) if length else max_length}", strict=False)
         if str(network.network_address) != address:
-            self.warn(f"{text} has bits beyond its length: {network} is used", f"write {network}")
+            self.warn(f"{text} has host bits set: using {network}", f"write {network}")
         return str(network)
 
     def address_with_zone(self, expected: str) -> str:
@@ -256,7 +264,7 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
     def as_interface(self, text: str) -> str:
         """Check that ``text`` is a valid interface name. It becomes a part of paths below /proc and /sys."""
         if not text or text in (".", "..") or not text.isprintable() or set(text) & set("/ "):
-            raise self.reject(f"'{text}' is no interface's name", "ip link lists them")
+            raise self.reject(f"invalid interface name '{text}'", "run 'ip link' to list the interfaces")
         return text
 
     def port(self, low: int = 0) -> int:
@@ -277,7 +285,7 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
     # -- scripts -----------------------------------------------------------------------------------------------
 
     def command(self) -> tuple[str, ...]:
-        """Return the program and its arguments, which the next argument has."""
+        """Split the next argument into a program and its arguments."""
         self.expect_more("a command")
         self.position += 1
         return command_words(self.statement.args[self.position - 1])
@@ -301,15 +309,15 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
             names = []
         owner = [part for word in names for part in word.split(":") if part]  # USER GROUP, or USER:GROUP
         if not argv or not argv[0]:
-            raise self.reject("empty command", "name a program with its full path", word=1)
-        if not argv[0].startswith(("/", "<", ">")):  # a redirection names no program
-            message = f"'{argv[0]}' is not a full path: it is looked for in PATH"
-            self.report(Severity.NOTE, message, "write the full path of the program", word=1)
+            raise self.reject("empty command", "write the absolute path of a program", word=1)
+        if not argv[0].startswith(("/", "<", ">")):  # a redirection has no program
+            message = f"'{argv[0]}' is not an absolute path: the program is looked up in PATH"
+            self.report(Severity.NOTE, message, "write the absolute path of the program", word=1)
         user, group = [*owner, "", ""][:2]
         return Script(argv, user, group)
 
     def _unbroken(self, words: list[str]) -> list[str]:
-        """Join the words that no blank parts. keepalived splits such a line anew, as a shell does: ``"a "b" c"`` is one word."""
+        """Join words that no whitespace separates. keepalived re-splits such a line like a shell: ``"a "b" c"`` is one word."""
         if len(words) == 1:
             return words
         statement = self.statement
@@ -338,11 +346,11 @@ def _diagnose_address(text: str) -> tuple[str, str]:
     literal, percent, zone = text.partition("%")
     endpoint = re.fullmatch(_IN_BRACKETS_OR_WITH_PORT, text)
     if percent and _is_address(literal):
-        return f": it has a zone, '%{zone}'", f"write {literal}; where an interface can be named, 'dev {zone}' does it"
+        return f": it has a zone, '%{zone}'", f"write {literal}, followed by 'dev {zone}' if the keyword accepts an interface"
     if endpoint is not None and _is_address(endpoint[1] or endpoint[3]):
         address, port = endpoint[1] or endpoint[3], endpoint[2] or endpoint[4]
         if port:
-            return f": it has a port, {port}", f"write {address} {port}, or {address} alone where no port belongs"
+            return f": it has a port, {port}", f"write {address} {port}, or only {address} if the keyword takes no port"
         return ": it has brackets", f"write {address}"
     return "", "write a literal such as 192.0.2.1 or 2001:db8::1; names are not resolved here"
 
@@ -356,18 +364,18 @@ def _is_address(text: str) -> bool:
 
 
 def is_decimal(text: str, most: int) -> bool:
-    """Whether a text is a number up to ``most`` in ASCII digits; ``int`` would accept the digits of other scripts too."""
+    """Whether a text is a number up to ``most`` in ASCII digits; ``int`` would also accept non-ASCII digits."""
     return text.isascii() and text.isdecimal() and len(text) <= MAX_DIGITS and int(text) <= most
 
 
 def canonical_address(text: str) -> str:
     """Return the canonical form of an IP address; ``ValueError`` if it is invalid or has a zone."""
-    if _IPV4.fullmatch(text):  # ten times as fast as ipaddress, and most files then never import that
+    if _IPV4.fullmatch(text):  # ten times as fast as ipaddress, which most files then never import
         return text
     from ipaddress import IPv4Address, IPv6Address
 
     if "%" in text:
-        raise ValueError("an address with a zone")
+        raise ValueError("the address has a zone")
     return str(IPv6Address(text) if ":" in text else IPv4Address(text))
 
 

@@ -1,11 +1,10 @@
-"""Finds the default of a keyword: its value if a file writes it nowhere.
+"""Finds the default of a keyword: the value that applies if the configuration does not set it.
 
-Keywords that inherit from each other have one default, and it is declared once. For example, ``weight`` of ``real_server``
-inherits from ``weight`` of ``virtual_server``, and both have the default of the field ``RealServer.weight``. A keyword that
-fills no field of a model declares ``Keyword.default`` instead.
+Keywords that inherit from each other share one default, which is declared once. For example, ``weight`` of ``real_server``
+inherits from ``weight`` of ``virtual_server``, and both have the default of the field ``RealServer.weight``. A keyword without a
+model field declares ``Keyword.default`` instead.
 
-A *row* is the declaration of a keyword in a block. Its *sources* are the rows that it inherits from, and its *heirs* are the rows
-that inherit from it.
+The *sources* of a keyword are the keywords that it inherits from; its *inheritors* are those that inherit from it.
 """
 
 from __future__ import annotations
@@ -37,7 +36,7 @@ def default_of(block: Block, row: Keyword[T]) -> T:
 
 
 def default_owners(block: Block, row: Keyword[Any]) -> list[RowInBlock]:
-    """Return the nearest rows that declare a default for ``row``: itself, its sources, its heirs, or the heirs of its sources."""
+    """Return the nearest keywords that declare the default: the keyword itself, its sources, its inheritors, or theirs."""
     if _declared_default(block, row) is not None:
         return [(block, row)]
     sources = [(BLOCKS[name], BLOCKS[name].table[keyword]) for name, keyword in row.sources]
@@ -50,7 +49,7 @@ def default_owners(block: Block, row: Keyword[Any]) -> list[RowInBlock]:
 
 
 def _declared_default(block: Block, row: Keyword[Any]) -> Any:
-    """Return the default in the row itself or in its model's field; ``None`` if neither has one."""
+    """Return the default declared by the keyword or by its model field; ``None`` if neither has one."""
     if row.default is not None:
         return row.default
     model = block.model_of(row)
@@ -66,13 +65,13 @@ def defaults_of(model: type[msgspec.Struct]) -> dict[str, Any]:
 
 
 def heirs(block: Block, row: Keyword[Any]) -> list[RowInBlock]:
-    """Return the rows that inherit the value of ``row``."""
+    """Return the keywords that inherit the value of ``row``."""
     return _heirs_by_source().get((block.name, row.name), [])
 
 
 @cache
 def inheritable(block_name: str) -> frozenset[str]:
-    """Return the keywords of a block that have heirs."""
+    """Return the keywords of a block that other blocks inherit."""
     return frozenset(keyword for name, keyword in _heirs_by_source() if name == block_name)
 
 

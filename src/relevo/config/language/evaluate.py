@@ -1,12 +1,12 @@
 """Evaluates the statements of a block: looks up each keyword, parses its arguments, and stores the value in ``Fields``.
 
-A line that is refused is left out, and the others stand: keepalived does so, and a director with most of its configuration is
-better than none. The order of the lines matters, because some keywords count only below another one, and of most repeated ones
-the last counts.
+An invalid line is ignored and the others still apply, as in keepalived: a node with most of its configuration is better than
+none. The order of the lines matters, because some keywords only take effect after another one, and for most repeated keywords the
+last occurrence wins.
 
-A configuration of ten thousand servers has the same few lines ten thousand times. So ``evaluate`` has two fast paths: for an
-argument that the keyword has parsed before, and for a block that is only appended to a list. Every other line goes through
-``_take``, which applies all rules, and would give the same result for those two.
+A configuration with ten thousand servers repeats the same few lines, so ``evaluate`` has two fast paths: one for an argument that
+the keyword has parsed before, and one for a block that is only appended to a list. Every other line goes through ``_take``, which
+applies all rules and would give the same result in these two cases.
 """
 
 from __future__ import annotations
@@ -24,16 +24,16 @@ from relevo.config.text.tree import Statement
 from relevo.config.text.unbalanced_braces import Grammar
 
 MAX_KNOWN: Final = 1024
-"""Values that a row remembers: names of servers are all different, and would fill the memory."""
+"""The size limit of a keyword's value cache: unique values such as server names would otherwise fill the memory."""
 
 
 def in_braces(declared: Block) -> Argument[Fields]:
-    """The lines of a block in braces, with the words before them."""
+    """An argument that is a block of keywords, with the words before its opening brace."""
     return Argument(partial(read, declared), f"{declared.syntax} {{ … }}".strip(), takes_block=True, block=declared)
 
 
 def grammar_of(declared: Block | None) -> Grammar:
-    """Return which keywords of a block have blocks, and so on inwards; ``None`` is a list of free lines."""
+    """Return, recursively, which keywords of a block open blocks; ``declared`` is ``None`` for a list of free-form lines."""
     rows = () if declared is None else declared.keywords
     return {row.name: grammar_of(row.argument.block) if row.argument.takes_block else None for row in rows}
 
@@ -51,18 +51,18 @@ def read(declared: Block, cursor: Cursor) -> Fields:
 
 
 def evaluate(statements: list[Statement], fields: Fields) -> None:
-    """Read every statement into ``fields``; one that is refused is left out, with its finding."""
+    """Evaluate every statement into ``fields``; an invalid statement is reported and ignored."""
     table, origin = fields.block.table, fields.origin
     for statement in statements:
         keyword = table.get(statement.keyword)
         if keyword is None:
-            if statement.keyword or statement.block is None:  # a brace without a keyword is reported already
+            if statement.keyword or statement.block is None:  # a brace without a keyword has already been reported
                 from relevo.config.language.suggestions import report_unknown  # most files have none
 
                 report_unknown(fields.block, statement, fields.findings)
             continue
         known, args = keyword.known, statement.args
-        if len(args) == 1 and args[0] in known and statement.block is None:  # `weight 1` again: no cursor is made
+        if len(args) == 1 and args[0] in known and statement.block is None:  # a repeated `weight 1` needs no cursor
             key = keyword.key
             fields[key], origin[key] = known[args[0]], statement
         elif keyword.listed:  # `real_server … { … }`: none of the rules of ``_take`` applies to it
@@ -80,7 +80,7 @@ def evaluate(statements: list[Statement], fields: Fields) -> None:
 
 
 def _take(keyword: Keyword[Any], statement: Statement, fields: Fields) -> None:
-    """Read a statement into ``fields``."""
+    """Evaluate one statement into ``fields``."""
     findings = fields.cursor.findings
     if keyword.note:
         hint = f"write '{keyword.alias_of}' instead" if keyword.alias_of else ""
@@ -88,37 +88,37 @@ def _take(keyword: Keyword[Any], statement: Statement, fields: Fields) -> None:
     if keyword.below is not None and not _stands_below(keyword, fields, statement):
         return
     if keyword.again is Again.JOIN and keyword.argument.block is not None and keyword.key in fields:
-        evaluate(statement.block or [], fields[keyword.key])  # a second block goes on where the first has ended
+        evaluate(statement.block or [], fields[keyword.key])  # a repeated block continues the first
         return
     usual = default_of(fields.block, keyword) if keyword.resets else None
     cursor = Cursor(statement, findings, "" if usual is None else f"{usual:g}")
     findings_before = findings.added
     try:
         value = keyword.argument.read(cursor)
-    except Rejected:  # the cursor has recorded why
+    except Rejected:  # the cursor has recorded the reason
         if not keyword.resets:
             return
         value = usual
     else:
         if cursor.position < len(statement.args) or (statement.block is not None and not keyword.argument.takes_block):
             _look_behind(keyword, cursor)
-    if keyword.standing is not Standing.WORKS:  # its argument was read all the same, so that a wrong one is reported
+    if keyword.standing is not Standing.WORKS:  # the argument was still parsed, so that an invalid one is reported
         _say_standing(keyword, cursor)
         return
     _store(fields, keyword, value, cursor)
-    # ``added`` counts the findings that are beyond the limit of a list too: a value with one has to be read again each time.
+    # Only cache values without a diagnostic. ``added`` also counts the diagnostics beyond the list's limit.
     if len(statement.args) == 1 and findings.added == findings_before:
         _remember(keyword, statement.args[0], value)
 
 
 def _remember(keyword: Keyword[Any], word: str, value: Any) -> None:
-    quotes = any(character in word for character in "'\"\\")  # mean something else if the word is in quotes itself
+    quotes = any(character in word for character in "'\"\\")  # their meaning depends on whether the word is quoted
     if type(word) is str and not quotes and len(keyword.known) < MAX_KNOWN and keyword.plain:
         keyword.known[word] = value
 
 
 def _store(fields: Fields, keyword: Keyword[Any], value: Any, cursor: Cursor) -> None:
-    """Keep a value by the keyword's rule for a second line, and note the line that counts: later findings point at it."""
+    """Store a value according to the keyword's repeat policy, and record its statement for later diagnostics."""
     key, again = keyword.key, keyword.again
     if again is Again.EACH:
         fields.setdefault(key, []).append(value)
@@ -129,7 +129,7 @@ def _store(fields: Fields, keyword: Keyword[Any], value: Any, cursor: Cursor) ->
     elif again is Again.JOIN:
         fields[key] = (*fields[key], *value)
     elif again is Again.FIRST:
-        message = f"'{keyword.name}' is given already: the first one counts, in keepalived too"
+        message = f"duplicate '{keyword.name}' is ignored: the first occurrence applies, as in keepalived"
         cursor.report(Severity.WARNING, message, "remove one of the two", word=0)
         return
     else:
@@ -137,21 +137,21 @@ def _store(fields: Fields, keyword: Keyword[Any], value: Any, cursor: Cursor) ->
     fields.origin[key] = cursor.statement
 
 
-# -- names behind the keyword of a block: ``vrrp_instance VI_1 { … }`` -------------------------------------------------
+# -- names after the keyword of a block: ``vrrp_instance VI_1 { … }`` -------------------------------------------------
 
 
 def read_name(cursor: Cursor, fields: Fields) -> None:
-    """Read the name; keepalived ignores what follows it."""
+    """Read the name; keepalived ignores any further words."""
     fields["name"] = cursor.word("a name")
     cursor.rest()
     fields.origin["name"] = cursor.statement
 
 
 def read_lone_name(cursor: Cursor, fields: Fields) -> None:
-    """Read the name of an instance or a group, of which keepalived leaves out the whole block if more words follow."""
+    """Read the name of an instance or a group. keepalived ignores the whole block if more words follow."""
     fields["name"] = cursor.word("a name")
     if cursor.more():
-        message = f"'{' '.join(cursor.rest())}' behind the name is ignored; keepalived leaves the whole block out"
+        message = f"'{' '.join(cursor.rest())}' after the name is ignored; keepalived would ignore the whole block"
         cursor.warn(message, "write one word, or quote the name", word=2)
     fields.origin["name"] = cursor.statement
 
@@ -161,16 +161,16 @@ def name_of(fields: Fields) -> str:
     return str(fields["name"])
 
 
-# -- findings ----------------------------------------------------------------------------------------------------------
+# -- diagnostics -------------------------------------------------------------------------------------------------------
 
 
 def _say_standing(keyword: Keyword[Any], cursor: Cursor) -> None:
-    """Say that a keyword has no effect, and why."""
+    """Report that a keyword has no effect, with the reason."""
     if keyword.standing is Standing.NO_EFFECT:
-        cursor.report(Severity.NOTE, f"'{keyword.name}' has no effect here: {keyword.why}", word=0)
+        cursor.report(Severity.NOTE, f"'{keyword.name}' has no effect in Relevo: {keyword.why}", word=0)
     else:
-        message = f"'{keyword.name}' comes with a later version: {keyword.why or 'it is ignored'}"
-        cursor.report(Severity.WARNING, message, "relevo.conf(5) has the standing of every keyword", word=0)
+        message = f"'{keyword.name}' is not implemented yet: {keyword.why or 'it is ignored'}"
+        cursor.report(Severity.WARNING, message, "see relevo.conf(5) for the support level of each keyword", word=0)
 
 
 def _stands_below(keyword: Keyword[Any], fields: Fields, statement: Statement) -> bool:
@@ -180,17 +180,17 @@ def _stands_below(keyword: Keyword[Any], fields: Fields, statement: Statement) -
     if other in fields and value in ("", fields[other]):
         return True
     needed = f"{other} {value}".strip()
-    message = f"'{keyword.name}' counts only below '{needed}': ignored, in keepalived too"
+    message = f"'{keyword.name}' is ignored because it must come after '{needed}', as in keepalived"
     fields.findings.add(Severity.WARNING, statement.place(), message, "move or remove the line", keyword.name)
     return False
 
 
 def _look_behind(keyword: Keyword[Any], cursor: Cursor) -> None:
-    """Report words and blocks that the keyword did not read: keepalived ignores them without a message."""
+    """Report words and blocks that the keyword did not read: keepalived silently ignores them."""
     statement, findings = cursor.statement, cursor.findings
     if cursor.position < len(statement.args):
         word = statement.args[cursor.position]
-        ignored = "what follows the secret" if keyword.secret else f"'{word}' and what follows"
+        ignored = "the text after the secret" if keyword.secret else f"the text from '{word}' onwards"
         place = statement.place(cursor.position + 1)
         findings.add(Severity.NOTE, place, f"{ignored} on this line is ignored", "", keyword.name)
     if statement.block is not None and not keyword.argument.takes_block:

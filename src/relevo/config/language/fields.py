@@ -1,14 +1,14 @@
-"""``Fields``: the values that one block of a file has set, and the statements that have set them.
+"""``Fields``: the values that are set in one block of a file, and the statements that set them.
 
-``reading`` fills a ``Fields`` for each block. The assembly then tells it which blocks stand around it, and reads values or whole
-models from it::
+``evaluate`` fills a ``Fields`` for each block. The model builder then links it to its enclosing blocks, and reads single values
+or whole models from it::
 
     check.above = server.above.with_heritage(server)
-    check.given(RETRY)        # what is written in this block, else None
-    check.effective(RETRY)    # the same, else the inherited value, else the default
+    check.given(RETRY)        # the value set in this block, else None
+    check.effective(RETRY)    # the value set in this block, else the inherited value, else the default
     check.into(TcpCheck)      # a model with the effective value of each keyword
 
-What the assembly finds wrong with a value it passes to ``report``, which points at the line that has set the value.
+The model builder reports invalid values through ``report``, which points at the line that set the value.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ S = TypeVar("S", bound=msgspec.Struct)
 
 
 class Fields(BlockValues):
-    """The values written in one block, by ``Keyword.key``. ``block`` declares its keywords; ``cursor`` stands on its head."""
+    """The values set in one block, by ``Keyword.key``. ``block`` declares its keywords; ``cursor`` is at its first line."""
 
     __slots__ = ("above", "cursor", "origin")
 
@@ -45,20 +45,20 @@ class Fields(BlockValues):
         """Show only the kind of block: the values may be secrets, and tracebacks may be logged."""
         return f"<{self.block.name}>"
 
-    # -- findings ----------------------------------------------------------------------------------------------
+    # -- diagnostics -------------------------------------------------------------------------------------------
 
     @property
     def findings(self) -> Findings:
-        """The findings of the whole compilation."""
+        """The diagnostics of the whole compilation."""
         return self.cursor.findings
 
     def report(self, severity: Severity, keyword: str, message: str, hint: str = "") -> None:
-        """Record a finding at the statement that has set ``keyword``, or else at the head of the block."""
+        """Record a diagnostic at the statement that set ``keyword``, or else at the first line of the block."""
         statement, word = self.located(keyword)
         self.findings.add(severity, statement.place(word), message, hint, statement.keyword)
 
     def located(self, keyword: str) -> tuple[Statement, int]:
-        """Return the statement that has set ``keyword`` and the index of its value; the head of the block if none has."""
+        """Return the statement that set ``keyword`` and the index of its value; the block's first line if it is not set."""
         statement = self.origin.get(keyword)
         if statement is None:
             return self.cursor.statement, 0

@@ -1,4 +1,4 @@
-"""Finds the values that a block inherits from the blocks around it.
+"""Finds the values that a block inherits from its enclosing blocks.
 
 In this configuration::
 
@@ -12,9 +12,9 @@ In this configuration::
 
 the check inherits ``retry`` from the virtual server and ``log_all_failures`` from ``global_defs``, because the declaration of
 each keyword lists its sources in ``Keyword.inherits``. ``global_defs`` may come last in a file, so nothing is inherited during
-parsing: the assembly gives each block its ``Outer`` afterwards.
+parsing: the model builder gives each block its ``Outer`` afterwards.
 
-Thousands of servers inherit the same values, so two things are computed only once. A ``Plan`` says where the fields of a model
+Thousands of servers inherit the same values, so two things are computed only once. A ``Plan`` lists where the fields of a model
 come from, and depends on the declarations alone. An ``Outer`` caches the values that it has looked up for each plan.
 """
 
@@ -60,7 +60,7 @@ class Outer(msgspec.Struct, eq=False):
         return self if inheritable(fields.block.name).isdisjoint(fields) else self.with_block(fields)
 
     def serves(self, sibling: BlockValues) -> bool:
-        """Whether ``sibling`` hands down the same values as the nearest block, so that its inner blocks can use this object."""
+        """Whether ``sibling`` has the same inheritable values as the nearest block, so that its inner blocks can share this."""
         nearest = self.nearest
         if nearest is None or nearest.block is not sibling.block:
             return False
@@ -77,7 +77,7 @@ class Outer(msgspec.Struct, eq=False):
         return default
 
     def inherited(self, plan: Plan) -> Inherited:
-        """Return the values that a model inherits from these blocks, and the defaults that the model lacks."""
+        """Return the values that a model inherits from these blocks, and the defaults that the model does not declare."""
         inherited = self.by_plan.get(plan)
         if inherited is None:
             inherited = self.by_plan[plan] = self._look_up(plan)
@@ -99,7 +99,7 @@ NO_BLOCKS: Final = Outer()
 
 
 class Inherited(msgspec.Struct, eq=False):
-    """The ``values`` that a model inherits, by field. ``shared`` caches what ``Fields.shared`` has built of them."""
+    """The ``values`` that a model inherits, by field. ``shared`` caches the result of ``Fields.shared``."""
 
     values: dict[str, Any]
     shared: Any = None
@@ -134,7 +134,7 @@ def plan_of(block: Block, model: type[msgspec.Struct]) -> Plan:
     """Return the plan for ``model``, one of ``block.models``."""
     plan = Plan()
     for row in block.keywords:
-        if row.key == row.name and block.model_of(row) is model:  # an alias stores its value under the key of another row
+        if row.key == row.name and block.model_of(row) is model:  # an alias stores its value under another keyword's key
             _add_row(plan, model, block, row)
     return plan
 

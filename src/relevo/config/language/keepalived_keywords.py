@@ -1,7 +1,7 @@
-"""Every keyword of keepalived, by block, with the release in which the block got it.
+"""Every keyword of keepalived, by block, with the release that added it to that block.
 
-The table dates a file, and distinguishes keywords that Relevo does not support from keywords that keepalived does not have.
-It comes from keepalived's parser at each release; the change log dates the keywords of the first tagged releases.
+The table is used to date a file, and to distinguish keywords that Relevo does not support from keywords that keepalived does not
+have. It was extracted from keepalived's parser at each release; the change log dates the keywords of the first tagged releases.
 """
 
 from __future__ import annotations
@@ -297,14 +297,14 @@ KEEPALIVED_KEYWORDS: Final = {
 """Block → keyword → keepalived release that first had it there; the block ``""`` is the top level."""
 
 REMOVED: Final = {
-    "nat_mask": "keepalived dropped it in 1.2.19, and it never had an effect on a modern kernel",
-    "plugin_dir": "keepalived dropped it in 1.2.19",
-    "CI-LINUX": "keepalived dropped it in 1.1.4",
-    "real_group": "keepalived dropped it in 1.0.0",
-    "real_server_group": "keepalived dropped it in 1.0.0",
-    "sync_instance": "keepalived dropped it in 0.5.9; use a vrrp_sync_group",
+    "nat_mask": "it was removed in keepalived 1.2.19, and it never had an effect on a modern kernel",
+    "plugin_dir": "it was removed in keepalived 1.2.19",
+    "CI-LINUX": "it was removed in keepalived 1.1.4",
+    "real_group": "it was removed in keepalived 1.0.0",
+    "real_server_group": "it was removed in keepalived 1.0.0",
+    "sync_instance": "it was removed in keepalived 0.5.9; use a vrrp_sync_group",
 }
-"""Keywords that old files still carry → why they do nothing."""
+"""Removed keywords that still occur in old files, with the reason why they have no effect."""
 
 _FORGIVEN: Final = """
     router_id default_interface notification_email_from smtp_helo_name lvs_sync_daemon lvs_timeouts reload_time_file
@@ -318,12 +318,12 @@ _FORGIVEN: Final = """
     helo_name payload
 """
 FORGIVEN: Final = frozenset(_FORGIVEN.split())
-"""Keywords whose line keepalived ignores if its value is missing, as a template with an empty variable writes it.
+"""Keywords whose line keepalived ignores if the value is missing, as happens with an empty template variable.
 
-It forgives some more, without which a script would run as root, a daemon in the wrong namespace, or a block be lost.
+keepalived tolerates a few more, but ignoring those would run a script as root, use the wrong namespace, or drop a block.
 """
 
 
 def known(block: str, word: str) -> str:
-    """Return the release in which keepalived got ``word`` in ``block``; empty if it has no such keyword there."""
+    """Return the keepalived release that added ``word`` to ``block``; empty if keepalived has no such keyword there."""
     return KEEPALIVED_KEYWORDS.get(block, {}).get(word, "")

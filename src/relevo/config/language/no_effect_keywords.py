@@ -1,4 +1,4 @@
-"""Keywords of keepalived that are read and checked, and have no effect: not needed here, or not yet.
+"""keepalived keywords that are parsed and validated but have no effect, because they are unnecessary or not implemented.
 
 ::
 
@@ -9,7 +9,7 @@
         }
     }
 
-A file that uses one gets a finding with the reason. A keyword that gets an effect moves to the folder of its concern.
+Each use gets a diagnostic with the reason. When a keyword is implemented, it moves to the package of its feature.
 """
 
 from __future__ import annotations
@@ -44,64 +44,91 @@ BUFFER: Final = integer(1, 2**31 - 1, "a size", "bytes")
 
 
 def unneeded(name: str, argument: Argument[Any], help_text: str, why: str) -> Keyword[Any]:
-    """Return the row of a keyword that nothing needs here, for the reason ``why``."""
+    """Declare a keyword that Relevo does not need; ``why`` gives the reason."""
     return Keyword(name, argument, help_text, standing=Standing.NO_EFFECT, why=why)
 
 
 def later(name: str, argument: Argument[Any], help_text: str, why: str = "") -> Keyword[Any]:
-    """Return the row of a keyword whose effect is missing; ``why`` says what happens instead."""
+    """Declare a keyword that is not implemented yet; ``why`` describes the behaviour without it."""
     return Keyword(name, argument, help_text, standing=Standing.LATER, why=why)
 
 
 # -- global_defs -----------------------------------------------------------------------------------------------------
 
-_SNMP: Final = "there is no SNMP agent; relevo status -j has every state and counter"
-_DBUS: Final = "there is no D-Bus interface; use relevo status -j and notify scripts"
-_BUFFERS: Final = "what the kernel could not report is read again"
-_FIREWALL: Final = "no_accept uses nftables"
-_BFD: Final = "BFD runs in the VRRP process: the settings of that count"
-_TABLES: Final = "the names are read where this system's iproute2 has them"
+_SNMP: Final = "there is no SNMP agent; 'relevo status -j' prints all states and counters"
+_DBUS: Final = "there is no D-Bus interface; use 'relevo status -j' and notify scripts"
+_BUFFERS: Final = "if kernel events are lost, the kernel's state is read again"
+_FIREWALL: Final = "no_accept is implemented with Relevo's own nftables rules"
+_BFD: Final = "BFD runs in the VRRP process, so the settings of that process apply"
+_TABLES: Final = "routing table names are read from the standard iproute2 directories"
+_RX_BUFFERS: Final = "the VRRP process reads each socket as soon as packets arrive"
+_NO_MARKS: Final = "each address of a group is a separate service, so no firewall marks are needed"
 
 SNMP: Final = (
     *(
-        unneeded(name, flag(), "part of the SNMP MIB", _SNMP)
-        for name in (
-            "enable_snmp_vrrp", "enable_snmp_keepalived", "enable_snmp_checker", "enable_snmp_rfc", "enable_snmp_rfcv2",
-            "enable_snmp_rfcv3", "enable_traps",
+        unneeded(name, flag(), f"enables {feature}", _SNMP)
+        for name, feature in (
+            ("enable_snmp_vrrp", "keepalived's SNMP MIB for VRRP"),
+            ("enable_snmp_keepalived", "keepalived's SNMP MIB for VRRP (deprecated name of enable_snmp_vrrp)"),
+            ("enable_snmp_checker", "keepalived's SNMP MIB for virtual servers and health checks"),
+            ("enable_snmp_rfc", "the SNMP MIBs for VRRPv2 (RFC 2787) and VRRPv3 (RFC 6527)"),
+            ("enable_snmp_rfcv2", "the SNMP MIB for VRRPv2 (RFC 2787)"),
+            ("enable_snmp_rfcv3", "the SNMP MIB for VRRPv3 (RFC 6527)"),
+            ("enable_traps", "SNMP traps"),
         )
     ),
     unneeded("snmp_socket", text("an address"), "address of the SNMP master agent", _SNMP),
-    unneeded("snmp_vs_stats_update_interval", seconds(0, 30, "an interval"), "how long SNMP counters are kept", _SNMP),
-    unneeded("snmp_rs_stats_update_interval", seconds(0, 30, "an interval"), "how long SNMP counters are kept", _SNMP),
+    unneeded("snmp_vs_stats_update_interval", seconds(0, 30, "an interval"), "how long SNMP caches virtual server statistics", _SNMP),
+    unneeded("snmp_rs_stats_update_interval", seconds(0, 30, "an interval"), "how long SNMP caches real server statistics", _SNMP),
 )  # fmt: skip
 DBUS: Final = (
-    unneeded("enable_dbus", flag(), "D-Bus interface", _DBUS),
+    unneeded("enable_dbus", flag(), "enables the D-Bus interface", _DBUS),
     unneeded("dbus_service_name", text("a name"), "name of the D-Bus service", _DBUS),
-    unneeded("dbus_no_interface_name", text("a name"), "D-Bus name of an instance without interface", _DBUS),
+    unneeded(
+        "dbus_no_interface_name", text("a name"), "interface name to use on D-Bus for an instance that has no interface", _DBUS
+    ),
 )
 BUFFERS: Final = tuple(
-    unneeded(f"{name}{force}", boolean() if force else BUFFER, "buffer of a socket for kernel events", _BUFFERS)
-    for name in (
-        "vrrp_netlink_cmd_rcv_bufs", "vrrp_netlink_monitor_rcv_bufs", "lvs_netlink_cmd_rcv_bufs", "lvs_netlink_monitor_rcv_bufs",
-        "process_monitor_rcv_bufs",
+    unneeded(f"{name}{force}", boolean() if force else BUFFER, f"{effect} {socket}", _BUFFERS)
+    for name, socket in (
+        ("vrrp_netlink_cmd_rcv_bufs", "the VRRP process's netlink command socket"),
+        ("vrrp_netlink_monitor_rcv_bufs", "the VRRP process's netlink monitor socket"),
+        ("lvs_netlink_cmd_rcv_bufs", "the checker process's netlink command socket"),
+        ("lvs_netlink_monitor_rcv_bufs", "the checker process's netlink monitor socket"),
+        ("process_monitor_rcv_bufs", "the socket that monitors tracked processes"),
     )
-    for force in ("", "_force")
+    for force, effect in (("", "receive buffer size of"), ("_force", "lets the receive buffer exceed net.core.rmem_max for"))
 )  # fmt: skip
 FIREWALL: Final = (
-    unneeded("vrrp_iptables", WORDS, "chains of iptables", _FIREWALL),
-    unneeded("vrrp_ipsets", WORDS, "names of ipsets", _FIREWALL),
-    unneeded("nftables_ifindex", flag(), "match interfaces by index", _FIREWALL),
-    unneeded("nftables_ipvs", WORDS, "a firewall mark for each group of virtual servers", "each address is a service of its own"),
-    unneeded("nftables_ipvs_priority", integer(-(2**31), 2**31 - 1, "a priority"), "priority of those chains", "there are none"),
-    unneeded("nftables_ipvs_start_fwmark", integer(1, 2**32 - 1, "a mark"), "first of those marks", "there are none"),
+    unneeded("vrrp_iptables", WORDS, "names of the iptables chains that block traffic to VIPs under no_accept", _FIREWALL),
+    unneeded("vrrp_ipsets", WORDS, "names of the ipsets that hold the VIPs blocked by no_accept", _FIREWALL),
+    unneeded("nftables_ifindex", flag(), "matches interfaces by index instead of by name in nftables rules", _FIREWALL),
+    unneeded("nftables_ipvs", WORDS, "uses nftables to set a firewall mark for each virtual server group", _NO_MARKS),
+    unneeded(
+        "nftables_ipvs_priority",
+        integer(-(2**31), 2**31 - 1, "a priority"),
+        "priority of the nftables chains that mark virtual server groups",
+        _NO_MARKS,
+    ),
+    unneeded(
+        "nftables_ipvs_start_fwmark",
+        integer(1, 2**32 - 1, "a mark"),
+        "first firewall mark that is assigned to virtual server groups",
+        _NO_MARKS,
+    ),
 )
 BFD_PROCESS: Final = (
-    unneeded("bfd_cpu_affinity", SOME, "processors of the BFD process", _BFD),
-    unneeded("bfd_no_swap", flag(), "lock the memory of the BFD process", _BFD),
+    unneeded("bfd_cpu_affinity", SOME, "CPUs on which the BFD process may run", _BFD),
+    unneeded("bfd_no_swap", flag(), "locks the memory of the BFD process, so that it is not swapped out", _BFD),
     unneeded("bfd_priority", integer(-20, 19, "a nice value"), "nice value of the BFD process", _BFD),
     unneeded("bfd_process_name", text("a name"), "name of the BFD process", _BFD),
     unneeded("bfd_rlimit_rttime", integer(1, 2**32 - 1, "a time"), "CPU time limit of the BFD process", _BFD),
-    unneeded("bfd_rlimit_rtime", integer(1, 2**32 - 1, "a time"), "old spelling of bfd_rlimit_rttime", _BFD),
+    unneeded(
+        "bfd_rlimit_rtime",
+        integer(1, 2**32 - 1, "a time"),
+        "CPU time limit of the BFD process (deprecated spelling of bfd_rlimit_rttime)",
+        _BFD,
+    ),
     unneeded("bfd_rt_priority", integer(1, 99, "a real-time priority"), "real-time priority of the BFD process", _BFD),
 )
 GLOBALS: Final[tuple[Keyword[Any], ...]] = (
@@ -110,48 +137,61 @@ GLOBALS: Final[tuple[Keyword[Any], ...]] = (
     *BUFFERS,
     *FIREWALL,
     *BFD_PROCESS,
-    unneeded("config_save_dir", text("a folder"), "where to keep configurations of reloads", "the log names every finding of a reload"),
-    unneeded("tmp_config_directory", text("a folder"), "where the shared copy of the configuration is", "it is kept in memory"),
-    unneeded("use_symlink_paths", boolean(), "run scripts by the path as written", "scripts always run by that path"),
-    unneeded("vrrp_rx_bufs_policy", SOME, "receive buffers of VRRP sockets", "the director reads each socket at once"),
-    unneeded("vrrp_rx_bufs_multiplier", integer(1, 2**31 - 1, "a factor"), "receive buffers of VRRP sockets", "the director reads each socket at once"),
-    unneeded("data_use_instance", boolean(), "instance in the names of dump files", "dumps are in the run directory of their daemon"),
-    unneeded("json_version", integer(1, 2, "a version"), "shape of the JSON dump", "the dump is what relevo status -j prints"),
-    unneeded("reload_check_config", WORDS, "check the file before a reload", "a bad file is always refused, and nothing changes"),
-    unneeded("iproute_etc_dir", text("a folder"), "where names of routing tables are", _TABLES),
-    unneeded("iproute_usr_dir", text("a folder"), "where names of routing tables are", _TABLES),
-    unneeded("include_check", WORDS, "include problems are errors", "every include that fails is reported"),
+    unneeded("config_save_dir", text("a directory"), "directory in which the configuration is saved at each reload, for debugging", "every error and warning of a reload is logged"),
+    unneeded("tmp_config_directory", text("a directory"), "directory for the temporary copy of the configuration that the processes share", "the configuration is kept in memory"),
+    unneeded("use_symlink_paths", boolean(), "runs scripts by their configured path, without resolving symlinks", "scripts always run by their configured path"),
+    unneeded("vrrp_rx_bufs_policy", SOME, "how the receive buffer size of VRRP sockets is calculated", _RX_BUFFERS),
+    unneeded("vrrp_rx_bufs_multiplier", integer(1, 2**31 - 1, "a factor"), "multiplier for the receive buffer size of VRRP sockets", _RX_BUFFERS),
+    unneeded("data_use_instance", boolean(), "adds the daemon's instance name to the names of dump files", "each daemon writes dumps to its own run directory"),
+    unneeded("json_version", integer(1, 2, "a version"), "format version of the JSON dump", "the JSON dump always has the format of 'relevo status -j'"),
+    unneeded("reload_check_config", WORDS, "validates the configuration before a reload", "a reload always rejects an invalid file and keeps the running configuration"),
+    unneeded("iproute_etc_dir", text("a directory"), "directory with the local iproute2 name files, such as rt_tables", _TABLES),
+    unneeded("iproute_usr_dir", text("a directory"), "directory with the distribution's iproute2 name files, such as rt_tables", _TABLES),
+    unneeded("include_check", WORDS, "selects which include failures are fatal", "every failed include is reported"),
 )  # fmt: skip
 
 # -- outside any block -----------------------------------------------------------------------------------------------
 
 
 _TRACK_GROUP: Final = Block(
-    "track_group", (Keyword("group", LINES, "instances that follow the addresses"),), header=read_name, syntax="NAME"
+    "track_group",
+    (Keyword("group", LINES, "VRRP instances whose master state controls the restoring of the group's static addresses"),),
+    header=read_name,
+    syntax="NAME",
 )
 
-_LINKBEAT: Final = "the kernel reports carriers by itself"
+_LINKBEAT: Final = "the kernel reports link state changes, so polling is not needed"
 ROOT_ROWS: Final[tuple[Keyword[Any], ...]] = (
-    unneeded("linkbeat_use_polling", flag(), "poll the state of links", _LINKBEAT),
-    unneeded("linkbeat_interfaces", LINES, "links whose state is polled", _LINKBEAT),
-    unneeded("namespace_with_ipsets", flag(), "ipsets in a network namespace", _FIREWALL),
-    unneeded("track_group", in_braces(_TRACK_GROUP), "instances that follow static addresses", "what another program removes is put back at once"),
-    later("net_namespace_ipvs", WORDS, "network namespace of IPVS", "virtual servers are where the daemon is (net_namespace)"),
+    unneeded("linkbeat_use_polling", flag(), "polls the link state of interfaces instead of using netlink events", _LINKBEAT),
+    unneeded("linkbeat_interfaces", LINES, "interfaces whose link state is polled", _LINKBEAT),
+    unneeded("namespace_with_ipsets", flag(), "allows the use of ipsets in a network namespace", _FIREWALL),
+    unneeded("track_group", in_braces(_TRACK_GROUP), "VRRP instances that track static addresses, routes and rules", "static addresses, routes and rules are restored immediately if another program removes them"),
+    later("net_namespace_ipvs", WORDS, "network namespace for the IPVS virtual servers", "virtual servers are created in the daemon's namespace (net_namespace)"),
 )  # fmt: skip
 
 
 # -- vrrp_instance and vrrp_sync_group -------------------------------------------------------------------------------
 
 INSTANCE_ROWS: Final[tuple[Keyword[Any], ...]] = (
-    unneeded("debug", WORDS, "never had an effect in keepalived either", "it never had one in keepalived either"),
-    unneeded("kernel_rx_buf_size", BUFFER, "receive buffer", "the director reads each socket at once"),
-    unneeded("linkbeat_use_polling", flag(), "poll the state of the link", _LINKBEAT),
+    unneeded("debug", WORDS, "debug level of the instance", "keepalived ignores it too"),
+    unneeded("kernel_rx_buf_size", BUFFER, "receive buffer size of the instance's VRRP socket", _RX_BUFFERS),
+    unneeded(
+        "linkbeat_use_polling",
+        flag(),
+        "polls the link state of the instance's interface instead of using netlink events",
+        _LINKBEAT,
+    ),
 )
 
 # -- virtual_server and real_server ----------------------------------------------------------------------------------
 
 SERVICE_ROWS: Final[tuple[Keyword[Any], ...]] = (
-    unneeded("hashed", flag(), "not documented", "it has none in keepalived either"),
-    unneeded("snmp_name", text("a name"), "name in the SNMP MIB", _SNMP),
-    unneeded("persistence_engine", text("a name"), "persistence by SIP call", "a client keeps its server by its address"),
+    unneeded("hashed", flag(), "undocumented keepalived flag for the IPVS service", "it has no effect in keepalived either"),
+    unneeded("snmp_name", text("a name"), "name under which SNMP reports the server", _SNMP),
+    unneeded(
+        "persistence_engine",
+        text("a name"),
+        "IPVS persistence engine, such as sip for persistence by SIP Call-ID",
+        "persistence is always based on the client address",
+    ),
 )

@@ -1,15 +1,4 @@
-"""What every keyword takes and means, from its row: for the reference page, completion, and ``relevo explain``.
-
-::
-
-    $ relevo explain quorum_max
-    quorum_max N
-      where     in vrrp_track_process
-      means     processes that are allowed; 0: none may run
-      takes     0..65535
-      default   no limit
-      since     keepalived 2.0.16
-"""
+"""Builds the reference entry of every keyword from its declaration, for the reference page, completion and ``relevo explain``."""
 
 from __future__ import annotations
 
@@ -26,18 +15,18 @@ from relevo.config.language.registry import BLOCKS, OURS, Again, Block, Keyword,
 from relevo.config.root import ROOT
 
 REPEATED: Final = {
-    (Again.FIRST, False): "; the first one counts",
-    (Again.FIRST, True): "; the first one counts",
-    (Again.JOIN, False): "; several add up",
-    (Again.JOIN, True): "; several are one",
+    (Again.FIRST, False): "; if repeated, the first occurrence applies",
+    (Again.FIRST, True): "; if repeated, the first block applies",
+    (Again.JOIN, False): "; may be repeated, and the values are combined",
+    (Again.JOIN, True): "; may be repeated, and the blocks are merged",
 }
-"""Added to the meaning of a keyword, by what happens when it is repeated and whether it takes a block."""
+"""The suffix for a keyword's description, by its repeat policy and whether it takes a block."""
 HOLE: Final = re.compile(r"\{(?P<row>[a-z_]+\.[a-z_]+)?\}")
-"""Where a default stands in a text: ``{}`` is that of the keyword itself, ``{block.keyword}`` that of another one."""
+"""A placeholder in a text: ``{}`` for the keyword's own default, ``{block.keyword}`` for another keyword's."""
 
 
 class Entry(msgspec.Struct, frozen=True):
-    """A keyword of a block, in the words that an operator reads. A text that does not apply is empty."""
+    """The reference entry of a keyword in one block. Fields that do not apply are empty."""
 
     block: str
     keyword: str
@@ -45,12 +34,12 @@ class Entry(msgspec.Struct, frozen=True):
     unit: str
     limits: str
     default: str
-    since: str  # the release of keepalived that first has it there
-    ours: bool  # whether it is Relevo's own
+    since: str  # the keepalived release that added it to this block
+    ours: bool  # whether it is a Relevo extension
     meaning: str
-    instead: str  # the keyword to write, if this is a former name or a misspelling
+    instead: str  # the preferred keyword, if this is a deprecated name or a misspelling
     standing: Standing
-    why: str  # why it does not work, if its standing says so
+    why: str  # the reason, if the keyword has no effect
 
 
 def blocks() -> Iterator[Block]:
@@ -99,29 +88,29 @@ def similar(word: str) -> list[str]:
 
 
 def _default(block: Block, keyword: Keyword[Any]) -> str:
-    """Return the default of a keyword: where it is inherited from, then its value or what a missing value means."""
-    texts = [f"that of `{source}`" for source in keyword.inherits]
+    """Describe the default of a keyword: the keywords that it inherits from, then its own default."""
+    texts = [f"the value of `{source}`" for source in keyword.inherits]
     if keyword.standing is Standing.WORKS and not (keyword.sets or keyword.alias_of):
         texts.append(_value(block, keyword))
     return ", else ".join(filter(None, texts))
 
 
 def _value(block: Block, keyword: Keyword[Any]) -> str:
-    """Return the default in words: the value as a file would have it, or the row's ``default_text``."""
+    """Return the default as it would be written in a file, or the keyword's ``default_text``."""
     value = default_of(block, keyword)
     written = "" if value is None else keyword.argument.written(value)
-    # A global keyword without a text of its own borrows that of the keywords which inherit from it, if they all have the same.
+    # A global keyword without a default text uses that of its inheritors, if they all have the same.
     of_heirs = {row.default_text for _, row in heirs(block, keyword)} - {""}
     text = keyword.default_text or (of_heirs.pop() if len(of_heirs) == 1 else "")
     if HOLE.search(text):
         return HOLE.sub(lambda hole: _value(*_named(hole["row"])) if hole["row"] else written, text)
     if value and written:
         return written
-    return text or written  # of 0, "off" or nothing, the text says what that means
+    return text or written  # for 0, "off" or no value, the text explains the meaning
 
 
 def _named(name: str) -> tuple[Block, Keyword[Any]]:
-    """Return the row of ``block.keyword``, with its block."""
+    """Resolve ``block.keyword`` to its block and its keyword declaration."""
     block_name, _, keyword = name.partition(".")
     block = BLOCKS[block_name]
     return block, block.table[keyword]

@@ -8,13 +8,13 @@ An administrator writes::
 
 and a ``keywords.py`` declares both words::
 
-    PRIORITY = Keyword("priority", integer(1, 255, "a priority"), "the highest becomes master")
+    PRIORITY = Keyword("priority", integer(1, 255, "a priority"), "the node with the highest priority becomes master")
     VRRP_INSTANCE = Block("vrrp_instance", (PRIORITY, …), (VrrpInstance,), header=read_name, syntax="NAME")
     INSTANCES = Keyword("vrrp_instance", in_braces(VRRP_INSTANCE), "a virtual router", again=Again.EACH)
 
-Everything else is derived from these declarations. ``reading`` parses lines into values, ``fields`` picks the value that
+Everything else is derived from these declarations. ``evaluate`` parses lines into values, ``fields`` picks the value that
 applies, and the reference page, ``relevo explain``, completion and "did you mean" are generated from them. To add a keyword,
-declare it in its block and use it in a file of ``tests/corpus``: a test fails for a keyword that the corpus lacks.
+declare it in its block and use it in a file of ``tests/corpus``: a test fails if the corpus does not use a keyword.
 """
 
 from __future__ import annotations
@@ -35,9 +35,9 @@ T = TypeVar("T")
 OURS: Final = "Relevo"
 """``since`` of a keyword that keepalived does not have."""
 ASSEMBLED: Final = "assembled"
-"""``target`` of a keyword that the assembly must read itself, although the model has a field of the same name."""
+"""``target`` of a keyword that the model builder must read itself, although the model has a field of the same name."""
 BLOCKS: Final[dict[str, Block]] = {}
-"""Every block by name. It resolves ``inherits``, and tells in which block a misplaced keyword belongs."""
+"""Every block by name. It is used to resolve ``inherits``, and to find the block in which a misplaced keyword belongs."""
 
 
 class Again(enum.Enum):
@@ -50,11 +50,11 @@ class Again(enum.Enum):
     JOIN = enum.auto()
     """Lists are concatenated, and blocks are merged."""
     EACH = enum.auto()
-    """Every occurrence is a value of its own, as with ``real_server``."""
+    """Every occurrence is a separate value, as with ``real_server``."""
 
 
 class Standing(enum.Enum):
-    """How far Relevo supports a keyword of keepalived."""
+    """Relevo's level of support for a keepalived keyword."""
 
     WORKS = "works"
     NO_EFFECT = "accepted, no effect here"
@@ -73,12 +73,13 @@ class Keyword(msgspec.Struct, Generic[T], frozen=True):
     """Its description on the reference page."""
     target: str = ""
     """The field of the model that receives the value; by default the field with the keyword's name. If the model has no such
-    field, the assembly reads the value."""
+    field, the model builder reads the value."""
     default: T | None = None
     """The value when the keyword is absent, if neither the model nor an inherited keyword has a default: see ``defaults``."""
     default_text: str = ""
-    """The default in words, such as "that of the interface". Write no number here: ``{}`` is replaced by the default, and
-    ``{real_server.weight}`` by the default of another keyword."""
+    """The default in words, such as "the interface's address". Write no number here: ``{}`` is replaced by the default, and
+    ``{real_server.weight}`` by the default of another keyword.
+    """
     inherits: tuple[str, ...] = ()
     """The keywords whose value applies when this one is absent, as ``block.keyword``, the nearest first."""
     again: Again = Again.LAST
@@ -88,11 +89,11 @@ class Keyword(msgspec.Struct, Generic[T], frozen=True):
     sets: str = ""
     """Another keyword of the block whose value this one sets, as ``nopreempt`` sets ``preempt``."""
     alias_of: str = ""
-    """The keyword for which this is a former name or a known misspelling."""
+    """The keyword for which this is a deprecated name or a known misspelling."""
     note: str = ""
-    """A warning that every use of the keyword gets."""
+    """A warning that is reported for every use of the keyword."""
     since: str = ""
-    """``OURS`` for a keyword that keepalived lacks."""
+    """``OURS`` for a keyword that keepalived does not have."""
     below: tuple[str, str] | None = None
     """A keyword that must come earlier in the block, and its value (empty for any): keepalived reads from top to bottom."""
     merge: Callable[[T, T, Cursor], T] | None = None
@@ -121,7 +122,7 @@ class Keyword(msgspec.Struct, Generic[T], frozen=True):
 
     @property
     def _is_unconditional(self) -> bool:
-        """Whether using the keyword needs no warning, and no look at the lines before."""
+        """Whether the keyword never causes a warning and does not depend on earlier lines."""
         return not self.note and self.below is None and self.standing is Standing.WORKS
 
     @property
@@ -164,6 +165,6 @@ class Block(msgspec.Struct, frozen=True, eq=False):
                 raise AssertionError(f"{self.name}.{keyword.name}: no model of the block has a field '{keyword.target}'")
 
     def model_of(self, keyword: Keyword[Any]) -> type[msgspec.Struct] | None:
-        """Return the model that receives a keyword's value; ``None`` if the assembly reads the value itself."""
+        """Return the model that receives a keyword's value; ``None`` if the model builder reads the value itself."""
         name = keyword.target or keyword.name
         return next((model for model in self.models if name in model.__struct_fields__), None)

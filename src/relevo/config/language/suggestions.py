@@ -1,6 +1,6 @@
-"""What was probably meant by a keyword that its block does not have.
+"""Reports a keyword that its block does not have, and suggests the intended one.
 
-In the order of certainty: a keyword that keepalived has dropped, an old spelling, a keyword of another block, and a similar word.
+In order of certainty: a keyword removed from keepalived, an old spelling, a keyword of another block, and a similar word.
 """
 
 from __future__ import annotations
@@ -14,15 +14,16 @@ from relevo.config.text.diagnostics import Findings, Severity
 from relevo.config.text.tree import Statement
 
 MAX_GUESSES: Final = 500
-"""Findings after which "did you mean" stops: a guess costs a millisecond, and such a file is no configuration."""
+"""Stop "did you mean" after this many diagnostics: each guess takes 1 ms, and such a file is not a configuration."""
 
 _OTHER_FILES: Final = {
     **dict.fromkeys(
-        ("frontend", "backend", "listen", "defaults"), "this seems to be HAProxy's file: Relevo reads keepalived.conf"
+        ("frontend", "backend", "listen", "defaults"),
+        "this looks like an HAProxy configuration; Relevo uses the keepalived.conf format",
     ),
-    **dict.fromkeys(("-A", "-a", "ipvsadm"), "this seems to be a table of ipvsadm -S: relevo ipvsadm -R reads that"),
+    **dict.fromkeys(("-A", "-a", "ipvsadm"), "this looks like the output of 'ipvsadm -S'; load it with 'relevo ipvsadm -R'"),
 }
-"""Words outside any block by which the file of another program is known."""
+"""Top-level words that identify another program's file format, with the hint for each."""
 
 
 def report_unknown(block: Block, statement: Statement, findings: Findings) -> None:
@@ -49,7 +50,7 @@ def report_unknown(block: Block, statement: Statement, findings: Findings) -> No
 
 
 def _homes(word: str) -> dict[str, Keyword[Any]]:
-    """Return the blocks that have a keyword, with its row there."""
+    """Return the blocks that have a keyword, each with its declaration."""
     return {name: block.table[word] for name, block in BLOCKS.items() if word in block.table}
 
 
@@ -58,7 +59,7 @@ def _named(blocks: list[str]) -> str:
 
 
 def _nearest(block: Block, word: str) -> list[str]:
-    """Return at most one similar keyword: the one that begins with the word, else one that works."""
+    """Return at most one similar keyword: the only one with this prefix, else the closest, preferring supported keywords."""
     works = [row.name for row in block.keywords if row.standing is Standing.WORKS]
     begun = [name for name in works if name.startswith(word)]
     if len(begun) == 1:

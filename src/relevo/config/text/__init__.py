@@ -1,1 +1,1 @@
-"""What stands in the files: lines, places, includes, definitions, braces, and the findings about them."""
+"""The text layer of the compiler: tokenizer, includes, macros, block structure, source positions and diagnostics."""

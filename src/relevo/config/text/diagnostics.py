@@ -1,8 +1,8 @@
-"""Findings: defects and oddities of a configuration, with position and hint.
+"""Diagnostics: the errors, warnings and notes about a configuration, each with a position and a hint.
 
-A finding never stops the compiler, so that one pass reports everything. The exit statuses are keepalived's for ``-t``
-(the values of its code, which differ from its manual: 0 clean, 2 an argument is missing, 4 cannot run, 5 anything else,
-6 a security finding).
+A diagnostic never stops the compiler, so one pass reports everything. The exit statuses are those of ``keepalived -t`` as
+implemented, which differ from its manual: 0 clean, 2 missing argument, 4 cannot run, 5 any other error or warning, 6 security
+issue.
 """
 
 from __future__ import annotations
@@ -22,20 +22,20 @@ from relevo.non_utf8 import visible
 
 
 class Severity(enum.StrEnum):
-    """Severity of a finding, mildest first."""
+    """The severity of a diagnostic, in ascending order."""
 
     NOTE = "note"
-    """Worth knowing; changes neither meaning nor exit status."""
+    """Informational; affects neither the meaning nor the exit status."""
     WARNING = "warning"
-    """Understood, but deprecated or probably unintended."""
+    """Valid, but deprecated or probably unintended."""
     ERROR = "error"
-    """Not understood: the keyword, entry or block is left out, and the rest is used."""
+    """Invalid: the keyword, entry or block is ignored, and the rest is used."""
     SECURITY = "security"
-    """The configuration opens a hole."""
+    """The configuration creates a security risk."""
     FATAL = "fatal"
     """Nothing can run from this file."""
     MISSING = "missing"
-    """A keyword lacks its argument; keepalived refuses to start."""
+    """A keyword is missing its argument; keepalived refuses to start."""
 
 
 _STATUS = {
@@ -60,16 +60,17 @@ class Finding(msgspec.Struct, frozen=True):
 
 
 MAX_FINDINGS: Final = 1000
-"""Findings of one severity that are kept; the rest is counted. A file that is no configuration has one on every line."""
+"""Diagnostics kept per severity; the rest are only counted. A file in another format has one on every line."""
 
 _WINDOW: Final = 160
 """Characters of a source line in an excerpt; a longer line is cut around the position."""
 
 
 class Findings:
-    """The findings of one compilation, in the order of the text; ``sources`` are the lines of every file that was read.
+    """The diagnostics of one compilation, in source order; ``sources`` has the lines of every file that was read.
 
-    ``secrets`` are values that came out of definitions. They are masked everywhere, since the lines with them look harmless.
+    ``secrets`` are secret values from macro definitions. They are masked everywhere, because the lines that use them look
+    harmless.
     """
 
     def __init__(self, sources: dict[str, list[str]] | None = None) -> None:
@@ -77,28 +78,28 @@ class Findings:
         self.sources = {} if sources is None else sources
         self.secrets: set[str] = set()
         self.torn = ""
-        """Why the text looks as if its end were missing; empty if it does not."""
+        """The reason why the file looks truncated; empty if it does not."""
         self.too_large = False
         """Whether nothing was read because the files are too large."""
         self.added = 0
-        """Findings so far, those that were only counted among them."""
+        """The number of diagnostics so far, including those that were only counted."""
         self._counts: Counter[Severity] = Counter()
-        self._left_out: dict[Severity, Place] = {}  # where the first one is that was only counted
+        self._left_out: dict[Severity, Place] = {}  # the position of the first omitted diagnostic
 
     def hide_secrets(self) -> None:
-        """Mask the secrets of definitions in every finding and in the lines for the excerpts."""
+        """Mask the secrets of definitions in every diagnostic and in the lines for the excerpts."""
         if not self.secrets:
             return
         secrets = KnownSecrets(self.secrets)
         self.items = [_without(secrets, finding) for finding in self.items]
         for lines in self.sources.values():
-            masked = {line: secrets.masked(line) for line in set(lines)}  # once for each: large files repeat their lines
+            masked = {line: secrets.masked(line) for line in set(lines)}  # once per distinct line: large files repeat their lines
             lines[:] = [masked[line] for line in lines]
 
     def add(
         self, severity: Severity, place: Place, message: str, hint: str = "", keyword: str = "", *, public: bool = False
     ) -> None:
-        """Record one finding, without the secrets of its line unless it is ``public``; beyond ``MAX_FINDINGS`` it is counted."""
+        """Record a diagnostic, masking its line's secrets unless it is ``public``; beyond ``MAX_FINDINGS`` only count it."""
         self.added += 1
         self._counts[severity] += 1
         if self._counts[severity] > MAX_FINDINGS:
@@ -109,10 +110,10 @@ class Findings:
         self.items.append(Finding(severity, place, message, hint, keyword))
 
     def count_the_rest(self) -> None:
-        """Add a finding for each severity of which some were left out."""
+        """Add a summary for each severity of which some diagnostics were omitted."""
         for severity, place in self._left_out.items():
-            message = f"from here on, {self._counts[severity] - MAX_FINDINGS} more of this severity"
-            self.items.append(Finding(severity, place, message, f"mend the {MAX_FINDINGS} above first"))
+            message = f"{self._counts[severity] - MAX_FINDINGS} more messages of this severity are omitted, starting here"
+            self.items.append(Finding(severity, place, message, f"fix the {MAX_FINDINGS} above first"))
         self._left_out.clear()
 
     def __iter__(self) -> Iterator[Finding]:
@@ -145,9 +146,9 @@ def exit_status(findings: Iterable[Finding]) -> int:
 
 
 def render(finding: Finding, sources: Mapping[str, list[str]]) -> str:
-    """Format a finding with its line, a caret under the word and the hint.
+    """Format a diagnostic with its source line, carets under the word, and the hint.
 
-    ``sources`` maps file names to their lines; a place whose text is not there is formatted without the excerpt.
+    ``sources`` maps file names to their lines; if the line is not available, the excerpt is omitted.
     """
     place = finding.place
     lines = [f"{place}: {finding.severity.value}: {_printable(finding.message)}"]
@@ -160,27 +161,28 @@ def render(finding: Finding, sources: Mapping[str, list[str]]) -> str:
 
 
 def _excerpt(line: str, place: Place) -> list[str]:
-    """Return a line behind its number, and below it the carets."""
+    """Return the numbered source line and the line of carets below it."""
     shown, column = _window(line, place.column)
     number = f"{place.line:5d}"
-    indent = "".join("\t" if character == "\t" else " " for character in shown[: column - 1])  # a tab is as wide as above
+    # Keep tabs, so that the carets line up.
+    indent = "".join("\t" if character == "\t" else " " for character in shown[: column - 1])
     carets = "^" * max(1, min(place.length, len(shown) - column + 1))
     return [f"{number} | {shown}", f"{' ' * len(number)} | {indent}{carets}"]
 
 
 def line_of(sources: Mapping[str, list[str]], place: Place) -> str:
-    """Return the source line of ``place``, as far as any line is read; empty where it is not known."""
+    """Return the source line at ``place``, up to the maximum line length; empty if it is not available."""
     lines = sources.get(place.file, [])
     return lines[place.line - 1][:MAX_LINE_LENGTH].rstrip("\r\n") if 0 < place.line <= len(lines) else ""
 
 
 def _printable(text: str) -> str:
-    """Replace each control character by one other: a file must not steer the terminal, and the carets must stay in place."""
+    """Replace control characters one for one: a file must not control the terminal, and the carets must stay aligned."""
     return "".join(c if c.isprintable() or c == "\t" else "\N{REPLACEMENT CHARACTER}" for c in text)
 
 
 def _window(text: str, column: int) -> tuple[str, int]:
-    """Return the part of a line that is shown, and the column in that."""
+    """Return the visible part of a line, and the column within that part."""
     printable = _printable(text)
     if len(printable) <= _WINDOW:
         return printable, column

@@ -1,6 +1,6 @@
-"""Lines that macros have produced, and the way back from them to the file.
+"""Maps the lines that macros generate back to their source in the file.
 
-An administrator cannot edit a line that exists only after expansion. So a finding about such a line points at the written line,
+An administrator cannot edit a line that exists only after expansion. So a diagnostic for such a line points at the source line,
 and lists the steps between the two::
 
     keepalived.conf:9:1: error: 99999 is out of range
@@ -25,16 +25,16 @@ from relevo.config.text.secrets import masked_line
 from relevo.config.text.tokenizer import Line, located_words, words
 
 MAX_STEPS: Final = 8
-"""Definitions that a finding lists as the origin of a line."""
+"""The maximum number of definitions that a diagnostic lists as the origin of a line."""
 
 
 class ExpandedLine(Line):
-    """A line after expansion. ``written`` is the line in the file, to which findings point."""
+    """A line after expansion. ``written`` is the line in the file, to which diagnostics point."""
 
     written: str = ""
 
     def place(self, word: int | None = None) -> Place:
-        """Return the place of a word in the written line; of the whole line if the words cannot be matched up."""
+        """Return the position of a word in the written line; of the whole line if the words cannot be matched up."""
         chain = self.chain
         if not self.written.rstrip().endswith(self.text):
             chain = (Step(How.BECOMES, self.file, self.number, masked_line(self.text)), *chain)
@@ -49,7 +49,7 @@ class ExpandedLine(Line):
 
 
 class Copied(msgspec.Struct, frozen=True, gc=False):
-    """Consecutive plain lines that a ``written`` line has produced, and for each the definitions through which it came."""
+    """Consecutive plain lines generated from the ``written`` line, each with the chain of definitions that produced it."""
 
     written: Line
     texts: Sequence[str]
@@ -63,7 +63,7 @@ class Origin(msgspec.Struct, frozen=True, gc=False):
     folder: str
     chain: tuple[Step, ...]
     depth: int = 0
-    """The loops and multi-line definitions around the text."""
+    """The nesting depth of loops and multi-line definitions."""
 
     def through(self, definition: Definition) -> Origin:
         """Return the origin of the text after ``definition`` is substituted in it."""
@@ -76,7 +76,7 @@ class Origin(msgspec.Struct, frozen=True, gc=False):
         return Origin(self.line, self.folder, self.chain, self.depth + 1)
 
 
-@lru_cache(maxsize=64)  # a loop uses the same definitions in every round
+@lru_cache(maxsize=64)  # a loop uses the same definitions in every iteration
 def _with_step(chain: tuple[Step, ...], file: str, number: int) -> tuple[Step, ...]:
     step = Step(How.EXPANDED, file, number)
     if step in chain or sum(earlier.how is How.EXPANDED for earlier in chain) >= MAX_STEPS:

@@ -14,9 +14,9 @@ from relevo.config.text.diagnostics import Findings, Severity
 from relevo.config.text.tokenizer import Line, Quoted, without_comment
 
 MAX_INCLUDE_DEPTH: Final = 32
-"""Deeper nesting of includes is taken for a loop. keepalived has a similar limit."""
+"""Deeper nesting of includes is treated as a loop. keepalived has a similar limit."""
 MAX_INCLUDED: Final = 10_000
-"""Included files in all. Even without a loop, files that include the next one twice double at every level."""
+"""The total number of included files. Even without a loop, it doubles at each level if files include the next one twice."""
 
 # The ways in which an include fails: a file cannot be read, or nothing matches a name, a wildcard, or an alternative in braces.
 _UNREADABLE, _NAME, _WILDCARD, _BRACES = "unreadable", "name", "wildcard", "braces"
@@ -41,7 +41,7 @@ class Included(msgspec.Struct, frozen=True):
 
 
 Reader = Callable[[str, str], list[Included]]
-"""``reader(pattern, including_file)``: the files that match, relative to the folder of the including file."""
+"""``reader(pattern, including_file)``: the files that match, relative to the directory of the including file."""
 
 
 class Includer:
@@ -56,14 +56,14 @@ class Includer:
         """Yield the readable files that ``line`` names. ``outer`` are the files that include the file of this line."""
         keyword = words[0]
         if len(words) < 2:
-            message, hint = f"'{keyword}' without a file name", "name the file or pattern to include"
+            message, hint = f"'{keyword}' needs a file name", "add the file name or pattern to include"
             self._findings.add(Severity.MISSING, line.place(0), message, hint, keyword)
             return
         pattern, place = words[1], line.place(1)
-        if len(words) > 2 and not isinstance(pattern, Quoted):  # as in keepalived, blanks and braces belong to the pattern
+        if len(words) > 2 and not isinstance(pattern, Quoted):  # as in keepalived, spaces and braces belong to the pattern
             pattern = without_comment(line.text).removeprefix(keyword).lstrip()
         if len(outer) >= MAX_INCLUDE_DEPTH:
-            message = f"files include files more than {MAX_INCLUDE_DEPTH} deep"
+            message = f"includes are nested more than {MAX_INCLUDE_DEPTH} levels deep"
             self._findings.add(Severity.ERROR, place, message, "look for a file that includes itself")
             return
         if self._count >= MAX_INCLUDED:

@@ -1,4 +1,4 @@
-"""``~SEQ`` and ``~LST``: lines that are repeated, with a name that stands for another value each time.
+"""``~SEQ`` and ``~LST``: loops that repeat a line with a different value of a variable each time.
 
 ::
 
@@ -8,8 +8,8 @@
     ~LST(IP, 10.0.0.1, 10.0.0.7) …
     ~LST({IP, PORT}, {10.0.0.1, 80}, {10.0.0.7, 8080}) …
 
-The values of a ``~SEQ`` are made round by round, and the number of rounds is known beforehand: ``macros`` refuses
-``~SEQ(N, 1000000000)`` without making any.
+The values of a ``~SEQ`` are generated lazily, and the number of iterations is known in advance: ``macros`` rejects
+``~SEQ(N, 1000000000)`` without generating any.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ import msgspec
 from relevo.strtol import strtol
 
 MAX_DIGITS: Final = 24
-"""Characters of a number: more are none that keepalived could hold."""
+"""The maximum length of a number; keepalived cannot represent a longer one."""
 _SEQUENCE: Final = r"~SEQ(?P<hexadecimal>x?)[ \t]*\([ \t]*(?P<name>[^ \t,)]+)[ \t]*,(?P<limits>[^)]*)\)[ \t]*"
 _LIST: Final = r"~LST[ \t]*\("
 
 
 class Loop(msgspec.Struct, frozen=True):
-    """The text ``body``, to be repeated ``rounds`` times. For each round ``values`` yields what the ``names`` stand for."""
+    """The text ``body``, to be repeated ``rounds`` times. ``values`` yields the values of the ``names`` for each iteration."""
 
     names: list[str]
     rounds: int
@@ -55,7 +55,7 @@ def sequence(text: str, substitute: Callable[[str], str]) -> Loop | None:
 
 
 def _bounds(numbers: list[int | None]) -> tuple[int, int, int] | None:
-    """Return first, step and last of ``~SEQ``; ``None`` if they make no sequence."""
+    """Return first, step and last of ``~SEQ``; ``None`` if they do not form a sequence."""
     match numbers:
         case [int(last)]:
             first = -1 if last < 0 else 1
@@ -68,7 +68,7 @@ def _bounds(numbers: list[int | None]) -> tuple[int, int, int] | None:
 
 
 def _integer(text: str) -> int | None:
-    """Return the number that is all of ``text``, else ``None``. A missing one is 0."""
+    """Parse all of ``text`` as a number; ``None`` if it is invalid. An empty text is 0."""
     if len(text.strip()) > MAX_DIGITS:
         return None
     parsed = strtol(text if text.strip(" \t+-") else "0")

@@ -1,4 +1,4 @@
-"""The names that a configuration defines (``$NAME=``), and those that it finds defined.
+"""Macro definitions: the names that a configuration defines (``$NAME=``), and the predefined names.
 
 ::
 
@@ -8,7 +8,7 @@
     }
     ${_PWD} ${_INSTANCE} ${_ENV NAME} ${_RANDOM 1 9} ${_HASH} ${_BANG}          predefined
 
-A definition is stored as it is written, so the names in it count with the values that they have where it is used. ``Definitions``
+A definition is stored unexpanded, so the names in it take the values that they have at the point of use. ``Definitions``
 stores names and finds their uses; ``macros`` substitutes them.
 """
 
@@ -27,7 +27,7 @@ from relevo.config.text.tokenizer import Line
 from relevo.non_utf8 import bytes_of, text_of
 
 RANDOM_RANGE: Final = (0, 32_767)
-"""The bounds of ``${_RANDOM}`` that are not written, as in keepalived."""
+"""The default bounds of ``${_RANDOM}``, as in keepalived."""
 
 # These are compiled on first use: most files need none of them, and compiling takes longer than reading such a file.
 DEFINITION: Final = r"(?a)\$(?P<name>[A-Za-z_]\w*)=[ \t]*"
@@ -39,26 +39,26 @@ Draw = Callable[[int, int], int]
 
 
 class Surroundings(msgspec.Struct, frozen=True):
-    """The facts of a machine that a configuration can use. They are passed in, so that any machine can compile any file."""
+    """The host information that a configuration can use. It is passed in, so that any host can compile any file."""
 
     config_id: str = ""
     """The id that ``@id`` lines are compared with, and the value of ``${_INSTANCE}``."""
     folder: str = ""
-    """The absolute path of the folder of the configuration file."""
+    """The absolute path of the directory of the configuration file."""
     environment: Mapping[str, str] = {}
     """The variables for ``${_ENV NAME}``."""
     tables: Mapping[str, int] = {}
     """The numbers of routing tables by name."""
     random: Callable[[int | None], Draw] = lambda seed: lambda low, high: low
-    """Makes the generator for ``${_RANDOM}`` from ``random_seed``, which may be ``None``."""
+    """Creates the generator for ``${_RANDOM}`` from ``random_seed``, which may be ``None``."""
 
 
 NOWHERE: Final = Surroundings()
-"""Empty surroundings, for a text that belongs to no machine."""
+"""An empty environment, for a text that is not compiled for a particular host."""
 
 
 class Definition(msgspec.Struct, frozen=True):
-    """The lines that a name stands for, and the place of the definition. Predefined names and loop variables have no file."""
+    """The lines that a name expands to, and the position of the definition. Predefined names and loop variables have no file."""
 
     lines: tuple[str, ...]
     file: str = ""
@@ -78,7 +78,7 @@ class Use(msgspec.Struct, frozen=True, gc=False):
 
 
 class _Unfinished(msgspec.Struct):
-    """A definition of several lines whose last line is yet to come."""
+    """A multi-line definition whose last line has not been read yet."""
 
     name: str
     start: Line
@@ -86,7 +86,7 @@ class _Unfinished(msgspec.Struct):
 
 
 class Definitions:
-    """The names that are defined at one point of a configuration. The values of names for secrets are added to ``secrets``."""
+    """The names that are defined at one point of a configuration. The values of secret names are added to ``secrets``."""
 
     def __init__(self, surroundings: Surroundings, secrets: set[str]) -> None:
         self._surroundings = surroundings
@@ -104,12 +104,12 @@ class Definitions:
         return self._unfinished is not None
 
     def define(self, name: str, value: str, line: Line) -> None:
-        """Take ``$name=value``. If the value ends with a backslash, the next lines go to ``collect``."""
+        """Define ``$name=value``. If the value ends with a backslash, the next lines go to ``collect``."""
         self._unfinished = _Unfinished(name, line, [])
         self.collect(value)
 
     def collect(self, text: str) -> None:
-        """Take a line of the definition that is being read, without its comment. One without a backslash is the last."""
+        """Add a line, without its comment, to the current definition. A line without a trailing backslash ends it."""
         assert self._unfinished is not None
         if part := text.removesuffix("\\").rstrip():
             self._unfinished.lines.append(part)
@@ -138,7 +138,7 @@ class Definitions:
     # -- using -------------------------------------------------------------------------------------------------
 
     def first_use(self, text: str, folder: str) -> Use | None:
-        """Return the first defined name in ``text``. A multi-line definition counts only at the end of the text."""
+        """Return the first defined name in ``text``. A multi-line definition is only recognised at the end of the text."""
         if "$" not in text:
             return None
         for match in uses().finditer(text):
@@ -146,7 +146,7 @@ class Definitions:
             definition = self._by_name.get(name)
             if definition is None:
                 definition = self._predefined(name, arguments.split() if arguments else [], folder)
-            elif arguments:  # only predefined names take any
+            elif arguments:  # only predefined names take arguments
                 continue
             if definition is not None and (len(definition.lines) == 1 or match.end() == len(text)):
                 return Use(match, definition)
@@ -170,7 +170,7 @@ class Definitions:
         return None if value is None else Definition((value,))
 
     def _random(self, bounds: list[str]) -> str | None:
-        """Draw a number for ``${_RANDOM [LOW [HIGH]]}``; ``None`` if the bounds are no range."""
+        """Generate a number for ``${_RANDOM [LOW [HIGH]]}``; ``None`` if the bounds are invalid."""
         if len(bounds) > 2 or not all(bound.isdecimal() and len(bound) <= 10 for bound in bounds):
             return None
         low, high = (*map(int, bounds), *RANDOM_RANGE[len(bounds) :])
@@ -183,13 +183,13 @@ class Definitions:
     # -- trials ------------------------------------------------------------------------------------------------
 
     def for_trial(self) -> Definitions:
-        """Return the same names in a table whose changes do not reach this one."""
+        """Return a copy-on-write view of the definitions."""
         trial = Definitions(self._surroundings, set())
         trial._by_name = ChainMap({}, self._by_name)
         return trial
 
     def is_untouched(self) -> bool:
-        """Whether a table of ``for_trial`` has neither got a new value for a name, nor drawn a random number."""
+        """Whether a table from ``for_trial`` has neither changed a definition nor generated a random number."""
         assert isinstance(self._by_name, ChainMap)
         assigned, inherited = self._by_name.maps
         unchanged = all(inherited.get(name) == definition for name, definition in assigned.items())

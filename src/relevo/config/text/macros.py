@@ -10,12 +10,12 @@
     ~SEQ(N, 1, 9) $SERVER              nine servers, of four lines each
 
 Substitution is repeated until no defined name is left; an undefined name stays as it is. The first line of a definition replaces
-the name, and its further lines follow. A definition may refer to itself, so ``_Budget`` limits the work. ``definitions`` stores
-the names, and ``repetitions`` parses the heads of loops.
+the name, and its further lines follow. A definition may refer to itself, so ``_Budget`` limits the work. ``Definitions`` stores
+the names, and ``loop_macros`` parses the loop headers.
 
 Large files expand the same text thousands of times: the body of a loop, or a line that is written again and again. Such a text is
 expanded once in a *trial*, by a scratch expander. If the trial yields only plain lines and has no side effect, its result is a
-``_Template``, which is copied from then on. In the template of a loop, a placeholder stands for the number of the round.
+``_Template``, which is copied from then on. In the template of a loop, a placeholder stands for the value of the loop variable.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ MAX_SCANNED: Final = 16 * MAX_LINE_LENGTH
 MAX_DEPTH: Final = 64
 """How deeply loops and multi-line definitions may nest."""
 MAX_LINES: Final = 1_000_000
-"""Lines that all macros of a configuration may generate, and rounds of all its loops."""
+"""The limit for the lines that all macros of a configuration generate, and for the iterations of all its loops."""
 
 SPECIAL: Final = re.compile(r"[$@~]")
 """A line without these characters needs no expansion."""
@@ -50,7 +50,7 @@ _CONDITION: Final = r"(?s)@(?P<negated>\^?)(?P<node>[^ \t]*)[ \t]+(?P<rest>.*)"
 _NAME_IN_HEAD: Final = r"(?a)@[^ \t]*\$|\$\w+="
 """The start of a condition with a name in its id, ``@$NODE …``, or of a definition, ``$NAME=…``."""
 _MARK: Final = "\0"
-"""Encloses the placeholder in the template of a loop. No file has it: the preprocessor refuses a line with a NUL."""
+"""Delimits the placeholder in a loop template. It cannot occur in a file: the preprocessor rejects lines with a NUL."""
 _LOOPS: Final = ("~SEQ", "~LST")
 _LOOP_HINTS: Final = {
     "~SEQ": "write ~SEQ(NAME, FIRST, STEP, LAST) …",
@@ -66,7 +66,7 @@ class _Substitution(msgspec.Struct, frozen=True, gc=False):
 
 
 class _Template(msgspec.Struct, frozen=True):
-    """The plain lines to which a text expands every time, each with its chain. ``rounds`` counts the rounds of loops in it."""
+    """The plain lines to which a text always expands, each with its chain. ``rounds`` counts the loop iterations in it."""
 
     texts: list[str]
     chains: list[tuple[Step, ...]]
@@ -74,12 +74,12 @@ class _Template(msgspec.Struct, frozen=True):
 
 
 class _Budget:
-    """Counts the work of all macros. The first limit that is exceeded gets a fatal finding, and ends all expansion."""
+    """Counts the work of all macros. The first exceeded limit is reported as fatal and stops all expansion."""
 
     def __init__(self, findings: Findings) -> None:
         self._findings = findings
         self.lines = 0
-        self.rounds = 0  # counted apart, as a round need not generate a line
+        self.rounds = 0  # counted separately, because an iteration need not generate a line
         self.exceeded = False
 
     def spend(self, at: Line, *, lines: int = 0, rounds: int = 0) -> bool:
@@ -87,13 +87,15 @@ class _Budget:
         self.lines += lines
         self.rounds += rounds
         if self.lines > MAX_LINES or self.rounds > MAX_LINES:
-            self.abort(at, f"definitions and repetitions make more than {MAX_LINES} lines")
+            self.abort(at, f"macro definitions and loops generate more than {MAX_LINES} lines")
         return not self.exceeded
 
     def abort(self, at: Line, why: str) -> None:
         if not self.exceeded:
             self.exceeded = True
-            self._findings.add(Severity.FATAL, at.place(), f"{why}: the rest is left out", "look at the definitions that it uses")
+            self._findings.add(
+                Severity.FATAL, at.place(), f"{why}: macro expansion is aborted", "check the definitions that this line uses"
+            )
 
 
 class Expander:
@@ -104,14 +106,14 @@ class Expander:
         self._definitions = definitions
         self._findings = findings
         self._budget = _Budget(findings)
-        self._undefined_names: set[str] = set()  # each gets one finding
-        self._bodies_without_template: set[str] = set()  # else each round of an outer loop would try them again
+        self._undefined_names: set[str] = set()  # each is reported once
+        self._bodies_without_template: set[str] = set()  # otherwise each iteration of an outer loop would try them again
         # Written lines by file and text, until ``forget_lines``. A line gets its trial when it is seen for the second time.
         self._seen: set[tuple[str, str]] = set()
         self._templates: dict[tuple[str, str], _Template | None] = {}
 
     def expand(self, line: Line, folder: str) -> Iterator[Line | Copied]:
-        """Yield the lines to which ``line`` expands. ``folder`` is that of its file."""
+        """Yield the lines to which ``line`` expands. ``folder`` is the directory of its file."""
         text = without_comment(line.text)
         if self._definitions.collecting:
             if text or not line.text.strip():  # an empty line ends the definition; a line with only a comment does not
@@ -136,7 +138,7 @@ class Expander:
 
     def _expand(self, text: str, origin: Origin) -> Iterator[Line | Copied]:
         if origin.depth > MAX_DEPTH:
-            self._budget.abort(origin.line, f"definitions and repetitions stand more than {MAX_DEPTH} deep in one another")
+            self._budget.abort(origin.line, f"macro definitions and loops are nested more than {MAX_DEPTH} levels deep")
         if self._budget.exceeded:
             return
         result, substitutions = self._substitute(text, origin)
@@ -149,13 +151,13 @@ class Expander:
             self._note_undefined(written)
             yield written
         elif len(result) > MAX_LINE_LENGTH:
-            self._budget.abort(written, f"the line has {len(result)} characters after its definitions are replaced")
+            self._budget.abort(written, f"the line is too long after macro expansion ({len(result)} characters)")
         elif result and self._budget.spend(written, lines=1):
             self._register_secrets(result, substitutions)
             expanded = ExpandedLine(written.file, written.number, result, origin.chain, written.text)
             self._note_undefined(expanded)
             yield expanded
-        # A later name stood in the first line of an earlier definition, so the further lines of the later one come first.
+        # A later name was in the first line of an earlier definition, so the remaining lines of the later one come first.
         for substitution in reversed(substitutions):
             if further_lines := substitution.definition.lines[1:]:
                 yield from self._expand_lines(further_lines, substitution.origin.deeper())
@@ -169,7 +171,7 @@ class Expander:
         scanned = 0
         while True:
             scanned += len(text)
-            # A condition or definition that a substitution has produced counts only after its own names are substituted.
+            # A condition or definition that a substitution has produced applies only after its own names are substituted.
             names_first = substitutions and text.startswith(("@", "$")) and re.match(_NAME_IN_HEAD, text)
             use = self._definitions.first_use(text, origin.folder) if names_first else None
             if use is None:
@@ -182,7 +184,7 @@ class Expander:
             if use is None:
                 return text, substitutions
             if len(substitutions) >= MAX_REPLACED or len(text) > MAX_LINE_LENGTH or scanned > MAX_SCANNED:
-                why = f"the line does not come to an end: ${name_in(use.match)} probably contains itself"
+                why = f"the expansion does not terminate, probably because ${name_in(use.match)} refers to itself"
                 self._budget.abort(origin.line, why)
                 return "", []
             text, origin = without_comment(use.substituted()), origin.through(use.definition)
@@ -195,7 +197,7 @@ class Expander:
             if condition is None:
                 return ""
             negated, node, rest = condition.groups()
-            if _MARK in node:  # the id depends on the round: the ``@`` stays, so that the trial fails
+            if _MARK in node:  # the id depends on the iteration: the ``@`` stays, so that the trial fails
                 break
             is_this_node = bool(node) and node == self._node
             if is_this_node == bool(negated):
@@ -213,7 +215,7 @@ class Expander:
                 yield Copied(origin.line, texts, [origin.chain] * len(texts))
 
     def _register_secrets(self, text: str, substitutions: list[_Substitution]) -> None:
-        """Have the secret of an expanded line masked, also in the definitions that it came from."""
+        """Register the secret of an expanded line for masking, also in the definitions that it came from."""
         if secret := text[secret_start(text) :]:
             self._findings.secrets.update(map(str, words(secret)[:1] or [secret]))
             for substitution in substitutions:
@@ -232,7 +234,7 @@ class Expander:
                 place = line.place()
             else:
                 place = Place(line.file, line.number, match.start() + 1, len(match[0]), line.chain)
-            message = f"${name} is not defined: it is taken as it is written, as in keepalived"
+            message = f"${name} is not defined: it is used literally, as in keepalived"
             self._findings.add(Severity.NOTE, place, message, f"define it above: ${name}=…")
 
     # -- loops -------------------------------------------------------------------------------------------------
@@ -247,8 +249,8 @@ class Expander:
             self._findings.add(Severity.ERROR, origin.line.place(), message, _LOOP_HINTS[keyword], keyword)
             return
         self.forget_lines()
-        self._budget.spend(origin.line, rounds=loop.rounds)  # beforehand: a refusal need not take the time of a million lines
-        # A value of ``~LST`` can turn a line into something else, and a number cannot. A trial costs as much as a round.
+        self._budget.spend(origin.line, rounds=loop.rounds)  # charged in advance, so that an oversized loop fails immediately
+        # A ``~LST`` value can change the kind of a line, while a number cannot. A trial costs as much as one iteration.
         may_copy = keyword == "~SEQ" and loop.rounds > 2
         inside = origin.deeper()
         for values in loop.values:
@@ -258,7 +260,7 @@ class Expander:
                 self._definitions.assign(name, value)
             yield from self._expand(loop.body, inside)
             if may_copy and loop.body not in self._bodies_without_template and not self._budget.exceeded:
-                # With a template this uses ``loop.values`` up, and so ends the loop.
+                # With a template this exhausts ``loop.values``, which ends the loop.
                 yield from self._copy_rounds(loop.names[0], loop.values, loop.body, inside)
 
     def _resolve_limits(self, limits: str, folder: str) -> str:
@@ -273,11 +275,11 @@ class Expander:
     # -- templates ---------------------------------------------------------------------------------------------
 
     def _copy_rounds(self, variable: str, remaining: Iterator[list[str]], body: str, origin: Origin) -> Iterator[Copied]:
-        """Use up the ``remaining`` rounds of a ``~SEQ`` if its body has a template; otherwise leave them to the caller."""
+        """Consume the ``remaining`` iterations of a ``~SEQ`` if its body has a template; otherwise leave them to the caller."""
         placeholder = f"{_MARK}{origin.depth}{_MARK}"
         definitions = self._definitions.for_trial()
         definitions.assign(variable, placeholder)
-        # As a part of a name, or as the limit of an inner loop, the placeholder leaves a ``$`` or a finding: the trial fails.
+        # As a part of a name, or as the limit of an inner loop, the placeholder leaves a ``$`` or a diagnostic: the trial fails.
         template = self._trial(body, origin, definitions)
         if template is None:
             self._bodies_without_template.add(body)
@@ -314,7 +316,7 @@ def _is_plain(text: str) -> bool:
     return not SPECIAL.search(text) and secret_start(text) == len(text) and "include" not in text
 
 
-@lru_cache(maxsize=64)  # a loop uses the same definitions in every round
+@lru_cache(maxsize=64)  # a loop uses the same definitions in every iteration
 def _stretches(lines: tuple[str, ...]) -> list[tuple[bool, tuple[str, ...]]]:
     """Group consecutive lines by whether they are plain."""
     return [(are_plain, tuple(texts)) for are_plain, texts in groupby(lines, _is_plain)]

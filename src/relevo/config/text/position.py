@@ -18,7 +18,7 @@ class How(enum.StrEnum):
 
 
 class Step(msgspec.Struct, frozen=True):
-    """One include or expansion between the written text and a line; ``text`` is the line that it became."""
+    """One include or expansion between the written text and a line; ``text`` is the resulting line."""
 
     how: How
     file: str
@@ -49,15 +49,15 @@ class Placed(Protocol):
     """An object with source positions of its words."""
 
     def place(self, word: int) -> Place:
-        """Place of word ``word``."""
+        """Return the position of word number ``word``."""
 
 
 Position = tuple[tuple[str, ...], Placed, int]
-"""Where something is declared: its path, its statement, and the number of its word there."""
+"""The location of a declaration: its path, its statement, and the index of its word in that statement."""
 
 
 class Places:
-    """Source positions of declarations, for findings about the model, which has no positions.
+    """Source positions of declarations, for diagnostics about the model, which has no positions.
 
     A path begins with the outermost block: ``("vrrp_instance", "VI_1", "interface")``; empty parts are ignored.
     """
@@ -67,13 +67,13 @@ class Places:
         self._by_path: dict[tuple[str, ...], tuple[Placed, int]] = {}
 
     def record(self, positions: Iterable[Position]) -> None:
-        """Take positions. They are read at the first question: about most files nobody has one, and a generator costs nothing."""
+        """Register positions. They are only read at the first lookup, which most files never need."""
         self._unread.append(positions)
 
     def _known(self) -> dict[tuple[str, ...], tuple[Placed, int]]:
         for positions in self._unread:
             for path, statement, word in positions:
-                self._by_path.setdefault(tuple(filter(None, path)), (statement, word))  # the first declaration counts
+                self._by_path.setdefault(tuple(filter(None, path)), (statement, word))  # the first declaration wins
         self._unread.clear()
         return self._by_path
 

@@ -1,6 +1,6 @@
-"""The first stage of the compiler: turns a file into lines of words, with includes and macros expanded, and odd text reported.
+"""The first stage of the compiler: turns a file into lines of words, with includes and macros expanded, and bad text reported.
 
-Nearly every line of a large file is *plain*: it needs neither expansion nor a finding. Consecutive plain lines are passed on
+Nearly every line of a large file is *plain*: it needs neither expansion nor a diagnostic. Consecutive plain lines are passed on
 together as a ``Run``, and equal lines are split only once. Only the other lines take the slow path::
 
     virtual_server 192.0.2.80 80 {    ┐
@@ -10,7 +10,7 @@ together as a ``Run``, and equal lines are split only once. Only the other lines
         }                             ┐
     }                                 ┘ the next run
 
-The slow path hands a line to ``characters``, ``macros`` and ``includes``, in this order. ``tree`` parses the result.
+The slow path checks a line's characters, then passes it to ``macros`` and ``includes``. ``tree`` parses the result.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ class Run(msgspec.Struct, frozen=True, eq=False, gc=False):
 
 
 class CopiedRun(Run, frozen=True, eq=False, gc=False):
-    """Plain lines of definitions and loops, numbered from 0. Findings point to the written line that has produced them."""
+    """Plain lines from definitions and loops, numbered from 0. Diagnostics point to the source line that generated them."""
 
     copied: Copied
 
@@ -97,7 +97,7 @@ class Preprocessor:
         if MARK in text:
             lines = without_marks(lines, file, chain, self._findings)
         self._definitions.look_for_seed(text)
-        self._expander.forget_lines()  # a file that is included again has another chain
+        self._expander.forget_lines()  # a file that is included again has a different chain
 
         words: list[Any] = [*self._split_plain_lines(lines), None]  # each ``None`` ends a run
         start = 0
@@ -110,7 +110,7 @@ class Preprocessor:
             while start < len(lines) and (start == end or self._definitions.collecting):
                 yield from self._slow_path(Line(file, start + 1, lines[start], chain), outer)
                 start += 1
-        self._definitions.finish()  # a definition that lacks its last line ends with its file
+        self._definitions.finish()  # an unterminated definition ends with its file
 
     def _split_plain_lines(self, lines: list[str]) -> Iterator[Words | None]:
         """Return the words of each line, or ``None`` for a line that needs the slow path."""
@@ -157,14 +157,20 @@ class Preprocessor:
         self._findings.sources[file] = [text.partition("\n")[0]]
         if not self._findings.too_large:
             self._findings.too_large = True
-            message = f"more than {MAX_LINES} lines in all files: none of them is read"
-            self._findings.add(Severity.FATAL, Place(file, 1, chain=chain), message, "is this a configuration?")
+            message = (
+                f"the configuration and its includes have more than {MAX_LINES} lines: this file and all later includes are "
+                "not read"
+            )
+            self._findings.add(Severity.FATAL, Place(file, 1, chain=chain), message, "check that this is a configuration file")
 
     def _refuse_line(self, line: Line) -> None:
         if "\0" in line.text:
-            message, hint = "line contains a NUL character: ignored", "is this a text file?"
+            message, hint = "line contains a NUL character: ignored", "check that this is a text file"
         else:
-            message, hint = f"line of {len(line.text)} characters: ignored", f"at most {MAX_LINE_LENGTH} are read"
+            message, hint = (
+                f"line is too long ({len(line.text)} characters): ignored",
+                f"the limit is {MAX_LINE_LENGTH} characters",
+            )
         self._findings.add(Severity.ERROR, line.place(), message, hint)
 
 
@@ -179,7 +185,7 @@ def _split(text: str) -> Words:
 
 
 def _is_plain(text: str) -> bool:
-    """Whether a line needs neither expansion nor a finding."""
+    """Whether a line needs neither expansion nor a diagnostic."""
     printable = text.isascii() and text.strip(" \t\r").isprintable()
     return printable and not SPECIAL.search(text) and ('"' not in text or not open_quote(text))
 
@@ -189,10 +195,10 @@ def flatten(text: str, file: str, reader: Reader, surroundings: Surroundings = N
     return "".join(f"{line.text}\n" for line, _ in Preprocessor(reader, Findings(), surroundings).read(text, file))
 
 
-# Reports characters that make a line mean something else than it seems to: editors and web pages leave them in files.
+# Checks for misleading characters that editors and web pages leave in files.
 #
-# These are byte-order marks, no-break spaces, curly quotes, bytes of another encoding, control characters, and a quote without its
-# partner. Where a character is replaced, one other takes its place, so that findings still point at the columns of the file.
+# These are byte-order marks, no-break spaces, curly quotes, bytes of another encoding, control characters and unterminated
+# quotes. Characters are replaced one for one, so that diagnostics still point at the right columns.
 
 
 _CURLY_QUOTES: Final = frozenset("\u201c\u201d\u201e\u2018\u2019\u201a")
@@ -200,13 +206,13 @@ _REPLACEMENT: Final = "\N{REPLACEMENT CHARACTER}"
 
 
 def without_marks(lines: list[str], file: str, chain: tuple[Step, ...], findings: Findings) -> list[str]:
-    """Return a copy of ``lines`` with a blank for each byte-order mark. Concatenated files have such marks in the middle."""
+    """Return a copy of ``lines`` with a space for each byte-order mark. Concatenated files have such marks in the middle."""
     cleaned = list(lines)
     for number, line in enumerate(lines, 1):
         if line.startswith(MARK):
             cleaned[number - 1] = f" {line[1:]}"
-            message = "the file has a byte-order mark here: keepalived misreads what is behind it"
-            findings.add(Severity.NOTE, Place(file, number, chain=chain), message, "save it as UTF-8 without a mark")
+            message = "byte-order mark (BOM) found: keepalived misreads the word after it"
+            findings.add(Severity.NOTE, Place(file, number, chain=chain), message, "save the file as UTF-8 without a BOM")
     return cleaned
 
 
@@ -216,7 +222,7 @@ def checked(line: Line, findings: Findings) -> Line:
         _check_blanks(line, findings)
         _check_encoding(line, findings)
         _check_curly_quotes(line, findings)
-    # Control characters could steer a terminal, or end a line of a protocol. A secret keeps them, as it is never shown.
+    # Control characters could control a terminal or end a protocol line. A secret keeps them, because it is never shown.
     columns = control_characters(line.text)
     if columns and secret_start(line.text) == len(line.text):
         line = _with_replacements(line, columns, findings)
@@ -228,12 +234,12 @@ def checked(line: Line, findings: Findings) -> Line:
 def _check_blanks(line: Line, findings: Findings) -> None:
     blanks = odd_blanks(line.text)
     if blanks:
-        import unicodedata  # imported late: few files have such a blank
+        import unicodedata  # imported late: few files have such whitespace
 
         column, character = blanks[0]
-        name = unicodedata.name(character, "an odd blank").lower()
-        message = f"U+{ord(character):04X} ({name}) is taken for a blank; keepalived takes it for part of a word"
-        findings.add(Severity.WARNING, _at(line, column), message, "write an ordinary blank")
+        name = unicodedata.name(character, "unusual whitespace").lower()
+        message = f"U+{ord(character):04X} ({name}) is treated as a space; keepalived treats it as part of a word"
+        findings.add(Severity.WARNING, _at(line, column), message, "replace it with an ordinary space")
 
 
 def _check_encoding(line: Line, findings: Findings) -> None:
@@ -242,22 +248,22 @@ def _check_encoding(line: Line, findings: Findings) -> None:
     words = [word for word, _, _ in located_words(line.text)]
     index = next((index for index, word in enumerate(words) if has_foreign(word)), None)
     if index is not None:  # otherwise the bytes are in a comment
-        message = f"'{words[0]}' has a byte that is no UTF-8: it is used as it is written, as by keepalived"
-        hint = "keep the files of all nodes in one encoding: in another one the same letter is another byte"
+        message = f"'{words[0]}' contains a byte that is not valid UTF-8: it is used unchanged, as in keepalived"
+        hint = "use the same encoding on all nodes: the same character has different bytes in different encodings"
         findings.add(Severity.NOTE, line.place(index), message, hint)
 
 
 def _check_curly_quotes(line: Line, findings: Findings) -> None:
     for word, column, _ in located_words(line.text):
         if word[:1] in _CURLY_QUOTES:
-            message = f'{word[0]} is a part of the word, in keepalived too: only " groups words'
-            findings.add(Severity.NOTE, _at(line, column), message, 'write "')
+            message = f'the curly quote {word[0]} is part of the word, as in keepalived: only " groups words'
+            findings.add(Severity.NOTE, _at(line, column), message, 'replace it with "')
             return
 
 
 def _with_replacements(line: Line, columns: list[int], findings: Findings) -> Line:
     characters = list(line.text)
-    message = f"control character \\x{ord(characters[columns[0] - 1]):02x} in a word: {_REPLACEMENT} is used"
+    message = f"control character \\x{ord(characters[columns[0] - 1]):02x} in a word: replaced with {_REPLACEMENT}"
     findings.add(Severity.WARNING, _at(line, columns[0]), message, "remove it")
     for column in columns:
         characters[column - 1] = _REPLACEMENT

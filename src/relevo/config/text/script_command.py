@@ -33,9 +33,9 @@ def script_words(text: str, *, escapes: bool = True) -> tuple[str, ...]:
 
 
 def command_words(command: str) -> tuple[str, ...]:
-    r"""Split a command that stood in quotes, where ``\"`` is the only way to write the inner ones: ``"sh -c \"a b\""``.
+    r"""Split a command that was quoted, where ``\"`` is the only way to write the inner ones: ``"sh -c \"a b\""``.
 
-    keepalived 2.2.7 takes a pair of them for quotes. In single quotes, and alone, ``\"`` is a character, as its manual says.
+    keepalived 2.2.7 treats a pair of them as quotes. In single quotes, and alone, ``\"`` is a character, as documented.
     """
     if '\\"' in command:
         command = re.sub(_ESCAPED_QUOTES, _as_plain_quotes, command)
@@ -45,9 +45,11 @@ def command_words(command: str) -> tuple[str, ...]:
 def unlike_keepalived(command: str) -> str:
     """Return a message if keepalived splits the command differently; else an empty string."""
     if "'" in command and "'" in re.sub(_ESCAPED_QUOTES, "", command):
-        return "a single quote is never closed: the argument ends with the command; keepalived drops the script"
+        return (
+            "a single quote is never closed: the argument extends to the end of the command; keepalived would ignore the script"
+        )
     if "\\ " in command:
-        return "'\\ ' is a blank in the argument; keepalived 2.2.7 ends the argument there"
+        return "'\\ ' is a space inside the argument; keepalived 2.2.7 ends the argument there"
     return ""
 
 

@@ -1,8 +1,8 @@
-"""Detects secrets in the lines of a configuration, so that findings and excerpts do not print them.
+"""Detects secrets in the lines of a configuration, so that diagnostics and excerpts do not print them.
 
     masked_line("auth_pass s3cret")  →  "auth_pass ******"
 
-A secret begins behind a name that suggests one, or where a key or a URL begins, and runs to the end of its line. The words of the
+A secret begins after a name that suggests one, or where a key or a URL begins, and runs to the end of its line. The words of the
 line decide, not the keyword table: a misspelt ``auth_pas`` and a definition ``$AUTH_PASS=…`` have secrets too. Hiding a harmless
 word is better than showing a secret.
 
@@ -21,10 +21,10 @@ from relevo.config.text.tokenizer import words
 _NAME_BEFORE_VALUE: Final = r"""(?x)
     (?<![^\s{"])                      # at the start of a word
     (?P<name>\$?[A-Za-z_][\w-]*)      # a keyword, or the name of a definition
-    (?:=|[\s"]+) (?=[^\s{}])          # and a value, which is no brace
+    (?:=|[\s"]+) (?=[^\s{}])          # and a value, which is not a brace
     """
 _KEY_OR_URL: Final = r"hex:(?=[0-9A-Fa-f]{16})|https?://"
-"""Secrets that are known by their form. The URL of a webhook is one: whoever has it can post."""
+"""Secrets that are recognised by their form. A webhook URL is a secret, because it allows any client to post."""
 _URL_WITH_ACCOUNT: Final = r"https?://(?=[^/\s]*@)"
 """The only URLs that are secrets in a ``discover`` line."""
 _NOT_A_LETTER = re.compile(r"[^a-z]")
@@ -55,7 +55,7 @@ def secret_start(text: str) -> int:
 
 
 def masked_line(text: str) -> str:
-    """Return a source line with an asterisk for every secret character, so that columns stay."""
+    """Return a source line with an asterisk for every secret character, so that columns are preserved."""
     start = secret_start(text)
     return text[:start] + "*" * (len(text) - start)
 
@@ -73,7 +73,7 @@ def masked_message(message: str, line: str) -> str:
 
 
 class KnownSecrets:
-    """Masks values that are known to be secrets, wherever they stand.
+    """Masks values that are known to be secrets, wherever they occur.
 
     A file may have a secret on every line, so searching each line for each secret would take quadratic time. Instead one pattern
     finds the places where a secret could start, and the text at such a place is looked up in a set.

@@ -1,12 +1,13 @@
-"""Splits a line of a configuration into words, and finds the column of a word for a finding.
+"""Splits a configuration line into words, and finds the column of a word for a diagnostic.
 
     words('notify "/bin/a b" {  # why')  →  ["notify", Quoted("/bin/a b"), OPEN]
 
-The rules are those of keepalived's parser. Blanks separate words, and a brace is a word of its own. Double quotes group words,
-and also end the word before them; single quotes mean nothing. ``#`` and ``!`` begin a comment, unless a backslash precedes them.
+The rules are those of keepalived's parser. Whitespace separates words, and a brace is a separate word. Double quotes group words,
+and also end the preceding word; single quotes have no special meaning. ``#`` and ``!`` begin a comment, unless they are escaped
+with a backslash.
 
 A configuration of 10 000 servers has 80 000 lines, so speed matters. Most lines have no quotes, no comment, and at most a brace
-at the end: ``str.split`` handles these. Columns are computed only for the lines with a finding.
+at the end: ``str.split`` handles these. Columns are computed only for lines with a diagnostic.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ import msgspec
 from relevo.config.text.position import Place, Step
 
 MAX_LINE_LENGTH: Final = 16_384
-"""Characters in a line. keepalived refuses longer lines too. The limit keeps a hostile file from filling memory with findings."""
+"""keepalived also rejects longer lines. The limit keeps a hostile file from filling memory with diagnostics."""
 
 
 class Brace(str):
@@ -42,8 +43,8 @@ _USUAL = re.compile(r"[\t\r %&'()*+,\-./0-9:;<=>?A-Z\[\]^_`a-z|]*(\{?)[\t\r ]*\Z
 """A line without quotes, comments, macros or unusual characters: four in five of the distinct lines of a large file."""
 _PLAIN = re.compile(r'[^"#!\\{}]*\Z')
 """A line that ``str.split`` splits as keepalived does."""
-# The tokens of any other line. "80{" is a word and a brace. A quote that is not closed ends with the line.
-# A quote behind a backslash closes only if no other does.
+# The tokens of any other line. "80{" is a word and a brace. An unterminated quote ends with the line. An escaped quote closes a
+# string only if no other quote does.
 _PART: Final = r"""(?xs)
       (?P<blank>\s+)
     | (?P<comment>[#!].*)
@@ -66,7 +67,9 @@ class Line(msgspec.Struct, eq=False, gc=False):
     chain: tuple[Step, ...] = ()
 
     def place(self, word: int | None = None) -> Place:
-        """Return the place of word number ``word``, from 0; beyond the last word, the end of the line; else the whole line."""
+        """Return the position of word ``word`` (from 0), of the line's end if there is no such word, or of the line for
+        ``None``.
+        """
         if word is None:
             return Place(self.file, self.number, chain=self.chain)
         spans = columns(self.text)
@@ -149,7 +152,7 @@ def located_words(line: str) -> list[tuple[str, int, int]]:
 
 
 def without_comment(line: str) -> str:
-    """Return ``line`` without its comment and outer blanks. Escapes stay; no blank remains before a backslash at the end."""
+    """Return ``line`` without its comment, outer whitespace, and whitespace before a final backslash. Escapes are kept."""
     text = line.strip()
     if "#" in text or "!" in text:
         for match in re.finditer(_PART, text):
@@ -167,16 +170,16 @@ def open_quote(line: str) -> int:
     return 0
 
 
-@lru_cache(maxsize=64)  # one line may have several findings
+@lru_cache(maxsize=64)  # one line may have several diagnostics
 def columns(line: str) -> list[tuple[int, int]]:
     """Return the column and length of each word of ``line``."""
     return [(column, length) for _, column, length in located_words(line)]
 
 
 def odd_blanks(line: str) -> list[tuple[int, str]]:
-    """Return the column and character of each Unicode blank, such as a no-break space, outside quotes and comments.
+    """Return the column and character of each non-ASCII space, such as a no-break space, outside quotes and comments.
 
-    keepalived knows only the ASCII blanks, and reads any other as part of a word.
+    keepalived only recognises ASCII whitespace, and treats any other as part of a word.
     """
     if line.isascii():
         return []

@@ -1,10 +1,10 @@
-"""Parses lines of words into a tree of statements and blocks. What the keywords mean is decided later.
+"""Parses lines of words into a tree of statements and blocks. The keywords are evaluated later.
 
 A statement is a keyword with the other words of its line, and the block that follows, if any. The brace may close the
 line or open the next one; ``{ a b }`` on one line is a block of one statement; several closing braces may share a line.
 
 ``_Parser`` reads a file once, and is written for speed. If the braces do not match, its result is discarded, and
-``_RepairingParser`` reads the same lines again: it applies the repairs of ``braces``, and names the block that lacks its end.
+``_RepairingParser`` reads the same lines again: it applies the repairs of ``unbalanced_braces``, and finds the unclosed block.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class Statement(msgspec.Struct, eq=False, gc=False):
     keyword: str
     args: list[str]
     written: Line | Run
-    """Its line, or the run of lines in which it has the line ``number``: few statements ever need a ``Line`` of their own."""
+    """Its line, or the run that contains it as line ``number``: few statements ever need their own ``Line``."""
     first: int
     """The index of the keyword among the words of its line."""
     block: list[Statement] | None = None
@@ -50,7 +50,7 @@ class Statement(msgspec.Struct, eq=False, gc=False):
         return self.source.number
 
     def place(self, word: int = 0) -> Place:
-        """Place of the keyword (0) or of argument ``word`` (from 1); past the last word, the end of the statement."""
+        """Position of the keyword (0) or of argument ``word`` (from 1); past the last word, the end of the statement."""
         return self.source.place(max(0, self.first + word))
 
 
@@ -69,10 +69,10 @@ def parse(
     surroundings: Surroundings = NOWHERE,
     grammar: Callable[[], Grammar] | None = None,
 ) -> Tree:
-    """Parse ``text`` and its includes; malformed parts are reported and left out. With a ``grammar``, braces are repaired."""
+    """Parse ``text`` and its includes; malformed parts are reported and ignored. With a ``grammar``, braces are repaired."""
     parser = _Parser(findings)
     parts = parser.read(Preprocessor(reader, findings, surroundings).parts(text, file))
-    was_cut_off = parser.count > MAX_STATEMENTS  # it then has open blocks, whatever its braces are
+    was_cut_off = parser.count > MAX_STATEMENTS  # blocks are then open even if the braces match
     if (parser.faults or parser.open_blocks) and not was_cut_off:
         parser = _RepairingParser(findings)
         parser.reread(parts, None if grammar is None else grammar())
@@ -90,7 +90,7 @@ class _Fault(msgspec.Struct, frozen=True):
 
 
 class _Parser:
-    """Builds the tree. ``_take`` is the general way; ``_take_run`` and ``_take_line`` are short cuts with the same result."""
+    """Builds the tree. ``_take`` handles the general case; ``_take_run`` and ``_take_line`` are equivalent fast paths."""
 
     def __init__(self, findings: Findings) -> None:
         self.findings = findings
@@ -98,10 +98,10 @@ class _Parser:
         self.current = self.top  # the list that the next statement joins
         self.open_blocks: list[tuple[list[Statement], Statement]] = []  # the enclosing list and the opener; the innermost last
         self.count = 0  # of statements
-        self.faults: list[_Fault] = []  # no findings before ``finish``: a second reading may repair them
+        self.faults: list[_Fault] = []  # not reported until ``finish``: a second pass may repair them
 
     def read(self, parts: Iterable[Run | SplitLine]) -> list[Run | SplitLine]:
-        """Parse until the end, or until there are too many statements. Return what was read, for a second reading."""
+        """Parse until the end, or until there are too many statements. Return the parsed input for a second pass."""
         parsed = []
         for part in parts:
             parsed.append(part)
@@ -111,12 +111,12 @@ class _Parser:
                 self._take_line(*part)
             if self.count > MAX_STATEMENTS:
                 last = part.line(number) if isinstance(part, Run) else part[0]
-                self.findings.add(Severity.FATAL, last.place(), f"more than {MAX_STATEMENTS} statements")
+                self.findings.add(Severity.FATAL, last.place(), f"the configuration has more than {MAX_STATEMENTS} statements")
                 break
         return parsed
 
     def finish(self) -> None:
-        """Report the faults. A file that is empty or ends in a block is ``torn``: a reload refuses it, as half written."""
+        """Report the brace errors. A file that is empty or ends inside a block is marked as truncated, so a reload rejects it."""
         for fault in self.faults:
             self.findings.add(Severity.ERROR, fault.line.place(fault.index), fault.message, fault.hint)
         for opener in self._never_closed():
@@ -130,7 +130,7 @@ class _Parser:
         return [opener for _, opener in self.open_blocks]
 
     def _take_run(self, run: Run) -> int:
-        """Take plain lines; return the number of the last one taken. The usual lines cost no call: large files are read here."""
+        """Parse plain lines; return the number of the last one parsed. This is the hot loop, so common lines need no call."""
         current, open_blocks = self.current, self.open_blocks  # local names are faster; other methods need ``self.current``
         number = run.first
         for number, words in enumerate(run.words, run.first):
@@ -176,7 +176,7 @@ class _Parser:
             self.current.append(piece)
 
     def _open_block(self, line: Line, index: int) -> None:
-        """Open the block of the last statement, which may stand on an earlier line than the brace."""
+        """Open the block of the last statement, which may be on an earlier line than the brace."""
         if not self.current or self.current[-1].block is not None:
             self.faults.append(_Fault(line, index, "'{' without a keyword before it", "remove the brace"))
             self.current.append(Statement("", [], line, index))
@@ -190,14 +190,16 @@ class _Parser:
         if self.open_blocks:
             self.current, _ = self.open_blocks.pop()
         else:
-            self.faults.append(_Fault(line, index, "'}' closes nothing", "remove it, or look above for a block closed too early"))
+            self.faults.append(
+                _Fault(line, index, "'}' has no matching '{'", "remove it, or look above for a block closed too early")
+            )
 
     def _too_deep(self, line: Line) -> None:
         self.faults.append(_Fault(line, None, f"blocks nested deeper than {MAX_BLOCK_DEPTH}", "a '}' is probably missing above"))
 
 
 class _RepairingParser(_Parser):
-    """The second reading of a file whose braces do not match."""
+    """The second pass over a file whose braces do not match."""
 
     def __init__(self, findings: Findings) -> None:
         super().__init__(findings)
@@ -223,7 +225,7 @@ class _RepairingParser(_Parser):
         self._take(piece.source, piece)
         if Repair.OPEN_BEHIND in planned:
             end = len(piece.args) + 1
-            message = f"'{piece.keyword}' lacks its '{{': the block begins all the same, as in keepalived"
+            message = f"missing '{{' after '{piece.keyword}': the block is opened anyway, as in keepalived"
             self.findings.add(Severity.WARNING, piece.place(end), message, "add the brace", piece.keyword)
             self._open_block(piece.source, piece.first + end)
 
@@ -236,7 +238,7 @@ class _RepairingParser(_Parser):
         super()._close_block(line, index)
 
     def _never_closed(self) -> list[Statement]:
-        """Name the suspect in place of the last open block: its brace was meant for an outer block, so it lacks its own."""
+        """Report the suspect instead of the last open block: its indentation shows that its brace belongs to an outer block."""
         openers = [*self._closed_by_repair, *super()._never_closed()]
         if openers and self._suspect is not None:
             openers[-1] = self._suspect

@@ -1,8 +1,8 @@
-"""Finds what a file means whose braces do not match.
+"""Finds the most likely block structure of a file whose braces do not match.
 
-keepalived knows which keywords have blocks: it opens one that lacks its ``{``, and ignores a ``{`` that opens nothing. Files with
-such faults have worked for years. But the same rules spoil a file that has a keyword without any block, or a whole block without a
-keyword. So each set of repairs is tried, and the smallest is taken that leaves the fewest faults.
+keepalived's parser uses its grammar: it opens a block whose ``{`` is missing, and ignores a ``{`` that opens nothing. Files with
+such errors have worked for years. But the same rules misparse a file that has a keyword without any block, or a whole block
+without a keyword. So every set of repairs is tried, and the smallest one that leaves the fewest errors is chosen.
 """
 
 from __future__ import annotations
@@ -17,39 +17,39 @@ import msgspec
 from relevo.config.text.tokenizer import CLOSE, OPEN
 
 MAX_BLOCK_DEPTH: Final = 32
-"""Nesting of blocks; the language itself needs five."""
+"""The maximum nesting of blocks; the language itself needs five levels."""
 
 Grammar: TypeAlias = "Mapping[str, Grammar | None]"
-"""The keywords of a block, each with those of its own block; ``None`` if it has none. A list of free lines has no keywords."""
+"""Maps each keyword of a block to the grammar of its own block, or ``None``. A list of free-form lines has no keywords."""
 
 
 class Repair(enum.Enum):
-    """What is done at a word."""
+    """A repair to apply at a word."""
 
     IGNORE = enum.auto()
-    """It is a ``{`` that opens nothing."""
+    """Ignore a ``{`` that opens nothing."""
     OPEN_BEHIND = enum.auto()
-    """It is a keyword whose block lacks its ``{``."""
+    """Insert the missing ``{`` after a keyword."""
     CLOSE_BEFORE = enum.auto()
-    """It opens a block that belongs further out: the present one lacks its ``}``. keepalived loses what follows there."""
+    """Insert the missing ``}`` before a keyword that belongs to an outer block. keepalived loses the following lines there."""
 
 
 _REPAIR_SETS: Final = [allowed for count in range(1, len(Repair) + 1) for allowed in combinations(Repair, count)]
-"""Every set of kinds of repair, the smallest first."""
+"""Every combination of repairs, the smallest first."""
 
 
 class _Reading(msgspec.Struct):
-    """The outcome of one way to read the words."""
+    """The result of parsing the words with one set of repairs."""
 
     repairs: dict[int, list[Repair]] = {}
     unmatched: int = 0
-    """Braces without a partner."""
+    """The number of unmatched braces."""
     misplaced: int = 0
-    """Blocks without a keyword that has one, and such keywords without a block."""
+    """The number of blocks without a block keyword, and of block keywords without a block."""
 
     @property
     def faults(self) -> tuple[int, int]:
-        """What readings are compared by: one brace without a partner weighs more than any number of misplaced blocks."""
+        """The sort key of an attempt: one unmatched brace is worse than any number of misplaced blocks."""
         return self.unmatched, self.misplaced
 
 
@@ -66,13 +66,13 @@ def repairs(words: Sequence[str], grammar: Grammar) -> dict[int, list[Repair]]:
 
 
 def _read(words: Sequence[str], grammar: Grammar, allowed: Collection[Repair]) -> _Reading:
-    """Go through the words as the parser would, and make each repair that is ``allowed`` wherever it fits."""
+    """Simulate the parser, and apply each ``allowed`` repair wherever it fits."""
     reading = _Reading()
     blocks = [grammar]  # the grammars of the open blocks, the innermost last
-    inner: Grammar | None = None  # what a "{" would open here
+    inner: Grammar | None = None  # the grammar of the block that a "{" would open here
     for index, (word, following) in enumerate(zip(words, (*words[1:], ""), strict=False)):
         if len(blocks) > MAX_BLOCK_DEPTH:
-            return _Reading(unmatched=len(words))  # no configuration is read this way
+            return _Reading(unmatched=len(words))  # no real configuration is nested this deeply
         if word is OPEN and inner is None and Repair.IGNORE in allowed:
             reading.repairs[index] = [Repair.IGNORE]
         elif word is OPEN:
@@ -86,7 +86,7 @@ def _read(words: Sequence[str], grammar: Grammar, allowed: Collection[Repair]) -
             if Repair.CLOSE_BEFORE in allowed and word not in blocks[-1] and (count := _levels_out(word, blocks)):
                 reading.repairs[index] = [Repair.CLOSE_BEFORE] * count
                 del blocks[-count:]
-            inner = blocks[-1].get(word, {})  # an unknown keyword is left out with its block
+            inner = blocks[-1].get(word, {})  # an unknown keyword is ignored with its block
             continue
         elif (block := blocks[-1].get(word)) is not None:  # a keyword that should have one
             if Repair.OPEN_BEHIND in allowed and _begins(following, block, blocks[-1]):
@@ -105,5 +105,5 @@ def _levels_out(keyword: str, blocks: Sequence[Grammar]) -> int:
 
 
 def _begins(word: str, block: Grammar, outer: Grammar) -> bool:
-    """Whether ``word`` can be the first of ``block``, which stands in ``outer``."""
+    """Whether ``word`` can be the first word of ``block``, which is inside ``outer``."""
     return word in block or word not in outer

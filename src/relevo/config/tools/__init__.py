@@ -1,1 +1,1 @@
-"""What can be done with a whole file: format it, make the other node's of it, compare two nodes."""
+"""Tools that work on whole files: formatting, linting, generating the peer's file, and comparing the files of two nodes."""

@@ -1,4 +1,4 @@
-"""Findings for other programs: as JSON, and as a SARIF log, which code forges and editors read."""
+"""Exports diagnostics as JSON, and as a SARIF log for GitHub, GitLab and editors."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _SCHEMA: Final = "https://json.schemastore.org/sarif-2.1.0.json"
 
 
 def plain_finding(finding: Finding) -> dict[str, object]:
-    """Return a finding with its place and the chain of includes and expansions, the nearest first."""
+    """Return a diagnostic as a dictionary, with its position and its chain of includes and expansions, nearest first."""
     place = finding.place
     return {
         "severity": finding.severity.value,
@@ -36,7 +36,7 @@ def _plain_step(step: Step) -> dict[str, object]:
 
 
 def sarif(findings: Iterable[Finding]) -> dict[str, Any]:
-    """Return findings as a SARIF 2.1.0 log (OASIS). The keyword is the rule; the hint follows the message."""
+    """Return diagnostics as a SARIF 2.1.0 log (OASIS). The keyword is the rule; the hint follows the message."""
     findings = list(findings)
     rules = {rule: number for number, rule in enumerate(dict.fromkeys(map(_rule, findings)))}
     driver = {"name": "relevo", "version": __version__, "rules": [{"id": rule} for rule in rules]}

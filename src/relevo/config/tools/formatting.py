@@ -1,4 +1,4 @@
-"""The layout of a configuration file: indentation and blanks. Words, comments and the order of lines stay.
+"""Formats a configuration file: changes indentation and spacing, and preserves words, comments and line order.
 
 ::
 
@@ -7,7 +7,7 @@
       state  MASTER                 }
       }
 
-The meaning is the same before and after, and a file that has the layout is left as it is.
+Formatting never changes the meaning, and is idempotent.
 """
 
 from __future__ import annotations
@@ -22,21 +22,21 @@ from relevo.config.text.tokenizer import words as split_words
 
 INDENT: Final = "    "
 _MACRO = re.compile(r"[$~@]|\\\s*\Z")
-"""A macro, or a backslash that continues a definition. In such a line blanks may be part of a value, so they are kept."""
+"""A macro, or a backslash that continues a definition. In such a line spaces may be part of a value, so they are kept."""
 _DEFINITION = re.compile(r"(?:@\^?\S*[ \t]+)*\$[A-Za-z_]\w*=", re.ASCII)
-"""``$NAME=``, behind any conditions."""
+"""``$NAME=``, after any conditions."""
 _CONDITION = re.compile(r"@(?P<negated>\^?)(?P<node>[^\s^]\S*)[ \t]+")
 _NAME_IN_BRACES = re.compile(r"\$\{[^}]*\}?")
 """``${NAME}``, whose braces open no block."""
 _OTHER_NODES: Final = ""
-"""Stands for all nodes that no condition has named yet."""
+"""Represents all nodes that no condition has named yet."""
 
 
 def formatted(text: str) -> str:
-    """Return ``text`` in the layout: four blanks for each open block, one blank between words, no two empty lines in a row.
+    """Format ``text``: four spaces per open block, one space between words, no consecutive empty lines.
 
-    Braces stay on their lines, except that one on a line of its own moves up to the keyword that it belongs to.
-    Definitions of several lines are kept as they are written.
+    Braces stay on their lines, except that an opening brace on its own line moves up to its keyword. Multi-line definitions are
+    not reformatted.
     """
     out: list[str] = []
     nesting = _Nesting()
@@ -92,7 +92,7 @@ class _Nesting:
 
 
 def _spaced(written: str) -> str:
-    """Return a line without indentation, and with one blank between its words. Its comment stays in its column."""
+    """Return a line without indentation, and with one space between its words. Its comment stays in its column."""
     if open_quote(written):
         return written.lstrip()
     line = written.strip()
@@ -101,7 +101,7 @@ def _spaced(written: str) -> str:
     code, end, previous = "", 0, ""
     for word, column, length in located_words(line):
         start = column - 1
-        # Words that touch, as in "a"b, stay together: a script joins them. A brace always stands apart.
+        # Adjacent words, as in "a"b, stay together because a script joins them. A brace is always separated.
         if code and (start > end or isinstance(word, Brace) or isinstance(previous, Brace)):
             code += " "
         end, previous = start + length, word
@@ -109,7 +109,7 @@ def _spaced(written: str) -> str:
     comment = line[end:].strip()
     if not code or not comment:
         return code + comment
-    # People align comments. Behind a tab, the column depends on their editor, and cannot be kept.
+    # Preserve aligned comments. After a tab, the column depends on the editor and cannot be preserved.
     comment_start = 0 if "\t" in line else len(line) - len(comment)
     return f"{code.ljust(comment_start - 1)} {comment}"
 
@@ -121,7 +121,7 @@ def _is_include(line: str) -> bool:
 
 
 def _can_take_brace(line: str) -> bool:
-    """Whether ``line`` ends with a statement, so that the brace of its block may move up behind it."""
+    """Whether ``line`` ends with a statement, so that the brace of its block may move up to its end."""
     if not line or _is_include(line) or open_quote(line) or _MACRO.search(line):
         return False
     has_comment = without_comment(line) != line.strip()

@@ -1,10 +1,10 @@
-"""Pitfalls: lines that are valid and work as in keepalived, but are hardly what their author wants.
+"""Lint rules: settings that are valid and work as in keepalived, but are probably mistakes.
 
-``relevo check`` adds these to the compiler's findings. The compiler itself is silent about them: ``keepalived -t`` passes such a
-file, and so must ours, and a daemon with ``--strict`` that has run with it starts again.
+``relevo check`` adds these to the compiler's diagnostics. The compiler itself does not report them: ``keepalived -t`` accepts
+such a file, so ours must too, and a daemon that has run with it under ``--strict`` must be able to start again.
 
-Each rule looks at the model, and yields a ``Remark`` with the path of the line to point at. A rule that cannot be sure is silent.
-``pitfalls`` has the likely mistakes. The other public functions yield only notes, on settings that may well be intended.
+Each rule inspects the model and yields a ``Remark`` with the path of the line to point at. An uncertain rule reports nothing.
+``pitfalls`` yields the likely mistakes. The other public functions yield only notes about settings that may be intended.
 """
 
 from __future__ import annotations
@@ -21,15 +21,15 @@ from relevo.model import Configuration, Forwarding, VirtualServer, VrrpInstance
 from relevo.model.checks import BANNING
 
 HARM_OF_ONE_ADDRESS: Final = {
-    25: "a mail server that trusts its own network relays for everybody",
-    **{port: f"after too many connections without a login, {setting} shuts everybody out" for port, setting in BANNING.items()},
+    25: "a mail server that trusts its own network becomes an open relay",
+    **{port: f"after too many connections without a login, {setting} blocks all clients" for port, setting in BANNING.items()},
 }
-"""By port: what goes wrong if all clients of a server seem to have the same address."""
+"""By port: the risk if all clients of a server appear to have the same address."""
 MAX_ADDRESSES_SHOWN: Final = 3
 
 
 def pitfalls(configuration: Configuration, places: Places, plane: str) -> Iterator[Remark]:
-    """Yield the pitfalls of a configuration; ``plane`` is the data plane, as far as it is known."""
+    """Yield the pitfalls of a configuration; ``plane`` is the data plane, if known."""
     for instance in configuration.vrrp_instances:
         yield from weights_beside_nopreempt(instance)
         if not instance.accept:
@@ -46,11 +46,14 @@ def unsynchronised(configuration: Configuration, plane: str) -> Iterator[Remark]
         return
     served = {key.endpoint.address for service in services for key in service.keys}
     serving = (instance for instance in instances if any(virtual.address in served for virtual in instance.addresses))
-    instance = next(serving, instances[0])  # only the firewall knows the addresses of a mark
-    message = f"no lvs_sync_daemon: when '{instance.name}' moves, as at an upgrade, the new master does not know the connections"
-    hint = f"write lvs_sync_daemon {instance.interface or 'INTERFACE'} {instance.name} into global_defs of both nodes"
+    instance = next(serving, instances[0])  # only the firewall rules have the addresses of a mark
+    message = (
+        f"lvs_sync_daemon is not set: established connections are not synchronised when '{instance.name}' fails over, for "
+        "example during an upgrade"
+    )
+    hint = f"add 'lvs_sync_daemon {instance.interface or 'INTERFACE'} {instance.name}' to global_defs on both nodes"
     if any(server.forwarding is Forwarding.FULLNAT for service in services for server in service.possible_servers):
-        hint += "; it hands over those of NAT, DR and TUN, and none of FULLNAT"
+        hint += "; it synchronises NAT, DR and TUN connections, but not FULLNAT connections"
     yield Remark(Severity.NOTE, message, hint, ("vrrp_instance", instance.name), "lvs_sync_daemon")
 
 
@@ -59,19 +62,21 @@ def plain_sorry_servers(configuration: Configuration) -> Iterator[Remark]:
     for service in configuration.virtual_servers:
         if service.sorry_server is not None and any(server.proxy_protocol for server in service.possible_servers):
             message = f"{service.name}: the sorry server gets no PROXY header, unlike the real servers"
-            hint = "give it a port on which it expects none"
+            hint = "use a port on which the sorry server does not expect the PROXY protocol"
             yield Remark(Severity.NOTE, message, hint, ("virtual_server", service.name, "sorry_server"))
 
 
 def unlike_keepalived(configuration: Configuration) -> Iterator[Remark]:
-    """Yield a note for each valid setting that has another effect in keepalived."""
+    """Yield a note for each valid setting that behaves differently in keepalived."""
     host = configuration.global_defs.mail.server
-    if host is not None and ":" not in host.address and not host.address[-1].isdecimal():  # a name, and no address
-        message = f"{host.address} is looked up for each mail; keepalived does it once, and sends none if that fails"
+    if host is not None and ":" not in host.address and not host.address[-1].isdecimal():  # a host name, not an address
+        message = (
+            f"{host.address} is resolved for each email; keepalived resolves it only once, and sends no emails if that fails"
+        )
         yield Remark(Severity.NOTE, message, "", ("global_defs", "smtp_server"))
     for script in configuration.trackers.scripts:
         if script.init_fail:
-            message = f"'{script.name}' counts as failed until it has succeeded; in keepalived init_fail has no effect"
+            message = f"'{script.name}' is treated as failed until its first success; in keepalived, init_fail has no effect"
             yield Remark(Severity.NOTE, message, "", ("vrrp_script", script.name, "init_fail"))
     for service in configuration.virtual_servers:
         for message in _service_unlike_keepalived(service):
@@ -79,13 +84,19 @@ def unlike_keepalived(configuration: Configuration) -> Iterator[Remark]:
 
 
 def _service_unlike_keepalived(service: VirtualServer) -> Iterator[str]:
-    if service.discovery is None:  # else its servers are not known yet
+    if service.discovery is None:  # otherwise its servers are not known yet
         if not service.real_servers:
-            yield f"{service.name} has only its sorry server; keepalived leaves it out"
+            yield f"{service.name} has only a sorry server; keepalived would ignore this virtual server"
         elif not any(server.weight for server in service.real_servers):
-            yield f"{service.name}: all servers have weight 0: the quorum is not reached; keepalived lowers it to 0"
+            yield (
+                f"{service.name}: all real servers have weight 0, so the quorum is not reached; keepalived would lower the "
+                "quorum to 0"
+            )
     if service.group and not _methods(service).isdisjoint(KEEPS_PORT):
-        yield f"{service.name}: logs, mails and pipes name servers by DR or TUN with port 0; keepalived's as written"
+        yield (
+            f"{service.name}: logs, emails and notify FIFOs show DR and TUN servers with port 0; keepalived shows the "
+            "configured port"
+        )
 
 
 def _methods(service: VirtualServer) -> set[Forwarding]:
@@ -94,13 +105,13 @@ def _methods(service: VirtualServer) -> set[Forwarding]:
 
 
 def _dropped_by_strict_mode(instance: VrrpInstance, configuration: Configuration, places: Places, plane: str) -> Iterator[Remark]:
-    """Warn of virtual addresses for which strict mode drops every packet."""
+    """Warn of VIPs for which strict mode drops every packet."""
     block = ("vrrp_instance", instance.name)
-    if places.has(*block, "accept"):  # no_accept was written on purpose; the compiler reports an accept without effect
+    if places.has(*block, "accept"):  # no_accept is intentional; the compiler reports an accept that has no effect
         return
-    # A data plane in the kernel takes the packets of its virtual servers before the rules that drop; the proxy does not.
+    # A data plane in the kernel handles the packets of its virtual servers before the drop rules; the proxy does not.
     keys = [key for service in configuration.virtual_servers for key in service.keys] if plane != "proxy" else []
-    if any(key.mark for key in keys):  # only the firewall knows their addresses
+    if any(key.mark for key in keys):  # only the firewall rules have their addresses
         return
     served = {key.endpoint.address for key in keys}
     dropped = [
@@ -111,26 +122,29 @@ def _dropped_by_strict_mode(instance: VrrpInstance, configuration: Configuration
     path = (*block, "strict_mode") if places.has(*block, "strict_mode") else ("global_defs", "vrrp_strict")
     keyword = path[-1]
     addresses = " ".join(dropped[:MAX_ADDRESSES_SHOWN]) + (" …" if len(dropped) > MAX_ADDRESSES_SHOWN else "")
-    message = f"{keyword} drops every packet for {addresses} of '{instance.name}': nobody reaches a service of the master there"
-    hint = f"remove {keyword}; for an address that is only a gateway, write no_accept into the instance"
+    message = (
+        f"{keyword} drops every packet for {addresses} of '{instance.name}': local services on the master are unreachable "
+        "at these VIPs"
+    )
+    hint = f"remove {keyword}, or add no_accept to the instance if the VIP is only a gateway address"
     yield Remark(Severity.WARNING, message, hint, path)
 
 
 def _hidden_clients(configuration: Configuration, plane: str) -> Iterator[Remark]:
-    """Yield a note for each service whose servers trust or ban by address, but see only the address of the director."""
+    """Yield a note for each service whose servers trust or ban by address, but see only the address of the node."""
     for service in configuration.virtual_servers:
-        # Either port may give the protocol away: 2222 in front of 22, or 25 in front of 10025.
+        # Either port may identify the protocol: 2222 in front of 22, or 25 in front of 10025.
         ports = [key.endpoint.port for key in service.keys] + [server.endpoint.port for server in service.possible_servers]
         harm = next((HARM_OF_ONE_ADDRESS[port] for port in ports if port in HARM_OF_ONE_ADDRESS), None)
         if harm is None:
             continue
         if plane == "proxy":
             hides = any(not server.proxy_protocol for server in service.possible_servers)
-            cause, remedy = "the proxy plane", "proxy_protocol tells it the client's"
+            cause, remedy = "the proxy data plane", "proxy_protocol passes the client's address"
         else:
             hides = any(server.forwarding is Forwarding.FULLNAT for server in service.possible_servers)
-            cause, remedy = "FULLNAT", "lb_kind NAT and DR keep the client's"
+            cause, remedy = "FULLNAT", "lb_kind NAT and DR preserve the client's address"
         if hides:
-            message = f"{service.name}: with {cause} every client has the director's address: {harm}"
-            hint = f"have it neither trust nor ban the directors' addresses; {remedy}"
+            message = f"{service.name}: with {cause}, every client appears to have the load balancer's address: {harm}"
+            hint = f"configure the real servers to neither trust nor ban the load balancers' addresses; {remedy}"
             yield Remark(Severity.NOTE, message, hint, ("virtual_server", service.name, "lb_kind"))

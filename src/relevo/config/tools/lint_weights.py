@@ -1,13 +1,13 @@
-"""Finds tracker weights that cause no failover: a check fails, the priority falls, and the address stays where it is.
+"""Finds tracker weights that cause no failover: a check fails and the priority drops, but the VIP does not move.
 
 ::
 
     priority 100, track_script { chk weight -5 }      95 is still more than the other node's 90
-    nopreempt,    track_script { chk weight -50 }     a backup with nopreempt takes over only from a silent master
+    nopreempt,    track_script { chk weight -50 }     a backup with nopreempt takes over only if the adverts stop
 
-``preempt_failing_master`` mends both: the priority falls to that of the last resort, whatever the weight.
+``preempt_failing_master`` fixes both: the priority drops to the last-resort priority, regardless of the weight.
 
-A tracked file is left out: its weight is multiplied by a number that is not known here.
+Tracked files are skipped: their weight is multiplied by a number that is not known here.
 """
 
 from __future__ import annotations
@@ -20,17 +20,17 @@ from relevo.config.tools.model_diagnostics import Remark
 from relevo.model import Tracked, TrackerKind, VrrpInstance
 from relevo.model.vrrp import PRIORITY_LAST_RESORT, PRIORITY_OWNER
 
-REMEDY: Final = "write preempt_failing_master on every node; or weight 0, with which a failure is FAULT"
+REMEDY: Final = "set preempt_failing_master on every node, or use weight 0 so that a failure causes the FAULT state"
 
 
 def weights_beside_nopreempt(instance: VrrpInstance) -> Iterator[Remark]:
-    """Yield the weights of an instance with ``nopreempt``, supposing that the other node tracks the same."""
+    """Yield the ineffective weights of an instance with ``nopreempt``, assuming that the peer has the same trackers."""
     if not instance.preempt:
         yield from _not_preempted(instance, instance)
 
 
 def ineffective_weights(own: VrrpInstance, peer: VrrpInstance) -> Iterator[Remark]:
-    """Yield a remark for each tracker of ``own`` whose failure does not hand the addresses to a healthy ``peer``."""
+    """Yield a diagnostic for each tracker of ``own`` whose failure does not move the VIPs to a healthy ``peer``."""
     return _too_small(own, peer) if peer.preempt else _not_preempted(own, peer)
 
 
@@ -43,26 +43,26 @@ def _too_small(own: VrrpInstance, peer: VrrpInstance) -> Iterator[Remark]:
     for tracked in trackers:
         lowered = _priority(own, failing=(tracked,))
         if lowered >= peer_priority:  # a backup preempts a lower priority, and not an equal one (RFC 9568 §6.4.2)
-            when = f"when '{tracked.name}' fails alone" if suffice_together else f"when '{tracked.name}' fails"
-            message = f"{when}, '{own.name}' has priority {lowered} and the other node {peer_priority}: the address stays"
-            hint = f"the weight must be greater than the difference of the priorities; or {REMEDY}"
+            when = f"if only '{tracked.name}' fails" if suffice_together else f"if '{tracked.name}' fails"
+            message = f"{when}, '{own.name}' has priority {lowered} and the peer has {peer_priority}: no failover occurs"
+            hint = f"make the weight greater than the difference between the priorities; alternatively, {REMEDY}"
             yield _remark(Severity.NOTE if suffice_together else Severity.WARNING, message, hint, own, tracked)
 
 
 def _not_preempted(own: VrrpInstance, peer: VrrpInstance) -> Iterator[Remark]:
-    """A peer with ``nopreempt`` takes over in one case: by ``preempt_failing_master``, from a master of the last resort."""
+    """A peer with ``nopreempt`` only takes over with ``preempt_failing_master``, from a master at the last-resort priority."""
     peer_priority = _priority(peer, failing=())
     peer_is_last_resort = peer_priority == PRIORITY_LAST_RESORT
     hint = REMEDY
     if peer.preempt_failing_master and peer_is_last_resort:
-        hint = "priority 1 is that of a node that fails: write a higher one"
+        hint = "priority 1 is reserved for a failing node: use a higher priority"
     for tracked in _weighted(own):
         falls_to_last_resort = _priority(own, failing=(tracked,)) == PRIORITY_LAST_RESORT
         if peer.preempt_failing_master and falls_to_last_resort and not peer_is_last_resort:
             continue
         message = (
-            f"the weight of '{tracked.name}' moves nothing beside nopreempt: "
-            f"the address of '{own.name}' stays on a master where it fails"
+            f"the weight of '{tracked.name}' causes no failover with nopreempt: the master of '{own.name}' keeps the VIPs "
+            "when this tracker fails"
         )
         yield _remark(Severity.WARNING, message, hint, own, tracked)
 
@@ -72,7 +72,7 @@ def _weighted(instance: VrrpInstance) -> list[Tracked]:
 
 
 def _priority(instance: VrrpInstance, failing: Sequence[Tracked]) -> int:
-    """Return the effective priority, as ``fsm.tracker`` has it, when all but the ``failing`` sources are at their best."""
+    """Return the effective priority, as ``fsm.tracker`` computes it, when only the ``failing`` trackers fail."""
     if instance.priority == PRIORITY_OWNER:
         return PRIORITY_OWNER
     if failing and instance.preempt_failing_master:

@@ -1,4 +1,4 @@
-"""Findings about a model, which has no positions."""
+"""Diagnostics about the model, which has no source positions."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from relevo.config.text.position import Place, Places
 
 
 class Remark(msgspec.Struct, frozen=True):
-    """A finding whose place is yet to be looked up by ``path``. ``keyword`` is the last word of that, unless it is given."""
+    """A diagnostic whose position is looked up later by ``path``. ``keyword`` defaults to the last element of the path."""
 
     severity: Severity
     message: str
@@ -17,9 +17,9 @@ class Remark(msgspec.Struct, frozen=True):
     path: tuple[str, ...]
     keyword: str = ""
     public: bool = False
-    """Whether it is known to quote no secret, whatever its line looks like."""
+    """Whether the message is known to contain no secret, so that it is not masked."""
 
     def add_to(self, findings: Findings, places: Places, file: str) -> None:
-        """Add it at its place; without one, at the top of ``file``."""
+        """Add the diagnostic at its position, or at the top of ``file`` if the path has none."""
         place = places.of(*self.path) or Place(file, 1)
         findings.add(self.severity, place, self.message, self.hint, self.keyword or self.path[-1], public=self.public)

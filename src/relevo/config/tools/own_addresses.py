@@ -1,4 +1,4 @@
-"""Addresses that a file takes for those of its own node: that node has them, and no other does."""
+"""Finds the node-specific addresses of a configuration: those that must exist on this node and on no other."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from relevo.model.checks import NetworkCheck
 
 
 class OwnAddress(msgspec.Struct, frozen=True):
-    """An address, the keyword that names it, what happens on a node that lacks it, and the path of its place."""
+    """An address, its keyword, the consequence if the node does not have it, and the path of its declaration."""
 
     address: str
     keyword: str
@@ -21,7 +21,7 @@ class OwnAddress(msgspec.Struct, frozen=True):
 
 
 def own_addresses(configuration: Configuration) -> list[OwnAddress]:
-    """Return each once for a keyword. Virtual addresses are not among them, nor those that every machine has."""
+    """Return each address once per keyword, except VIPs and the loopback and unspecified addresses."""
     virtual = virtual_addresses(configuration)
     first: dict[tuple[str, str], OwnAddress] = {}
     for own in _named(configuration):
@@ -30,7 +30,7 @@ def own_addresses(configuration: Configuration) -> list[OwnAddress]:
 
 
 def virtual_addresses(configuration: Configuration) -> set[str]:
-    """Return the addresses that go from node to node, or that all nodes serve at once."""
+    """Return the VIPs: addresses that move between nodes, or that all nodes serve at once."""
     instances = configuration.vrrp_instances
     moving = {virtual.address for instance in instances for virtual in (*instance.addresses, *instance.excluded_addresses)}
     announced = (key.endpoint.address for service in configuration.virtual_servers for key in service.keys)
@@ -38,7 +38,7 @@ def virtual_addresses(configuration: Configuration) -> set[str]:
 
 
 def is_of_one_node(word: str) -> bool:
-    """Whether a word is an address, and none that every machine has."""
+    """Whether a word is an IP address other than a loopback or unspecified address."""
     try:
         address = ip_address(word)
     except ValueError:
@@ -48,11 +48,11 @@ def is_of_one_node(word: str) -> bool:
 
 def _named(configuration: Configuration) -> Iterator[OwnAddress]:
     for endpoint in configuration.web.listen if configuration.web is not None else ():
-        without = "dashboard, API and metrics answer nobody there"
+        without = "the dashboard, API and metrics are unreachable at that address"
         yield OwnAddress(endpoint.address.partition("%")[0], "listen", without, ("web", "listen", endpoint.address))
     for instance in configuration.vrrp_instances:
         keyword = "unicast_src_ip" if instance.unicast_peers else "mcast_src_ip"
-        path: tuple[str, ...] = ("vrrp_instance", instance.name, "unicast_src_ip")  # the place of both spellings
+        path: tuple[str, ...] = ("vrrp_instance", instance.name, "unicast_src_ip")  # the path for both keywords
         yield OwnAddress(instance.source_address, keyword, f"'{instance.name}' stays in FAULT", path)
     for session in configuration.bfd_sessions:
         yield OwnAddress(session.source, "source_ip", "the session stays down", ("bfd_instance", session.name, "source_ip"))
@@ -61,4 +61,4 @@ def _named(configuration: Configuration) -> Iterator[OwnAddress]:
             for check in server.checks:
                 if isinstance(check, NetworkCheck) and check.bind is not None:
                     path = ("virtual_server", service.name, "real_server", server.endpoint.address)
-                    yield OwnAddress(check.bind.address, "bindto", "the checks from there fail", path)
+                    yield OwnAddress(check.bind.address, "bindto", "the health checks that bind to it fail", path)

@@ -1,4 +1,4 @@
-"""Generates the configuration of the other node of a pair from that of one director, for ``relevo pair``.
+"""Generates the configuration of a node's peer from the node's own configuration, for ``relevo pair``.
 
 ::
 
@@ -39,10 +39,10 @@ from relevo.model import Configuration, VrrpInstance
 from relevo.model.vrrp import PRIORITY_OWNER
 
 PRIORITY_GAP: Final = 50
-"""Between the priorities of the two nodes, as in keepalived's examples (150 and 100)."""
+"""The difference between the priorities of the two nodes, as in keepalived's examples (150 and 100)."""
 DEFAULT_PRIORITY: Final[int] = defaults_of(VrrpInstance)["priority"]
 
-# Where a file has something that differs from node to node.
+# Keywords whose values differ from node to node.
 _OWN_ADDRESS_KEYWORDS: Final = ("listen", "bindto", "source_ip", "mcast_src_ip")
 _OWN_ADDRESS_LISTS: Final = ("static_ipaddress", "local_address_group")
 _ROUTE_LISTS: Final = ("static_routes", "virtual_routes")
@@ -63,9 +63,9 @@ class Pair(msgspec.Struct):
     text: str
     """The peer's file."""
     findings: Findings
-    """What the administrator has to edit or check by hand."""
+    """The lines that the administrator has to edit or check by hand."""
     lacking: str = ""
-    """A ``directors`` line that both files should get, if they have none."""
+    """The ``directors`` line to add to both files, if they have none."""
 
 
 def peer_of(text: str, file: str, reader: Reader = lambda pattern, including: [], surroundings: Surroundings = NOWHERE) -> Pair:
@@ -92,7 +92,7 @@ def peer_of(text: str, file: str, reader: Reader = lambda pattern, including: []
 
 
 def _weight_remarks(own: Configuration, peer: Configuration) -> list[Remark]:
-    """Return the weights that cause no failover between the two nodes. Both files have the same lines: each is named once."""
+    """Return the weights that cause no failover between the two nodes, without duplicates."""
     at_peer = {instance.name: instance for instance in peer.vrrp_instances}
     remarks: list[Remark] = []
     for instance in own.vrrp_instances:
@@ -114,7 +114,7 @@ class _PeerMaker:
         self._findings = findings
 
     def rename_node(self, block: Statement) -> None:
-        """Give the peer a name of its own in ``global_defs``."""
+        """Give the peer its own name in ``global_defs``."""
         for statement in block.block or ():
             if statement.keyword in _NODE_NAME_KEYWORDS and statement.args:
                 self._replace(statement, 1, other_name(statement.args[0]))
@@ -128,18 +128,18 @@ class _PeerMaker:
     def exchange_own_lines(self, statement: Statement, within: str = "") -> None:
         """Exchange the addresses and names of this node in a statement and its block. ``within`` is the enclosing keyword."""
         keyword, words = statement.keyword, [statement.keyword, *statement.args]
-        if within in _OWN_ADDRESS_LISTS and "lo" not in words:  # an address on the loopback is one that all nodes serve
+        if within in _OWN_ADDRESS_LISTS and "lo" not in words:  # a loopback address is a VIP that all nodes serve
             self._exchange(statement, 0, within, "an address of this node")
         elif within in _ROUTE_LISTS and "src" in words[:-1]:
             self._exchange(statement, words.index("src") + 1, "src", "an address of this node")
         elif keyword in _OWN_ADDRESS_KEYWORDS and statement.args:
             self._exchange(statement, 1, keyword, "an address of this node")
         elif keyword in _NEIGHBOUR_KEYWORDS and statement.args:
-            self._exchange(statement, 1, keyword, "the peer, unless it is a router")
+            self._exchange(statement, 1, keyword, "the peer's address, unless it is a router")
         elif keyword == "lvs_sync_daemon":
             for number in range(2, len(words)):
                 if words[number - 1] == "peer":
-                    self._exchange(statement, number, "peer", "another node")
+                    self._exchange(statement, number, "peer", "the address of another node")
         elif keyword in _MAY_CONTAIN_NODE_NAME or (within == "web" and keyword in ("certificate", "key")):
             self._rename(statement)
         for inner in statement.block or ():
@@ -152,7 +152,7 @@ class _PeerMaker:
         own_priority = DEFAULT_PRIORITY
         if priority is not None and priority.args and is_decimal(priority.args[0], PRIORITY_OWNER):
             own_priority = int(priority.args[0])
-        # With nopreempt both nodes say BACKUP, so that the state does not tell which one this is.
+        # With nopreempt both nodes have state BACKUP, so the state does not identify the preferred one.
         is_preferred = says_master or "nopreempt" in lines or own_priority > DEFAULT_PRIORITY
         if is_preferred:
             peer_priority = max(1, own_priority - PRIORITY_GAP)
@@ -174,8 +174,8 @@ class _PeerMaker:
                 self._exchange(source, 1, source.keyword, "an address of this node")
             return
         if source is None or not source.args:
-            hint = "write this node's address into the peer's list"
-            self._warn(peers, "without unicast_src_ip this node's address is not known", hint)
+            hint = "add this node's address to unicast_peer in the peer's file"
+            self._warn(peers, "cannot determine this node's address without unicast_src_ip", hint)
             return
         first = entries[0]
         if _same_address(first.keyword, source.args[0]):
@@ -194,7 +194,11 @@ class _PeerMaker:
         if address in self._counterparts and not rest.startswith("-"):
             self._replace(statement, number, self._counterparts[address] + rest)
         else:
-            self._warn_once(statement, f"{keyword} {word} is {meaning}: the peer's file needs another one", "write it there")
+            self._warn_once(
+                statement,
+                f"{keyword} {word} is {meaning}: the peer needs a different address",
+                "edit this line in the peer's file",
+            )
 
     def _rename(self, statement: Statement) -> None:
         """Replace this node's name inside the arguments. A path only gets a warning, as the renamed file may not exist."""
@@ -204,8 +208,8 @@ class _PeerMaker:
             if named and statement.keyword in _MAY_CONTAIN_NODE_NAME:
                 self._replace(statement, number, word[: named.start()] + other_name(named.group()) + word[named.end() :])
             elif named or (statement.keyword == "host_name" and word != "localhost"):
-                message = f"{statement.keyword} {word} may be of this node alone"
-                self._warn_once(statement, message, "if so, write the peer's into its file")
+                message = f"{statement.keyword} {word} may be specific to this node"
+                self._warn_once(statement, message, "if it is, edit this line in the peer's file")
 
     def _replace(self, statement: Statement, number: int, text: str) -> None:
         """Replace a word; number 0 is the keyword."""
@@ -214,10 +218,14 @@ class _PeerMaker:
             self.edits.word(statement, number, text if is_one_word else f'"{text}"')
 
     def _may_edit(self, statement: Statement, text: str) -> bool:
-        """Whether a statement is written in the file itself. If an include or a macro has it, warn that it needs ``text``."""
+        """Whether a statement is in the file itself. If it comes from an include or a macro, warn that it needs ``text``."""
         line = statement.source
         if line.chain or line.file != self._file or isinstance(line, ExpandedLine):
-            self._warn(statement, f"the peer needs '{text}' here, but the line is included or defined elsewhere", "edit it there")
+            self._warn(
+                statement,
+                f"the peer needs '{text}' here, but the line comes from an include or a macro",
+                "edit the included file or the definition on the peer",
+            )
             return False
         return True
 
@@ -231,7 +239,7 @@ class _PeerMaker:
 
 
 def _lacking_directors(configuration: Configuration) -> str:
-    """Suggest a ``directors`` line. It is not put into the peer's file: a node that has it alone misses the other for ever."""
+    """Suggest a ``directors`` line. It is not added to the peer's file: with it on one node only, the peer appears down."""
     if configuration.directors.addresses or not configuration.vrrp_instances:
         return ""
     for instance in configuration.vrrp_instances:
@@ -263,7 +271,7 @@ def other_name(name: str) -> str:
 
 
 def _counterparts(configuration: Configuration) -> dict[str, str]:
-    """Return the peer's address for each of this node, and the other way round, as far as the file tells them."""
+    """Map each address of this node to the peer's and vice versa, as far as the file contains them."""
     directors = configuration.directors.addresses
     couples = [directors] if len(directors) == 2 else []
     couples += [

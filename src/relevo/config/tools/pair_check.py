@@ -1,12 +1,12 @@
-"""Compares the files of a pair of directors, and reports the settings that must agree and do not.
+"""Compares the configurations of two nodes, and reports settings that must match but do not.
 
-A finding stands in the second file, and names the value and the line of the first::
+A diagnostic points into the second file, and gives the value and the line in the first::
 
-    backup.conf:7: error: virtual_router_id of 'VI_1' is 52, and 51 at master.conf:7: neither hears the other: both become master
+    b.conf:7: error: virtual_router_id of 'VI_1' is 52 here but 51 at a.conf:7: the nodes ignore each other's adverts …
 
 Each file is valid by itself. A difference is an error if the nodes cannot work together: both become master, or connections are
-not synchronised. It is a warning if clients would notice it after a takeover. Each topic is a function that yields its findings;
-``instance_agreement`` has those of a VRRP instance.
+not synchronised. It is a warning if it affects traffic after a failover. Each topic is a function that yields its diagnostics;
+``pair_check_vrrp`` compares the VRRP instances.
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ from relevo.model import SyncDaemon, VrrpInstance
 
 SERVICE_FIELDS: Final = {"lb_algo": "scheduler", "lb_kind": "forwarding", "persistence_timeout": "persistence_timeout_s"}
 """Keywords of a virtual server whose values should be the same, and their fields in the model."""
-_WRITE_THE_SAME: Final = "write the same on both nodes"
-_LIST_THE_SAME: Final = "list the same on both nodes"
+_WRITE_THE_SAME: Final = "use the same setting on both nodes"
+_LIST_THE_SAME: Final = "use the same list on both nodes"
 _DECLARE_ON_BOTH: Final = "declare it on both nodes"
 
 Pairs = list[tuple[VrrpInstance, VrrpInstance]]
@@ -33,7 +33,7 @@ Pairs = list[tuple[VrrpInstance, VrrpInstance]]
 
 
 def look_at_pair(first: Node, second: Node) -> Findings:
-    """Return what does not agree in the files of two directors."""
+    """Return the mismatches between the files of two nodes."""
     pairs = _pair_instances(first, second)
     findings = Findings(sources={**first.compiled.findings.sources, **second.compiled.findings.sources})
     for finding in chain(
@@ -70,9 +70,9 @@ def _pair_instances(first: Node, second: Node) -> Pairs:
 
 def _router_ids(first: Node, second: Node) -> Iterator[Finding]:
     name = second.configuration.global_defs.router_id
-    if name and name == first.configuration.global_defs.router_id:  # without a router_id, mails have the name of the host
-        message = f"both nodes have router_id '{name}': mails do not tell which one sent them"
-        yield second.finding(Severity.NOTE, message, "give each node its own", "global_defs", "router_id")
+    if name and name == first.configuration.global_defs.router_id:  # without a router_id, emails use the host name
+        message = f"both nodes have router_id '{name}': their emails cannot be distinguished"
+        yield second.finding(Severity.NOTE, message, "give each node its own router_id", "global_defs", "router_id")
 
 
 def _instances(first: Node, second: Node, pairs: Pairs) -> Iterator[Finding]:
@@ -85,7 +85,7 @@ def _instances(first: Node, second: Node, pairs: Pairs) -> Iterator[Finding]:
 def _unpaired(node: Node, other: Node, paired: set[str]) -> Iterator[Finding]:
     for instance in node.configuration.vrrp_instances:
         if instance.name not in paired:
-            message = f"vrrp_instance '{instance.name}' is not in {other.file}: no node takes it over"
+            message = f"vrrp_instance '{instance.name}' is missing from {other.file}: it cannot fail over"
             yield node.finding(Severity.WARNING, message, _DECLARE_ON_BOTH, "vrrp_instance", instance.name)
 
 
@@ -93,15 +93,17 @@ def _own_addresses(first: Node, second: Node) -> Iterator[Finding]:
     taken = {own.address for own in own_addresses(first.configuration)}
     for own in own_addresses(second.configuration):
         if own.address in taken:
-            message = f"{own.keyword} {own.address} is the address of the node of {first.file} too: only one has it"
-            hint = f"write each node's own; without it {own.without}"
+            message = (
+                f"{own.keyword} {own.address} is also used as a local address in {first.file}, but only one node can have it"
+            )
+            hint = f"use each node's own address; on a node without this address, {own.without}"
             yield second.finding(Severity.WARNING, message, hint, *own.path, keyword=own.keyword)
 
 
 def _sync_groups(first: Node, second: Node, pairs: Pairs) -> Iterator[Finding]:
-    """The same instances must fail over together on both nodes, whatever groups and instances are called there."""
+    """The same instances must fail over together on both nodes, regardless of the names of groups and instances."""
     name_in_second = {in_first.name: in_second.name for in_first, in_second in pairs}
-    first_groups = {}  # like ``second_groups``: the name of each group by its members, as the second file calls them
+    first_groups = {}  # like ``second_groups``: group names by their members, as named in the second file
     for group in first.configuration.sync_groups:
         first_groups[frozenset(name_in_second.get(member, member) for member in group.members)] = group.name
     second_groups = {frozenset(group.members): group.name for group in second.configuration.sync_groups}
@@ -109,24 +111,30 @@ def _sync_groups(first: Node, second: Node, pairs: Pairs) -> Iterator[Finding]:
     for members, name in (first_groups | second_groups).items():
         if members not in first_groups:
             node, other = second, first
-        elif members.isdisjoint(grouped_in_second):  # of two groups that overlap, only the second file's gets a finding
+        elif members.isdisjoint(grouped_in_second):  # of two groups that overlap, only the second file's is reported
             node, other = first, second
         else:
             continue
-        message = f"no vrrp_sync_group of {other.file} has the members of '{name}': they do not fail over together"
+        message = (
+            f"no vrrp_sync_group in {other.file} has the same members as '{name}': they do not fail over together on that node"
+        )
         yield node.finding(Severity.WARNING, message, _LIST_THE_SAME, "vrrp_sync_group", name, "group")
 
 
 def _directors(first: Node, second: Node) -> Iterator[Finding]:
     one, other = first.configuration.directors, second.configuration.directors
     for keyword, differs, consequence in (
-        ("directors", set(one.addresses) != set(other.addresses), "they may not hear each other's beats"),
-        ("directors_key", bool(one.key_file) != bool(other.key_file), "each refuses the beats of the other"),
-        ("witness", set(one.witnesses) != set(other.witnesses), "in a split each judges its side by another host"),
-        ("without_proof", one.yields_without_proof != other.yields_without_proof, "a split may have two masters"),
+        ("directors", set(one.addresses) != set(other.addresses), "the nodes may not receive each other's heartbeats"),
+        ("directors_key", bool(one.key_file) != bool(other.key_file), "each node rejects the other's heartbeats"),
+        (
+            "witness",
+            set(one.witnesses) != set(other.witnesses),
+            "in a network partition, the nodes use different witnesses to determine the quorum",
+        ),
+        ("no_quorum_policy", one.yields_without_proof != other.yields_without_proof, "a network partition may cause split brain"),
     ):
         if differs:
-            message = f"{keyword} is not as in {first.file}: {consequence}"
+            message = f"{keyword} differs from {first.file}: {consequence}"
             yield second.finding(Severity.WARNING, message, _WRITE_THE_SAME, "global_defs", keyword)
 
 
@@ -135,7 +143,9 @@ def _sync_daemons(first: Node, second: Node) -> Iterator[Finding]:
     if one is None and other is None:
         return
     if one is None or other is None:
-        message = f"lvs_sync_daemon is not in {first.file if one is None else second.file}: connections do not survive a failover"
+        message = (
+            f"lvs_sync_daemon is missing from {first.file if one is None else second.file}: connections do not survive a failover"
+        )
         yield second.finding(Severity.WARNING, message, _DECLARE_ON_BOTH, "global_defs", "lvs_sync_daemon")
         return
     values = {"port": (one.port, other.port), "group": (one.group, other.group)}
@@ -143,11 +153,13 @@ def _sync_daemons(first: Node, second: Node) -> Iterator[Finding]:
         values["sync_id"] = (_sync_id(one, first), _sync_id(other, second))
     for name, (in_first, in_second) in values.items():
         if in_first != in_second:
-            message = f"lvs_sync_daemon: {name} is {in_second}, and {in_first} in {first.file}: connections are not synchronised"
+            message = (
+                f"lvs_sync_daemon: {name} is {in_second} here but {in_first} in {first.file}: connections are not synchronised"
+            )
             yield second.finding(Severity.ERROR, message, _WRITE_THE_SAME, "global_defs", "lvs_sync_daemon")
     if bool(one.key_file) != bool(other.key_file):
-        message = "only one node has lvs_sync_key: it refuses the messages of the other"
-        yield second.finding(Severity.ERROR, message, "give both the same key", "global_defs", "lvs_sync_key")
+        message = "only one node has lvs_sync_key: it rejects the sync messages of the other"
+        yield second.finding(Severity.ERROR, message, "use the same key on both nodes", "global_defs", "lvs_sync_key")
 
 
 def _sync_id(daemon: SyncDaemon, node: Node) -> int:
@@ -165,14 +177,14 @@ def _services(first: Node, second: Node) -> Iterator[Finding]:
         one, other = first_services.get(name), second_services.get(name)
         if one is None or other is None:
             node, without = (second, first) if one is None else (first, second)
-            message = f"virtual server {name} is not in {without.file}: after a takeover nobody serves it"
+            message = f"virtual server {name} is missing from {without.file}: it is unavailable after a failover to that node"
             yield node.finding(Severity.WARNING, message, _DECLARE_ON_BOTH, "virtual_server", name)
             continue
         if {server.endpoint for server in one.real_servers} != {server.endpoint for server in other.real_servers}:
-            message = f"virtual server {name} has other real servers than in {first.file}"
+            message = f"virtual server {name} has different real servers in {first.file}"
             yield second.finding(Severity.WARNING, message, _LIST_THE_SAME, "virtual_server", name)
         for keyword, field in SERVICE_FIELDS.items():
             in_first, in_second = getattr(one, field), getattr(other, field)
             if in_first != in_second:
-                message = f"{keyword} of virtual server {name} is {in_second}, and {in_first} in {first.file}"
+                message = f"{keyword} of virtual server {name} is {in_second} here but {in_first} in {first.file}"
                 yield second.finding(Severity.WARNING, message, _WRITE_THE_SAME, "virtual_server", name, keyword)

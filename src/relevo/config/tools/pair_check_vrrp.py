@@ -1,6 +1,6 @@
-"""Compares a VRRP instance with its counterpart in the file of the other director.
+"""Compares a VRRP instance with its counterpart in the file of the other node.
 
-Most settings simply have to be equal, and each of these is a row of ``RULES``. Priorities have to differ. Unicast peers
+Most settings simply have to be equal, and each of these is an entry in ``RULES``. Priorities have to differ. Unicast peers
 and signatures have to fit together, which is checked in both directions.
 """
 
@@ -42,15 +42,15 @@ class Rule(msgspec.Struct, frozen=True):
     severity: Severity = Severity.ERROR
     secret: bool = False
     within: str = ""
-    """The inner block of the instance in which the keyword stands, if any."""
+    """The inner block of the instance that contains the keyword, if any."""
 
     def check(self, first: Side, second: Side) -> Iterator[Finding]:
         in_first, in_second = self.value(first.instance), self.value(second.instance)
         if in_first != in_second:
-            difference = "differs" if self.secret else f"is {in_second}, and {in_first}"
+            difference = "differs from the one" if self.secret else f"is {in_second} here but {in_first}"
             keyword = self.within or self.keyword
             message = f"{self.keyword} of '{second.instance.name}' {difference} at {first.where(keyword)}: {self.consequence}"
-            yield second.finding(self.severity, keyword, message, "write the same on both nodes")
+            yield second.finding(self.severity, keyword, message, "use the same setting on both nodes")
 
 
 def _addresses(instance: VrrpInstance) -> str:
@@ -67,29 +67,29 @@ def _password(instance: VrrpInstance) -> str:
     return instance.authentication.password if instance.authentication else ""
 
 
-_UNHEARD: Final = "neither hears the other: both become master"
-_DROPPED: Final = "adverts are dropped: both become master"
+_UNHEARD: Final = "the nodes ignore each other's adverts, so both become master"
+_DROPPED: Final = "adverts are dropped, so both nodes become master"
 RULES: Final = (
     Rule("virtual_router_id", lambda instance: instance.virtual_router_id, _UNHEARD),
-    Rule("version", lambda instance: instance.version, "adverts of the other version are dropped: both become master"),
+    Rule("version", lambda instance: instance.version, "adverts of the other version are dropped, so both nodes become master"),
     Rule("auth_type", _auth_type, _DROPPED, within="authentication"),
     Rule("auth_pass", _password, _DROPPED, secret=True, within="authentication"),
     Rule("vrrp_transport", lambda instance: instance.transport.udp_port or "IP", _UNHEARD),
-    Rule("virtual_ipaddress", _addresses, "after a takeover addresses are missing, or are there twice", Severity.WARNING),
+    Rule("virtual_ipaddress", _addresses, "after a failover, VIPs are missing or duplicated", Severity.WARNING),
 )
-# These apply only to some instances. An advert of version 3 tells backups how long to wait (RFC 9568 §6.1).
+# These apply only to some instances. A VRRPv3 advert carries the interval that backups must use (RFC 9568 §6.1).
 _INTERVAL_V2: Final = Rule("advert_int", lambda instance: f"{instance.advert_interval_s:g} s", _DROPPED)
-_INTERVAL_V3: Final = Rule("advert_int", _INTERVAL_V2.value, "a backup uses that of the master", Severity.WARNING)
+_INTERVAL_V3: Final = Rule("advert_int", _INTERVAL_V2.value, "a backup uses the master's interval", Severity.WARNING)
 _MULTICAST_GROUP: Final = Rule("mcast_dst_ip", lambda instance: instance.multicast_group, _UNHEARD)
 _UNICAST: Final = Rule(
     "unicast_peer",
     lambda instance: "declared" if instance.unicast_peers else "not declared",
-    "one sends unicast, one multicast: both become master",
+    "one node uses unicast and the other multicast, so both become master",
 )
 
 
 def compare_instances(first: Side, second: Side) -> Iterator[Finding]:
-    """Yield what keeps two instances from being one virtual router."""
+    """Yield the mismatches that keep two instances from forming one virtual router."""
     for rule in (*RULES, _INTERVAL_V2 if second.instance.version == 2 else _INTERVAL_V3):
         yield from rule.check(first, second)
     yield from _priorities(first, second)
@@ -100,22 +100,26 @@ def compare_instances(first: Side, second: Side) -> Iterator[Finding]:
     for own, peer in ((second, first), (first, second)):
         if why := _why_dropped(own.instance.auth_hmac, peer.instance.auth_hmac):
             message = f"'{own.instance.name}' drops the adverts of the other node: {why}"
-            hint = "all nodes have the same keys; introduce them with mode receive-only, then permissive, then enforce"
+            hint = "use the same keys on all nodes; roll them out with mode receive-only, then permissive, then enforce"
             yield own.finding(Severity.ERROR, "auth_hmac", message, hint)
 
 
 def _priorities(first: Side, second: Side) -> Iterator[Finding]:
     name, priority = second.instance.name, second.instance.priority
     if first.instance.priority == priority:
-        equal = f"priority of '{name}' is {priority} at {first.where('priority')} too"
-        hint = "give the node that shall be master a higher one"
+        equal = f"priority of '{name}' is {priority} both here and at {first.where('priority')}"
+        hint = "give the preferred master a higher priority"
         if priority == PRIORITY_OWNER:
-            yield second.finding(Severity.ERROR, "priority", f"{equal}: both own the addresses, and both are master", hint)
+            yield second.finding(
+                Severity.ERROR, "priority", f"{equal}: both nodes are the address owner, so both become master", hint
+            )
         else:  # RFC 9568 §6.4.3: the source address of the adverts decides
-            yield second.finding(Severity.WARNING, "priority", f"{equal}: the higher address becomes master", hint)
+            yield second.finding(
+                Severity.WARNING, "priority", f"{equal}: the node with the higher IP address becomes master", hint
+            )
     elif first.instance.starts_as_master and second.instance.starts_as_master:
-        message = f"'{name}' is declared MASTER on both nodes: both take over at a start, until priority decides"
-        yield second.finding(Severity.NOTE, "state", message, "declare the lower one BACKUP")
+        message = f"'{name}' has state MASTER on both nodes: both start as master until the priority decides"
+        yield second.finding(Severity.NOTE, "state", message, "set state BACKUP on the node with the lower priority")
 
 
 def _destinations(first: Side, second: Side) -> Iterator[Finding]:
@@ -125,7 +129,7 @@ def _destinations(first: Side, second: Side) -> Iterator[Finding]:
             source = peer.instance.source_address
             if source and source not in own.instance.unicast_peers:
                 message = f"unicast_peer of '{own.instance.name}' does not list {source}, the other node's unicast_src_ip"
-                yield own.finding(Severity.ERROR, "unicast_peer", message, "add it")
+                yield own.finding(Severity.ERROR, "unicast_peer", message, f"add {source} to unicast_peer")
     elif first.instance.unicast_peers or second.instance.unicast_peers:
         yield from _UNICAST.check(first, second)
     else:
@@ -133,15 +137,15 @@ def _destinations(first: Side, second: Side) -> Iterator[Finding]:
 
 
 def _why_dropped(receiver: AuthHmac | None, sender: AuthHmac | None) -> str:
-    """Return why the receiver drops the adverts of the sender; empty if it takes them."""
+    """Return why the receiver drops the adverts of the sender; empty if it accepts them."""
     if sender is None or not sender.signs:
         return "they are not signed" if receiver is not None and receiver.mode is HmacMode.ENFORCE else ""
     if receiver is None:
-        return "they are signed, and it has no auth_hmac"
+        return "they are signed, but this node has no auth_hmac"
     sent = next(key for key in sender.keys if key.number == sender.active_key)
     known = next((key for key in receiver.keys if key.number == sent.number), None)
     if known is None:
-        return f"they are signed with key {sent.number}, which it does not have"
-    if known.file or sent.file:  # the compiler reads no files of keys
+        return f"they are signed with key {sent.number}, which this node does not have"
+    if known.file or sent.file:  # the compiler does not read key files
         return ""
     return f"key {sent.number} differs" if known.secret != sent.secret else ""

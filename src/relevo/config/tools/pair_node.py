@@ -1,4 +1,4 @@
-"""The file of one director, as the comparison of two files sees it."""
+"""The compiled configuration of one node, for the comparison of two nodes."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from relevo.model import Configuration
 
 
 class Node(msgspec.Struct, frozen=True):
-    """The compiled file of one director, with the places of its declarations."""
+    """The compiled file of one node, with the positions of its declarations."""
 
     file: str
     compiled: Compiled
@@ -22,9 +22,9 @@ class Node(msgspec.Struct, frozen=True):
         return self.compiled.configuration
 
     def place(self, *path: str) -> Place:
-        """Return the place of a declaration; the top of the file if there is none."""
+        """Return the position of a declaration; the top of the file if there is none."""
         return self.places.of(*path) or Place(self.file, 1)
 
     def finding(self, severity: Severity, message: str, hint: str, *path: str, keyword: str = "") -> Finding:
-        """Return a finding at a declaration. Its ``keyword`` is by default the end of ``path``."""
+        """Return a diagnostic at a declaration. Its ``keyword`` is by default the end of ``path``."""
         return Finding(severity, self.place(*path), message, hint, keyword or path[-1])

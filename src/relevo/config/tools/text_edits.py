@@ -1,4 +1,4 @@
-"""Edits of a configuration's text, word by word: everything else stays as the administrator wrote it.
+"""Edits a configuration's text word by word, and preserves everything else.
 
 ::
 
@@ -6,7 +6,7 @@
     edits.word(priority, 1, "100")       # "priority 150    # the first" becomes "priority 100    # the first"
     text = edits.apply()
 
-Edits are only collected until ``apply``, so all of them refer to the lines and columns of the text as it was read.
+Edits are only collected until ``apply``, so they all refer to the lines and columns of the original text.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from relevo.config.text.tree import Statement
 
 
 class _Span(msgspec.Struct, frozen=True, order=True):
-    """A stretch of a line. Lines and columns count from 1."""
+    """A part of a line. Lines and columns count from 1."""
 
     line: int
     column: int
@@ -28,7 +28,7 @@ class _Span(msgspec.Struct, frozen=True, order=True):
 
 
 class Edits:
-    """Changes to the ``lines`` of one file. If a word is replaced twice, the later replacement counts."""
+    """Changes to the ``lines`` of one file. If a word is replaced twice, the later replacement wins."""
 
     def __init__(self, lines: list[str]) -> None:
         self._lines = lines
