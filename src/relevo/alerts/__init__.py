@@ -1,1 +1,1 @@
-"""Alerts: mail, notify scripts and log lines. ``dispatch`` decides which events cause which alerts."""
+"""Alerts: email, webhooks, notify scripts, FIFOs and the log. ``dispatch`` decides which events cause which alerts."""

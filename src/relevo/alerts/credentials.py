@@ -1,4 +1,4 @@
-"""The secret for sending alerts: an SMTP password or a webhook's URL. A refused secret is not tried again for a while."""
+"""The secret for sending alerts: an SMTP password or a webhook URL. A rejected secret is not retried for a while."""
 
 from __future__ import annotations
 
@@ -11,17 +11,18 @@ from relevo.errors import ConfigurationError
 from relevo.model import Mail
 
 REFUSED_S: Final = 900.0
-"""Seconds before credentials are shown again that were refused. A login may fail by three methods, and fail2ban bans an address
-after five failures in ten minutes (its jail.conf, ``maxretry`` and ``findtime``)."""
+"""Seconds before rejected credentials are retried. One login may try three methods, and fail2ban bans an address after five
+failures in ten minutes (``maxretry`` and ``findtime`` in its jail.conf).
+"""
 LOOK_S: Final = 3.0
-"""Seconds between two checks whether the secret has changed."""
+"""Seconds between checks for a changed secret."""
 
 Secret = Callable[[], Awaitable[str]]
-"""Reads a secret from its file; ``ConfigurationError`` if that cannot be."""
+"""Reads a secret from its file; raises ``ConfigurationError`` on failure."""
 
 
 class Credentials:
-    """The secret in a file, and the last one that was refused. The queues to one server share them."""
+    """A secret that is read from a file, and the last rejected one. Shared by all queues for one server."""
 
     def __init__(self, read: Secret) -> None:
         self.read = read
@@ -30,26 +31,26 @@ class Credentials:
         self._reason = ""
 
     def refuse(self, mail: Mail, secret: str, reason: str) -> float:
-        """Note that a server refused this secret; return the seconds for which it is not shown again."""
+        """Record that the server rejected this secret; return the seconds until it may be retried."""
         self._refused, self._until, self._reason = (mail, secret), time.monotonic() + REFUSED_S, reason
         return REFUSED_S
 
     def refused(self, mail: Mail, secret: str) -> tuple[str, float] | None:
-        """Return why a secret is not shown, and for how many seconds yet; ``None`` if it may be."""
+        """Return why the secret was rejected and the seconds until it may be retried; ``None`` if it may be used now."""
         left_s = self._until - time.monotonic()
         return (self._reason, left_s) if (mail, secret) == self._refused and left_s > 0 else None
 
     @property
     def are_refused(self) -> bool:
-        """Whether the last ones that were shown are not shown again yet."""
+        """Whether rejected credentials are still waiting for their retry."""
         return self._until > time.monotonic()
 
     async def change(self) -> None:
-        """Return when the file has another secret than the one that was refused, or that may be shown again."""
+        """Wait until the secret in the file has changed, or until the rejected one may be retried."""
         while self._refused is not None and self.are_refused:
             await asyncio.sleep(LOOK_S)
             try:
                 if await self.read() != self._refused[1]:
                     self._until = 0.0
             except ConfigurationError:
-                continue  # somebody is mending it
+                continue  # the file may be in the middle of an edit

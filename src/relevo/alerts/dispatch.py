@@ -1,8 +1,8 @@
-"""Turns the events of a node into alerts: an entry of the history, a line in the notify FIFOs, scripts, a mail and a webhook.
+"""Turns node events into alerts: an event history entry, a line in the notify FIFOs, scripts, an email and a webhook.
 
-``Dispatcher.hear`` picks a method by the type of the event; a new kind of event needs only a new method with ``@hear.register``.
-A state is compared with the last one *seen*, mailed or not. So every transition is alerted, also those that keepalived omits, and
-a restarted worker that resumes its state causes no alert.
+``Dispatcher.hear`` dispatches on the event type, so a new kind of event only needs a new registered method.
+Each state is compared with the last one *seen*, whether or not that was emailed. So every transition causes an alert, including
+those that keepalived omits, and a restarted worker that resumes its state causes none.
 """
 
 from __future__ import annotations
@@ -33,13 +33,13 @@ from relevo.observe.service_names import spelled
 
 
 class Outbox(Protocol):
-    """What sends alerts."""
+    """The interface for sending alerts."""
 
     def configure(self, mail: Mail, router_id: str) -> None:
         """Use these recipients and this server from now on."""
 
     def send(self, alert: Alert, *, mail: bool = True) -> None:
-        """Queue an alert for the webhook, and for the recipients of mails if the configuration wants that."""
+        """Queue an alert for the webhook and, if ``mail`` is set, for email."""
 
 
 Record = Callable[[EventKind, str, str, str | Reason, str], None]
@@ -47,13 +47,13 @@ Record = Callable[[EventKind, str, str, str | Reason, str], None]
 
 INSTANCE: Final = "INSTANCE"
 GROUP: Final = "GROUP"
-"""The two kinds of VRRP objects, as the pipes and notify scripts spell them."""
+"""The two kinds of VRRP object, as written to FIFOs and passed to notify scripts."""
 GROUP_PRIORITY: Final = 0
-"""Stands where an instance has its priority: a group has none."""
+"""The value of the priority field for a sync group, which has no priority."""
 
 
 class Dispatcher:
-    """Passes each event on to the history (``record``), the pipes, the notify scripts and the outbox, as configured."""
+    """Passes each event to the history (``record``), the FIFOs, the notify scripts and the outbox, as configured."""
 
     def __init__(self, outbox: Outbox, notifier: Notifier, fifos: Fifos, record: Record) -> None:
         self._outbox = outbox
@@ -61,24 +61,25 @@ class Dispatcher:
         self._fifos = fifos
         self._notifier = notifier
         self._states: dict[tuple[str, str], str] = {}  # (INSTANCE or GROUP, name) → the last state seen
-        self._priorities: dict[str, int] = {}  # of instances, for ``repeat_states``
-        self._quorums: dict[str, bool] = {}  # whether each service was up when it was last alerted
+        self._priorities: dict[str, int] = {}  # by instance name, for ``repeat_states``
+        self._quorums: dict[str, bool] = {}  # whether each service was up at its last alert
         self._configuration = Configuration()
         self.configure(Configuration())
 
     def configure(self, configuration: Configuration) -> None:
-        """Use this configuration from now on; known states stay.
+        """Apply a configuration; known states are kept.
 
-        Objects that only the former configuration has are kept until the next reload, because their last events come later.
+        Objects that exist only in the previous configuration are kept until the next reload, because their last events arrive
+        later.
         """
         former, self._configuration = self._configuration, configuration
-        both = (former, configuration)  # in this order, so that a new declaration replaces the former
+        both = (former, configuration)  # in this order, so that a new definition replaces the previous one
         self._instances = {instance.name: instance for file in both for instance in file.vrrp_instances}
         self._groups = {group.name: group for file in both for group in file.sync_groups}
         self._services = {service.name: service for file in both for service in file.virtual_servers}
         self._quorums = {name: up for name, up in self._quorums.items() if name in self._services}
         self._servers = {
-            (service.name, server.endpoint.formatted(service.protocol)): server  # spelled as in events
+            (service.name, server.endpoint.formatted(service.protocol)): server  # formatted as in events
             for service in former.virtual_servers + configuration.virtual_servers
             for server in service.real_servers
         }
@@ -88,12 +89,12 @@ class Dispatcher:
 
     def has_subject(self, subject: str) -> bool:
         """Whether the instance, group, route or server that a notify script ran for is still configured."""
-        if self._subjects is None:  # built on demand: there may be ten thousand, and only a failed script asks
+        if self._subjects is None:  # built on demand: there may be ten thousand, and only a failed script needs them
             self._subjects = set(_subjects_of(self._configuration))
         return subject in self._subjects
 
     def repeat_states(self) -> None:
-        """After a reload, write the states of all instances and groups to the pipes again, if that is configured."""
+        """After a reload, write the states of all instances and groups to the FIFOs again, if configured."""
         if not self._fifos.repeats_states:
             return
         for (kind, name), state in self._states.items():
@@ -104,13 +105,13 @@ class Dispatcher:
 
     @singledispatchmethod
     def hear(self, news: object) -> None:
-        """Alert an effect of a node by the method that is registered for its type; other effects are ignored."""
+        """Send the alerts for a node effect, using the method registered for its type. Other effects are ignored."""
 
     # -- VRRP --------------------------------------------------------------------------------------------------
 
     @hear.register
     def _instance(self, event: InstanceChanged) -> None:
-        """Alert a transition of a virtual router."""
+        """Send the alerts for a state transition of a VRRP instance."""
         name, state, priority, reason = event.name, event.state, event.priority, event.reason
         if not self._note_state(INSTANCE, name, state):
             return
@@ -126,7 +127,7 @@ class Dispatcher:
 
     @hear.register
     def _notice(self, event: InstanceNoticed) -> None:
-        """Write a change of priority, or an advert of lower priority, to the pipes; the latter has a script too."""
+        """Write a priority change or a lower-priority advert to the FIFOs. The latter also runs a script."""
         instance = self._instances.get(event.name)
         self._priorities[event.name] = event.priority
         self._fifos.vrrp(INSTANCE, event.name, event.what, event.priority)
@@ -135,7 +136,7 @@ class Dispatcher:
 
     @hear.register
     def _contested(self, event: InstanceContested) -> None:
-        """Alert another host that takes the addresses of a virtual router."""
+        """Send the alerts for a VIP conflict with another host."""
         self._record(EventKind.INSTANCE, event.name, "CONTESTED", event.reason, "")
         instance = self._instances.get(event.name)
         if instance is not None:
@@ -143,7 +144,7 @@ class Dispatcher:
 
     @hear.register
     def _group(self, event: GroupChanged) -> None:
-        """Alert a transition of a sync group."""
+        """Send the alerts for a state transition of a sync group."""
         name, state = event.name, event.state
         group = self._groups.get(name)
         if group is not None and self._note_state(GROUP, name, state):
@@ -152,7 +153,7 @@ class Dispatcher:
             self._outbox.send(vrrp_alert("Group", name, state), mail=group.smtp_alert and self._is_mailed(state))
 
     def _note_state(self, kind: str, name: str, state: str) -> bool:
-        """Remember a state, and return whether it differs from the last one."""
+        """Record a state; return whether it differs from the previous one."""
         former = self._states.get((kind, name))
         self._states[kind, name] = state
         return former != state
@@ -161,7 +162,7 @@ class Dispatcher:
         return not (state == "FAULT" and self._configuration.global_defs.no_email_faults)
 
     def _notify(self, notify: VrrpNotify, kind: str, name: str, state: str, priority: int) -> None:
-        """Write a transition to the pipes, then run the script for the new state, then the general ``notify`` script."""
+        """Write a transition to the FIFOs, then run the script for the new state, then the general ``notify`` script."""
         scripts = {"MASTER": notify.master, "BACKUP": notify.backup, "FAULT": notify.fault, "STOP": notify.stop}
         self._fifos.vrrp(kind, name, state, priority)
         subject = name if kind == INSTANCE else f"group {name}"
@@ -173,13 +174,13 @@ class Dispatcher:
 
     @hear.register
     def _server(self, event: ServerChanged) -> None:
-        """Alert a check's new verdict. Pipes and scripts get it only if the server enters or leaves service."""
+        """Send the alerts for a new check status. FIFOs and scripts are notified only if the server enters or leaves service."""
         service, server, up = event.service, event.server, event.up
         declared = self._servers.get((service, server))
         if declared is None:
             return
         state = "UP" if up else "DOWN"
-        if not event.transition:  # one check has changed, and the server is in or out as before
+        if not event.transition:  # one check changed, but the server's state did not
             state = f"check {state.lower()}"
         why = event.check if event.reason is None else Reason(Why.OF, (event.check, event.reason))
         self._record(EventKind.SERVER, service, state, why, server)
@@ -195,7 +196,7 @@ class Dispatcher:
 
     @hear.register
     def _server_found(self, event: ServerFound) -> None:
-        """Run the script of a server that is in service from the start, and tell the pipes; there is no mail."""
+        """Notify the script and the FIFOs of a server that is in service from the start. No email is sent."""
         declared = self._servers.get((event.service, event.server))
         if declared is not None:
             self._fifos.services(f"RS {event.server} {event.service} UP")
@@ -203,7 +204,7 @@ class Dispatcher:
 
     @hear.register
     def _quorum(self, event: QuorumChanged, *, stopping: bool = False) -> None:
-        """Alert a gained or lost quorum, unless a restarted balancer only repeats it. ``stopping``: the daemon ends."""
+        """Send the alerts for a quorum change, unless a restarted balancer only repeats it. ``stopping`` is set at shutdown."""
         service, up, weight = event.service, event.up, event.weight
         declared = self._services.get(service)
         if declared is None or (self._quorums.get(service) is up and not stopping):
@@ -220,23 +221,23 @@ class Dispatcher:
 
     def shutdown(self, services: Mapping[str, Sequence[str]]) -> None:
         """When the daemon stops, report each service with ``omega`` as down: first its real servers, then its quorum."""
-        reason = in_words("the director is stopping")
+        reason = in_words("the daemon is stopping")
         for name, servers in services.items():
             for server in servers:
                 self._server(ServerChanged(name, server, up=False, transition=True, check="shutdown", reason=reason))
             self._quorum(QuorumChanged(name, up=False, weight=0), stopping=True)
 
-    # -- other directors, and BGP ------------------------------------------------------------------------------
+    # -- peers and BGP ----------- ------------------------------------------------------------------------------
 
     @hear.register
     def _director(self, event: DirectorChanged) -> None:
-        """Alert another director that is missing, or is there again."""
+        """Send the alerts for a peer that has gone down or come back."""
         name = f"{event.name} ({event.address})" if event.name else event.address
         self._record(EventKind.DIRECTOR, name, "HEARD" if event.heard else "SILENT", event.reason or "", "")
         self._outbox.send(director_alert(name, event.heard, str(event.reason or "")))
 
     def route(self, prefix: str, reason: str, *, announced: bool) -> None:
-        """Alert a route that is announced or withdrawn."""
+        """Send the alerts for a route that is announced or withdrawn."""
         state = "ANNOUNCED" if announced else "WITHDRAWN"
         self._record(EventKind.ROUTE, prefix, state, reason, "")
         self._fifos.services(f"ROUTE {prefix} {state}")

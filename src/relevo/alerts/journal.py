@@ -1,4 +1,4 @@
-"""Writes the daemon's log. ``Journal`` chooses the destination by the first row that applies:
+"""Writes the daemon's log. ``Journal`` chooses the destination from the first row that applies:
 
     under systemd, with keepalived's tags                  syslog
     under systemd, with a facility and no ``console``      syslog
@@ -7,7 +7,7 @@
     otherwise                                              syslog
 
 Writing never blocks, so a stalled reader cannot stop the daemon. Lines that the destination does not accept are queued; beyond
-``MAX_WAITING`` they are dropped, and a later line says how many.
+``MAX_WAITING`` they are dropped, and a later line reports how many.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _LOCAL: Final = {str(number): 16 + number for number in range(8)}
 FACILITIES: Final = {"user": 1, "daemon": 3, **{f"local{name}": code for name, code in _LOCAL.items()}, **_LOCAL}
 """The codes of syslog's facilities (RFC 5424 §6.2.1). A bare digit is short for local0 to local7."""
 _KEEPALIVED_TAGS: Final = {"director": "Keepalived_vrrp", "balancer": "Keepalived_healthcheckers"}
-"""The names under which keepalived's children log (its vrrp_daemon.c and check_daemon.c); its first process is "Keepalived"."""
+"""The syslog tags of keepalived's child processes (its vrrp_daemon.c and check_daemon.c). Its parent uses "Keepalived"."""
 MAX_LINE: Final = 4000
 """The longest line in bytes. A write of this size to a pipe is atomic (pipe(7), PIPE_BUF)."""
 MAX_WAITING: Final = 1000
@@ -50,10 +50,10 @@ class _Line(msgspec.Struct, frozen=True):
 class Journal:
     """The daemon's log.
 
-    ``console`` asks for standard error; under systemd it overrides a ``facility``, which is a key of ``FACILITIES``.
-    ``echo`` copies the lines for syslog to standard error.
-    ``file`` gets a copy of every line; ``file_error`` says why the last copy failed.
-    ``as_keepalived`` has the settings for keepalived's tags, by which rules of rsyslog and ``journalctl -t`` select lines.
+    ``console`` selects standard error; under systemd it overrides ``facility``, which is a key of ``FACILITIES``.
+    ``echo`` copies syslog lines to standard error.
+    ``file`` receives a copy of every line; ``file_error`` is the error of the last write to it.
+    ``as_keepalived`` holds the settings for keepalived's tags, which rsyslog rules and ``journalctl -t`` filter on.
     """
 
     def __init__(
@@ -64,12 +64,12 @@ class Journal:
         self._as_keepalived = as_keepalived
         self._syslog = _Syslog(FACILITIES.get(facility, FACILITIES["daemon"]))
         self._under_systemd = _stderr_is_journal()
-        if self._under_systemd:  # the journal takes no facility and no tag by standard error (sd-daemon(3)), only by syslog
+        if self._under_systemd:  # the journal accepts a facility and a tag only through syslog, not stderr (sd-daemon(3))
             self._uses_syslog = as_keepalived is not None or (bool(facility) and not console)
         else:
             self._uses_syslog = not console
         self._echo = echo and not self._under_systemd  # the journal would get each line twice
-        self._last_in_syslog: _Line | None = None  # must not be sent again while its echo waits
+        self._last_in_syslog: _Line | None = None  # must not be sent again while its echo is pending
         self._waiting: deque[_Line] = deque()
         self._lost = 0  # lines dropped since the queue was full
 
@@ -87,15 +87,15 @@ class Journal:
 
     @property
     def loses_lines(self) -> bool:
-        """Whether so many lines wait that further ones are lost."""
+        """Whether the queue has overflowed, so that lines are being dropped."""
         return bool(self._lost)
 
     def flush(self) -> bool:
-        """Write the lines that wait; return whether all have been taken."""
+        """Write the queued lines; return whether the queue is empty."""
         while self._waiting and self._put(self._waiting[0]):
             self._waiting.popleft()
             if self._lost and not self._waiting:
-                text = f"{self._lost} log lines are lost: nobody took them"
+                text = f"{self._lost} log lines were dropped: the log destination was not accepting them"
                 self._waiting.append(_Line(time.time(), Severity.WARNING, self._tag(""), text))
                 self._lost = 0
         return not self._waiting
@@ -108,14 +108,14 @@ class Journal:
         return "_".join(part for part in parts if part)
 
     def _put(self, line: _Line) -> bool:
-        """Hand a line to its destination; return false if it must be tried again later."""
+        """Write a line to its destination; return false if the write must be retried later."""
         if not self._uses_syslog:
             return _write_to_stderr(_for_journal(line) if self._under_systemd else _for_people(line))
         try:
             if line is not self._last_in_syslog and not self._syslog.send(line):
                 return False
         except OSError:
-            # There is no syslog. A daemon in the background has no standard error either, and waits for a syslog to start.
+            # Syslog is not running. A background daemon has no standard error either, so it waits for syslog to start.
             return not _stderr_is_null() and _write_to_stderr(_for_people(line))
         self._last_in_syslog = line
         return _write_to_stderr(_for_people(line)) if self._echo else True
@@ -133,7 +133,7 @@ class _Syslog:
         priority = self._facility * 8 + line.severity
         stamp = time.strftime("%b %e %H:%M:%S", time.localtime(line.time))
         data = f"<{priority}>{stamp} {line.tag}[{os.getpid()}]: {line.text}".encode()[:MAX_LINE]
-        for _attempt in range(2):  # the second connects anew, as syslog may have been restarted
+        for _attempt in range(2):  # the second attempt reconnects, as syslog may have been restarted
             if self._socket is None:
                 self._socket = _connected()
             try:
@@ -172,22 +172,22 @@ def _for_people(line: _Line) -> str:
 
 
 def _append(path: str, line: str) -> str:
-    """Append a line to a file; return the error, or an empty string. Opening it each time lets logrotate do without a signal."""
-    # Links are refused: in a folder that others can write to, a link could make root write to any file.
+    """Append a line to a file; return the error, or an empty string. The file is reopened each time, for logrotate."""
+    # Links are rejected: in a directory that other users can write to, a link could make root write to any file.
     flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
     try:
         with open(os.open(path, flags, 0o600), "ab") as file:
             status = os.fstat(file.fileno())
             if not stat.S_ISREG(status.st_mode) or status.st_uid != os.geteuid() or status.st_nlink > 1:
-                return "it is not a plain file of the daemon's user"
+                return "not a regular file with a single link, owned by the daemon's user"
             file.write(line.encode()[:MAX_LINE] + b"\n")
     except OSError as error:
-        return "it is a symbolic link" if error.errno == errno.ELOOP else error.strerror or str(error)
+        return "symbolic links are not allowed" if error.errno == errno.ELOOP else error.strerror or str(error)
     return ""
 
 
 def _write_to_stderr(line: str) -> bool:
-    """Write a line without blocking; return false if it must be tried again. A line that nobody can ever read counts as done."""
+    """Write a line without blocking; return false if it must be retried. Without any reader, the line is discarded."""
     data = line.encode()[:MAX_LINE] + b"\n"
     try:  # O_NONBLOCK is not set, because it would affect every process that shares the descriptor, such as the shell
         if stat.S_ISSOCK(os.fstat(STDERR).st_mode):

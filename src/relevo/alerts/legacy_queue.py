@@ -1,4 +1,4 @@
-"""Alerts that the first release left in the queue: whole mails, as RFC 5322 has them, in files ``N.eml``."""
+"""Converts alerts that the first release left in the queue: complete RFC 5322 messages in files named ``N.eml``."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from relevo.alerts.message import StoredAlert
 
 SUFFIX = ".eml"
 _LABEL = re.compile(r"\[[^]]*\] ")
-"""That of the router, which is put before the subject when the mail leaves."""
+"""The ``router_id`` prefix, which is added to the subject again when the email is sent."""
 
 
 def as_stored(mail: bytes) -> bytes:
-    """Return such a mail as alerts are stored now."""
+    """Convert an ``.eml`` message to the current storage format."""
     message = BytesParser(policy=default).parsebytes(mail)
     try:
         at = parsedate_to_datetime(str(message["Date"])).timestamp()

@@ -1,7 +1,7 @@
-"""The texts of alerts, for mails and webhooks: a subject, one sentence between ``=>`` and ``<=``, and the reason.
+"""The texts of alerts, for email and webhooks: a subject, one sentence between ``=>`` and ``<=``, and the reason.
 
-People filter their mail by the subjects, so those that keepalived has too must stay as it writes them. ``StoredAlert.reason``
-finds the reason again by the beginning of its line.
+Users filter their email by subject, so the subjects that keepalived also sends must match it exactly. ``StoredAlert.reason``
+extracts the reason from the body by the prefix of its line.
 """
 
 from __future__ import annotations
@@ -21,20 +21,20 @@ _BODIES: Final = {
     "DELETED": "was removed by a reload",
 }
 _DECIDERS: Final = {"relevo server": "An administrator (relevo server)", "reload": "A reload"}
-"""What stands in the place of a check where somebody has decided (``fsm.pool``)."""
+"""Pseudo check names for changes that an administrator caused (``fsm.pool``), and their wording in an alert."""
 
 
 class Alert(msgspec.Struct, frozen=True):
-    """Subject, without the label of the router, and body of a mail."""
+    """The subject, without the ``router_id`` prefix, and the body of an email."""
 
     subject: str
     body: str
 
 
 class StoredAlert(msgspec.Struct, frozen=True):
-    """An alert that waits: ``at`` is its time in seconds since 1970, ``identification`` that of each try (RFC 5322 §3.6.4).
+    """A queued alert. ``at`` is its Unix time, and ``identification`` its Message-ID in every attempt (RFC 5322 §3.6.4).
 
-    ``recipient`` is the only one who has not got it yet; empty for all.
+    ``recipient`` is the only recipient that has not received it yet; empty means all recipients.
     """
 
     at: float
@@ -45,7 +45,7 @@ class StoredAlert(msgspec.Struct, frozen=True):
 
     @property
     def when(self) -> datetime:
-        """The time, in this machine's zone."""
+        """The time, in the local time zone."""
         return datetime.fromtimestamp(self.at, UTC).astimezone()
 
     @property
@@ -65,7 +65,7 @@ def vrrp_alert(kind: str, name: str, state: str, reason: str = "") -> Alert:
 
 
 def contested_alert(name: str, reason: str) -> Alert:
-    """Return the alert for another host that takes the addresses of an instance."""
+    """Return the alert for a VIP conflict with another host."""
     return Alert(f"VRRP Instance {name} - Addresses contested", _body("Another host takes the VRRP VIPs", reason))
 
 
@@ -79,7 +79,7 @@ def server_alert(service: str, server: str, up: bool, check: str, reason: str) -
 
 
 def quorum_alert(service: str, up: bool, quorum: int, hysteresis: int, weight: int) -> Alert:
-    """Return the alert for a virtual server, with the sum by which the ``weight`` of its live servers was judged."""
+    """Return the alert for a quorum change of a virtual server, with the threshold and the live ``weight``."""
     if up:
         gained = f"Gained quorum {quorum}+{hysteresis}={quorum + hysteresis} <= {weight}"
         return Alert(f"Virtualserver {service} - UP", _body(gained))
@@ -95,14 +95,14 @@ def route_alert(prefix: str, announced: bool, reason: str) -> Alert:
 
 
 def director_alert(name: str, heard: bool, reason: str) -> Alert:
-    """Return the alert for another director of the cluster."""
+    """Return the alert for a peer that has gone down or come back."""
     if heard:
         return Alert(f"Director {name} - HEARD", _body("It can take over again", reason))
     return Alert(f"Director {name} - SILENT", _body("If this node fails, it may not take over", reason))
 
 
 def condition_alert(condition: Condition, *, begun: bool) -> Alert:
-    """Return the alert for a condition that has begun, or is over."""
+    """Return the alert for a problem that was raised or cleared."""
     problem = f"{condition.subject} {condition.kind.sentence}"
     if not begun:
         return Alert(f"Problem OVER - {problem}", _body(f"No longer: {condition}"))
@@ -112,5 +112,5 @@ def condition_alert(condition: Condition, *, begun: bool) -> Alert:
 
 
 def stopping_alert(service: str) -> Alert:
-    """Return the alert for a virtual server that goes with the daemon."""
+    """Return the alert for a virtual server that goes down because the daemon stops."""
     return Alert(f"Virtualserver {service} - DOWN", _body("Shutting down"))

@@ -3,7 +3,7 @@
     notifier.begin("VI_1")          # VI_1 has entered a new state
     notifier.run("VI_1", script)    # a script for that state
 
-A failed script is reported as a condition until its subject changes state again, because the script may have been needed to bring
+A failed script is reported as a problem until its subject changes state again, because the script may have been needed to bring
 clients to this node.
 """
 
@@ -24,13 +24,13 @@ from relevo.model import GlobalDefs, Script
 from relevo.model.problems import Kind, Mishap
 
 MAX_WAITING: Final = 25_000
-"""The most entries in all queues: ten thousand servers may leave and return. Further scripts are dropped, and count as failed."""
+"""Maximum entries in all queues: ten thousand servers may go down and up. Further scripts are dropped and counted as failed."""
 MAX_RUNNING: Final = 100
-"""Scripts that run at the same time."""
+"""Maximum number of scripts that run at the same time."""
 
 
 class _Job(NamedTuple):
-    """An entry of a queue. Without a script it marks the beginning of a new state."""
+    """A queue entry. An entry without a script marks the start of a new state."""
 
     script: Script | None
     arguments: tuple[str, ...] = ()
@@ -45,13 +45,13 @@ class Notifier:
         self._exists = exists  # whether the configuration still has a subject
         self._globals = GlobalDefs()
         self._queues: dict[str, deque[_Job]] = {}  # by subject
-        self._failures: dict[str, Script] = {}  # subject → the first script that has failed in its present state
-        self._waiting = 0  # entries of all queues
+        self._failures: dict[str, Script] = {}  # subject → the first script that failed in its current state
+        self._waiting = 0  # entries in all queues
         self._slots = asyncio.Semaphore(MAX_RUNNING)
         self._tasks: set[asyncio.Task[None]] = set()  # one for each queue; it removes the queue when that is empty
 
     def configure(self, global_defs: GlobalDefs) -> None:
-        """Use the script user, the time limit and ``enable_script_security`` of ``global_defs`` from now on."""
+        """Apply the script user, the timeout and ``enable_script_security`` from ``global_defs``."""
         self._globals = global_defs
 
     @property
@@ -60,13 +60,13 @@ class Notifier:
         return bool(self._failures)
 
     def keep_failures_of(self, scripts: Collection[Script]) -> None:
-        """After a reload, forget the failures of scripts that are not among ``scripts``, and of subjects that are gone."""
+        """After a reload, clear the failures of scripts that are not in ``scripts``, and of subjects that were removed."""
         for subject, script in list(self._failures.items()):
             if script not in scripts or not self._exists(subject):
                 self._forget_failure(subject)
 
     def begin(self, subject: str) -> None:
-        """Mark a new state of a subject. Its failure is forgotten as soon as the scripts queued before have run."""
+        """Mark a new state of a subject. Its failure is cleared as soon as the scripts queued earlier have run."""
         if subject in self._queues:
             self._waiting += 1
             self._queues[subject].append(_Job(script=None))
@@ -78,7 +78,7 @@ class Notifier:
         if script is None:
             return
         if self._waiting >= MAX_WAITING:
-            self._fail(subject, script, f"not run: {MAX_WAITING} others are waiting")
+            self._fail(subject, script, f"not run: the queue is full ({MAX_WAITING} scripts)")
             return
         self._waiting += 1
         if subject not in self._queues:
@@ -89,7 +89,7 @@ class Notifier:
         self._queues[subject].append(_Job(script, arguments))
 
     async def flush(self, limit_s: float) -> None:
-        """Wait up to ``limit_s`` for all queued scripts. Those that have not finished then are ended, and count as failed."""
+        """Wait up to ``limit_s`` for all queued scripts. Unfinished ones are then terminated and counted as failed."""
         if not self._tasks:
             return
         _, running = await asyncio.wait(self._tasks, timeout=limit_s)
@@ -113,7 +113,7 @@ class Notifier:
             self._waiting -= len(queue)
             for script, _ in queue:
                 if script is not None:
-                    self._fail(subject, script, "not run: the daemon stops")
+                    self._fail(subject, script, "not run: the daemon is stopping")
             raise
         finally:
             del self._queues[subject]
@@ -127,7 +127,7 @@ class Notifier:
         try:
             failure = await failure_of(replace(command, argv=(*command.argv, *arguments)), self._globals.script_timeout_s)
         except asyncio.CancelledError:
-            self._fail(subject, script, "ended: it still ran when the daemon stopped")
+            self._fail(subject, script, "terminated: still running when the daemon stopped")
             raise
         if failure:
             self._fail(subject, script, failure)
@@ -135,9 +135,9 @@ class Notifier:
     def _fail(self, subject: str, script: Script, reason: str) -> None:
         self.failed += 1
         text = f"script {script.argv[0]}: {reason}"
-        if not self._exists(subject):  # no new state would ever end a condition
+        if not self._exists(subject):  # no later state change would clear the problem
             self._say(Incident(text, kind=Mishap.GONE_ON))
-        elif subject in self._failures:  # the condition keeps the first failure: the state's own script runs before `notify`
+        elif subject in self._failures:  # the problem keeps the first failure: the state's own script runs before `notify`
             self._say(Symptom(text, kind=Kind.NOTIFY_FAILED))
         else:
             self._failures[subject] = script

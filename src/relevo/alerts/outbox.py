@@ -1,10 +1,10 @@
-"""The base class of the mail and webhook queues: it stores alerts on disk, delivers them in order, and retries after failures.
+"""The base class of the email and webhook queues. It stores alerts on disk, delivers them in order, and retries after failures.
 
     send ─▶ spool, the disk ─▶ machine ─── Deliver ──▶ deliver, a mail or a request
                                   ▲  ▲                   │
                              timer   └── Sent, Failed ───┘
 
-``MailQueueMachine`` decides when to send and what to batch, and knows alerts only by their numbers in the ``Spool``. ``Outbox``
+``MailQueueMachine`` decides when to send and what to batch, and refers to alerts by their numbers in the ``Spool``. ``Outbox``
 executes its effects on the event loop. A subclass implements ``deliver`` and ``is_configured``.
 """
 
@@ -46,7 +46,7 @@ class Outbox(ABC):
     what: str
     """The name of one delivery in log lines, such as "SMTP alert"."""
     way: str
-    """The name of the destination in conditions."""
+    """The name of the destination, used as the subject of problems."""
 
     def __init__(self, spool: Spool, say: Say, credentials: Credentials, changed: Callable[[], None] = lambda: None) -> None:
         self.spool = spool
@@ -61,42 +61,42 @@ class Outbox(ABC):
         self._disk_errors = 0  # how many of the spool's errors have been seen
         self._disk_error = ""  # why the latest alerts could not be stored
         # Background work; at most one of each runs at a time.
-        self._timer: asyncio.TimerHandle | None = None  # while the machine waits for a retry, or for more alerts
+        self._timer: asyncio.TimerHandle | None = None  # set while the state machine waits for a retry or for more alerts
         self._delivery: asyncio.Task[None] | None = None
         self._syncing: asyncio.Task[None] | None = None
-        self._credentials_watch: asyncio.Task[None] | None = None  # while the server refuses the password
+        self._credentials_watch: asyncio.Task[None] | None = None  # runs while the server rejects the password
 
     @property
     def waiting(self) -> int:
-        """How many alerts have not arrived."""
+        """The number of undelivered alerts."""
         return len(self.machine)
 
     @property
     def last_error(self) -> str:
-        """Why the last try failed; empty if it did not."""
+        """Why the last attempt failed; empty if it succeeded."""
         return self.machine.last_error
 
     @property
     @abstractmethod
     def is_configured(self) -> bool:
-        """Whether the configuration wants alerts to leave this way."""
+        """Whether this destination is configured."""
 
     @abstractmethod
     async def deliver(self, number: int, alerts: Sequence[StoredAlert]) -> Input:
         """Deliver one alert or several together; return ``Sent`` or ``Failed`` with ``number``."""
 
     def configure(self, mail: Mail, router_id: str) -> None:
-        """Use these recipients and this server from now on. A change ends a back-off: it may have mended the failure."""
+        """Apply new mail settings. A change ends the backoff, because it may have fixed the failure."""
         former, self.mail = self.mail, mail
         self.router_id = router_id
         if former != mail:
             self._try_now()
 
     def recover(self) -> None:
-        """Queue the mails that a former run left."""
+        """Queue the alerts left by a previous run."""
         numbers = self.spool.recover()
         if numbers:
-            self._say(Log(f"{len(numbers)} queued alerts of a former run are sent now"))
+            self._say(Log(f"Sending {len(numbers)} alerts queued by a previous run"))
         for number in numbers:
             self._receive(Queued(number))
         self._report_disk_error()
@@ -106,7 +106,7 @@ class Outbox(ABC):
         if not alerts or not self.is_configured:
             return
         host = socket.gethostname() or "localhost"
-        # The Message-ID is stored, so that a reader can recognise a mail that a retry has delivered twice.
+        # The Message-ID is stored, so that a mail client can recognise a duplicate caused by a retry.
         self.keep([StoredAlert(at, alert.subject, alert.body, _identification(host)) for alert, at in alerts])
 
     def keep(self, alerts: Sequence[StoredAlert]) -> None:
@@ -121,17 +121,17 @@ class Outbox(ABC):
     async def _sync(self) -> None:
         """Flush the spool to disk in a thread: for ten thousand alerts that takes seconds."""
         while await asyncio.to_thread(self.spool.sync):
-            pass  # more may have come meanwhile
+            pass  # more alerts may have arrived meanwhile
         self._syncing = None
 
     async def flush(self, limit_s: float) -> None:
-        """Wait until all mails are sent, at most ``limit_s``; the rest stays on disk."""
+        """Wait up to ``limit_s`` until all alerts are sent; the rest stays on disk."""
         self.machine.hurried = True
         self._try_now()
         try:
             async with asyncio.timeout(limit_s):
                 while self.machine.state is State.SENDING and self._delivery is not None:
-                    await asyncio.wait({self._delivery})  # a delivery that ends starts the next
+                    await asyncio.wait({self._delivery})  # each delivery starts the next when it ends
         except TimeoutError:
             pass
         if self._timer is not None:
@@ -148,13 +148,13 @@ class Outbox(ABC):
             if self._disk_error != former:
                 self._say(Incident(f"mail queue: {self._disk_error}; alerts are kept in memory", kind=Mishap.NOT_WRITTEN))
 
-    # -- driving the machine -----------------------------------------------------------------------------------
+    # -- driving the state machine -----------------------------------------------------------------------------
 
     def _receive(self, event: Input) -> None:
         self._execute(self.machine.receive(event, time.monotonic()))
 
     def _try_now(self) -> None:
-        """Cut the machine's wait short."""
+        """End the state machine's current wait early."""
         if self._timer is not None:
             self._timer.cancel()
             self._end_wait()
@@ -166,7 +166,7 @@ class Outbox(ABC):
 
     def _end_wait(self) -> None:
         self._timer = None
-        # The machine does nothing before its deadline, so it is told that the deadline has come.
+        # The state machine does nothing before its deadline, so pass a time that is not earlier.
         self._execute(self.machine.expire(max(time.monotonic(), self.machine.deadline() or 0.0)))
 
     def _execute(self, effects: list[Effect]) -> None:
@@ -183,14 +183,14 @@ class Outbox(ABC):
         self._changed()
 
     def _postpone(self, effect: Postponed) -> None:
-        text = f"{self.what} not sent ({effect.reason}): trying again in {effect.delay_s:g} s, {len(self.machine)} waiting"
+        text = f"{self.what} not sent ({effect.reason}): retrying in {effect.delay_s:g} s, {len(self.machine)} queued"
         self._say(Symptom(text, kind=Kind.ALERTS_STUCK))
-        # A disk error becomes a condition only while alerts wait. Otherwise the alert about it would cause the next error.
+        # A disk error is raised as a problem only while alerts are queued. Otherwise its own alert would cause the next error.
         if self._disk_error:
             self._say(Hold(Kind.STATE_NOT_KEPT, f"the queue of {self.way}", self._disk_error))
         self._timer = asyncio.get_running_loop().call_later(effect.delay_s, self._end_wait)
         if self.credentials.are_refused and self._credentials_watch is None:
-            self._credentials_watch = asyncio.create_task(self._await_credentials(), name="look for other credentials")
+            self._credentials_watch = asyncio.create_task(self._await_credentials(), name="wait for new credentials")
 
     def _forget(self, effect: Forget) -> None:
         count = len(effect.numbers)
@@ -203,13 +203,13 @@ class Outbox(ABC):
         else:
             self.dropped += count
             self._say(Incident(f"{self.what} dropped: {effect.reason}", kind=Mishap.LOST))
-            if self.is_configured:  # alerts for a destination that was removed are no loss
+            if self.is_configured:  # alerts for a removed destination are not reported as lost
                 self._say(Hold(Kind.ALERTS_LOST, self.way, effect.reason, ask="relevo alert test"))
         if not len(self.machine):
             self._say(Release(Kind.STATE_NOT_KEPT, f"the queue of {self.way}"))
 
     async def _deliver(self, numbers: tuple[int, ...]) -> None:
-        """Read alerts from the spool, deliver them, and give the outcome to the machine."""
+        """Read alerts from the spool, deliver them, and pass the outcome to the state machine."""
         first = numbers[0]
         try:
             alerts = [_read(text, number) for number in numbers if (text := self.spool.read(number)) is not None]
@@ -217,7 +217,7 @@ class Outbox(ABC):
                 outcome = await self.deliver(first, alerts)
             else:
                 gone = not self.spool.holds(first)  # a file that exists may be readable later
-                outcome = Failed(first, self.spool.last_error or "the queued alert is gone", permanent=gone)
+                outcome = Failed(first, self.spool.last_error or "the alert is missing from the queue directory", permanent=gone)
         except Exception as error:  # without an outcome, the whole queue would wait for ever
             outcome = Failed(first, f"{type(error).__name__}: {error}")
         self._receive(outcome)
@@ -228,7 +228,7 @@ def _identification(host: str) -> str:
 
 
 def _read(text: bytes, number: int) -> StoredAlert:
-    """Decode a stored alert. A damaged alert is replaced by a notice of the damage."""
+    """Decode a stored alert. A corrupt alert is replaced by a notice about the corruption."""
     try:
         return msgspec.json.decode(text, type=StoredAlert)
     except msgspec.MsgspecError:

@@ -1,4 +1,4 @@
-"""One mail on its way to the mail server (RFC 5321)."""
+"""Delivers one email to the mail server (RFC 5321)."""
 
 from __future__ import annotations
 
@@ -17,22 +17,22 @@ from relevo.host.sockets.tcp_connect import connect, try_last, verifying_context
 from relevo.model import Mail
 
 NEEDS_ACCOUNT: Final = 530
-"""Answer of a server that wants a login or TLS first (RFC 4954 §6, RFC 3207 §4): the settings are wrong, not the mail."""
+"""Reply code of a server that requires a login or TLS (RFC 4954 §6, RFC 3207 §4): the settings are wrong, not the email."""
 TOO_LARGE: Final = 552
 TIMEOUTS_PER_MAIL: Final = 4
-"""Each step of SMTP may take ``connect_timeout_s``, and the whole mail this many times as long: later mails wait for it."""
-NO_UTF8: Final = "the server takes only addresses in ASCII (it has no SMTPUTF8)"
+"""Each SMTP step may take ``connect_timeout_s``, and the whole email this many times as long, because it blocks the queue."""
+NO_UTF8: Final = "the server accepts only ASCII addresses (no SMTPUTF8 support)"
 
 
 class _OnlyAscii(Exception):
-    """An address has other characters, and the server does not offer RFC 6531."""
+    """An address is not ASCII, and the server does not support SMTPUTF8 (RFC 6531)."""
 
 
 class Delivery(msgspec.Struct, frozen=True):
-    """What became of a mail: ``outcome`` for the queue, and the answers to recipients who did not get it.
+    """The result of sending an email: the ``outcome`` for the queue, and the replies for recipients that were not accepted.
 
-    The server takes a mail if it takes one recipient. Those in ``later`` may get it at another try: it wants to see it again
-    (greylisting), or their mailbox is full. Those in ``never`` do not exist.
+    The server accepts an email if it accepts at least one recipient. Recipients in ``later`` were deferred (greylisting or a full
+    mailbox) and may succeed on a retry. Recipients in ``never`` were rejected permanently.
     """
 
     outcome: Sent | Failed
@@ -43,7 +43,7 @@ class Delivery(msgspec.Struct, frozen=True):
 async def deliver(
     text: bytes, queue_number: int, mail: Mail, recipients: Sequence[str], sender: str, credentials: Credentials
 ) -> Delivery:
-    """Send one mail to bare addresses. ``queue_number`` identifies the mail to the queue, which gets the outcome."""
+    """Send one email to bare addresses. ``queue_number`` identifies the email in the outcome."""
     assert mail.server is not None
     password = ""
     try:
@@ -56,8 +56,8 @@ async def deliver(
             answers = await _send(text, mail, recipients, sender, password)
     except (aiosmtplib.SMTPException, _OnlyAscii, OSError, TimeoutError, ConfigurationError, ValueError) as error:
         failed = _failure(error, queue_number, mail, sender)
-        if isinstance(error, aiosmtplib.SMTPAuthenticationError) and error.code >= 500:  # with 4xx, the server cannot judge now
-            reason = f"{failed.reason}; another password in {mail.password_file or 'its file'} is used at once"
+        if isinstance(error, aiosmtplib.SMTPAuthenticationError) and error.code >= 500:  # 4xx is a temporary failure
+            reason = f"{failed.reason}; fix the password in {mail.password_file or 'its file'} to retry immediately"
             failed = Failed(queue_number, reason, permanent=False, wait_s=credentials.refuse(mail, password, reason))
         return Delivery(failed)
     later = {who: f"{answer.code} {answer.message}" for who, answer in answers.items() if answer.code < 500}
@@ -66,10 +66,10 @@ async def deliver(
 
 
 def _failure(error: Exception, queue_number: int, mail: Mail, sender: str) -> Failed:
-    """Return what an exception means for the queue, which drops a mail after a permanent failure and retries after any other.
+    """Classify an exception for the queue, which drops an email after a permanent failure and retries after any other.
 
-    A failure is permanent only if the server rejects this mail's recipients, size or text. Trouble with the network, the login
-    or the sender would hit every mail, so the mail waits until the trouble is mended.
+    A failure is permanent only if the server rejects this email's recipients, size or content. A fault in the network, the login
+    or the sender address would affect every email, so the email stays queued until the fault is fixed.
     """
     match error:
         case aiosmtplib.SMTPAuthenticationError():
@@ -80,19 +80,19 @@ def _failure(error: Exception, queue_number: int, mail: Mail, sender: str) -> Fa
         case _OnlyAscii():
             only_recipients_at_fault = parseaddr(sender)[1].isascii()
             return Failed(queue_number, f"{error}: {NO_UTF8}", permanent=only_recipients_at_fault)
-        case aiosmtplib.SMTPSenderRefused():  # a server refuses a mail's size at this step too (RFC 1870 §6.1)
+        case aiosmtplib.SMTPSenderRefused():  # a server also rejects an oversized email at this step (RFC 1870 §6.1)
             return Failed(queue_number, f"sender {error.sender}: {error.code} {error.message}", permanent=error.code == TOO_LARGE)
         case aiosmtplib.SMTPDataError(code=code):
             return Failed(queue_number, f"{code} {error.message}", permanent=code >= 500 and code != NEEDS_ACCOUNT)
         case _:
-            reason = getattr(error, "strerror", None) or str(error) or "no answer in time"
+            reason = getattr(error, "strerror", None) or str(error) or "timed out"
             return Failed(queue_number, f"{mail.server}: {reason}", permanent=False)
 
 
 async def _send(
     text: bytes, mail: Mail, recipients: Sequence[str], sender: str, password: str
 ) -> dict[str, aiosmtplib.SMTPResponse]:
-    """Send a mail; return the answers to recipients that the server refuses. Any exception of ``aiosmtplib``, or ``OSError``."""
+    """Send an email; return the replies for rejected recipients. Raises ``OSError`` or any ``aiosmtplib`` exception."""
     assert mail.server is not None
     async with asyncio.timeout(mail.connect_timeout_s):
         sock, address = await connect(mail.server.address, mail.server.port)
@@ -108,7 +108,7 @@ async def _send(
     try:
         try:
             await client.connect()
-        except BaseException:  # also the end of the time
+        except BaseException:  # including cancellation by the timeout
             try_last(address)
             raise
         if mail.user:

@@ -1,10 +1,10 @@
 """The on-disk queue of alerts. Files are written atomically, so the queue survives a daemon that is killed at any moment.
 
-A dead rack causes ten thousand alerts within seconds, too many for a file each, so alerts that come together share one:
+A rack failure causes ten thousand alerts within seconds, too many for one file each, so simultaneous alerts share a file:
 
-    000000000001.mail                 mail 1
-    000000000002-000000000900.mail    mails 2 to 900, one on each line
-    000000000950-000000001700.mail    a batch that began at 901: it is renamed, not rewritten, as its mails are sent
+    000000000001.mail                 alert 1
+    000000000002-000000000900.mail    alerts 2 to 900, one per line
+    000000000950-000000001700.mail    a batch that began at 901: it is renamed, not rewritten, as its alerts are sent
     000000001701.mail.part            an unfinished write: the next run removes it
 """
 
@@ -18,35 +18,35 @@ from pathlib import Path
 from typing import Final
 
 MAX_MAIL: Final = 1 << 20
-"""The longest mail in bytes that is read back; ours have about a thousand."""
+"""Maximum bytes read back for one alert; a typical alert has about a thousand."""
 MAX_BATCH: Final = 16 << 20
-"""The longest batch file in bytes that is read back."""
+"""Maximum bytes read back from a batch file."""
 MOST_TOGETHER: Final = 1000
-"""The most mails in one batch file."""
+"""Maximum number of alerts in one batch file."""
 
 
 class Spool:
-    """The mails in ``folder``. One that cannot be written is kept in memory: it is still sent, but lost at a restart.
+    """The alerts in ``folder``. An alert that cannot be written is kept in memory: it is still sent, but lost at a restart.
 
-    ``former`` is for the files of an earlier release: their suffix, and a function that converts their content.
+    ``former`` describes the files of an earlier release: their suffix, and a function that converts their content.
     """
 
     def __init__(self, folder: Path, suffix: str = ".mail", former: tuple[str, Callable[[bytes], bytes]] | None = None) -> None:
         self.folder = folder
         self._suffix = suffix
         self._former = former
-        self._former_files: dict[int, str] = {}  # by the numbers that ``recover`` has given them
+        self._former_files: dict[int, str] = {}  # by the number that ``recover`` assigned
         self._batch_name = re.compile(rf"(\d{{1,18}})-(\d{{1,18}}){re.escape(suffix)}")
         self.errors = 0
         self.last_error = ""
         self._in_memory: dict[int, bytes] = {}
-        self._batches: dict[int, _Batch] = {}  # the batch of each mail that is in one
+        self._batches: dict[int, _Batch] = {}  # alert number → its batch, if it is in one
         self._lines: tuple[str, list[bytes]] = ("", [])  # a cache: the path and lines of the last batch read
         self._unsynced: list[str] = []
         self._next = 1
 
     def recover(self) -> list[int]:
-        """Return the numbers of the mails that a former run left, oldest first; remove incomplete ones."""
+        """Return the numbers of the alerts left by a previous run, oldest first; remove incomplete files."""
         numbers: list[int] = []
         former_files: list[str] = []
         try:
@@ -59,7 +59,7 @@ class Spool:
                 elif path.suffix == ".part":
                     self._unlink(str(path))
                 elif (name := self._batch_name.fullmatch(path.name)) and 0 <= int(name[2]) - int(name[1]) < MOST_TOGETHER:
-                    # The size is checked because a foreign file's name could claim any number of mails.
+                    # The range is checked because the name of a foreign file could claim any number of alerts.
                     numbers += self._index(_Batch(str(path), int(name[1]), int(name[2])))
         except OSError as error:
             self._record_error(error)
@@ -74,14 +74,14 @@ class Spool:
         return batch.remaining
 
     def add(self, mail: bytes) -> int:
-        """Store a mail and return its number. It now survives a crash, and after ``sync`` a loss of power."""
+        """Store an alert and return its number. It now survives a crash, and after ``sync`` also a power loss."""
         number, self._next = self._next, self._next + 1
         if not self._write(self._path(number), mail):
             self._in_memory[number] = mail
         return number
 
     def add_all(self, mails: Sequence[bytes]) -> list[int]:
-        """Store mails, which must contain no line feed, in batches; return their numbers."""
+        """Store alerts, which must not contain line feeds, in batches; return their numbers."""
         if len(mails) == 1:
             return [self.add(mails[0])]
         numbers: list[int] = []
@@ -97,12 +97,12 @@ class Spool:
         return numbers
 
     def _write(self, path: str, text: bytes) -> bool:
-        part = f"{path}.part"  # renamed when complete, so that a crash leaves no partial mail
+        part = f"{path}.part"  # renamed when complete, so that a crash leaves no partial alert
         try:
             descriptor = os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW, 0o600)
             try:
                 view = memoryview(text)
-                while view:  # a nearly full disk accepts a part, and fails only at the next write
+                while view:  # a nearly full disk causes a short write, and only the next write fails
                     view = view[os.write(descriptor, view) :]
             finally:
                 os.close(descriptor)
@@ -120,7 +120,7 @@ class Spool:
         added, self._unsynced = self._unsynced, []
         if not added:
             return False
-        for path in (*added, str(self.folder)):  # the folder too, for their names (fsync(2))
+        for path in (*added, str(self.folder)):  # the directory too, for the file names (fsync(2))
             try:
                 descriptor = os.open(path, os.O_RDONLY)
             except OSError:
@@ -134,7 +134,7 @@ class Spool:
         return True
 
     def read(self, number: int) -> bytes | None:
-        """Return a mail; ``None`` if it does not exist or cannot be read."""
+        """Return an alert; ``None`` if it does not exist or cannot be read."""
         if number in self._in_memory:
             return self._in_memory[number]
         batch = self._batches.get(number)
@@ -154,12 +154,12 @@ class Spool:
         return lines[-from_end] if from_end <= len(lines) else b""
 
     def holds(self, number: int) -> bool:
-        """Whether a mail exists, readable or not."""
+        """Whether an alert exists, readable or not."""
         batch = self._batches.get(number)
         return number in self._in_memory or os.path.exists(self._file(number) if batch is None else batch.path)
 
     def remove(self, *numbers: int) -> None:
-        """Delete mails. A batch file is renamed to its first remaining mail, and deleted when none remains."""
+        """Delete alerts. A batch file is renamed after its first remaining alert, and deleted when none remains."""
         touched: set[_Batch] = set()
         for number in numbers:
             batch = self._batches.pop(number, None)
@@ -203,7 +203,7 @@ class Spool:
 
 
 class _Batch:
-    """A batch file, named by ``first`` and ``last``. ``remaining`` are the numbers of its mails that have not been removed."""
+    """A batch file, named after ``first`` and ``last``. ``remaining`` holds the numbers of the alerts not yet removed."""
 
     __slots__ = ("first", "last", "path", "remaining")
 

@@ -1,7 +1,7 @@
-"""Alerts as JSON, posted to a URL: to a chat, an on-call service, or a program of one's own.
+"""Posts alerts as JSON to a URL: a chat, an on-call service, or a custom program.
 
-``Outbox`` queues, stores and repeats; ``chats`` knows the body that each receiver wants. This module makes one attempt, and says
-whether another one is of use, and when.
+``Outbox`` queues, stores and retries; ``webhook_formats`` builds the body for each type of receiver. This module makes one
+attempt, and reports whether and when to retry.
 """
 
 from __future__ import annotations
@@ -27,17 +27,17 @@ from relevo.host.sockets.http_client import request
 from relevo.model.problems import WEBHOOK_ALERTS
 
 LIMIT_S: Final = 10.0
-"""Seconds for one request, from the connection to the status."""
+"""Timeout in seconds for one request, from connecting to receiving the status."""
 NEVER_TAKEN: Final = frozenset((400, 413, 415, 422))
-"""Statuses of a request that would be refused again (RFC 9110 §15.5). Any other one may be mended at the receiver."""
+"""Statuses for which a retry would fail too (RFC 9110 §15.5). Any other error may get fixed at the receiver."""
 LONGEST_PAUSE_S: Final = 900.0
-"""Longest pause in seconds that a receiver can ask for (RFC 9110 §10.2.3, ``Retry-After``)."""
+"""Maximum delay in seconds that a receiver can request (RFC 9110 §10.2.3, ``Retry-After``)."""
 _REFUSAL: Final = re.compile(rb"Microsoft Teams endpoint returned HTTP error (?P<status>[45]\d\d)")
-"""A connector of Teams answers with the status 200 also when Teams has refused, and says so in the body alone."""
+"""A Teams connector returns status 200 even if Teams rejected the message, and reports the error only in the body."""
 
 
 class WebhookOutbox(Outbox):
-    """The queue to ``webhook``. ``secret`` returns the URL that is in a file; ``ConfigurationError`` if it cannot be read."""
+    """The queue for ``webhook``. ``secret`` reads the URL from a file, or raises ``ConfigurationError``."""
 
     what, way = "Webhook alert", WEBHOOK_ALERTS
 
@@ -51,23 +51,23 @@ class WebhookOutbox(Outbox):
 
     @property
     def is_configured(self) -> bool:
-        """Whether there is a URL."""
+        """Whether a webhook URL is configured."""
         return bool(self.mail.webhook)
 
     async def deliver(self, number: int, alerts: Sequence[StoredAlert]) -> Input:
         """Post one request with these alerts, the oldest first."""
         if not self.is_configured:
-            return Failed(number, "no webhook is configured any more", permanent=True)
+            return Failed(number, "webhook is no longer configured", permanent=True)
         try:
             async with asyncio.timeout(LIMIT_S):
                 url = await self.credentials.read()
                 refusal = self.credentials.refused(self.mail, url)
-                if refusal is not None:  # to show a wrong password again and again may get this node banned
+                if refusal is not None:  # repeating a wrong password may get this node banned
                     reason, wait_s = refusal
                     return Failed(number, reason, wait_s=wait_s)
                 status, pause_s = await post(url, alerts, self.router_id)
         except TimeoutError:
-            return Failed(number, f"no answer within {LIMIT_S:g} s")
+            return Failed(number, f"no response within {LIMIT_S:g} s")
         except (OSError, h11.ProtocolError, ValueError, ConfigurationError) as error:
             return Failed(number, getattr(error, "strerror", None) or str(error) or "the connection was lost")
         self.last_status = status
@@ -75,15 +75,15 @@ class WebhookOutbox(Outbox):
             return Sent(number)
         reason = f"status {status}"
         if status == HTTPStatus.UNAUTHORIZED and urlsplit(url).username:
-            reason += ": the account in the URL is refused; another URL is used at once"
+            reason += ": the credentials in the URL were rejected; fix the URL to retry immediately"
             return Failed(number, reason, wait_s=self.credentials.refuse(self.mail, url, reason))
         return Failed(number, reason, permanent=status in NEVER_TAKEN, wait_s=pause_s)
 
 
 async def post(url: str, alerts: Sequence[StoredAlert], router_id: str) -> tuple[int, float]:
-    """Post alerts to ``url``; return the status, and the seconds until another request is welcome.
+    """Post alerts to ``url``; return the status, and the delay in seconds that the receiver requests before a retry.
 
-    ``OSError``, ``ValueError`` or ``h11.ProtocolError`` if there is no answer.
+    Raises ``OSError``, ``ValueError`` or ``h11.ProtocolError`` if there is no response.
     """
     receiver = receiver_of(url)
     body = request_body(receiver, alerts, router_id)
@@ -91,5 +91,5 @@ async def post(url: str, alerts: Sequence[StoredAlert], router_id: str) -> tuple
         refusal = _REFUSAL.search(await answer.read()) if receiver is Receiver.CONNECTOR else None
         status = int(refusal["status"]) if refusal else answer.status
         retry_after = answer.headers.get("retry-after", "")
-        pause_s = float(retry_after) if retry_after.isdecimal() else 0.0  # for a date, the queue's own back-off has to do
+        pause_s = float(retry_after) if retry_after.isdecimal() else 0.0  # a date is ignored: the queue's own backoff applies
         return status, min(pause_s, LONGEST_PAUSE_S)

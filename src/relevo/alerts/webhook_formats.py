@@ -1,6 +1,6 @@
-"""What is posted to a webhook. Its URL tells who receives it, and so in which format.
+"""Request bodies for webhooks. The URL determines the type of receiver, and so the format.
 
-docs/design/third-party-behaviour.md says where each format was read.
+docs/design/third-party-behaviour.md lists the source of each format.
 """
 
 from __future__ import annotations
@@ -16,35 +16,35 @@ import msgspec
 from relevo.alerts.message import StoredAlert
 
 MOST_SHOWN: Final = 15
-"""Alerts that one message of a chat names; the others are counted."""
+"""Maximum number of alerts listed in one chat message; the rest are only counted."""
 LONGEST_LINE: Final = 200
-"""Characters of a subject or a reason. Teams takes 28 kB and Google Chat 32 000 bytes, also where each has four bytes."""
+"""Maximum characters in a subject or reason. Even at four bytes each, a message fits Teams (28 kB) and Google Chat (32 kB)."""
 _NO_MARKUP: Final = str.maketrans({"<": "\N{SINGLE LEFT-POINTING ANGLE QUOTATION MARK}", "`": "'"})
-"""Google Chat has no escapes: ``<users/all>`` calls everybody, ``<URL|words>`` is a link, a backquote ends a block of text."""
+"""Google Chat has no escapes: ``<users/all>`` notifies all users, ``<URL|words>`` is a link, a backquote ends a code block."""
 _ENTITIES: Final = str.maketrans({"&": "&amp;", "<": "&lt;", ">": "&gt;"})
-"""Slack's escapes, and all that it decodes: ``<!channel>`` calls everybody, ``<URL|words>`` is a link."""
+"""The only escapes that Slack decodes. Unescaped, ``<!channel>`` notifies all users and ``<URL|words>`` is a link."""
 
 
 class Receiver(enum.Enum):
-    """Who is behind a URL."""
+    """The type of service behind a webhook URL."""
 
     PROGRAM = enum.auto()
-    """Mattermost, a workflow of Slack, and every program."""
+    """Mattermost, a Slack workflow, or any other program."""
     SLACK = enum.auto()
-    """An incoming webhook of Slack."""
+    """A Slack incoming webhook."""
     WORKFLOW = enum.auto()
-    """A workflow of Microsoft Teams, or another of Power Automate or Logic Apps: their URLs look the same."""
+    """A Microsoft Teams workflow, or any other Power Automate or Logic Apps workflow: their URLs look the same."""
     CONNECTOR = enum.auto()
-    """A connector of Microsoft Teams, which workflows replace."""
+    """A Microsoft Teams connector, the predecessor of workflows."""
     GOOGLE_CHAT = enum.auto()
 
 
 def receiver_of(url: str) -> Receiver:
-    """Return who is behind a URL. The path tells: hosts differ by region and change, and a relay has another one."""
+    """Identify the receiver by the URL's path. Host names vary by region and over time, and a relay has its own."""
     parts = urlsplit(url)
     if re.search(r"/v1/spaces/[^/]+/messages/?$", parts.path):
         return Receiver.GOOGLE_CHAT
-    if re.search(r"/services/T[A-Z0-9]*/B[A-Z0-9]*/[^/]+/?$", parts.path):  # the ids of a team and of a bot
+    if re.search(r"/services/T[A-Z0-9]*/B[A-Z0-9]*/[^/]+/?$", parts.path):  # the team ID and the bot ID
         return Receiver.SLACK
     if "/webhookb2/" in parts.path:
         return Receiver.CONNECTOR
@@ -54,14 +54,14 @@ def receiver_of(url: str) -> Receiver:
 
 
 def request_body(receiver: Receiver, alerts: Sequence[StoredAlert], router_id: str) -> bytes:
-    """Return the JSON of a request."""
+    """Return the JSON body of a request."""
     match receiver:
         case Receiver.PROGRAM:
             fields = _for_programs(alerts, router_id)
-        case Receiver.SLACK:  # without ``mrkdwn``, the ``_`` of a name begins no italics
+        case Receiver.SLACK:  # with ``mrkdwn`` off, ``_`` in a name does not start italics
             fields = _for_programs(alerts, router_id)
             fields |= {"text": fields["text"].translate(_ENTITIES), "mrkdwn": False}
-        case Receiver.WORKFLOW:  # Teams reads the card alone; a workflow of one's own may read the rest
+        case Receiver.WORKFLOW:  # Teams reads only the card; a custom workflow may read the other fields
             fields = _for_programs(alerts, router_id) | _for_teams(alerts, router_id)
         case Receiver.CONNECTOR:
             fields = _for_teams(alerts, router_id)
@@ -71,7 +71,7 @@ def request_body(receiver: Receiver, alerts: Sequence[StoredAlert], router_id: s
 
 
 def _for_programs(alerts: Sequence[StoredAlert], router_id: str) -> dict[str, Any]:
-    """Return ``text``, which chats show, and the alerts in their parts."""
+    """Return ``text``, which chats display, and the alerts as structured fields."""
     text = "\n".join(f"[{router_id}] {alert.subject}" for alert in alerts)
     entries = [
         {"at": alert.when.isoformat(timespec="milliseconds"), "subject": alert.subject, "body": alert.body} for alert in alerts
@@ -81,7 +81,7 @@ def _for_programs(alerts: Sequence[StoredAlert], router_id: str) -> dict[str, An
 
 def _for_teams(alerts: Sequence[StoredAlert], router_id: str) -> dict[str, Any]:
     """Return a message with an Adaptive Card."""
-    # A TextBlock would read Markdown in what a server has answered. A TextRun does not, but it computes {{DATE(…)}}.
+    # A TextBlock would interpret Markdown in a server's reply. A TextRun does not, but it expands {{DATE(…)}}.
     runs = [{"type": "TextRun", "text": re.sub(r"\{(?=\{)", "{ ", line)} for line in _lines(alerts, router_id)]
     card = {
         "$schema": "http://adaptivecards.io/schemas/adaptive-card.json",
@@ -94,20 +94,20 @@ def _for_teams(alerts: Sequence[StoredAlert], router_id: str) -> dict[str, Any]:
 
 
 def _for_google_chat(alerts: Sequence[StoredAlert], router_id: str) -> dict[str, Any]:
-    """Return ``text`` alone: any field that it does not know is refused. In a block, the ``_`` of a name begins no italics."""
+    """Return only ``text``, as Google Chat rejects unknown fields. In a code block, ``_`` does not start italics."""
     lines = "\n".join(_lines(alerts, router_id)).translate(_NO_MARKUP)
     return {"text": f"```\n{lines}\n```"}
 
 
 def _lines(alerts: Sequence[StoredAlert], router_id: str) -> list[str]:
-    """Return what people read in a chat: subjects, each with its reason if it has one."""
+    """Return the lines of a chat message: each subject, followed by its reason if it has one."""
     lines = [line for alert in alerts[:MOST_SHOWN] for line in (f"[{router_id}] {alert.subject}", alert.reason) if line]
     if len(alerts) > MOST_SHOWN:
-        lines.append(f"and {len(alerts) - MOST_SHOWN} more: relevo events has them")
+        lines.append(f"and {len(alerts) - MOST_SHOWN} more: see relevo events")
     return [_shortened(line) for line in lines]
 
 
 def _shortened(line: str) -> str:
-    # A control character has six bytes in JSON, and shows nothing.
+    # A control character takes six bytes in JSON, and is invisible.
     shown = "".join(character if character.isprintable() else " " for character in line[:LONGEST_LINE])
     return f"{shown}…" if len(line) > LONGEST_LINE else shown

@@ -1,7 +1,7 @@
-"""Probes of real servers: one file for each kind of checker, and the engine that runs thousands of them.
+"""Health probes of real servers: one module for each kind of checker, and the engine that runs thousands of probes.
 
-A checker is an ``exchange`` without sockets. A ``conversation`` has it on a socket, and the ``engine`` has all conversations and
-the time. Replies of servers are hostile input: every exchange is limited in bytes, and every probe in time.
+A checker is an ``Exchange``, which implements a protocol without I/O. A ``Conversation`` runs it on a socket, and the ``Engine``
+polls all sockets and enforces the timeouts. Server replies are untrusted input, so every probe is limited in bytes and in time.
 """
 
 from __future__ import annotations

@@ -1,11 +1,11 @@
-"""AGENT_CHECK: an agent on the server says in a line how much the server takes (HAProxy's configuration manual, "agent-check").
+"""AGENT_CHECK: an agent on the server reports its state and weight in one line (HAProxy's manual, "agent-check").
 
     up 75%                   three quarters of its weight
     drain                    no new connections
-    down # disk is full      out of service; what follows ``#`` is the reason
+    down # disk is full      out of service; the text after ``#`` is the reason
 
-Words are separated by blanks, tabs or commas. ``fail``, ``failed`` and ``stopped`` mean the same as ``down``; an administrator
-says ``ready``, ``drain`` or ``maint``.
+Words are separated by spaces, tabs or commas. ``fail``, ``failed`` and ``stopped`` mean the same as ``down``. The administrative
+states are ``ready``, ``drain`` and ``maint``.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from relevo.model.checks import AgentCheck
 from relevo.probes.probe_protocol import Exchange, Opening, Step, exchange_for
 
 MAX_LINE: Final = 1024
-"""Longest line in bytes. HAProxy's buffer takes 16 KiB, of which it uses a few words."""
+"""Maximum line length in bytes. HAProxy's buffer holds 16 KiB, but only a few words are used."""
 _DOWN: Final = frozenset(("down", "fail", "failed", "stopped", "maint"))
 _IN_SERVICE: Final = frozenset(("up", "ready"))
 _PERCENTAGE: Final = re.compile(r"[0-9]{1,3}%")
@@ -26,7 +26,7 @@ _PERCENTAGE: Final = re.compile(r"[0-9]{1,3}%")
 
 @exchange_for(AgentCheck)
 class AgentExchange(Exchange[AgentCheck]):
-    """Sends what the agent wants to be sent, and reads one line."""
+    """Sends the configured string, if any, and reads one line."""
 
     plain = Opening(server_first=True)
 
@@ -35,11 +35,11 @@ class AgentExchange(Exchange[AgentCheck]):
         self._seen = b""
 
     def opened(self) -> Step:
-        """Say what the file says."""
+        """Send the configured string."""
         return f"{self.check.send}\n".encode() if self.check.send else b""
 
     def received(self, data: bytes) -> Step:
-        """Take a part of the line."""
+        """Process the next part of the line."""
         self._seen += data
         # The first CR or LF ends the line, as for HAProxy.
         line, end, _ = self._seen.replace(b"\r", b"\n").lstrip(b"\n").partition(b"\n")
@@ -50,12 +50,12 @@ class AgentExchange(Exchange[AgentCheck]):
         return b""
 
     def closed(self) -> Step:
-        """Take a line without an end."""
+        """Accept a line without a terminator."""
         return read_line(self._seen.decode("ascii", "replace")) if self._seen.strip() else super().closed()
 
 
 def read_line(line: str) -> Result:
-    """Return what a line means for the server. Of words that contradict each other the one that takes more away counts."""
+    """Parse an agent's reply. If words contradict each other, the most restrictive one wins."""
     state, _, reason = line.partition("#")
     words = state.lower().replace(",", " ").split()
     shown = "".join(c if c.isprintable() else "?" for c in line.strip())[:80]
@@ -67,4 +67,4 @@ def read_line(line: str) -> Result:
         return Result(detail=shown, weight=Weight(min(percentages), percent=True))
     if _IN_SERVICE.intersection(words):
         return Result(detail=shown)
-    return Result(Failure.REPLY, f"the agent says {shown!r}")
+    return Result(Failure.REPLY, f"unrecognised agent reply {shown!r}")

@@ -12,20 +12,20 @@ from relevo.wire import dns
 
 @exchange_for(DnsCheck)
 class DnsExchange(Exchange[DnsCheck]):
-    """Passes with an answer whose code is 0. What does not belong to the query is ignored."""
+    """Passes on a response with RCODE 0. Datagrams that do not match the query are ignored."""
 
     plain = Opening(Transport.DATAGRAM)
 
     def __init__(self, check: DnsCheck) -> None:
         super().__init__(check)
-        self._identifier = secrets.randbelow(1 << 16)  # if it could be guessed, others could answer (RFC 5452 §4.3)
+        self._identifier = secrets.randbelow(1 << 16)  # unpredictable, to prevent spoofed responses (RFC 5452 §4.3)
 
     def opened(self) -> Step:
-        """Ask."""
+        """Send the query."""
         return dns.query(self._identifier, self.check.domain, self.check.record_type)
 
     def received(self, data: bytes) -> Step:
-        """Take a datagram."""
+        """Process a datagram."""
         code = dns.response_code(data, self._identifier)
         if code is None:
             return b""

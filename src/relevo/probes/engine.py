@@ -3,7 +3,7 @@
     engine = Engine(finished)  # finished([(key, result), …]) is called with each batch of results
     engine.start(key, check)
 
-A probe has no task and no stream of its own, which would double the processor time: ten thousand checks every few seconds are
+A probe has no task and no stream of its own, which would double the CPU time: ten thousand checks every few seconds are
 thousands of connections a second. Beyond ``MAX_PROBES`` at once, probes wait in a queue. A check with several URLs runs one
 ``Conversation`` after the other, each on its own connection.
 """
@@ -26,13 +26,13 @@ from relevo.probes.probe_socket import Conversation, Outcome, cannot_ask, failed
 from relevo.probes.tls import TlsContexts
 
 MAX_PROBES: Final = 512
-"""The most probes that run at once; each takes a descriptor."""
+"""Maximum number of concurrent probes; each uses a file descriptor."""
 TICK_S, LONG_TICK_S = 0.005, 0.02
 """Seconds between two polls while sockets keep becoming ready; the longer one after a poll with ``MANY`` events."""
 MANY: Final = 8
 """This many events in one poll mean about a thousand checks a second."""
 BATCH: Final = 256
-"""The most events that are handled before the loop's other work has its turn."""
+"""Maximum number of events handled before yielding to the event loop."""
 STALLED_S: Final = 0.1
 """A timeout that fires this late means that the process was stalled, and may have missed replies that came in time."""
 
@@ -40,7 +40,7 @@ K = TypeVar("K", bound=Hashable)
 
 
 class Engine(Generic[K]):
-    """Runs probes; ``finished`` gets the results of a batch, each with the key that ``start`` got."""
+    """Runs probes. ``finished`` receives each batch of results, with the keys that were passed to ``start``."""
 
     def __init__(self, finished: Callable[[list[tuple[K, Result]]], None]) -> None:
         self.tls = TlsContexts()
@@ -49,18 +49,18 @@ class Engine(Generic[K]):
         self._loop = asyncio.get_running_loop()
         # asyncio watches only the epoll set, which is readable when any socket in it is ready.
         self._loop.add_reader(self._epoll.fileno(), self._begin_ticking)
-        self._tick: asyncio.TimerHandle | None = None  # the next poll, while asyncio does not watch
+        self._tick: asyncio.TimerHandle | None = None  # the next poll, while asyncio is not watching the epoll set
         self._waiting: dict[K, NetworkCheck] = {}
         self._running: dict[K, Conversation[K]] = {}
         self._by_descriptor: dict[int, Conversation[K]] = {}
-        # One timer serves all: in the queue for each timeout, conversations expire in the order of their starts.
+        # One timer is enough: there is one queue per timeout value, and its probes expire in the order in which they started.
         self._by_limit: dict[float, deque[Conversation[K]]] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._results: dict[K, Result] = {}
-        self._reporting: asyncio.Handle | None = None  # the call that passes them on
+        self._reporting: asyncio.Handle | None = None  # the scheduled call that reports the results
 
     def start(self, key: K, check: NetworkCheck) -> None:
-        """Run ``check`` once, as soon as there is room. No probe with this key may be under way."""
+        """Run ``check`` once, as soon as a slot is free. No probe with this key may be in progress."""
         if len(self._running) < MAX_PROBES:
             self.run(key, begin(check))
         else:
@@ -85,7 +85,7 @@ class Engine(Generic[K]):
         self._loop.remove_reader(self._epoll.fileno())
         self._epoll.close()
 
-    # -- conversations -----------------------------------------------------------------------------------------
+    # -- probes ------- -----------------------------------------------------------------------------------------
 
     def run(self, key: K, exchange: Exchange[Any], certificate: Certificate | None = None) -> None:
         """Run an exchange now. ``certificate`` is carried over from the check's previous exchange."""
@@ -123,7 +123,7 @@ class Engine(Generic[K]):
         else:
             self._tick = None
             self._loop.add_reader(self._epoll.fileno(), self._begin_ticking)
-        self._report()  # last: if the receiver raises, polling must go on, or every later check would time out
+        self._report()  # last: if the callback raises, polling must continue, or every later check would time out
 
     def _step(self, conversation: Conversation[K], events: int) -> None:
         interest = conversation.interest
@@ -153,13 +153,13 @@ class Engine(Generic[K]):
     def _release(self, conversation: Conversation[K]) -> None:
         self._by_descriptor.pop(conversation.descriptor, None)
         conversation.close()  # this also removes it from the epoll set
-        # Only the head of the queue is cleaned: ended entries behind a running one stay, as searching would cost more.
+        # Only the head of the queue is cleaned up: finished entries behind a running one stay, as searching would cost more.
         queue = self._by_limit.get(conversation.exchange.check.connect_timeout_s)
         while queue and queue[0].ended:
             queue.popleft()
 
     def _report(self) -> None:
-        """Start waiting probes in the free places, and pass the results on."""
+        """Start queued probes in the free slots, and report the results."""
         if self._reporting is not None:
             self._reporting.cancel()
             self._reporting = None
@@ -170,7 +170,7 @@ class Engine(Generic[K]):
             results, self._results = self._results, {}
             self._finished(list(results.items()))
 
-    # -- time --------------------------------------------------------------------------------------------------
+    # -- timeouts ----------------------------------------------------------------------------------------------
 
     def _set_timer(self, at: float) -> None:
         if self._timer is not None:
@@ -193,10 +193,10 @@ class Engine(Generic[K]):
         self._report()
 
     def _extend_timeouts(self, now: float) -> None:
-        """Restart the timeouts after a stall, so that no server is taken for dead because this process was delayed."""
+        """Restart the timeouts after a stall, so that no server is marked down because this process was delayed."""
         for limit_s, queue in self._by_limit.items():
             for conversation in queue:
-                if not conversation.allowed_again:  # only once: a process that is always late must still notice a dead server
+                if not conversation.allowed_again:  # only once: even an overloaded process must detect a dead server
                     conversation.ends_at, conversation.allowed_again = now + limit_s, True
 
 

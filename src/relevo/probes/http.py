@@ -1,6 +1,6 @@
 """The checks HTTP_GET and SSL_GET: fetch each ``url``, and compare its status, MD5 digest or text with the configuration.
 
-If only the status counts, ``_LenientReader`` parses the response, as tolerantly as keepalived. If the body counts,
+If only the status is checked, ``_LenientReader`` parses the response, as tolerantly as keepalived. Otherwise
 ``_StrictReader`` decodes it with h11, and the lenient reader takes over when h11 rejects the headers.
 
     ─▶ GET /alive HTTP/1.0
@@ -32,13 +32,13 @@ from relevo.non_utf8 import bytes_of
 from relevo.probes.probe_protocol import READ_SIZE, Exchange, Opening, Step, exchange_for
 
 MAX_HEADERS: Final = 65_536
-"""The longest status line and headers in bytes: eight times the limit of Apache."""
+"""Maximum size of the status line and headers in bytes: eight times Apache's limit."""
 MAX_BODY: Final = 64 << 20
-"""The longest body in bytes that is hashed. A page for a health check is small."""
+"""Maximum size in bytes of a body that is hashed. Health check pages are small."""
 MAX_SEARCHED: Final = 1 << 20
 """Bytes at the beginning of a body that are kept for ``regex``."""
 _STATUS_LINE = re.compile(rb"\A(?:HTTP/\d(?:\.\d)?|ICY) +(\d{3})(?!\d)")
-"""SHOUTcast servers send ``ICY``. keepalived accepts that, as it ignores everything before the first blank."""
+"""SHOUTcast servers send ``ICY``. keepalived accepts that, as it ignores everything before the first space."""
 _INTERIM = re.compile(rb"\AHTTP/\d\.\d 1(?!01)\d\d(?!\d)")
 """A 1xx status, which the final response follows. 101 is final: the server switches to another protocol."""
 _END_OF_HEAD = re.compile(rb"\r?\n\r?\n")
@@ -62,7 +62,7 @@ class BadResponse(Exception):
 
 @exchange_for(HttpCheck)
 class HttpExchange(Exchange[HttpCheck]):
-    """Fetches URL ``number`` of a check on a connection of its own. If that passes, the exchange for the next URL follows."""
+    """Fetches URL ``number`` of a check on its own connection. If that passes, the exchange for the next URL follows."""
 
     def __init__(self, check: HttpCheck, number: int = 0) -> None:
         super().__init__(check)
@@ -114,19 +114,19 @@ class HttpExchange(Exchange[HttpCheck]):
         received = bytes(self._reader.received)
         self._reader = _LenientReader(self._reader.body)
         page = self._reader.feed(received)
-        if page is None and not data:  # the connection has ended, which the new reader has yet to learn
+        if page is None and not data:  # the connection has ended: pass that on to the new reader
             return self._reader.feed(b"")
         return page
 
 
 def judge(url: Url, page: Page) -> Result:
-    """Compare a response with its ``url`` block. With neither status codes nor a digest there, ``SUCCESS`` passes."""
+    """Compare a response with its ``url`` block. If that has neither status codes nor a digest, ``SUCCESS`` is expected."""
     ranges = url.status_codes or (() if url.digest else (SUCCESS,))
     if ranges and not any(low <= page.status <= high for low, high in ranges):
         declared = " ".join(str(low) if low == high else f"{low}-{high}" for low, high in ranges)
-        return Result(Failure.STATUS, f"{page.status} for {url.path}, wanted {declared}")
+        return Result(Failure.STATUS, f"{page.status} for {url.path}, expected {declared}")
     if url.digest and page.digest != url.digest:
-        return Result(Failure.DIGEST, f"{page.digest} for {url.path}, wanted {url.digest}")
+        return Result(Failure.DIGEST, f"{page.digest} for {url.path}, expected {url.digest}")
     if url.regex and (problem := _search(url, page.beginning)):
         return Result(Failure.REGEX, f"{url.path} {problem}")
     return Result(detail=f"status {page.status}")
@@ -141,7 +141,7 @@ def _search(url: Url, beginning: bytes) -> str:
     matches = offset is not None and (not url.regex_max_offset or offset < url.regex_max_offset)
     if matches is not url.regex_no_match:
         return ""
-    return f"has '{url.regex}'" if matches else f"does not have '{url.regex}'"
+    return f"matches '{url.regex}'" if matches else f"does not match '{url.regex}'"
 
 
 def _request(check: HttpCheck, url: Url, host: str) -> bytes:
@@ -191,7 +191,7 @@ class _Body:
 
 
 _REQUEST: Final = h11.Request(method="GET", target="/", headers=[("Host", "probe")])
-"""A stand-in for our request, which h11 must have seen: the length of a response depends on the method (RFC 9112 §6.3)."""
+"""A placeholder request, which h11 needs because the length of a response depends on the method (RFC 9112 §6.3)."""
 
 
 class _StrictReader:
@@ -220,7 +220,7 @@ class _StrictReader:
                     return page
         except h11.RemoteProtocolError:
             if self._status:
-                raise BadResponse(Failure.PROTOCOL, "broken framing of the body") from None
+                raise BadResponse(Failure.PROTOCOL, "invalid body framing") from None
             self.invalid = True
         return None
 
@@ -236,7 +236,7 @@ class _StrictReader:
 
 
 class _LenientReader:
-    """Parses anything with a status line; the body is all after the first empty line. Without a ``body`` it stops there."""
+    """Accepts any response with a status line; the body follows the first empty line. Without ``body`` it stops at that line."""
 
     def __init__(self, body: _Body | None) -> None:
         self._body = body
@@ -266,7 +266,7 @@ class _LenientReader:
         match = _STATUS_LINE.match(self._head)
         if match is None:
             shown = bytes(self._head[:40]).decode("ascii", "replace")
-            raise BadResponse(Failure.PROTOCOL, f"the answer begins with {shown!r}" if shown else "empty answer")
+            raise BadResponse(Failure.PROTOCOL, f"the response begins with {shown!r}" if shown else "empty response")
         return int(match[1])
 
     def _find_end(self) -> re.Match[bytes] | None:

@@ -11,17 +11,17 @@ from relevo.model.checks import PingCheck
 from relevo.probes.probe_protocol import Exchange, Opening, Step, Transport, exchange_for
 
 _HEADER: Final = struct.Struct("!BBHHH")
-"""Type, code, checksum and identifier, which the kernel sets, and sequence number."""
+"""Type, code, checksum, identifier and sequence number. The kernel sets the checksum and the identifier."""
 _REQUEST: Final = {4: 8, 6: 128}
 _REPLY: Final = {4: 0, 6: 129}
-"""Types of ICMP and ICMPv6."""
+"""Message types of ICMP and ICMPv6, by IP version."""
 PAYLOAD: Final = 24
-"""Random bytes in a request. An answer has the same ones, so that no answer to an earlier request passes for it."""
+"""Number of random bytes in a request. The reply must repeat them, so that a reply to an earlier request is not accepted."""
 
 
 @exchange_for(PingCheck)
 class PingExchange(Exchange[PingCheck]):
-    """Passes with the answer to its request. The kernel delivers no others but those with its identifier."""
+    """Passes on the reply to its request. The kernel delivers only replies with this socket's identifier."""
 
     plain = Opening(Transport.ECHO)
 
@@ -31,11 +31,11 @@ class PingExchange(Exchange[PingCheck]):
         self._payload = secrets.token_bytes(PAYLOAD)
 
     def opened(self) -> Step:
-        """Ask."""
+        """Send the echo request."""
         return _HEADER.pack(_REQUEST[self._version], 0, 0, 0, 1) + self._payload
 
     def received(self, data: bytes) -> Step:
-        """Take a message."""
+        """Process an ICMP message."""
         if len(data) >= _HEADER.size and data[0] == _REPLY[self._version] and data[_HEADER.size :] == self._payload:
             return Result()
         return b""

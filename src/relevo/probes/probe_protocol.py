@@ -1,8 +1,8 @@
-"""What a probe says to a server, without sockets: an exchange is told what happens, and answers with what to do.
+"""The protocol side of a probe, without I/O: an ``Exchange`` receives socket events and returns the next step.
 
-A conversation opens the socket that ``opening`` describes, and calls ``opened``, ``received``, ``closed`` or ``expired``. Each
-returns bytes to send (none is a wait for more), a ``Result``, or the next exchange, which has its own connection and time limit.
-With a mail server:
+A ``Conversation`` opens the socket that ``opening`` describes, and calls ``opened``, ``received``, ``closed`` or ``expired``.
+Each returns bytes to send (empty to keep waiting), a ``Result``, or the next exchange, which has its own connection and timeout.
+For example, with a mail server:
 
     opened()                      ─▶  b""
     received(b"220 mail\\r\\n")     ─▶  b"HELO director\\r\\n"
@@ -23,10 +23,9 @@ from relevo.model.checks import NetworkCheck
 from relevo.model.reason import Reason, Why
 
 READ_SIZE: Final = 4096
-"""Bytes of a stream that an exchange is given at once: a body in chunks of one byte takes long to parse, and meanwhile nothing
-else is done."""
+"""Maximum bytes of a stream passed to an exchange at once: a body in one-byte chunks is slow to parse, and blocks the loop."""
 
-_PASSED: Final = Result()  # one for all: there are thousands in a second
+_PASSED: Final = Result()  # shared, as there are thousands of results per second
 
 C = TypeVar("C", bound=NetworkCheck)
 
@@ -37,15 +36,15 @@ class Transport(enum.Enum):
     STREAM = "TCP"
     DATAGRAM = "UDP"
     ECHO = "ICMP echo"
-    """Echo requests and their answers. The kernel sets the identifier and the checksum, and needs no privilege (icmp(7))."""
+    """Echo requests and replies. The kernel sets the identifier and the checksum, and requires no privilege (icmp(7))."""
 
 
 class Opening(msgspec.Struct, frozen=True):
-    """The socket that an exchange needs. With ``tls`` it is encrypted; ``server_name`` is sent in the handshake unless empty.
+    """The socket that an exchange needs. With ``tls`` it is encrypted; ``server_name`` is sent as SNI unless it is empty.
 
-    With ``verify`` the certificate must be valid, and of that name if there is one. ``server_first``: the server begins to speak,
-    and must know at once that the connection is open. ``unseen``: a reset takes the place of the handshake's last packet, so that
-    the server's program never hears of the connection.
+    With ``verify`` the certificate must be valid, and match that name if there is one. ``server_first`` means that the server
+    sends first, so the TCP handshake must complete without delay. With ``unseen`` a reset replaces the final ACK of the
+    handshake, so that the server application never sees the connection.
     """
 
     transport: Transport = Transport.STREAM
@@ -57,7 +56,7 @@ class Opening(msgspec.Struct, frozen=True):
 
 
 class Exchange(Generic[C]):
-    """An exchange for ``check``. By itself it passes when the socket is open."""
+    """An exchange for ``check``. This base class passes as soon as the socket is open."""
 
     plain: ClassVar[Opening] = Opening()
 
@@ -70,19 +69,19 @@ class Exchange(Generic[C]):
         return self.plain
 
     def opened(self) -> Step:
-        """Begin: the connection is open, and the handshake done."""
+        """Return the first step, once the connection is open and any TLS handshake is complete."""
         return _PASSED
 
     def received(self, data: bytes) -> Step:
-        """Take what the server has sent, a datagram or a part of the stream."""
+        """Process data from the server: a datagram or a part of the stream."""
         return b""
 
     def closed(self) -> Step:
-        """The server has closed the stream."""
+        """Handle the end of the stream."""
         return Result(Failure.RESET, "the server closed the connection")
 
     def expired(self) -> Result:
-        """The time is over."""
+        """Handle the timeout."""
         return Result(Failure.TIMEOUT, Reason(Why.NO_ANSWER, (f"{self.check.connect_timeout_s:g} s",)))
 
 

@@ -2,10 +2,10 @@
 
 The exchange is the protocol, such as HTTP, and has no socket. The engine calls ``Conversation.on`` for each epoll event:
 
-    epoll      conversation                                         exchange
+    epoll      socket                                                exchange
     ─────      ────────────                                         ────────
                open: socket, bind, connect
-    writable   PROXY header, if declared; TLS handshake, if needed  opened     ─▶  bytes to send
+    writable   PROXY header, if enabled; TLS handshake, if needed    opened     ─▶  bytes to send
     readable   receive, decrypt                                     received   ─▶  bytes to send, the next exchange, or a result
     readable   the server has closed the stream                     closed     ─▶  a result
 """
@@ -30,7 +30,7 @@ from relevo.wire.proxy_protocol import header
 
 MAX_DATAGRAM: Final = 65_536
 MAX_UNSENT: Final = 1 << 20
-"""The most bytes that may wait for a server that does not read."""
+"""Maximum bytes buffered for a server that does not read."""
 
 _IN, _OUT, _FAILED = select.EPOLLIN, select.EPOLLOUT, select.EPOLLERR | select.EPOLLHUP
 
@@ -52,10 +52,10 @@ class Conversation(Generic[K]):
         self, key: K, exchange: Exchange[Any], ends_at: float, contexts: TlsContexts, certificate: Certificate | None
     ) -> None:
         self._contexts = contexts
-        self.certificate = certificate  # of the server's certificates so far, the one that expires first
+        self.certificate = certificate  # the server certificate that expires first among those seen so far
         self.key = key
         self.exchange = exchange
-        self.ends_at = ends_at  # the timeout
+        self.ends_at = ends_at  # the time at which the probe times out
         self.descriptor = -1
         self.interest = _OUT  # the epoll events to wait for: a socket becomes writable when it is connected
         self.ended = False
@@ -73,13 +73,13 @@ class Conversation(Generic[K]):
         self.descriptor = sock.fileno()
         if check.fwmark:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, check.fwmark)
-        if check.device:  # before `bind`, which looks for an address in the table of the device's VRF
+        if check.device:  # before `bind`, which looks up the address in the table of the device's VRF
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, check.device.encode())
         if check.bind is not None:
             # A probe closes first, so its port stays in TIME_WAIT for a minute.
             if check.bind.port:
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            else:  # let `connect` choose the port: `bind` would take one that is free for all servers, of only 28 000 a minute
+            else:  # let `connect` choose the port: `bind` reserves it for all servers, which allows only 28 000 a minute
                 sock.setsockopt(socket.IPPROTO_IP, socket.IP_BIND_ADDRESS_NO_PORT, 1)
             sock.bind((check.bind.address, check.bind.port))
         # Datagram sockets connect too: only then does the kernel report ICMP errors, and drop packets of other hosts.
@@ -106,7 +106,7 @@ class Conversation(Generic[K]):
             self._sock = None
 
     def _connected(self, events: int) -> Outcome:
-        if events & _FAILED:  # otherwise there is no error, and the system call is saved
+        if events & _FAILED:  # skip the system call if there is no error
             assert self._sock is not None
             error = self._sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
             if error:
@@ -191,7 +191,7 @@ class Conversation(Generic[K]):
             data = self._tls.write(data)
         self._unsent += data
         if len(self._unsent) > MAX_UNSENT:
-            raise OSError(errno.ENOBUFS, "the server does not read")
+            raise OSError(errno.ENOBUFS, "the server is not reading from the connection")
         if self._unsent:
             try:
                 self._unsent = self._unsent[self._sock.send(self._unsent) :]
@@ -205,7 +205,7 @@ _RESET: Final = struct.pack("ii", 1, 0)  # SO_LINGER on, 0 s: close sends RST
 
 
 def _socket(opening: Opening, ipv6: bool) -> socket.SocketType:
-    """Open a socket of the C type, without the Python wrapper ``socket.socket``: there are thousands a second."""
+    """Open a raw ``SocketType``, without the Python wrapper ``socket.socket``: thousands are opened per second."""
     family = socket.AF_INET6 if ipv6 else socket.AF_INET
     if opening.transport is Transport.DATAGRAM:
         return socket.SocketType(family, _DATAGRAM)
@@ -213,8 +213,8 @@ def _socket(opening: Opening, ipv6: bool) -> socket.SocketType:
         return socket.SocketType(family, _DATAGRAM, socket.IPPROTO_ICMPV6 if ipv6 else socket.IPPROTO_ICMP)
     sock = socket.SocketType(family, _STREAM)
     if not opening.server_first:
-        # Delay the handshake's last ACK, so that the request or the FIN carries it: one packet less. Not if the server speaks
-        # first, because it would learn of the connection 0.2 s late (TCP_DELACK_MAX).
+        # Delay the final ACK of the handshake, so that the request or the FIN carries it, which saves a packet. Not if the server
+        # sends first, because it would see the connection 0.2 s late (TCP_DELACK_MAX).
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)
     if opening.unseen:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
@@ -222,23 +222,24 @@ def _socket(opening: Opening, ipv6: bool) -> socket.SocketType:
 
 
 _LACKING: Final = {
-    errno.EADDRNOTAVAIL: "this node has no free port for it, or not the address to ask from",
-    errno.EAGAIN: "this node has no free port for it",  # of a datagram socket
-    errno.EADDRINUSE: "its bind_port is in use",
-    errno.ENODEV: "this node lacks the interface of its bind_if",
-    **dict.fromkeys((errno.EMFILE, errno.ENFILE), "this node has no free descriptor for it"),
-    **dict.fromkeys((errno.ENOMEM, errno.ENOBUFS, errno.ENOSPC), "this node has no memory for it"),
+    errno.EADDRNOTAVAIL: "no free local port, or the source address is not on this node",
+    errno.EAGAIN: "no free local port on this node",  # for a datagram socket
+    errno.EADDRINUSE: "the bind_port is already in use",
+    errno.ENODEV: "the bind_if interface does not exist on this node",
+    **dict.fromkeys((errno.EMFILE, errno.ENFILE), "this node is out of file descriptors"),
+    **dict.fromkeys((errno.ENOMEM, errno.ENOBUFS, errno.ENOSPC), "this node is out of memory"),
 }
-"""Errors of opening a socket that say nothing about the server. keepalived too asks again later, and keeps the verdict
-(socket_bind_connect() in core/layer4.c)."""
+"""Local errors when opening a socket, which are unrelated to the server's health. keepalived also keeps the check status and
+retries later (socket_bind_connect() in core/layer4.c).
+"""
 _LOCAL: Final = (errno.ENETUNREACH, errno.ENETDOWN)
-"""This node lacks a route or a link. That fails the check, as in keepalived: no client would reach the server either."""
+"""This node has no route or no link. That fails the check, as in keepalived: no client could reach the server either."""
 _UNREACHABLE: Final = (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.ENETDOWN, errno.EHOSTDOWN)
 
 
 def failed(error: OSError) -> Result:
     """Return the result of a connection that failed."""
-    match error:  # Python picks the subclass by the number: OSError(ECONNREFUSED, …) is a ConnectionRefusedError
+    match error:  # Python picks the subclass by errno: OSError(ECONNREFUSED, …) is a ConnectionRefusedError
         case ConnectionRefusedError():
             return Result(Failure.REFUSED)
         case ssl.SSLCertVerificationError():
@@ -248,7 +249,7 @@ def failed(error: OSError) -> Result:
         case ConnectionError():
             return Result(Failure.RESET)
         case TimeoutError():
-            return Result(Failure.TIMEOUT, "the kernel gave up")
+            return Result(Failure.TIMEOUT, "the connection timed out in the kernel")
         case OSError() if error.errno in _UNREACHABLE:
             return Result(Failure.UNREACHABLE, error.strerror or "", local=error.errno in _LOCAL)
         case _:
@@ -260,6 +261,6 @@ def cannot_ask(error: OSError, exchange: Exchange[Any]) -> Result:
     if isinstance(error, PermissionError) and exchange.opening.transport is Transport.ECHO:
         return Result.not_asked("net.ipv4.ping_group_range does not allow echo requests")
     if isinstance(error, PermissionError) and exchange.check.fwmark:
-        return Result.not_asked("a fwmark needs CAP_NET_ADMIN, which this data plane does not have")
+        return Result.not_asked("fwmark requires CAP_NET_ADMIN, which is not available with this data plane")
     lacking = _LACKING.get(error.errno or 0)
     return Result.not_asked(lacking) if lacking else failed(error)

@@ -15,5 +15,5 @@ class TcpExchange(Exchange[TcpCheck]):
 
     @property
     def opening(self) -> Opening:
-        """Hide the check from a server that would ban this node for it, and so all clients that come from this node's address."""
+        """Use a half-open probe on ports whose servers would ban this node, and with it all clients that share its address."""
         return _UNSEEN if self.check.connect.port in BANNING and not self.check.proxy_protocol else self.plain

@@ -1,6 +1,6 @@
 """TLS for health probes.
 
-``TlsContexts`` builds the OpenSSL contexts that all probes share, with the configured authorities and client certificate. ``Tls``
+``TlsContexts`` builds the OpenSSL contexts that all probes share, with the configured CAs and client certificate. ``Tls``
 is one connection. It works on memory buffers, so the caller keeps its non-blocking socket and moves the bytes itself.
 """
 
@@ -19,7 +19,7 @@ from relevo.probes.probe_protocol import READ_SIZE
 from relevo.wire.certificate import decode
 
 MAX_PIPED: Final = 65_536
-"""Longest certificate or key in bytes: what a pipe takes at once (pipe(7))."""
+"""Maximum size of a certificate or key in bytes: the capacity of a pipe (pipe(7))."""
 
 NO_FILES: Final = TlsFiles()
 
@@ -27,7 +27,7 @@ NO_FILES: Final = TlsFiles()
 class TlsContexts:
     """A cache of client contexts, made from the certificates in ``files``.
 
-    An unusable certificate is left out and listed in ``problems``: a bad file must not take every server out of service.
+    An unusable certificate is skipped and listed in ``problems``: a bad file must not take every server out of service.
     """
 
     def __init__(self, files: TlsFiles = NO_FILES) -> None:
@@ -47,10 +47,10 @@ class TlsContexts:
         return self._contexts[verify, named]
 
     def _make(self, verify: bool, named: bool) -> ssl.SSLContext:
-        # Not `create_default_context`: since Python 3.13 it refuses authorities without key identifiers, which curl takes.
+        # Not `create_default_context`: since Python 3.13 it rejects CAs without key identifiers, which curl accepts.
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         policy_of_checks().apply(context)
-        context.check_hostname = named  # before `verify_mode`: Python refuses to compare names that nothing verifies
+        context.check_hostname = named  # before `verify_mode`: Python rejects CERT_NONE while host names are checked
         context.verify_mode = ssl.CERT_REQUIRED if verify else ssl.CERT_NONE
         if self._files.certificate:
             self._load_client_certificate(context)
@@ -60,10 +60,10 @@ class TlsContexts:
 
     def _load_authorities(self, context: ssl.SSLContext) -> None:
         try:
-            # As text, because bytes are taken for DER. It must be ASCII, and comments between certificates are in any script.
+            # Passed as text, because bytes are parsed as DER. It must be ASCII, but comments between certificates may not be.
             context.load_verify_locations(cadata=self._files.authorities.decode("ascii", "ignore"))
         except (ssl.SSLError, ValueError, TypeError) as error:
-            self._note(f"ca: {_reason(error)}; certificates are not verified")
+            self._note(f"cannot load ca: {_reason(error)}; server certificates are not verified")
             self._can_verify = context.check_hostname = False
             context.verify_mode = ssl.CERT_NONE
 
@@ -75,13 +75,13 @@ class TlsContexts:
                 reader, writer = os.pipe()
                 readers.append(reader)
                 with open(writer, "wb", buffering=0) as pipe:
-                    os.set_blocking(writer, False)  # nobody reads yet, so a write that does not fit would block for ever
+                    os.set_blocking(writer, False)  # there is no reader yet, so an oversized write would block forever
                     if pipe.write(content) != len(content):
                         raise ValueError(f"more than {MAX_PIPED} bytes")
             certificate, key = (f"/proc/self/fd/{reader}" for reader in readers)
             context.load_cert_chain(certificate, key, password=self._files.password)
         except (OSError, ValueError) as error:  # an SSLError is an OSError
-            self._note(f"certificate: {_reason(error)}; checks show none")
+            self._note(f"cannot load certificate: {_reason(error)}; checks send no client certificate")
         finally:
             for reader in readers:
                 os.close(reader)
@@ -92,7 +92,7 @@ class TlsContexts:
 
 
 def _reason(error: Exception) -> str:
-    """Return OpenSSL's reason in words, or the system's."""
+    """Return the OpenSSL or system error as lower-case text."""
     reason = getattr(error, "reason", "") or getattr(error, "strerror", "") or str(error)
     return str(reason).replace("_", " ").lower()
 
@@ -114,7 +114,7 @@ def read_once(data: bytes) -> Certificate | None:
 
 
 class Tls:
-    """One TLS connection. ``feed`` it what the socket receives, and send what ``write`` returns, also during the handshake."""
+    """One TLS connection. Pass received bytes to ``feed``, and send the result of ``write``, also during the handshake."""
 
     def __init__(self, context: ssl.SSLContext, server_name: str) -> None:
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -130,7 +130,7 @@ class Tls:
             self._incoming.write_eof()
 
     def shake_hands(self) -> bool:
-        """Go on with the handshake; return whether it is done. ``SSLError`` if it fails."""
+        """Continue the handshake; return whether it is complete. Raises ``SSLError`` if it fails."""
         try:
             self._object.do_handshake()
             self.ready = True
@@ -140,7 +140,7 @@ class Tls:
 
     @property
     def certificate(self) -> Certificate | None:
-        """The certificate that the server has shown, whether it is valid or not."""
+        """The certificate that the server presented, whether it is valid or not."""
         shown = self._object.getpeercert(binary_form=True)
         return read_once(shown) if shown else None
 
