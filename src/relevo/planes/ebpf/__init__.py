@@ -1,17 +1,17 @@
-"""The ebpf plane: Relevo's own eBPF programs at TC and XDP, for kernels from 6.1 on.
+"""The ebpf data plane: Relevo's own eBPF programs at TC and XDP, for Linux 6.1 and later.
 
-Packets only meet the programs in ``bpf``, where ``balance.h`` is their way. Python writes what the programs read:
+Packets are processed by the programs in ``bpf``; start reading at ``balance.h``. The Python modules fill their maps:
 
-    plane            the port of data planes; it holds the rest together
-    table            services and servers: entries, server_lists, server_slots, snat_addresses, allocator
-    instance         open maps and programs: layout, requests, slots, syscall
-    loading          how they come into the kernel and outlive the daemon: sizes, build, objects, libbpf, former, pins
-    surroundings     the host: attach, devices, clsact, filters, late, policies, forwarding, local_ports
-    synchroniser     other directors: exporter, ring, sync_import
-    shield, listings who is let in: prefixes
-    connections, trace, drops, reasons    what people ask for
+    plane              implements the data plane interface with the modules below
+    table              services and servers: map_entries, server_lists, server_slots, snat_addresses, allocator
+    instance           open maps and programs: layout, control_calls, mmap_array, syscall
+    loading            loading, pinning and upgrades: map_sizes, build, objects, libbpf, pins
+    host_integration   host setup: attach, devices, netfilter, loopback_sysctls, local_ports
+    sync_daemon        connection sync: sync_export, ring_buffer, sync_import
+    flood_protection, access_lists, prefixes    SYN challenge, per-source limits, deny and allow lists
+    connections, drop_counters                  listings and statistics
 
-``system`` says what the plane needs here, without loading any of this.
+``requirements`` checks whether this host supports the data plane, without importing the rest.
 """
 
 from relevo.planes.ebpf.requirements import unavailable_reason

@@ -1,10 +1,10 @@
-"""The deny and allow lists of the eBPF plane: one longest-prefix-match map, consulted for packets that have no connection yet.
+"""Deny and allow lists: one longest-prefix-match map, which is consulted for packets that have no connection yet.
 
     relevo access deny 198.51.100.0/24     ``change``: the entry has the source ``COMMAND``, and no file overrides it
     deny_file /etc/relevo/denied           ``read``, at every reload: the entries have the source ``FILE``
 
-A file is read to its end before the map changes, so one that is no list or has no room changes nothing. Then only the difference
-is written: a prefix that stays denied is never let in meanwhile, and keeps its count of packets.
+A file is read completely before the map changes, so an invalid or oversized file changes nothing. Only the difference is then
+written: a prefix that stays denied is never accepted during the update, and keeps its packet count.
 """
 
 from __future__ import annotations
@@ -30,19 +30,19 @@ from relevo.planes.ebpf.prefixes import ADDRESS_BITS, IPV4_OFFSET, KEY, canonica
 VALUE: Final = struct.Struct("<IIQ")
 """``struct listing``: access, source, matched packets."""
 DENIED, ALLOWED = 1, 2  # ``enum access``
-COMMAND, FILE = 0, 1  # the source of an entry; every number but ``COMMAND`` means a file
+COMMAND, FILE = 0, 1  # the source of an entry; any value other than ``COMMAND`` means a file
 NUMBERS: Final = {Access.DENY: DENIED, Access.ALLOW: ALLOWED}
 ACCESS_OF: Final = {number: access for access, number in NUMBERS.items()}
 BATCH: Final = 16_384
-"""Prefixes in one system call."""
+"""Prefixes per system call."""
 EVERYBODY: Final = {"IPv4": (IPV4_OFFSET, int.from_bytes(MAPPED + bytes(4))), "IPv6": (0, 0)}
 """The prefix that covers each IP version, as length and address."""
 PIECES_BITS: Final = 8
-"""``everybody_denied`` notices prefixes up to this length that together cover everything, as 0.0.0.0/1 and 128.0.0.0/1 do."""
+"""``everybody_denied`` detects prefixes up to this length that together cover all addresses, like 0.0.0.0/1 and 128.0.0.0/1."""
 
 
 class Reading(msgspec.Struct):
-    """A file that is being read in parts: its canonical keys so far, and the counts of its valid and invalid lines."""
+    """A partly read file: its canonical keys so far, and the counts of valid and invalid lines."""
 
     keys: set[bytes] = set()
     tally: Tally = msgspec.field(default_factory=Tally)
@@ -57,10 +57,10 @@ class AccessLists:
         self._busy = threading.Lock()
         self._readings: dict[Access, Reading] = {}
         self._counts: Counter[int] | None = None  # the entries by ``enum access``; ``None`` until they are first counted
-        self.everybody_denied: tuple[str, ...] = ()  # the IP versions of which no client is let in
+        self.everybody_denied: tuple[str, ...] = ()  # the IP versions for which all clients are denied
 
     def counts(self) -> tuple[int, int]:
-        """Return how many prefixes were denied, and how many allowed, at the last count."""
+        """Return the numbers of denied and allowed prefixes at the last count."""
         counted = self._counts or Counter()
         return counted[DENIED], counted[ALLOWED]
 
@@ -79,11 +79,11 @@ class AccessLists:
                 yield keys[place * KEY.size : (place + 1) * KEY.size], access, source, packets
 
     def _set_counts(self, counts: Counter[int]) -> None:
-        """Keep the counts of a changed map, switch the programs' look-up off if it is empty, and renew ``everybody_denied``."""
+        """Store new counts, disable the programs' lookup if the map is empty, and update ``everybody_denied``."""
         self._counts = counts
         self._instance.set_flag(SettingFlag.LISTINGS, on=bool(counts.total()))
         versions = [version for version, everybody in EVERYBODY.items() if self._is_all_denied(*everybody, PIECES_BITS)]
-        if versions and counts[ALLOWED]:  # denying all but an allow list is a policy, not a mistake to warn of
+        if versions and counts[ALLOWED]:  # denying everything except an allow list is deliberate, so it gets no warning
             allowed = (key for key, access, _, _ in self._entries() if access == ALLOWED)
             excepted = {"IPv6" if ":" in text_of(key) else "IPv4" for key in allowed}
             versions = [version for version in versions if version not in excepted]
@@ -104,12 +104,12 @@ class AccessLists:
     # -- changes -----------------------------------------------------------------------------------------------
 
     def change(self, request: AccessChange) -> None:
-        """Apply ``relevo access``. An invalid prefix, or lack of room, raises ``PlaneError`` before anything is changed."""
+        """Apply ``relevo access``. An invalid prefix or a full map raises ``PlaneError`` before anything is changed."""
         forgotten = parse_keys(request.forget)
         listed = dict.fromkeys(parse_keys(request.deny), Access.DENY) | dict.fromkeys(parse_keys(request.allow), Access.ALLOW)
         with self._busy:
             counts = self._counted()
-            if counts.total() + len(listed) > self._map.max_entries:  # only then is it worth seconds to know which are new
+            if counts.total() + len(listed) > self._map.max_entries:  # the scan takes seconds, so run it only near the limit
                 present = {canonical(key) for key, _, _, _ in self._entries()}
                 self._require_room(len(present.difference(forgotten).union(listed)))
             for key in (*forgotten, *listed):
@@ -126,7 +126,9 @@ class AccessLists:
 
     def _require_room(self, prefixes: int) -> None:
         if prefixes > self._map.max_entries:
-            raise PlaneError(f"no more than {self._map.max_entries:,} prefixes can be listed: what was listed before counts")
+            raise PlaneError(
+                f"the access lists are limited to {self._map.max_entries:,} prefixes; the previous lists stay in effect"
+            )
 
     def _store(self, keys: Iterable[bytes], access: Access, source: int) -> None:
         value = VALUE.pack(NUMBERS[access], source, 0)
@@ -134,7 +136,7 @@ class AccessLists:
             self._map.update_many(b"".join(batch), value * len(batch), len(batch))
 
     def read(self, part: AccessPart) -> ListRead:
-        """Note the prefixes in one part of a file. After the last part, replace the file's list and return a summary."""
+        """Collect the prefixes in one chunk of a file. After the last chunk, replace the file's list and return a summary."""
         with self._busy:
             reading = Reading() if part.first else self._readings.pop(part.access)
             reading.keys.update(map(canonical, starmap(KEY.pack, prefixes_in(part.lines, reading.tally))))
@@ -143,17 +145,19 @@ class AccessLists:
                 self._readings[part.access] = reading
                 return ListRead()
             if reading.tally.is_no_list:
-                self._counted()  # the list stays, but one of a previous daemon has yet to be counted
+                self._counted()  # the list is unchanged, but a list adopted from a previous daemon is not counted yet
             else:
                 self._replace(part.access, reading.keys)
             return _report(part, reading.tally)
 
     def _replace(self, access: Access, unwritten: set[bytes]) -> None:
-        """Make the map agree with a file. ``unwritten`` begins as the file's keys, and loses those that need no writing."""
-        counts: Counter[int] = Counter()  # of the entries that stay
-        # Deleted after the loop: the kernel continues a listing from the last key that it has returned.
+        """Update the map to match a file. ``unwritten`` starts as the file's keys; keys that need no write are removed from
+        it.
+        """
+        counts: Counter[int] = Counter()  # counts the entries that stay
+        # These are deleted after the loop, because the kernel continues an iteration from the last key that it returned.
         stale = []  # no longer in the file
-        overruled = []  # denied by the other file, and allowed by this one: allowing wins
+        overruled = []  # in the deny file and in this allow file: the allow file wins
         file_access = NUMBERS[access]
         for key, entry_access, source, _ in self._entries():
             prefix = canonical(key)
@@ -168,9 +172,9 @@ class AccessLists:
         self._require_room(counts.total() + len(unwritten))
 
         room = self._map.max_entries - counts.total() - len(stale) - len(overruled)
-        self._counts = None  # not known if the kernel refuses one of these calls
+        self._counts = None  # the counts are unknown if one of these calls fails
         self._delete(overruled)
-        # As far as there is room, new prefixes are stored before stale ones are deleted: they may cover the same clients.
+        # While there is space, store new prefixes before deleting stale ones, because both may cover the same clients.
         keys = iter(unwritten)
         self._store(islice(keys, room), access, FILE)
         self._delete(stale)
@@ -205,7 +209,7 @@ class AccessLists:
 
     def end_connections(self) -> Ended:
         """Delete the connections of denied clients; return how many were open."""
-        denied: dict[bytes, bool] = {}  # most clients have many connections, and each look-up is a system call
+        denied: dict[bytes, bool] = {}  # most clients have many connections, and each lookup is a system call
         ended: Counter[bytes] = Counter()
         now = self._instance.jiffies()
         for place, entry in self._instance.entries():
@@ -218,7 +222,7 @@ class AccessLists:
 
 
 def _is_open(entry: Connection, now: int) -> bool:
-    """Whether a client would notice the deletion of a connection."""
+    """Whether the entry is an open connection, so that deleting it affects a client."""
     if entry.flags & ConnectionFlag.TEMPLATE or signed(entry.expires - now) <= 0:
         return False
     return entry.protocol != IPPROTO_TCP or entry.state not in (TcpState.TIME_WAIT, TcpState.CLOSE)
@@ -232,7 +236,7 @@ def _batches(keys: Iterable[bytes]) -> Iterator[list[bytes]]:
 
 def _report(part: AccessPart, tally: Tally) -> ListRead:
     if tally.is_no_list:
-        return ListRead(mistakes=f"{tally.mistakes()}; as no line is right, what it had before counts")
+        return ListRead(mistakes=f"{tally.mistakes()}; the file has no valid line, so the previous list stays in effect")
     verb = "denied" if part.access is Access.DENY else "always allowed"
-    mistakes = tally.mistakes() and f"{tally.mistakes()}; the other lines count"
+    mistakes = tally.mistakes() and f"{tally.mistakes()}; the other lines are in effect"
     return ListRead(f"{part.file}: {tally.prefixes} prefixes are {verb}" if part.file else "", mistakes)

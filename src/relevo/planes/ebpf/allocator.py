@@ -1,7 +1,7 @@
-"""Keeps track of the free entries of the arrays that the daemon shares with the eBPF programs.
+"""Tracks the free entries of the arrays that the daemon shares with the eBPF programs.
 
-``Allocator`` hands out ranges of entries, ``Numbers`` single slots. Both prefer the beginning of the array: most arrays have room
-for far more than they hold, and only the part in use has to be mapped into memory.
+``Allocator`` allocates ranges of entries, ``Numbers`` single slots. Both prefer the start of the array, because most arrays are
+far larger than their contents and only the used part has to be mapped into memory.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ class Allocator:
     """Allocates the lowest range that fits. A freed one is reused only after ``reclaim``: a CPU may still be reading it."""
 
     def __init__(self, size: int) -> None:
-        self._free = [range(size)]  # in order; no two adjoin
+        self._free = [range(size)]  # sorted; adjacent ranges are merged
         self._pending: list[range] = []  # freed since the last ``reclaim``
 
     def allocate(self, count: int) -> int | None:
@@ -37,7 +37,7 @@ class Allocator:
         self._free[index : index + 1] = [remainder for remainder in remainders if remainder]
 
     def free(self, first: int, count: int) -> None:
-        """Free a range, from the next ``reclaim`` on."""
+        """Free a range; it becomes available at the next ``reclaim``."""
         if count:
             self._pending.append(range(first, first + count))
 
@@ -53,9 +53,9 @@ class Allocator:
 
 
 class Numbers:
-    """The free slots of an array, from ``first`` up to ``end``, but for those in ``used``.
+    """The free slots of an array: those from ``first`` up to ``end`` that are not in ``used``.
 
-    Slots that were never used are taken first, then the slot that has been free longest: its former owner may want it back.
+    Unused slots are allocated first, then the slot that has been free longest, so that a returning owner can reuse its slot.
     """
 
     def __init__(self, first: int, end: int, used: Collection[int]) -> None:
@@ -67,7 +67,7 @@ class Numbers:
         return self._unused_count + len(self._freed)
 
     def take(self) -> int:
-        """Return a slot, which is in use from now on; ``IndexError`` if none is free."""
+        """Allocate a slot; ``IndexError`` if none is free."""
         if self._unused_count:
             self._unused_count -= 1
             return next(self._unused)
@@ -79,5 +79,5 @@ class Numbers:
         self._freed[number] = None
 
     def take_again(self, number: int) -> None:
-        """Take a certain slot that was given back and is still free."""
+        """Allocate a specific slot that was released and is still free."""
         del self._freed[number]

@@ -1,12 +1,12 @@
 """Attaches the eBPF programs to the network interfaces, keeps them attached, and reports each interface's hooks.
 
-    tcx   The TC program handles everything, and every interface gets it: as a TCX link where the kernel has these (6.6).
-    tc    The same program as a filter of a ``clsact`` qdisc. Other tools can delete a filter, so ``audit`` attaches it again.
-    xdp   In addition, where the driver runs XDP natively. Not on veth, which drops redirected frames unless its peer has an XDP
-          program, and drops partial checksums always.
+    tcx   The TC program handles all cases and is attached to every interface, as a TCX link on Linux 6.6 and later.
+    tc    The same program as a filter of a ``clsact`` qdisc. Other tools can delete a filter, so ``audit`` reattaches it.
+    xdp   Attached in addition if the driver supports native XDP. Not on veth, which drops redirected frames unless its peer
+          has an XDP program, and always drops frames with partial checksums.
 
-A TCX link runs before every ``tc`` filter. But firewall marks may have to come from such a filter (``action skbedit mark``).
-``behind_filters`` says so: the program is then attached as a filter, after those with a lower ``pref``, on every kernel.
+A TCX link runs before every ``tc`` filter, but such a filter may be needed to set firewall marks (``action skbedit mark``). With
+``behind_filters``, the program is therefore attached as a filter on every kernel, after the filters with a lower ``pref``.
 """
 
 from __future__ import annotations
@@ -30,13 +30,13 @@ from relevo.wire import traffic_control
 # From linux/bpf.h and linux/if_link.h.
 TCX_INGRESS: Final = 46
 XDP: Final = 37
-BPF_F_BEFORE: Final = 1 << 3  # ahead of all present programs, any of which could end the chain
+BPF_F_BEFORE: Final = 1 << 3  # run before all existing programs, because any of them could end the chain
 XDP_FLAGS_DRV_MODE: Final = 4  # native only: generic XDP runs after the kernel has allocated the packet, no faster than TC
 
 # A value of the map ``devices`` (``enum device_flag``).
 DEVICE_PEER: Final = 1
-PARTIAL_CHECKSUMS: Final = 4  # set by the TC program: XDP must leave the frames of this interface alone (``bpf/route.h``)
-DEVICE_ADDRESS: Final = 8  # from this bit on: the last three bytes of the MAC address
+PARTIAL_CHECKSUMS: Final = 4  # set by the TC program: XDP must pass this interface's frames to TC (``bpf/route.h``)
+DEVICE_ADDRESS: Final = 8  # bit offset of the last three bytes of the MAC address
 
 
 class Hook(enum.StrEnum):
@@ -46,14 +46,14 @@ class Hook(enum.StrEnum):
 
 
 class Attachment(msgspec.Struct, frozen=True):
-    """The hooks of one interface. ``reason`` says why it has no XDP, or no hook at all."""
+    """The hooks of one interface. ``reason`` explains why it has no XDP, or no hook at all."""
 
     interface: str
     index: int
     hooks: tuple[Hook, ...]
     reason: str = ""
     warning: str = ""
-    """Names foreign programs that run before ours, and may keep packets from it."""
+    """Names third-party programs that run before Relevo's and may intercept its packets."""
 
     def __str__(self) -> str:
         hooks = " and ".join(self.hooks) or "nothing attached"
@@ -78,13 +78,13 @@ class Attacher:
         self._attachments: dict[int, Attachment] = {}  # by interface index
 
     def audit(self, *, behind_filters: bool = False) -> list[PlaneEvent]:
-        """Attach to new interfaces, repair lost attachments, and forget removed interfaces; return the changes."""
+        """Attach to new interfaces, restore lost attachments, and clean up after removed interfaces; return the changes."""
         self._links.mkdir(exist_ok=True)
         try:
             present = devices()
         except NetlinkError as error:
             if error.errno == errno.EAGAIN and self._attachments:
-                return []  # interfaces come and go too fast to be listed: the next audit sees them
+                return []  # interfaces changed during the dump; the next audit retries
             raise
         events = []
         for device in present:
@@ -96,26 +96,26 @@ class Attacher:
             elif previous is None or str(previous) != str(attachment):
                 events.append(PlaneEvent(f"ebpf: {attachment}"))
         for index in self._attachments.keys() - {device.index for device in present}:
-            events.append(PlaneEvent(f"ebpf: {self._attachments[index].interface} was removed"))
+            events.append(PlaneEvent(f"ebpf: interface {self._attachments[index].interface} was removed"))
             self._forget(index)
         return events
 
     def summary(self) -> tuple[str, ...]:
-        """Return a line for each interface, with its hooks and why there are not more."""
+        """Return one line per interface, with its hooks and the reason for any missing hook."""
         return tuple(str(attachment) for _, attachment in sorted(self._attachments.items()))
 
     def _renew(self, attachment: Attachment | None, device: Device, behind_filters: bool) -> Attachment:
-        """Attach to an interface unless its attachment is intact; return the attachment with its present notes."""
+        """Attach to an interface unless its attachment is intact; return the attachment with its current notes."""
         if attachment is None or not self._is_intact(attachment, device, behind_filters):
             attachment = self._attach(device, behind_filters)
-        if not behind_filters:  # with it, other filters run first on purpose
+        if not behind_filters:  # otherwise other filters are meant to run first
             attachment = replace(attachment, warning=self._foreign_programs(device, attachment))
         if Hook.XDP in attachment.hooks and self._has_partial_checksums(device):
-            attachment = replace(attachment, reason="XDP leaves its frames to TC: their checksums are partial")
+            attachment = replace(attachment, reason="XDP passes frames to TC because they have partial checksums")
         return attachment
 
     def _is_intact(self, attachment: Attachment, device: Device, behind_filters: bool) -> bool:
-        """Whether an attachment still stands: its filter may have been deleted, or its index reused by another interface."""
+        """Whether an attachment still exists: its filter may have been deleted, or its index reused by another interface."""
         if attachment.interface != device.name or (behind_filters and Hook.TCX in attachment.hooks):
             return False
         is_attached = {Hook.TCX: self._has_tcx, Hook.XDP: self._has_xdp, Hook.TC: _has_filter}
@@ -123,7 +123,7 @@ class Attacher:
 
     def _forget(self, index: int) -> None:
         """Clean up after a removed interface, whose index may be reused."""
-        if Hook.TC in self._attachments.pop(index).hooks:  # it may still be there, as a port of a bridge or bond
+        if Hook.TC in self._attachments.pop(index).hooks:  # the interface may still exist, as a bridge or bond port
             remove_filter(index)
         for file in self._links.glob(f"*-{index}"):
             file.unlink(missing_ok=True)
@@ -132,7 +132,7 @@ class Attacher:
         self._device_flags.pop(index, None)
 
     def _has_tcx(self, device: Device) -> bool:
-        """Ask the kernel whether our program is attached: a pinned link may belong to another network namespace."""
+        """Query the kernel for the attached programs, because a pinned link may belong to another network namespace."""
         try:
             return self._id_of(device.program) in syscall.attached_programs(device.index, TCX_INGRESS)
         except OSError:  # before Linux 6.6
@@ -149,16 +149,16 @@ class Attacher:
         return self._program_ids[f"relevo_{program}"]
 
     def _foreign_programs(self, device: Device, attachment: Attachment) -> str:
-        """Return a warning if a foreign program runs before ours: it can end the chain, and packets then bypass the balancer."""
+        """Return a warning if a third-party program runs first: it can end the chain, so that packets bypass load balancing."""
         try:
             if Hook.TCX in attachment.hooks:
                 first, *_ = syscall.attached_programs(device.index, TCX_INGRESS)
                 if first == self._id_of(device.program):
                     return ""
-                return f"another program, number {first} in 'bpftool prog', is before it and may keep packets from it"
+                return f"another eBPF program (id {first} in 'bpftool prog') runs before Relevo's and may intercept packets"
             if Hook.TC in attachment.hooks and any(priority < PRIORITY for priority in filters(device.index)):
-                return "other filters are before it and may keep packets from it: tc filter show"
-        except (OSError, ValueError):  # the interface has just gone
+                return "other tc filters run before Relevo's and may intercept packets; list them with 'tc filter show'"
+        except (OSError, ValueError):  # the interface has just been removed
             pass
         return ""
 
@@ -166,7 +166,7 @@ class Attacher:
         try:
             hook = self._attach_tc(device, behind_filters)
         except OSError as error:
-            return Attachment(device.name, device.index, (), f"TC: {error.strerror or error}")
+            return Attachment(device.name, device.index, (), f"cannot attach to TC: {error.strerror or error}")
         why_no_xdp = self._attach_xdp(device)
         return Attachment(device.name, device.index, (hook,) if why_no_xdp else (hook, Hook.XDP), why_no_xdp)
 
@@ -189,7 +189,7 @@ class Attacher:
         program = self._programs[f"relevo_{device.program}"]
         if behind_filters:
             add_filter(device.index, program)
-            file.unlink(missing_ok=True)  # only now that the filter is there, so that no packet passes without a program
+            file.unlink(missing_ok=True)  # after adding the filter, so that no packet bypasses the program
             return Hook.TC
         if self._has_tcx(device):
             return Hook.TCX
@@ -207,19 +207,19 @@ class Attacher:
         """Attach XDP; return an empty string, or why it is not attached."""
         file = self._links / f"xdp-{device.index}"
         if self._ebpf_hooks == "tc":
-            file.unlink(missing_ok=True)  # a former daemon leaves its link at a network card: see ``_detach_xdp``
+            file.unlink(missing_ok=True)  # a previous daemon leaves its link on a NIC: see ``_detach_xdp``
             return "XDP is disabled by ebpf_hooks"
         if self._has_xdp(device):
             self._allow_redirects(device)
             return ""
         reason = no_xdp(device)
-        is_forced = self._ebpf_hooks == "xdp" and not device.xdp_program  # never over a foreign program
+        is_forced = self._ebpf_hooks == "xdp" and not device.xdp_program  # never replace a third-party program
         if reason and not is_forced:
             return reason
         try:
             link = syscall.link_create(self._programs["relevo_xdp"], device.index, XDP, XDP_FLAGS_DRV_MODE)
         except OSError as error:
-            return f"no native XDP: {error.strerror or error}"
+            return f"cannot attach native XDP: {error.strerror or error}"
         syscall.pin_in_place(link, str(file))
         self._allow_redirects(device)
         return ""
@@ -227,7 +227,7 @@ class Attacher:
     def _allow_redirects(self, device: Device) -> None:
         """Let XDP redirect frames to this interface if its driver can send them; otherwise they go through TC."""
         if sends_redirected(device):
-            with contextlib.suppress(OSError):  # no room left
+            with contextlib.suppress(OSError):  # the map is full
                 self._exits.update(_u32(device.index), _u32(device.index))
 
     def detach(self) -> None:
@@ -242,7 +242,7 @@ class Attacher:
         self._attachments.clear()
 
     def _detach_xdp(self, attachment: Attachment) -> None:
-        """Detach XDP. A network card gets a pass-through program instead: some cards reset their link when XDP is removed."""
+        """Detach XDP. A NIC gets a pass-through program instead, because some NICs reset their link when XDP is removed."""
         file = self._links / f"xdp-{attachment.index}"
         if not is_card(attachment.interface):
             file.unlink(missing_ok=True)
@@ -252,7 +252,7 @@ class Attacher:
 
 
 def remove_filters(pins: Path) -> None:
-    """Delete the filters that run programs of the instance at ``pins``: unlike links, they do not go with the pins."""
+    """Delete the filters that run programs of the instance at ``pins``. Unlike links, filters survive unpinning."""
     program_ids = set()
     for file in pins.glob("programs-*/*"):
         with contextlib.suppress(OSError), syscall.opened(file) as program:
@@ -260,7 +260,7 @@ def remove_filters(pins: Path) -> None:
     if not program_ids:
         return
     for device in devices():
-        with contextlib.suppress(OSError):  # the interface has just gone
+        with contextlib.suppress(OSError):  # the interface has just been removed
             if program_ids & programs(device.index):
                 remove_filter(device.index)
 
@@ -273,26 +273,25 @@ def _u32(value: int) -> bytes:
     return value.to_bytes(4, "little")
 
 
-# Programs as filters of traffic control, where the kernel has no TCX links (before 6.6), or where other filters go first.
-#
-# Such a filter belongs to nobody: it outlives the daemon without a pin, and every tool can delete it.
+# tc filters, used if the kernel has no TCX links (before 6.6) or if other filters must run first. A filter has no owner: it
+# persists after the daemon exits without being pinned, and any tool can delete it.
 
 
 PRIORITY: Final = traffic_control.PRIORITY
 
 
 def filters(index: int) -> set[int]:
-    """Return the priorities of an interface's filters for incoming packets."""
+    """Return the priorities of an interface's ingress filters."""
     return {traffic_control.priority_of(answer) for answer in ask_once(ROUTE, traffic_control.list_filters, index)}
 
 
 def programs(index: int) -> set[int]:
-    """Return the numbers of the programs that these filters run."""
+    """Return the IDs of the programs that an interface's ingress filters run."""
     return {traffic_control.program_of(answer) for answer in ask_once(ROUTE, traffic_control.list_filters, index)} - {0}
 
 
 def remove_filter(index: int) -> None:
-    """Delete our filter from ``clsact``; the qdisc stays, because other tools may use it."""
+    """Delete Relevo's filter from ``clsact``; the qdisc stays, because other tools may use it."""
     with contextlib.suppress(OSError):
         ask_once(ROUTE, traffic_control.delete_filters, index, PRIORITY)
 
@@ -302,9 +301,9 @@ def add_filter(index: int, program: int) -> None:
     try:
         ask_once(ROUTE, traffic_control.add_clsact, index)
     except NetlinkError as error:
-        if error.errno != errno.EEXIST:  # another tool has added it, or we have
-            raise OSError(error.errno, f"clsact: {error.strerror}") from error
+        if error.errno != errno.EEXIST:  # the qdisc already exists
+            raise OSError(error.errno, f"cannot add the clsact qdisc: {error.strerror}") from error
     try:
         ask_once(ROUTE, traffic_control.put_filter, index, PRIORITY, program, "relevo")
     except NetlinkError as error:
-        raise OSError(error.errno, f"filter: {error.strerror}") from error
+        raise OSError(error.errno, f"cannot add the tc filter: {error.strerror}") from error

@@ -1,7 +1,7 @@
 """Compiles ``bpf/*.bpf.c`` into ``objects/*.bpf.o`` with the ``ziglang`` wheel's compiler, or with clang if that is missing.
 
-``make bpf`` and the build of the package run ``python -m relevo.planes.ebpf.build``. The machine that runs the objects needs
-neither compiler nor headers.
+``make bpf`` and the package build run ``python -m relevo.planes.ebpf.build``. The host that runs the objects needs neither a
+compiler nor headers.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from relevo.planes.ebpf.objects import PROGRAMS, SOURCES, object_file
 
 FLAGS: Final = (
     "-O2",
-    "-g",  # type information: map values, and what global functions take
+    "-g",  # BTF type information, for map values and the arguments of global functions
     "-mcpu=v3",  # 32-bit registers and jumps: kernel 5.1; no atomics beyond the addition that v1 has
     "-Wall",
     "-Wextra",
@@ -31,7 +31,7 @@ FLAGS: Final = (
 
 
 def _zig() -> Path | None:
-    """Return the folder of the ``ziglang`` wheel, ``None`` if it is not installed."""
+    """Return the directory of the ``ziglang`` wheel, ``None`` if it is not installed."""
     spec = importlib.util.find_spec("ziglang")
     return Path(spec.submodule_search_locations[0]) if spec is not None and spec.submodule_search_locations else None
 
@@ -40,7 +40,7 @@ def compiler() -> list[str]:
     """Return the command that compiles for BPF with the kernel's user-space headers, or an empty list without a compiler."""
     if zig := _zig():
         headers = zig / "lib" / "libc" / "include"
-        # Some headers (asm/byteorder.h) each processor has for itself, and BPF has none: x86 has the byte order of the programs.
+        # Some headers (asm/byteorder.h) are architecture-specific, and BPF has none. x86 has the same byte order as the programs.
         includes = [f"-isystem{headers / name}" for name in ("any-linux-any", "x86-linux-any")]
         return [sys.executable, "-m", "ziglang", "cc", "-target", "bpfel-freestanding", *includes]
     clang = shutil.which("clang")
@@ -53,8 +53,8 @@ def compiler() -> list[str]:
 def _commands(program: str, target: Path) -> list[list[str]]:
     command = compiler()
     if not command:
-        raise FileNotFoundError("no compiler for BPF: pip install ziglang, or install clang")
-    # The paths of this machine stay out of the debugging information, so that the same source gives the same object anywhere.
+        raise FileNotFoundError("no BPF compiler found: run 'pip install ziglang', or install clang")
+    # Keep local paths out of the debug information, so that the build is reproducible.
     names = {Path.cwd(): ".", _zig(): "zig", SOURCES: "bpf"}
     renamed = [f"-ffile-prefix-map={path}={name}" for path, name in names.items() if path]
     return [[*command, *FLAGS, *renamed, "-c", str(SOURCES / f"{program}.bpf.c"), "-o", str(target)]]

@@ -1,4 +1,4 @@
-"""Counts, lists and drops the entries of the eBPF plane's connection table. A million take seconds: call these in a thread."""
+"""Counts, lists and deletes entries of the eBPF connection table. A million entries take seconds: call these in a thread."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from relevo.planes.ebpf.map_entries import PROTOCOL_OF
 from relevo.planes.ebpf.table import Table
 
 STATES: Final[dict[int, str]] = {state: state.name for state in TcpState}
-"""The names of TCP states. Another director may send a state that has none."""
+"""The names of TCP states. A peer may send an unknown state."""
 
 
 def count_connections(instance: Instance) -> tuple[int, int]:
-    """Return how many entries are of this node, and how many came from other directors."""
+    """Return the numbers of local entries and of entries received by connection sync."""
     now = instance.jiffies()
     flags = [entry.flags for _, entry in instance.entries() if signed(entry.expires - now) > 0]
     foreign = sum(1 for of_entry in flags if of_entry & ConnectionFlag.FOREIGN)
@@ -46,7 +46,7 @@ def _in_use(instance: Instance, table: Table) -> Iterator[tuple[int, int, Connec
             continue
         _, server, generation = servers[entry.server]
         left = signed(entry.expires - now)
-        # A template lasts as long as a connection that it controls, whatever its own time is.
+        # A template does not expire while it controls a connection.
         if generation == entry.generation and (left > 0 or (entry.flags & ConnectionFlag.TEMPLATE and entry.master)):
             yield place, entry.client_port, _to_connection(entry, server.endpoint, max(0, left) / hz)
 

@@ -1,7 +1,7 @@
-"""Requests to the programs that the plane runs itself (``bpf/control.bpf.c``): what needs the locks of the connection table.
+"""Requests to the control programs (``bpf/control.bpf.c``), which run the operations that need the connection table's locks.
 
-The kernel runs a program on a packet. So a request is one, and the program writes its answer into it. It begins with room for an
-Ethernet header, since the kernel takes no shorter packet; two bytes behind that align the numbers.
+The kernel runs a program on a packet, so each request is a packet, and the program writes its result into it. A request starts
+with space for an Ethernet header, because the kernel rejects shorter packets. Two padding bytes then align the fields.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from relevo.planes.ebpf.layout import Address, Connection
 ETHERNET: Final = 14
 """Bytes of an Ethernet header."""
 INSERT_MAX: Final = 32
-"""Connections in one request, which may be a page long."""
+"""Maximum connections per request. A request must fit in one page."""
 
 
 class SweepRequest(LittleEndianStructure):
@@ -84,7 +84,7 @@ class SyncExportRequest(LittleEndianStructure):
 
 
 class Traced(enum.IntEnum):
-    """``enum traced``: what decides where a connection goes."""
+    """``enum traced``: the mechanism that selects a connection's server."""
 
     CONNECTION = 0
     TEMPLATE = 1
@@ -95,7 +95,7 @@ class Traced(enum.IntEnum):
 
 
 class TraceRequest(LittleEndianStructure):
-    """Packet of ``relevo_trace``; what follows ``mark`` is the answer."""
+    """Packet of ``relevo_trace``; the fields after ``mark`` are the result."""
 
     _fields_ = [
         ("ethernet", c_uint8 * ETHERNET),

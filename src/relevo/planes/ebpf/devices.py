@@ -1,4 +1,4 @@
-"""Lists the network interfaces that may carry balanced traffic, and says which of them can run XDP."""
+"""Lists the network interfaces that may carry balanced traffic, and determines which of them can run XDP."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ NETDEV_A_DEV_XDP_FEATURES: Final = 3
 NETDEV_XDP_ACT_NDO_XMIT: Final = 1 << 2
 
 RECEIVE_ONLY: Final = frozenset(("ixgbevf", "nfp", "nicvf"))
-"""Drivers with XDP that lack ``ndo_xdp_xmit`` in Linux 6.1, before the kernel said so itself."""
+"""XDP drivers without ``ndo_xdp_xmit`` in Linux 6.1, which does not yet report this feature."""
 NO_XDP: Final = frozenset(
     ("lo", "veth", "bridge", "vlan", "macvlan", "bond", "tun", "vxlan", "dummy", "team", "ipvlan", "netkit", "ifb")
 )
-"""Kinds of software interfaces, where XDP gains nothing or loses frames."""
+"""Kinds of software interfaces, on which XDP is no faster or loses frames."""
 
 
 class Device(msgspec.Struct, frozen=True):
@@ -42,7 +42,7 @@ class Device(msgspec.Struct, frozen=True):
     xdp_program: int
     """The id of the attached XDP program; 0 if there is none."""
     peer: bool = False
-    """Whether frames may go straight to its peer: it is a veth to another namespace, and has no queue that they would jump."""
+    """Whether frames may be redirected straight to its peer: true for a veth to another namespace with no qdisc to bypass."""
     bare: bool = False
     """Whether its frames have no Ethernet header."""
     hardware_address: bytes = b""
@@ -60,18 +60,18 @@ def devices() -> list[Device]:
         bare = link.hardware_type in BARE
         if not bare and link.hardware_type not in (ARPHRD_ETHER, ARPHRD_LOOPBACK):
             continue
-        if link.port_of not in ("", "vrf"):  # a VRF takes no frames from its members
+        if link.port_of not in ("", "vrf"):  # frames still arrive on the members of a VRF
             continue
         peer = link.kind == "veth" and link.peer_elsewhere and link.qdisc == "noqueue"
         kind = "lo" if link.hardware_type == ARPHRD_LOOPBACK else link.kind
         carriers.append(Device(link.name, link.index, kind, link.xdp_program, peer, bare, link.hardware_address))
-    # Interfaces with an address come first: clients arrive by them, and attaching to a thousand others takes ten seconds.
+    # Sort interfaces with an address first: client traffic arrives on them, and attaching to a thousand others takes 10 s.
     addressed = _addressed()
     return sorted(carriers, key=lambda device: device.index not in addressed)
 
 
 def _addressed() -> set[int]:
-    """Return the interfaces that have an address other than the link-local one of IPv6, which every interface has."""
+    """Return the interfaces that have an address other than the IPv6 link-local address, which every interface has."""
     addresses = rtnetlink.decode_addresses(ask_once(ROUTE, rtnetlink.list_addresses))
     return {address.index for address in addresses if not address.address.startswith("fe80:")}
 
@@ -81,28 +81,28 @@ def survey() -> list[tuple[str, bool, str]]:
     rows = []
     for device in devices():
         reason = no_xdp(device)
-        rows.append((device.name, True, f"TC; {reason}" if reason else "TC, and XDP if the driver has it"))
+        rows.append((device.name, True, f"TC; {reason}" if reason else "TC, and XDP if the driver supports it"))
     return rows
 
 
 def no_xdp(device: Device) -> str:
     """Return why XDP is not tried on a device, or an empty string."""
     if device.bare:
-        return "no XDP without Ethernet header"
+        return "XDP is not used on interfaces without an Ethernet header"
     if device.kind in NO_XDP:
-        return f"no XDP on {device.kind}"
+        return f"XDP is not used on {device.kind}"
     if device.xdp_program:
         return f"another XDP program is attached (id {device.xdp_program})"
     return ""
 
 
 def is_card(name: str) -> bool:
-    """Whether an interface is a network card, real or of a virtual machine."""
+    """Whether an interface is a NIC, either physical or of a virtual machine."""
     return Path(f"/sys/class/net/{name}/device").exists()
 
 
 def sends_redirected(device: Device) -> bool:
-    """Whether an interface sends frames that XDP redirects to it. Some drivers run XDP and drop such frames."""
+    """Whether an interface can transmit frames that XDP redirects to it. Some drivers support XDP but drop such frames."""
     try:
         netdev = GenericNetlink("netdev", NETDEV_FAMILY_VERSION)
     except HostError:  # Linux before 6.3

@@ -1,6 +1,6 @@
-"""Turns the eBPF programs' counters of dropped packets into metrics, and into events for the administrator.
+"""Converts the eBPF programs' drop counters into metrics and into events for the administrator.
 
-The counters outlive the daemon in the map ``reasons``. ``counts`` is always that map: a count for each number of ``Reason``.
+The counters are in the map ``reasons`` and survive a daemon restart. ``counts`` always holds one count per ``Reason``.
 """
 
 from __future__ import annotations
@@ -11,11 +11,11 @@ from typing import Final
 
 from relevo.planes.interface import PlaneEvent
 
-# Why a packet was not simply forwarded: the names of ``bpf/reasons.h``, in its order; a test compares the two.
+# The reasons for not forwarding a packet normally. Names and order match ``bpf/reasons.h``; a test compares them.
 
 
 class Reason(enum.IntEnum):
-    """``enum reason``. Metrics and ``status`` show the names in lower case, so they do not change."""
+    """``enum reason``. Metrics and ``status`` show the names in lower case, so they must not change."""
 
     GO_ON = 0
     PASS_NOT_IP = 1
@@ -62,13 +62,13 @@ class Reason(enum.IntEnum):
 
 
 REPORTED_DROPS: Final = {
-    Reason.DROP_TABLE_FULL: "new connections dropped, the table is full: raise connection_table_size",
-    Reason.DROP_NO_LOCAL_PORT: "new connections dropped, no local port is left: give lb_kind FULLNAT a local_address_group",
-    Reason.DROP_FORWARDING_OFF: "packets dropped, neither their interface nor lo may forward: set net.ipv4.ip_forward",
-    Reason.DROP_NO_ROUTE: "packets dropped, there is no route to their server or client",
-    Reason.DROP_LATE: "packets dropped that the firewall let in late or in fragments: more came than the daemon sends on",
-    Reason.COUNT_SYNC_LOST: "connections not synced or synced late, the sync ring was full",
-    Reason.COUNT_TEMPLATE_FULL: "persistence templates not made, the table is full: raise connection_table_size",
+    Reason.DROP_TABLE_FULL: "new connections dropped because the connection table is full: raise connection_table_size",
+    Reason.DROP_NO_LOCAL_PORT: "new connections dropped because FULLNAT is out of ports: add a local_address_group",
+    Reason.DROP_FORWARDING_OFF: "packets dropped because forwarding is off on their interface and lo: set net.ipv4.ip_forward",
+    Reason.DROP_NO_ROUTE: "packets dropped because there is no route to the real server or client",
+    Reason.DROP_LATE: "packets dropped because the daemon cannot reinject firewall-delayed or reassembled packets fast enough",
+    Reason.COUNT_SYNC_LOST: "connections synced late or not at all because the sync ring buffer was full",
+    Reason.COUNT_TEMPLATE_FULL: "persistence templates not created because the table is full: raise connection_table_size",
 }
 """The log texts of the drop counters that an administrator can act on."""
 FELT_DROPS: Final = (Reason.DROP_TABLE_FULL, Reason.DROP_NO_LOCAL_PORT, Reason.DROP_FORWARDING_OFF)
@@ -76,7 +76,7 @@ FELT_DROPS: Final = (Reason.DROP_TABLE_FULL, Reason.DROP_NO_LOCAL_PORT, Reason.D
 
 
 class Drops:
-    """Remembers what this daemon has reported of the counters."""
+    """Tracks which counter values this daemon has already reported."""
 
     def __init__(self) -> None:
         self._reported: dict[Reason, int] = {}  # each counter of ``REPORTED_DROPS`` at its last event
@@ -85,7 +85,7 @@ class Drops:
     def counters(self, counts: Sequence[int]) -> dict[str, int]:
         """Return the counters that are not 0, by their names in metrics."""
         by_reason = dict(enumerate(counts))
-        # A packet that the firewall still holds counts as dropped until it is let pass. But a metric's counter must never fall.
+        # A packet that the firewall has queued is counted as dropped until it is accepted, but a metric must never decrease.
         self._filtered = max(self._filtered, counts[Reason.DROP_FILTERED] - counts[Reason.AGAIN_LATE])
         by_reason[Reason.DROP_FILTERED] = self._filtered
         return {Reason(number).name.lower(): count for number, count in by_reason.items() if count}

@@ -1,10 +1,10 @@
-"""Configures and reads the flood protection of the eBPF plane. A service's shield has two optional parts:
+"""Configures and reads the flood protection of the eBPF data plane. Each service has two optional mechanisms:
 
-    guard    ``syn_proof``: during a SYN flood, a new client must first prove that it owns its address   (``bpf/syn_challenge.h``)
-    limit    ``src_conn_rate``, ``src_conn_cur``: limits for each source prefix                           (``bpf/source_limit.h``)
+    guard    ``syn_challenge``: during a SYN flood, new clients must verify their address   (``bpf/syn_challenge.h``)
+    limit    ``src_conn_rate``, ``src_conn_cur``: limits for each source prefix             (``bpf/source_limit.h``)
 
-The eBPF programs raise and lower a guard by themselves, so it also works while no daemon runs. This module only writes their
-settings into memory-mapped maps and reads their counters. Times in the maps are 32-bit jiffies, which wrap around.
+The eBPF programs activate and deactivate the SYN challenge themselves, so it also works while no daemon runs. This module only
+writes their settings into memory-mapped maps and reads their counters. Times in the maps are 32-bit jiffies, which wrap around.
 """
 
 from __future__ import annotations
@@ -25,32 +25,32 @@ from relevo.planes.ebpf.mmap_array import Slots
 from relevo.planes.ebpf.prefixes import IPV4_OFFSET, KEY, text_of
 
 KEY_LIFE_S: Final = 3600.0
-"""Seconds after which the key of the challenges is replaced. A client that is being challenged just then is challenged again."""
+"""Seconds after which the challenge key is rotated. A client whose challenge is in progress then gets a new one."""
 HOLD_S: Final = 60
-"""``SHIELD_HOLD``: seconds for which a guard stays up after the rate of SYNs was last above its threshold."""
+"""``CHALLENGE_HOLD``: seconds for which the SYN challenge stays active after the SYN rate was last above its threshold."""
 LATELY_S: Final = 60.0
-"""Seconds for which the status names the sources that were refused."""
+"""Seconds for which the status lists the sources that were refused."""
 MAX_OFFENDERS: Final = 5
 BATCH: Final = 4096
-"""Entries of the map of sources that one system call reads."""
+"""Entries of the map ``sources`` that one system call reads."""
 
 
 class Shields:
-    """The shields of all services. ``number`` is always the index of a service in the maps."""
+    """The flood protection of all services. ``number`` is always the index of a service in the maps."""
 
     def __init__(self, instance: Instance) -> None:
         self._instance = instance
         self._guards = Slots(instance.maps["guards"], Guard)
         self._limits = Slots(instance.maps["limits"], Limit)
         self._keys = ShieldKeys.from_buffer(instance.maps["shield_keys"].mapped())
-        self._renewed_at: float | None = None  # ``None``: the key is a previous daemon's, of unknown age
+        self._renewed_at: float | None = None  # ``None``: the key is from a previous daemon, and its age is unknown
         self._times: dict[tuple[int, str], tuple[int, float]] = {}  # the cache of ``_unix_time``
         self._offenders: dict[int, tuple[Offender, ...]] = {}  # the most refused sources of each service
 
     # -- settings ----------------------------------------------------------------------------------------------
 
     def write(self, number: int, old_flags: int, shield: Shield, *, ipv6: bool) -> ServiceFlag:
-        """Write the settings of a service's shield; return the flags that the service needs for it."""
+        """Write a service's flood protection settings; return the service flags that they require."""
         flags = ServiceFlag(0)
         if shield.syn_proof is not None:
             self._write_guard(number, old_flags, shield.syn_proof)
@@ -66,15 +66,15 @@ class Shields:
 
     def _write_guard(self, number: int, old_flags: int, above: int) -> None:
         guard = self._guards[number]
-        if not old_flags & ServiceFlag.SYN_PROOF or guard.above != above:  # other edits must not lower a raised guard
+        if not old_flags & ServiceFlag.SYN_PROOF or guard.above != above:  # other edits must not end an active challenge
             ctypes.memset(ctypes.byref(guard), 0, ctypes.sizeof(guard))
             guard.since = guard.began = self._instance.jiffies()
             guard.above = above
-            guard.up = above == 0  # a threshold of 0 keeps the guard up permanently
+            guard.up = above == 0  # a threshold of 0 keeps the challenge always active
         self.renew_keys()
 
     def read(self, number: int, flags: int, *, ipv6: bool) -> Shield:
-        """Read the settings of a service's shield back from the maps."""
+        """Read a service's flood protection settings back from the maps."""
         syn_proof = int(self._guards[number].above) if flags & ServiceFlag.SYN_PROOF else None
         if not flags & ServiceFlag.LIMITED:
             return Shield(syn_proof=syn_proof)
@@ -90,7 +90,7 @@ class Shields:
         )
 
     def renew_keys(self) -> None:
-        """Replace the key of the challenges if it is an hour old, or left by a previous daemon."""
+        """Rotate the challenge key if it is an hour old or was left by a previous daemon."""
         now = time.monotonic()
         if self._renewed_at is None or now - self._renewed_at >= KEY_LIFE_S:
             self._renewed_at = now
@@ -99,13 +99,13 @@ class Shields:
     # -- status ------------------------------------------------------------------------------------------------
 
     def state(self, number: int, flags: int) -> ShieldState | None:
-        """Return the state and counters of a service's shield; ``None`` if it has no shield."""
+        """Return the state and counters of a service's flood protection, or ``None`` if it has none."""
         if not flags & (ServiceFlag.SYN_PROOF | ServiceFlag.LIMITED):
             return None
         guard, limit = self._guards[number], self._limits[number]
-        until, now = guard.until, self._instance.jiffies()  # in this order: a flood moves ``until`` on
+        until, now = guard.until, self._instance.jiffies()  # read in this order, because a flood advances ``until``
         guarded = bool(flags & ServiceFlag.SYN_PROOF)
-        # The programs run only when a SYN arrives. Until the next one, an expired guard still has ``up``, and its rate is stale.
+        # The programs update this state only on a SYN. Until the next one, an expired challenge keeps ``up`` and a stale rate.
         longest = HOLD_S * self._instance.settings.hz  # an ``until`` further ahead is in the past: jiffies wrap around
         is_held = not guard.above or (until - now) & 0xFFFFFFFF <= longest
         up = guarded and bool(guard.up) and is_held
@@ -131,7 +131,7 @@ class Shields:
         return bool(limit.refused) and self._age_s(limit.refused_at, self._instance.jiffies()) < LATELY_S
 
     def look_for_offenders(self) -> None:
-        """Find the most refused sources of each service. With a hundred thousand sources this takes a tenth of a second."""
+        """Find the most refused sources of each service. With 100,000 sources this takes 0.1 s."""
         refusals: defaultdict[int, list[tuple[int, bytes]]] = defaultdict(list)
         for keys, values in self._instance.maps["sources"].batches(BATCH):
             for index in range(len(values) // ctypes.sizeof(Source)):
@@ -150,7 +150,7 @@ class Shields:
         return float(((now - jiffies) & 0xFFFFFFFF) / self._instance.settings.hz)
 
     def _unix_time(self, number: int, event: str, jiffies: int, now: int) -> float:
-        """Convert the time of an event to Unix seconds, once: a new conversion would give a slightly different result."""
+        """Convert an event's time to Unix seconds. The result is cached, because each conversion would differ slightly."""
         cached_jiffies, moment = self._times.get((number, event), (None, 0.0))
         if cached_jiffies != jiffies:
             moment = time.time() - self._age_s(jiffies, now)
@@ -159,5 +159,5 @@ class Shields:
 
 
 def _prefix_length(limit: Limit) -> int:
-    """Return the length of a limit's mask, out of 128 bits."""
+    """Return the prefix length of a limit's mask, out of 128 bits."""
     return int.from_bytes(bytes(limit.mask.bytes), "big").bit_count()

@@ -1,12 +1,12 @@
-"""Fits the eBPF plane to its host, and keeps it so while the host changes. Each concern has a module of its own:
+"""Sets up the host for the eBPF data plane, and keeps that setup current while the host changes:
 
-    attach        the programs are attached to every interface
-    filters       the firewall decides on new connections
-    policies      packets to networks that IPsec guards go through the kernel's stack
-    forwarding    ``lo`` has the sysctls that the programs need
-    local_ports   FULLNAT has ports that the kernel gives to nobody else
+    attach             attaches the programs to every interface
+    netfilter          lets the firewall filter new connections
+    ``Policies``       sends packets to IPsec-protected networks through the kernel's stack
+    loopback_sysctls   sets the sysctls of ``lo`` that the programs need
+    local_ports        gives FULLNAT source ports that the kernel does not use
 
-The kernel announces most changes by netlink. For the others, such as rules of iptables, ``review`` runs every few seconds.
+The kernel announces most changes by netlink. ``review`` runs every few seconds to detect the others, such as iptables rules.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ ADDRESS_CHANGES: Final = 0x10 | 0x40 | 0x100 | 0x400  # RTMGRP_IPV4_IFADDR, IPV4
 
 
 class Surroundings:
-    """The host of an instance. Callers of ``review`` and ``follow`` hold the plane's lock, ``busy``. Events go to ``report``."""
+    """The host setup of an instance. Callers of ``review`` and ``follow`` hold the lock ``busy``. Events go to ``report``."""
 
     def __init__(
         self, instance: Instance, table: Table, hooks: str, busy: asyncio.Lock, report: Callable[[list[PlaneEvent]], None]
@@ -47,7 +47,7 @@ class Surroundings:
         self._table = table
         self._busy = busy
         self._report = report
-        self._last_events: list[PlaneEvent] = []  # of the last ``follow``
+        self._last_events: list[PlaneEvent] = []  # from the last ``follow``
         self.attacher = Attacher(instance, hooks)
         self._filters = Filters(instance)
         self._policies = Policies(instance.maps["policies"], instance.maps["neighbours"])
@@ -60,7 +60,7 @@ class Surroundings:
         self._attaching: asyncio.Task[None] | None = None
 
     async def review(self) -> None:
-        """Bring everything up to date: the host's settings, the attachments, and what the table knows of the node's addresses."""
+        """Update the host's settings, the attachments, and the node addresses that the table uses."""
         await self.follow()  # first: the choice of hooks depends on ``Filters.missing``
         self._links.follow()
         await self._attach()
@@ -69,7 +69,7 @@ class Surroundings:
             await in_thread(self._table.follow_addresses)
 
     async def follow(self) -> None:
-        """Set on the host what the table needs there, and subscribe to the host's changes."""
+        """Apply the host settings that the table requires, and subscribe to the host's changes."""
         self._policies.follow()
         self._addresses.follow()
         self._any_source.accept()
@@ -81,7 +81,7 @@ class Surroundings:
             self._table.use_local_ports(ports)
             if event is not None:
                 events.append(event)
-        # A problem (``about``) is repeated while it lasts; a line for the log is given once.
+        # A problem (``about``) is reported for as long as it lasts; a plain log line is reported once.
         self._report([event for event in events if event.about or event not in self._last_events])
         self._last_events = events
 
@@ -99,13 +99,13 @@ class Surroundings:
             async with self._busy:
                 begun = time.monotonic()
                 if self._links_changed:  # ``review`` may have attached while this task waited for the lock
-                    with contextlib.suppress(OSError):  # the next ``review`` meets the error again, and raises it
+                    with contextlib.suppress(OSError):  # the next ``review`` gets the same error and raises it
                         await self._attach()
-            await asyncio.sleep(time.monotonic() - begun)  # where containers come and go, half the time is left for the table
+            await asyncio.sleep(time.monotonic() - begun)  # under container churn, hold the lock at most half the time
 
     async def _attach(self) -> None:
         self._links_changed = False
-        # Without a program behind the firewall, only filters of ``tc`` can set firewall marks, and must run before ours.
+        # Without the netfilter program, only ``tc`` filters can set firewall marks, so they must run before Relevo's filter.
         behind_filters = self._table.has_marks and bool(self._filters.missing)
         self._report(await in_thread(self.attacher.audit, behind_filters=behind_filters))
 
@@ -115,14 +115,14 @@ class Surroundings:
             await asyncio.wait({self._attaching})
 
     async def close(self) -> None:
-        """Stop following the host. The programs stay attached, and the sysctls set."""
+        """Stop monitoring the host. The programs stay attached, and the sysctls stay set."""
         await self._stop_attaching()
         self._filters.close()
         self._policies.close()
         self._addresses.close()
 
     async def leave(self) -> None:
-        """Stop following the host, put its sysctls back, and detach all programs."""
+        """Stop monitoring the host, restore its sysctls, and detach all programs."""
         await self._stop_attaching()
         self._filters.detach()
         await self.close()
@@ -133,43 +133,43 @@ class Surroundings:
 
 
 def local_address_towards(address: str) -> str:
-    """Return the source address of this node's packets to ``address``; the unspecified address without a route.
+    """Return the source address of this node's packets to ``address``, or the unspecified address if there is no route.
 
-    For an address of this node it is that address, also where the kernel would take the first one of its interface.
+    A local address is returned unchanged, even if the kernel would choose the primary address of its interface.
     """
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     with socket.socket(family, socket.SOCK_DGRAM) as probe:
         if family == socket.AF_INET:
-            with contextlib.suppress(OSError):  # only an address of this node names an interface; bind(2) may take any
+            with contextlib.suppress(OSError):  # this succeeds only for a local address, whereas bind(2) may accept any
                 probe.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton(address))
                 return address
         try:
-            probe.connect((address, 9))  # sends nothing: the kernel only looks the route up, for any port
+            probe.connect((address, 9))  # sends nothing: this only triggers a route lookup, so the port is arbitrary
         except OSError:
             return "::" if ":" in address else "0.0.0.0"  # noqa: S104 - not a listening address
         return str(probe.getsockname()[0])
 
 
-# Tells the programs of IPsec policies: packets to a network that one of them guards go through the kernel's stack.
+# IPsec policies: the programs send packets to a protected network through the kernel's stack.
 
 
 _LISTED: Final = b"\1\0\0\0"
-"""The value of every network: the programs only look whether there is one."""
+"""The value of every entry. The programs only test whether an entry exists."""
 
 
 class Policies:
-    """The map ``policies``, in step with those of this network namespace. ``neighbours`` are the programs' cached routes."""
+    """Mirrors this network namespace's IPsec policies in the map ``policies``. ``neighbours`` is the programs' route cache."""
 
     def __init__(self, policies: Map, neighbours: Map) -> None:
         self._policies, self._neighbours = policies, neighbours
         self._changes = Changes(XFRM, xfrm.POLICY_CHANGES, self._read)
 
     def follow(self) -> None:
-        """Follow the policies while the running loop runs."""
+        """Monitor the policies on the running event loop."""
         self._changes.follow()
 
     def _read(self) -> None:
-        with contextlib.suppress(OSError):  # a kernel may be without IPsec
+        with contextlib.suppress(OSError):  # the kernel may have no IPsec support
             self._store(xfrm.guarded_networks(ask_once(XFRM, xfrm.list_policies)))
 
     def _store(self, networks: Iterable[IPv4Network | IPv6Network]) -> None:
@@ -179,12 +179,12 @@ class Policies:
             self._policies.delete(key)
         for key in guarded - present:
             self._policies.update(key, _LISTED)
-        if guarded != present:  # what the programs remember for a tenth of a second would leave in clear
+        if guarded != present:  # flush the route cache, or packets would leave unencrypted for up to 0.1 s
             for place in range(self._neighbours.max_entries):
                 self._neighbours.update(place.to_bytes(4, "little"), bytes(self._neighbours.value_size))
 
     def close(self) -> None:
-        """Stop following the policies."""
+        """Stop monitoring the policies."""
         self._changes.close()
 
 

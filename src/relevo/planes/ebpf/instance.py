@@ -1,7 +1,7 @@
-"""An instance: the maps and programs of one folder, while a daemon has them open (``loading.py`` makes and adopts them).
+"""An instance: the open maps and programs of one pin directory. ``loading.py`` creates or adopts them.
 
-Maps can be read and most can be written from here. Changes of the connection table need its locks, which only programs can take:
-the kernel runs a program for each (``requests.py``).
+Python can read all maps and write most of them. Changes to the connection table need its locks, which only eBPF programs can
+take, so each change runs a control program (``control_calls.py``).
 """
 
 from __future__ import annotations
@@ -47,16 +47,16 @@ from relevo.planes.ebpf.requirements import SYSCTL_FLAGS
 from relevo.planes.ebpf.syscall import Map
 
 LINKS: Final = "links"
-"""The folder of pinned links, in that of the instance."""
+"""The instance's subdirectory for pinned links."""
 SWEEP_BUCKETS: Final = 64
-"""Buckets that one run of a program gets through. The kernel repeats it on the same request, which says where to go on."""
+"""Buckets processed per program run. The kernel repeats the run on the same request, which stores the next bucket."""
 CHUNK: Final = 1024
 """Buckets read per system call: half a megabyte."""
 _RESULT_ROOM: Final = bytes(8)
 _RESULT: Final = Struct(f"<{ctypes.sizeof(InsertItem) - len(_RESULT_ROOM)}xII")
 """Slot and outcome, after each connection of an ``InsertRequest``."""
 _OUTCOMES: Final = tuple(Outcome)
-"""By number: quicker than ``Outcome(number)``, for the million connections of a hand-over."""
+"""Indexed by number, which is faster than ``Outcome(number)`` for the million connections of a planned failover."""
 SYNC_THRESHOLD: Final = (3, 50)
 """IPVS's default: a connection is synced at its client's third packet, then at every fiftieth."""
 INVERTED_SYSCTL: Final = "expire_nodest_conn"
@@ -65,13 +65,13 @@ INVERTED_SYSCTL: Final = "expire_nodest_conn"
 
 @dataclass(slots=True)
 class Instance:
-    """The open maps and programs of one folder."""
+    """The open maps and programs of one pin directory."""
 
     path: Path
     maps: dict[str, Map]
     programs: dict[str, int]
     adopted: bool
-    # These two are the memory of their maps, not copies: the programs see each assignment.
+    # These two are memory-mapped, not copies: each assignment is visible to the programs.
     settings: Settings = field(init=False)
     census: Census = field(init=False)
     _switching: threading.Lock = field(init=False, default_factory=threading.Lock)
@@ -80,12 +80,13 @@ class Instance:
         self.settings = Settings.from_buffer(self.maps["settings"].mapped())
         self.census = Census.from_buffer(self.maps["censuses"].mapped())
 
-    # -- what runs in the kernel -------------------------------------------------------------------------------
+    # -- control programs --------------------------------------------------------------------------------------
 
     def sweep(self) -> int:
         """Delete expired entries, and count the connections of sources that have limits; return how many were deleted."""
         runs = math.ceil(self.maps["buckets"].max_entries / SWEEP_BUCKETS)
-        self.census.begun = (self.census.done + 1) & 0xFFFFFFFF  # first: what packets open and end from now on counts for it, too
+        # Set first, so that this count includes connections that open or close during it.
+        self.census.begun = (self.census.done + 1) & 0xFFFFFFFF
         data = syscall.test_run(self.programs["relevo_sweep"], bytes(SweepRequest()), repeat=runs).data
         self.census.at = self.jiffies()
         self.census.done = self.census.begun
@@ -101,9 +102,9 @@ class Instance:
         return bool(DeleteRequest.from_buffer_copy(data).done)
 
     def insert(self, connections: Sequence[bytes]) -> list[tuple[Outcome, int]]:
-        """Insert or update connections that no packet opened; return the outcome and slot of each.
+        """Insert or update connections that were not opened by a packet; return the outcome and slot of each.
 
-        Each is a ``Connection`` as bytes, with ``expires`` in jiffies from now.
+        Each item is a ``Connection`` as bytes, with ``expires`` in jiffies from now.
         """
         results: list[tuple[Outcome, int]] = []
         size = ctypes.sizeof(InsertRequest)
@@ -111,16 +112,16 @@ class Instance:
         for first in range(0, len(connections), INSERT_MAX):
             batch = connections[first : first + INSERT_MAX]
             head = bytes(InsertRequest(count=len(batch)))[:begin]
-            request = (head + _RESULT_ROOM.join((*batch, b""))).ljust(size, b"\0")  # with room behind each connection
+            request = (head + _RESULT_ROOM.join((*batch, b""))).ljust(size, b"\0")  # leaves space for each result
             data = memoryview(syscall.test_run(self.programs["relevo_insert"], request).data)
             answers = _RESULT.iter_unpack(data[begin : begin + len(batch) * _RESULT.size])
             results += [(_OUTCOMES[outcome], place) for place, outcome in answers]
         return results
 
     def export_connections(self, first: int, limit: int, which: SyncExport) -> int | None:
-        """Write entries into the sync ring from bucket ``first`` on; return the bucket to go on with, ``None`` at the end.
+        """Write entries to the sync ring, starting at bucket ``first``; return the next bucket, or ``None`` at the end.
 
-        It stops after about ``limit`` entries: within ``SWEEP_BUCKETS`` more buckets.
+        The export stops within ``SWEEP_BUCKETS`` buckets after it has written ``limit`` entries.
         """
         buckets = self.maps["buckets"].max_entries
         request = SyncExportRequest(next=first, limit=limit, which=which)
@@ -130,12 +131,12 @@ class Instance:
         return reached if reached < buckets else None
 
     def trace(self, request: TraceRequest) -> TraceRequest:
-        """Return the request with its answer."""
+        """Run a trace request; return it with the result fields filled in."""
         data = syscall.test_run(self.programs["relevo_trace"], bytes(request)).data
         return TraceRequest.from_buffer_copy(data)
 
     def jiffies(self) -> int:
-        """Return the kernel's clock in jiffies as the programs compare times: 32 bits, which wrap."""
+        """Return the kernel's clock as the programs use it: 32-bit jiffies, which wrap around."""
         data = syscall.test_run(self.programs["relevo_clock"], bytes(ClockRequest())).data
         return int(ClockRequest.from_buffer_copy(data).jiffies) & 0xFFFFFFFF
 
@@ -143,16 +144,16 @@ class Instance:
 
     def set_flag(self, flag: SettingFlag, *, on: bool) -> None:
         """Set or clear a flag, which takes effect with the next packet. Thread-safe."""
-        with self._switching:  # all flags are one number: two threads at once would lose a change
+        with self._switching:  # all flags share one word, so concurrent updates could lose a change
             self.settings.flags = self.settings.flags | flag if on else self.settings.flags & ~flag
 
     def forget_timeouts(self) -> None:
-        """Reset all time-outs to IPVS's defaults: a previous daemon may have changed them."""
+        """Reset all timeouts to IPVS's defaults, because a previous daemon may have changed them."""
         for state, seconds in TIMEOUT_S.items():
             self.settings.timeout[state] = jiffies_of(seconds, self.settings.hz)
 
     def set_timeouts(self, timeouts: PlaneTimeouts) -> None:
-        """Set the time-outs that are not 0; a connection gets them at its next packet."""
+        """Set the timeouts that are not 0. They apply to a connection from its next packet."""
         by_state = {
             TcpState.ESTABLISHED: timeouts.tcp_s,
             TcpState.FIN_WAIT: timeouts.tcp_fin_s,
@@ -164,12 +165,12 @@ class Instance:
                 self.settings.timeout[state] = jiffies_of(seconds, self.settings.hz)
 
     def timeouts(self) -> PlaneTimeouts:
-        """Return the time-outs in force."""
+        """Return the current timeouts."""
         states = (TcpState.ESTABLISHED, TcpState.FIN_WAIT, TcpState.UDP)
         return PlaneTimeouts(*(self.settings.timeout[state] // self.settings.hz for state in states))
 
     def set_sysctls(self, values: Mapping[str, tuple[int, ...]]) -> None:
-        """Apply the sysctls of IPVS, by name; a sysctl that is not in ``values`` gets its default."""
+        """Apply IPVS sysctls by name; a sysctl that is not in ``values`` gets its default."""
         settings = self.settings
         settings.sync_threshold, settings.sync_period = values.get("sync_threshold", SYNC_THRESHOLD)
         (refresh_s,) = values.get("sync_refresh_period", (0,))
@@ -190,12 +191,12 @@ class Instance:
             data = bytes(memory)
             for index in range(len(data) // size):
                 begin = index * size
-                if data[begin + tags : begin + tags + BUCKET_SLOTS] != free:  # in most tables, most are
+                if data[begin + tags : begin + tags + BUCKET_SLOTS] != free:  # most buckets are usually empty
                     buckets.append((first + index, Bucket.from_buffer_copy(data, begin)))
         return buckets
 
     def entries(self) -> Iterator[tuple[int, Connection]]:
-        """Yield the slot and a copy of every connection and template, also of those that have expired."""
+        """Yield the slot and a copy of every connection and template, including expired ones."""
         for number, bucket in self.buckets():
             for slot, tag in enumerate(bucket.tag):
                 if tag:  # 0 is a free slot
@@ -218,14 +219,14 @@ class Instance:
         self.maps, self.programs = {}, {}
 
     def remove(self) -> None:
-        """Close and unpin everything but links: the kernel frees programs and maps with their last reference.
+        """Close and unpin everything except links. The kernel frees programs and maps when their last reference is gone.
 
-        The links that are left keep programs at network cards that let everything pass (``Attacher.detach``).
+        The remaining links keep the pass-through programs attached to NICs (``Attacher.detach``).
         """
         self.close()
         for folder in self.path.iterdir():
             if folder.name != LINKS:
                 remove_pins(folder)
-        with contextlib.suppress(OSError):  # some links are left
+        with contextlib.suppress(OSError):  # some links remain
             (self.path / LINKS).rmdir()
             self.path.rmdir()

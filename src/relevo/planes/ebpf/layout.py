@@ -1,7 +1,7 @@
-"""Map values as ctypes structures: ``bpf/layout.h`` in Python, in the same order. That file says what each field means.
+"""Map values as ctypes structures. This file mirrors ``bpf/layout.h``, in the same order; that file documents each field.
 
-A structure must be changed in both files; the tests compare them. The maps outlive the daemon, and with them what former
-releases have written: a change needs a new ``LAYOUT_VERSION``, and ``former.py`` says which maps can be kept all the same.
+Change a structure in both files; the tests compare them by name. Pinned maps survive upgrades, so every change needs a new
+``LAYOUT_VERSION``. ``loading.KEPT`` lists the maps that can be reused across versions.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ BUCKET_SLOTS: Final = 8
 FILTER_BITS: Final = 15
 TIMEOUTS: Final = 16
 NOWHERE: Final = 0xFFFFFFFF
-"""In place of a slot of the connection table: there is none."""
+"""The slot number that means "no entry in the connection table"."""
 MAX_SERVERS: Final = 4096
-"""Of one service: the programs follow no longer list."""
+"""Maximum servers per service: the programs do not iterate over longer lists."""
 MAX_LISTINGS: Final = 1_048_576
 LAST_SYNC_RETRIES: Final = 3
 """Mask of the bits of ``last_sync`` that count retries; the other bits are ticks."""
@@ -96,7 +96,7 @@ class Bucket(_Value):
 
 
 class ServiceKeyValue(_Value):
-    """The key of ``service_index``."""
+    """The key of the map ``service_index``."""
 
     _fields_ = [
         ("address", Address),
@@ -211,17 +211,17 @@ class PathMtu(_Value):
     _fields_ = [("expires", c_uint32), ("mtu", c_uint16), ("reserved", c_uint16)]
 
 
-# -- the shield --------------------------------------------------------------------------------------------------------
+# -- flood protection --------------------------------------------------------------------------------------------------
 
 
 class ShieldKeys(_Value):
-    """The key of the numbers that strangers send back."""
+    """The secret key from which SYN challenge values are derived."""
 
     _fields_ = [("key", c_uint64 * 2)]
 
 
 class Guard(_Value):
-    """The shield of a service. Times are in jiffies."""
+    """The SYN challenge state of a service. Times are in jiffies."""
 
     _fields_ = [
         ("above", c_uint32),
@@ -238,7 +238,7 @@ class Guard(_Value):
 
 
 class Limit(_Value):
-    """The limits of each source of a service."""
+    """The per-source limits of a service."""
 
     _fields_ = [
         ("mask", Address),
@@ -251,31 +251,31 @@ class Limit(_Value):
 
 
 class SourceKey(_Value):
-    """A source of a service."""
+    """The key of the map ``sources``: a masked client address and a service."""
 
     _fields_ = [("client", Address), ("service", c_uint32), ("reserved", c_uint32)]
 
 
 class Share(_Value):
-    """What a source has in a census."""
+    """A source's connection counts in one census."""
 
     _fields_ = [("census", c_uint32), ("open", c_uint32), ("opened", c_uint32), ("ended", c_uint32)]
 
 
 class Source(_Value):
-    """What is known of a source."""
+    """The rate limiter state and connection counts of a source."""
 
     _fields_ = [("tokens", c_uint64), ("refilled", c_uint32), ("refused", c_uint32), ("even", Share), ("odd", Share)]
 
 
 class Census(_Value):
-    """The count of open connections by the sweep."""
+    """The progress of the census, in which the sweep counts each source's open connections."""
 
     _fields_ = [("begun", c_uint32), ("done", c_uint32), ("at", c_uint32), ("reserved", c_uint32)]
 
 
 class Listing(_Value):
-    """What is listed for a prefix."""
+    """An entry of the deny or allow list."""
 
     _fields_ = [("access", c_uint32), ("source", c_uint32), ("packets", c_uint64)]
 
@@ -314,7 +314,7 @@ TIMEOUT_S: Final[dict[TcpState, int]] = {
     TcpState.SYNACK: 120,
     TcpState.UDP: 300,
 }
-"""Seconds from the last packet on; the defaults of IPVS."""
+"""Idle timeouts in seconds; these are the defaults of IPVS."""
 
 
 class SettingFlag(enum.IntFlag):
@@ -363,12 +363,12 @@ class Settings(_Value):
 
 
 def jiffies_of(seconds: int, hz: int) -> int:
-    """Return a time-out in jiffies, at most 2³¹-1 (24 days at 1000 Hz), the range of the signed comparison in ``past()``."""
+    """Return a timeout in jiffies, at most 2³¹-1 (24 days at 1000 Hz), the range of the signed comparison in ``past()``."""
     return min(max(0, seconds) * hz, 0x7FFFFFFF)
 
 
 def signed(jiffies: int) -> int:
-    """Return the difference of two times, which are 32 bits and wrap: below 0 if the first was earlier."""
+    """Interpret the difference of two wrapping 32-bit times as a signed number, which is negative if the first was earlier."""
     jiffies &= 0xFFFFFFFF
     return jiffies - (1 << 32) if jiffies >> 31 else jiffies
 
@@ -382,7 +382,7 @@ port_from = port_to
 
 
 MAPPED: Final = b"\0" * 10 + b"\xff\xff"
-"""What comes before an IPv4 address (RFC 4291 §2.5.5.2)."""
+"""The prefix of an IPv4-mapped address (RFC 4291 §2.5.5.2)."""
 
 
 def mapped(data: bytes) -> bytes:
@@ -402,5 +402,5 @@ def address_text(data: bytes) -> str:
 
 
 def filter_bit(data: bytes) -> int:
-    """Return the number of an address's bit in the filters (``fold_address`` and ``hash_32`` of the programs)."""
+    """Return an address's bit index in the Bloom filters, as ``fold_address`` and ``hash_32`` compute it in C."""
     return hash32(fold(int.from_bytes(data.removeprefix(MAPPED), "big")), FILTER_BITS)

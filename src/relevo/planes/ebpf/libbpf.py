@@ -1,6 +1,6 @@
-"""Loads objects with the distribution's ``libbpf.so.1`` through ctypes: the machine that runs them compiles nothing.
+"""Loads BPF objects with the distribution's ``libbpf.so.1`` through ctypes, so that nothing is compiled on the host.
 
-An object is opened, changed and loaded. Sizes of maps, and which of them exist already, can be set before it is loaded only:
+An object is opened, configured and then loaded. Map sizes and reused maps can only be set before loading:
 
     programs = Object(object_file("tc"))
     programs.size({"buckets": 65536})
@@ -22,15 +22,15 @@ from relevo.planes.ebpf.objects import PROGRAMS, object_file
 
 LOG_SIZE: Final = 1 << 20
 LOG_OF_REFUSALS: Final = 4
-"""BPF_LOG_STATS: the verifier says why it refuses a program, and some sums, but not every instruction that it has looked at."""
+"""BPF_LOG_STATS: the verifier logs statistics and the reason for a rejection, but not every instruction."""
 ANY_ALIGNMENT: Final = 1 << 1
-"""BPF_F_ANY_ALIGNMENT: allow unaligned packet access, whatever the kernel was configured for."""
+"""BPF_F_ANY_ALIGNMENT: allow unaligned packet access regardless of the kernel's configuration."""
 READS_ANYWHERE: Final = frozenset(("x86_64", "aarch64"))
-"""Processors with unaligned access; user-mode Linux on one of them is configured without it."""
+"""Architectures that support unaligned access. User-mode Linux is configured without it even on these."""
 SHOWN_LINES: Final = 20
-"""Lines of the verifier's log that are shown: the last ones give the reason."""
+"""Number of verifier log lines to show. The last lines contain the reason."""
 STATISTICS: Final = ("processed ", "verification time ", "stack depth ")
-"""Beginnings of lines of the verifier that say nothing about a refusal."""
+"""Prefixes of verifier log lines that do not explain a rejection."""
 
 _PRINT = ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_int, ctypes.c_char_p, ctypes.c_void_p)
 _POINTER = ctypes.c_void_p
@@ -61,21 +61,21 @@ def library() -> ctypes.CDLL:
     try:
         libbpf = ctypes.CDLL("libbpf.so.1", use_errno=True)
     except OSError as error:
-        raise PlaneError("the ebpf plane needs libbpf.so.1", hint="Debian: apt-get install libbpf1") from error
+        raise PlaneError("the ebpf data plane requires libbpf.so.1", hint="Debian: apt-get install libbpf1") from error
     for name, (result, arguments) in _SIGNATURES.items():
         function = getattr(libbpf, name)
         function.restype, function.argtypes = result, arguments
-    libbpf.libbpf_set_print(_PRINT())  # a null pointer: it would write to the daemon's standard error
+    libbpf.libbpf_set_print(_PRINT())  # a null pointer stops libbpf from writing to the daemon's standard error
     return libbpf
 
 
 def require_programs() -> None:
-    """``PlaneError`` unless every program is there and can be read."""
+    """Raise ``PlaneError`` unless every object file exists and is readable."""
     for name in PROGRAMS:
         try:
             object_file(name).open("rb").close()
         except OSError as error:
-            raise PlaneError(f"cannot read the program {name}: {error.strerror}", hint="make builds the BPF objects") from error
+            raise PlaneError(f"cannot read the BPF object {name}: {error.strerror}", hint="run 'make bpf' to build it") from error
 
 
 class Object:
@@ -86,13 +86,13 @@ class Object:
         self._path = path
         self._handle = self._library.bpf_object__open_file(os.fsencode(path), None)
         if not self._handle:
-            raise PlaneError(f"cannot read {path}: {os.strerror(ctypes.get_errno())}", hint="make bpf builds it")
-        self._logs: dict[str, ctypes.Array[ctypes.c_char]] = {}  # of programs; the kernel writes into them
+            raise PlaneError(f"cannot read {path}: {os.strerror(ctypes.get_errno())}", hint="run 'make bpf' to build it")
+        self._logs: dict[str, ctypes.Array[ctypes.c_char]] = {}  # verifier logs by program; the kernel writes into them
 
     def _parts(self, next_part: str, name_of: str) -> dict[str, int]:
         """Return the handles of the object's programs or maps by name."""
         parts: dict[str, int] = {}
-        handle = None  # the first one comes after a null pointer
+        handle = None  # a null pointer requests the first one
         while handle := getattr(self._library, next_part)(self._handle, handle):
             parts[getattr(self._library, name_of)(handle).decode()] = handle
         return parts
@@ -117,7 +117,7 @@ class Object:
                 raise PlaneError(f"cannot reuse map {name}: {os.strerror(ctypes.get_errno())}")
 
     def set_type(self, name: str, program_type: int, attach_type: int) -> None:
-        """Set what kind of program ``name`` is, which libbpf reads from its section: it knows only those of its own time."""
+        """Set the type of program ``name``. An older libbpf cannot derive newer program types from the section name."""
         handle = self._programs()[name]
         self._library.bpf_program__set_type(handle, program_type)
         self._library.bpf_program__set_expected_attach_type(handle, attach_type)
@@ -139,8 +139,8 @@ class Object:
         for name, log in self._logs.items():
             text = log.value.decode(errors="replace").strip().splitlines()
             lines += [f"  {name}: {line}" for line in text[-SHOWN_LINES:] if not line.startswith(STATISTICS)]
-        message = f"{self._path.name}: the kernel ({os.uname().release}) rejected it: {os.strerror(number)}"
-        hint = "the ebpf plane needs CAP_BPF, CAP_NET_ADMIN and Linux 6.1 or newer"
+        message = f"cannot load {self._path.name}: the kernel ({os.uname().release}) rejected it: {os.strerror(number)}"
+        hint = "the ebpf data plane requires CAP_BPF, CAP_NET_ADMIN and Linux 6.1 or later"
         return PlaneError("\n".join([message, *lines[-SHOWN_LINES:]]), hint=hint)
 
     def program_descriptors(self) -> dict[str, int]:

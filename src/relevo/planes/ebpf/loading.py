@@ -1,13 +1,13 @@
-"""Makes an instance, or adopts the one that a former daemon has left.
+"""Creates an instance, or adopts the one that a previous daemon left.
 
-Below its folder in the BPF file system, an instance has
+An instance's directory in the BPF file system contains:
 
-    maps/               services, connections and all the rest: they stay, so that a restart costs no connection
-    programs-4f1c…/     the programs, by the fingerprint of their build
-    links/              what attaches them to interfaces (``attach.py``) and to netfilter (``filters.py``)
+    maps/               services, connections and all other state; they persist, so that connections survive a restart
+    programs-4f1c…/     the programs, named by the fingerprint of their build
+    links/              the links that attach them to interfaces (``attach.py``) and to netfilter (``netfilter.py``)
 
-After an upgrade, the daemon finds maps and programs of another release there. It converts the maps if it can (``former.py``),
-loads its own programs for them, and puts these into the present links: no packet passes an interface without a program.
+After an upgrade, the daemon finds the maps and programs of another release there. It converts the maps if possible, loads its own
+programs, and swaps them into the existing links, so that no interface is ever without a program.
 """
 
 from __future__ import annotations
@@ -35,34 +35,34 @@ from relevo.planes.ebpf.pins import ROOT, ensure_bpf_fs, remove_pins
 from relevo.planes.ebpf.syscall import Map
 
 HERTZ: Final = (100, 250, 300, 1000)
-"""The values of CONFIG_HZ."""
+"""The possible values of CONFIG_HZ."""
 CLOCK_PAUSE_S: Final = 0.12
-"""Between two readings of the kernel's clock: 30 ticks mean 250 Hz, 36 mean 300."""
+"""Delay between two readings of the kernel's clock: 30 ticks mean 250 Hz, and 36 mean 300 Hz."""
 REPLIES_PER_SECOND: Final = 1000
-"""Of each CPU. Linux allows itself as many ICMP messages (icmp_msgs_per_sec)."""
+"""Limit per CPU. Linux has the same limit for its ICMP messages (icmp_msgs_per_sec)."""
 
 
 def open_instance(path: Path, sizes: Sizes) -> Instance:
-    """Adopt the instance at ``path``, or make it. ``PlaneError`` or ``OSError`` when the system refuses."""
+    """Adopt the instance at ``path``, or create it. Raise ``PlaneError`` or ``OSError`` on failure."""
     build = f"programs-{fingerprint()}"
     ensure_bpf_fs(path.parent.parent)
-    path.mkdir(parents=True, exist_ok=True, mode=0o700)  # who can open a map can redirect connections
+    path.mkdir(parents=True, exist_ok=True, mode=0o700)  # access to a map allows redirecting connections
     maps = _pinned_maps(path / "maps")
     adopted = bool(maps)
-    # Loading takes more than a second, so programs of the same build are used as they are. But a converted layout lacks maps.
+    # Loading takes over a second, so pinned programs of the same build are reused, unless a conversion has removed maps.
     programs = _pinned_programs(path / build) if adopted and not lacks_maps(maps) else {}
     if not programs:
-        if adopted:  # new maps of services go with the former ones: each has a value for every service
+        if adopted:  # new per-service maps must have the same size as the adopted ones
             sizes = msgspec.structs.replace(sizes, services=maps["services"].max_entries)
         _load(path / "maps", path / build, sizes, {name: pinned.descriptor for name, pinned in maps.items()})
         for pinned in maps.values():
             pinned.close()
         maps, programs = _opened_maps(path / "maps"), _pinned_programs(path / build)
-        netfilter.renew(path / LINKS, programs.get(netfilter.PROGRAM))  # before TC's: that shows packets to it
+        netfilter.renew(path / LINKS, programs.get(netfilter.PROGRAM))  # before TC, which sends packets to it
     instance = Instance(path, maps, programs, adopted)
     if not adopted:
         _initialise(instance)
-    instance.settings.version = LAYOUT_VERSION  # last: with it, the instance can be adopted
+    instance.settings.version = LAYOUT_VERSION  # set last, because it marks the instance as adoptable
     _renew_links(path / LINKS, programs)
     for folder in path.glob("programs-*"):
         if folder.name != build:
@@ -82,12 +82,12 @@ def try_load() -> float:
 
 
 def fingerprint() -> str:
-    """Return a hash of the compiled objects, which names their build; ``PlaneError`` if one is missing."""
+    """Return a hash of the compiled objects, which identifies their build; ``PlaneError`` if one is missing."""
     require_programs()
     return hashlib.sha256(b"".join(object_file(name).read_bytes() for name in PROGRAMS)).hexdigest()[:16]
 
 
-# -- what is pinned ----------------------------------------------------------------------------------------------------
+# -- pinned objects ----------------------------------------------------------------------------------------------------
 
 
 def _pinned_maps(folder: Path) -> dict[str, Map]:
@@ -96,7 +96,7 @@ def _pinned_maps(folder: Path) -> dict[str, Map]:
         if convert(folder, _layout_version(folder)):
             return _opened_maps(folder)
     except OSError:
-        pass  # none are there, or some are missing or another's
+        pass  # the maps are missing, incomplete or not Relevo's
     remove_pins(folder)
     return {}
 
@@ -106,7 +106,7 @@ def _opened_maps(folder: Path) -> dict[str, Map]:
 
 
 def _layout_version(folder: Path) -> int:
-    """Return the layout version of pinned maps, or 0 if it cannot be one that is known."""
+    """Return the layout version of the pinned maps, or 0 if the layout is unknown."""
     with contextlib.closing(Map.open(str(folder / "settings"))) as settings:
         if settings.value_size != ctypes.sizeof(Settings):
             return 0
@@ -126,7 +126,7 @@ def _pinned_programs(folder: Path) -> dict[str, int]:
 def _load(maps: Path, programs: Path, sizes: Sizes, known: Mapping[str, int]) -> None:
     """Load all objects with shared maps: those in ``known``, and new ones. Pin the new maps and the programs."""
     descriptors = dict(known)
-    remove_pins(programs)  # a former daemon may have been killed amid this
+    remove_pins(programs)  # a previous daemon may have been killed while loading
     maps.mkdir(exist_ok=True)
     programs.mkdir()
     try:
@@ -144,7 +144,7 @@ def _load(maps: Path, programs: Path, sizes: Sizes, known: Mapping[str, int]) ->
 
 
 def _load_object(name: str, maps: Path, programs: Path, sizes: Sizes, descriptors: dict[str, int]) -> None:
-    """Load an object for the maps in ``descriptors``, to which it adds its own."""
+    """Load an object that reuses the maps in ``descriptors``, and add its new maps to ``descriptors``."""
     with contextlib.closing(Object(object_file(name))) as opened:
         opened.size(sizes.entries())
         opened.reuse(descriptors)
@@ -171,12 +171,12 @@ def _initialise(instance: Instance) -> None:
     settings.key[0], settings.key[1] = secrets.randbits(64), secrets.randbits(64)
     settings.bucket_mask = instance.maps["buckets"].max_entries - 1
     settings.replies_per_second = REPLIES_PER_SECOND
-    ports = local_ports.choose(*local_ports.USUAL)  # until somebody needs some, and the host is asked
+    ports = local_ports.choose(*local_ports.USUAL)  # a default; the host's range is read once FULLNAT needs ports
     settings.local_port_first, settings.local_port_count = ports.start, len(ports)
 
 
 def hertz(instance: Instance) -> int:
-    """Return the kernel's jiffies per second (CONFIG_HZ), measured against the monotonic clock: sysconf(3) always says 100."""
+    """Measure the kernel's jiffies per second (CONFIG_HZ) against the monotonic clock; sysconf(3) always returns 100."""
     jiffies, begun = instance.jiffies(), time.monotonic()
     time.sleep(CLOCK_PAUSE_S)
     rate = (instance.jiffies() - jiffies & 0xFFFFFFFF) / (time.monotonic() - begun)
@@ -188,18 +188,18 @@ def _renew_links(links: Path, programs: Mapping[str, int]) -> None:
     for file in links.glob("*"):
         program = programs.get(f"relevo_{file.name.split('-')[0]}")
         if program is None:
-            continue  # behind netfilter's filters, where a program cannot be replaced: filters.py adds the new one first
-        with contextlib.suppress(OSError), syscall.opened(file) as link:  # its interface may be gone
+            continue  # a netfilter link cannot be updated; netfilter.py attaches the new program first
+        with contextlib.suppress(OSError), syscall.opened(file) as link:  # its interface may have been removed
             syscall.link_update(link, program)
 
 
-# Pinned maps of former releases, so that an upgrade keeps every connection.
+# Conversion of the pinned maps of earlier releases, so that connections survive an upgrade.
 #
-# The maps that hold services and connections have the same values in each layout of ``RENAMED``, some under other names. The rest
-# is made anew: it is of use for some minutes at most, or only counts.
+# The maps that hold services and connections have the same values in every layout of ``RENAMED``, some under other names. The
+# other maps are recreated, because they hold only counters or state that is useful for a few minutes at most.
 #
-# Who changes the layout adds the version that it had to ``RENAMED``, as long as the maps in ``KEPT`` have the same values. A
-# change of one of these needs more: somebody has to convert what is in it, or every upgrade ends all connections.
+# When you change the layout, add the previous version to ``RENAMED``, provided that the values of the maps in ``KEPT`` are
+# unchanged. If one of those changes, you must also convert its contents, or the upgrade ends all connections.
 
 
 KEPT: Final = frozenset(
@@ -228,18 +228,19 @@ RENAMED: Final[dict[int, dict[str, str]]] = {
     10: {},
     11: {},
 }
-"""Former names of kept maps, by the layout version that had them."""
+"""Old names of the kept maps, by the layout version that used them."""
 
 
 def lacks_maps(pinned: Collection[str]) -> bool:
-    """Whether a layout was converted just now: the maps that are not kept are made when the programs are loaded."""
+    """Whether the layout has just been converted, so that the other maps must still be created by loading the programs."""
     return KEPT.issuperset(pinned)
 
 
 def convert(folder: Path, version: int) -> bool:
-    """Keep what this layout can use of the pinned maps in ``folder``; return whether it can. A second run does no harm.
+    """Keep the pinned maps in ``folder`` that this layout can use; return whether their version is supported.
 
-    There is one if the daemon is killed before it has loaded its programs: until then the maps have their former version.
+    This is idempotent. It runs again if the daemon is killed before it has loaded its programs, because the maps keep their old
+    version until then.
     """
     if version not in RENAMED:
         return version == LAYOUT_VERSION

@@ -1,7 +1,7 @@
-"""The ports by which FULLNAT speaks to servers: apart from those that the kernel gives to this node's own connections.
+"""Chooses FULLNAT's source ports so that they do not overlap the kernel's ephemeral ports.
 
-Both have the same address. If a health check had the same port as a client towards a server, the programs would take the server's
-answers for those to the client.
+Both use the same source address. If a health check and a FULLNAT connection used the same port towards one server, the programs
+would forward the replies to the health check to the client.
 """
 
 from __future__ import annotations
@@ -16,26 +16,26 @@ RANGE: Final = Path("/proc/sys/net/ipv4/ip_local_port_range")
 RESERVED: Final = Path("/proc/sys/net/ipv4/ip_local_reserved_ports")
 FIRST, LAST = 1024, 65_535
 USUAL: Final = (32_768, 60_999)
-"""The kernel's range unless somebody changes it."""
+"""The kernel's default ephemeral port range."""
 ENOUGH: Final = 8192
-"""So many clients can be connected to one server at a time."""
+"""Minimum number of ports, which is the number of clients that can be connected to one server at a time."""
 SHARE: Final = range(49_152, LAST + 1)
-"""What is reserved where the kernel's range leaves less than ``ENOUGH``: the ports that belong to no service (RFC 6335 §6)."""
+"""The dynamic ports (RFC 6335 §6). They are reserved if the kernel's range leaves fewer than ``ENOUGH`` ports."""
 
 
 def choose(low: int, high: int) -> range:
-    """Return the larger part of the unprivileged ports beside the kernel's own range."""
+    """Return the larger range of unprivileged ports outside the kernel's ephemeral range."""
     return max(range(FIRST, low), range(high + 1, LAST + 1), key=len)
 
 
 class LocalPorts:
-    """The ports that FULLNAT has here."""
+    """FULLNAT's source ports on this host."""
 
     def __init__(self) -> None:
         self._reserved = KernelSetting(RESERVED)
 
     def claim(self) -> tuple[range, PlaneEvent | None]:
-        """Return the ports. If the kernel's range leaves too few, a part of it is reserved, and an event says so."""
+        """Return the ports. If the kernel's range leaves too few, reserve a part of it and also return an event."""
         try:
             low, high = map(int, RANGE.read_text(encoding="ascii").split())
         except OSError:
@@ -43,17 +43,20 @@ class LocalPorts:
         free = choose(low, high)
         if len(free) >= ENOUGH:
             return free, None
-        what = f"net.ipv4.ip_local_port_range is {low} {high} and leaves no ports for lb_kind FULLNAT"
+        what = f"net.ipv4.ip_local_port_range is {low} {high}, which leaves too few source ports for lb_kind FULLNAT"
         ours = f"{SHARE.start}-{SHARE[-1]}"
         try:
-            reserved = self._reserved.read()  # a list such as "8080,9148-9150", in which others may have some
+            reserved = self._reserved.read()  # a list such as "8080,9148-9150", which may have other entries
             if ours not in reserved.split(","):
                 self._reserved.change(",".join(filter(None, (reserved, ours))))
         except OSError as error:
-            text = f"{what}: connections of this node may fail. Leave it {SHARE.start} and above ({error.strerror})"
+            text = (
+                f"{what}; cannot reserve any ({error.strerror}), so this node's own connections may fail: end the range "
+                f"below {SHARE.start}"
+            )
             return SHARE, PlaneEvent(text, about="FULLNAT")
-        return SHARE, PlaneEvent(f"ebpf: {what}: it gets {ours}, by net.ipv4.ip_local_reserved_ports")
+        return SHARE, PlaneEvent(f"ebpf: {what}; reserved {ours} in net.ipv4.ip_local_reserved_ports")
 
     def restore(self) -> None:
-        """Give the reserved ports back to the kernel."""
+        """Release the reserved ports."""
         self._reserved.restore()

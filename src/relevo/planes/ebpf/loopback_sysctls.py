@@ -1,13 +1,13 @@
 """Sets the sysctls of the interface ``lo`` that the eBPF programs depend on (``bpf/loopback.h``).
 
 ``forwarding``
-    A program's route look-up works only for an interface that forwards. IPVS needs no forwarding for DR and TUN, so the programs
-    look routes up for ``lo``, and only ``lo`` must forward.
+    A program's route lookup works only for an interface with forwarding enabled. IPVS needs no forwarding for DR and TUN, so
+    the programs look up routes for ``lo``, and only ``lo`` needs forwarding.
 ``accept_local``, ``rp_filter``
-    The programs hand packets to the kernel's stack by ``lo``. Their source is a virtual address of this node or a client's
+    The programs inject packets into the kernel's stack through ``lo``. Their source is one of this node's VIPs or a client
     address, and ``lo`` must accept both.
 
-No packet from outside comes in by ``lo``, so the node routes no more than before. Other interfaces are not changed.
+External packets never arrive on ``lo``, so the node routes no additional traffic. Other interfaces are not changed.
 """
 
 from __future__ import annotations
@@ -27,9 +27,9 @@ _SWITCHES: Final = Path("/proc/sys/net")
 _ROUTES: Final = Path("/proc/thread-self/net/ipv6_route")
 RTF_DEFAULT: Final = 0x10000
 RTF_ADDRCONF: Final = 0x40000
-"""Flags of routes that a router has advertised (linux/ipv6_route.h)."""
+"""Flags of routes learned from router advertisements (linux/ipv6_route.h)."""
 ACCEPT_ALWAYS: Final = "2"
-"""Of ``accept_ra``: also while the interface forwards."""
+"""The value of ``accept_ra`` that accepts router advertisements even while forwarding is enabled."""
 
 
 def _switch(family: int, interface: str, name: str) -> Path:
@@ -41,7 +41,7 @@ def _read(file: Path) -> str:
 
 
 class AnySource:
-    """Has ``lo`` accept IPv4 packets from any source that this node has a route to. For IPv6 there are no such switches."""
+    """Makes ``lo`` accept IPv4 packets from any source that this node has a route to. IPv6 has no such sysctls."""
 
     def __init__(self) -> None:
         self._accept_local = KernelSetting(_switch(4, "lo", "accept_local"))
@@ -49,19 +49,19 @@ class AnySource:
 
     def accept(self) -> None:
         """Turn ``accept_local`` on, and loosen a strict ``rp_filter``."""
-        with contextlib.suppress(OSError):  # read-only: packets that the kernel shall send are lost, and all others are not
+        with contextlib.suppress(OSError):  # if the sysctls are read-only, only packets sent through the stack are lost
             self._accept_local.change("1")
-            if max(_read(_switch(4, "all", "rp_filter")), self._rp_filter.read()) == STRICT:  # the kernel takes the larger one
+            if max(_read(_switch(4, "all", "rp_filter")), self._rp_filter.read()) == STRICT:  # the kernel uses the larger value
                 self._rp_filter.change(LOOSE)
 
     def restore(self) -> None:
-        """Put the former values back."""
+        """Restore the previous values."""
         self._accept_local.restore()
         self._rp_filter.restore()
 
 
 def allow_look_ups(families: Iterable[int]) -> list[PlaneEvent]:
-    """Enable forwarding on ``lo`` for each family (4, 6) where the system does not forward; return an event for each failure."""
+    """Enable forwarding on ``lo`` for each family (4, 6) for which it is off; return an event for each failure."""
     problems = {f"IPv{family}": _allow(family) for family in sorted(families)}
     return [PlaneEvent(text, about=version) for version, text in problems.items() if text]
 
@@ -74,8 +74,8 @@ def _allow(family: int) -> str:
             return ""
         if family == 6 and (interface := advertised_route()):
             return (
-                f"IPv6 forwarding is off and is not enabled on lo: the kernel would delete the routes that routers "
-                f"advertise on {interface}; set net.ipv6.conf.{interface}.accept_ra to 2, or net.ipv6.conf.all.forwarding to 1"
+                "IPv6 forwarding is off, and enabling it on lo would delete the routes learned from router advertisements "
+                f"on {interface}: set net.ipv6.conf.{interface}.accept_ra to 2, or net.ipv6.conf.all.forwarding to 1"
             )
         switch.write_text("1", encoding="ascii")
     except OSError as error:
@@ -96,12 +96,12 @@ def advertised_route() -> str:
 
 
 def restore() -> None:
-    """Set forwarding on ``lo`` off again if it is off for all interfaces.
+    """Disable forwarding on ``lo`` again if it is globally disabled.
 
-    That takes no former value, so that it also tidies up after a daemon that was killed.
+    This needs no saved value, so it also cleans up after a daemon that was killed.
     """
     for family in (4, 6):
         lo = _switch(family, "lo", "forwarding")
-        with contextlib.suppress(OSError):  # no such address family, or the switches are read-only
+        with contextlib.suppress(OSError):  # the address family is disabled, or the sysctls are read-only
             if _read(_switch(family, "all", "forwarding")) == "0" and _read(lo) != "0":
                 lo.write_text("0", encoding="ascii")

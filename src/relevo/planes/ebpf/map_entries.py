@@ -46,7 +46,7 @@ COUNTER_NAMES: Final = ("connections", "packets_in", "packets_out", "bytes_in", 
 
 
 def known_scheduler(name: str) -> SchedulerNumber:
-    """Return the number of a scheduler; wlc for one that this plane lacks."""
+    """Return the number of a scheduler, or that of wlc if this data plane does not support it."""
     return NUMBERS.get(name, SchedulerNumber.WLC)
 
 
@@ -59,7 +59,7 @@ class Server(msgspec.Struct, eq=False):
     value: ServerValue
     """The slot's memory in the map: a change to it takes effect with the next packet."""
     last_weight: int
-    """Its last weight above 0, by which it keeps its share of a Maglev table while it is drained."""
+    """Its last non-zero weight, which preserves its share of a Maglev table while it is drained."""
 
 
 class Service(msgspec.Struct, eq=False):
@@ -75,7 +75,7 @@ class Service(msgspec.Struct, eq=False):
     dirty: bool = False
     """Whether that list must be written again."""
     spared: dict[Endpoint, Server] = {}
-    """Removed servers that still have their slots, and so their connections."""
+    """Removed servers that keep their slots, so that their connections are retained."""
 
     def with_spared(self) -> list[Server]:
         """Return all servers that may have connections."""
@@ -90,7 +90,7 @@ class AddressFilter:
 
     def __init__(self, bits: Any) -> None:
         self._bits = bits
-        self._held: Counter[int] = Counter()  # how many addresses share each bit
+        self._held: Counter[int] = Counter()  # the number of addresses that share each bit
 
     def add(self, address: str) -> None:
         """Set the bit of an address."""
@@ -119,7 +119,7 @@ def traffic_of(every_cpu: bytes) -> Traffic:
 
 
 def family_of(key: ServiceKey) -> int:
-    """Return the IP version for a service's key: 4 or 6 for a firewall mark, and 0 otherwise, as the address shows it."""
+    """Return the IP version for a service's key: 4 or 6 for a firewall mark, otherwise 0, because the address implies it."""
     if not key.mark:
         return 0
     return 6 if key.is_ipv6 else 4

@@ -1,4 +1,4 @@
-"""How many entries the maps of the eBPF plane get. A map cannot be resized, so the sizes leave room for later reloads."""
+"""Sizes of the eBPF maps. A map cannot be resized, so the sizes include headroom for later reloads."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ from relevo.model import Configuration
 from relevo.planes.ebpf.layout import BUCKET_SLOTS
 
 DISCOVERED: Final = 256
-"""Servers for which the maps reserve room in every service with discovery."""
+"""Server slots reserved for every service that uses discovery."""
 CONNECTIONS_OF_A_CLIENT: Final = 8
-"""The shield remembers one client, with its proof and its limits, for this many connections of a full table."""
+"""The flood protection maps hold one client (SYN challenge status and limits) per this many connection table entries."""
 MIN_CLIENTS: Final = 1024
 LOAD: Final = 0.5
-"""Load factor of the table when it holds the connections it was sized for. By simulation, one connection in 4 500 then finds
-both of its buckets full (one in 700 at 0.6, one in 60 at 0.8). It takes the slot of a half-open connection, or is dropped and
-counted."""
+"""Load factor of the table at its configured size. In simulation, one connection in 4,500 then finds both of its buckets full
+(one in 700 at 0.6, one in 60 at 0.8). Such a connection evicts a half-open connection, or is dropped and counted.
+"""
 
 
 class Sizes(msgspec.Struct, frozen=True):
@@ -25,11 +25,11 @@ class Sizes(msgspec.Struct, frozen=True):
 
     connections: int = 524_288
     services: int = 4096
-    servers: int = 16_384  # of all services together
-    server_lists: int = 1 << 20  # entries of all their lists and hash tables
+    servers: int = 16_384  # total for all services
+    server_lists: int = 1 << 20  # total entries of all server lists and hash tables
     snat_addresses: int = 256
     sync_ring: int = 1 << 20
-    """Bytes of the ring, a power of two: about 22 000 IPv4 connections."""
+    """Size of the ring buffer in bytes, a power of two. The default holds about 22,000 IPv4 connections."""
 
     def entries(self) -> dict[str, int]:
         """Return the number of entries of each map that has a configured size."""
@@ -51,7 +51,7 @@ class Sizes(msgspec.Struct, frozen=True):
         }
 
     def buckets(self) -> int:
-        """Return the number of buckets: a power of two, by which the programs mask a hash."""
+        """Return the number of buckets. It is a power of two, so that the programs can mask a hash."""
         least = int(self.connections / BUCKET_SLOTS / LOAD)
         return max(16, 1 << max(1, least - 1).bit_length())
 
@@ -61,7 +61,7 @@ def sizes_for(configuration: Configuration) -> Sizes:
     hash_slots = {"mh": configuration.global_defs.mh_table_size, "sh": 256, "dh": 256}
     services = servers = list_entries = snat_addresses = 0
     for service in configuration.virtual_servers:
-        keys = len(service.keys)  # each address of a group is a service of its own in the maps
+        keys = len(service.keys)  # each address of a group is a separate service in the maps
         pool = len(service.real_servers) + 1  # with the sorry server
         if service.discovery is not None:
             pool += DISCOVERED

@@ -1,7 +1,7 @@
-"""The values of a mappable array as structures in memory shared with the programs.
+"""Exposes the values of a mappable BPF array as structures in memory shared with the programs.
 
-Every mapped page counts as memory of the process, also those that nothing touches. A table has room for more than most people
-have: it is mapped in parts, each when somebody wants a value in it.
+Every mapped page adds to the process's memory usage, even if it is never accessed. Most arrays are far larger than their
+contents, so they are mapped in chunks, on first access.
 """
 
 from __future__ import annotations
@@ -14,13 +14,13 @@ from typing import Final, Generic, TypeVar
 from relevo.planes.ebpf.syscall import Map
 
 PART: Final = mmap.PAGESIZE // 8
-"""Values in a part. Values are multiples of 8 bytes, so that a part is a whole number of pages, which have 4 to 64 KiB."""
+"""Values per chunk. Value sizes are multiples of 8 bytes, so a chunk is a whole number of pages (4 to 64 KiB each)."""
 
 Value = TypeVar("Value", bound=ctypes.Structure)
 
 
 class Slots(Generic[Value]):
-    """The values of an array by number; ``kind`` is their structure. A write is seen by the next packet."""
+    """The values of an array by index; ``kind`` is their structure. A write takes effect with the next packet."""
 
     def __init__(self, array: Map, kind: type[Value]) -> None:
         self._array = array

@@ -1,11 +1,11 @@
-"""Lets the host's firewall (nftables, iptables) decide on new connections to virtual servers, as it does with IPVS.
+"""Lets the host's firewall (nftables, iptables) filter new connections to virtual servers, as it does with IPVS.
 
-The TC program sees a packet before netfilter does, and would serve clients that the firewall bans. So while the host has a
-firewall, the flag ``FILTERS`` makes it send the first packet of a connection up the kernel's stack. A second program waits at
-netfilter's hooks, behind every rule, and admits the packets that reach it. ``bpf/netfilter_admit.h`` describes how the two work
-together.
+The TC program runs before netfilter, so it would forward traffic from clients that the firewall blocks. If the host has a
+firewall, the flag ``FILTERS`` therefore makes it pass the first packet of each connection to the kernel's stack. A second program
+runs at the netfilter hooks, after all rules, and admits the packets that reach it. ``bpf/netfilter_admit.h`` describes how the
+two programs cooperate.
 
-This module attaches that second program, and keeps the flag in step with the firewall.
+This module attaches the second program, and updates the flag when the firewall changes.
 """
 
 from __future__ import annotations
@@ -36,15 +36,15 @@ PROGRAM: Final = "relevo_filters"
 NFPROTO_IPV4: Final = 2
 NFPROTO_IPV6: Final = 10
 HOOKS: Final = {"filters": nftables.INPUT, "forward": nftables.FORWARD}
-"""The hooks of netfilter, by the name of their pinned links. The file's name ends with the family: ``filters2``."""
+"""The netfilter hooks, by the name of their pinned links. The file name ends with the protocol family: ``filters2``."""
 PRIORITIES: Final = range(98, 80, -1)
-"""Behind every filter (0) and before source NAT (100), as IPVS (98 and 99). A program must be alone at its priority."""
+"""After all filter chains (0) and before source NAT (100), like IPVS (98 and 99). Programs cannot share a priority."""
 DEFRAGMENT: Final = 1
-"""BPF_F_NETFILTER_IP_DEFRAG (Linux 6.6). Without it the kernel puts IPv6 fragments together only after its hooks."""
+"""BPF_F_NETFILTER_IP_DEFRAG (Linux 6.6). Without it, the kernel reassembles IPv6 fragments only after the hooks."""
 
 
 class Filters:
-    """The program of one instance behind the host's firewall."""
+    """The netfilter program of one instance, which runs after the host's firewall."""
 
     def __init__(self, instance: Instance) -> None:
         self._instance = instance
@@ -61,9 +61,9 @@ class Filters:
         """Why the program is not attached; empty if it is."""
 
     async def follow(self, *, marks: bool, ipv6: bool) -> list[PlaneEvent]:
-        """Attach the program, and have the firewall consulted if there is one; return the problems.
+        """Attach the program, and enable firewall checks if the host has a firewall; return any problems.
 
-        ``marks`` says whether a service has a firewall mark, ``ipv6`` whether the table has IPv6 clients or servers.
+        ``marks`` is true if a service has a firewall mark, and ``ipv6`` if the table has IPv6 clients or servers.
         """
         self._attach()
         if self.missing:
@@ -77,8 +77,8 @@ class Filters:
         return self._defragment() if consult and ipv6 else []
 
     async def _has_firewall(self) -> bool:
-        """Look at the rules anew, as iptables announces no changes. The six thousand chains of Kubernetes take 0.2 s."""
-        # ``chains_changed`` is read last: ``_on_ruleset_change`` may set the flag while the thread runs, and that must hold.
+        """Read the rules again, because iptables announces no changes. The 6,000 chains of a Kubernetes node take 0.2 s."""
+        # Read ``chains_changed`` last, because ``_on_ruleset_change`` may set it while the thread runs.
         return await in_thread(self._firewall.present) or self._firewall.chains_changed
 
     def _set_flags(self, *, consult: bool, marks: bool) -> None:
@@ -86,33 +86,33 @@ class Filters:
         self._instance.set_flag(SettingFlag.LATE_MARKS, on=marks)
 
     def _on_ruleset_change(self) -> None:
-        """Consult the firewall at once: the change may be a ban. If not, new connections are a tenth slower until ``follow``."""
+        """Enable firewall checks at once, in case this is a ban. If not, new connections are 10 % slower until ``follow``."""
         self._firewall.chains_changed = True
         self._instance.set_flag(SettingFlag.FILTERS, on=True)
 
     def _attach(self) -> None:
         program = self._instance.programs.get(PROGRAM)
         if program is None:
-            self.missing = why_unfiltered() or "the kernel did not take the program (CONFIG_NETFILTER_BPF_LINK)"
-        elif not self._attached:  # the link of a former daemon is not trusted: it may belong to another network namespace
+            self.missing = why_unfiltered() or "the kernel rejected the netfilter program (CONFIG_NETFILTER_BPF_LINK is required)"
+        elif not self._attached:  # a previous daemon's link may belong to another network namespace
             self.missing = attach(self._links, program)
             self._attached = not self.missing
 
     def _defragment(self) -> list[PlaneEvent]:
-        """Have the kernel reassemble IPv6 fragments before the firewall, as IPVS does with its first IPv6 service."""
+        """Make the kernel reassemble IPv6 fragments before the firewall, as IPVS does once it has an IPv6 service."""
         if self._defragments:
             return []
         program = self._instance.programs[PROGRAM]
         try:
             _link(self._links / f"filters{NFPROTO_IPV6}", program, NFPROTO_IPV6, nftables.INPUT, DEFRAGMENT)
         except OSError as error:
-            text = "behind this host's firewall, a fragmented IPv6 datagram opens no connection: it needs Linux 6.6"
+            text = "fragmented IPv6 datagrams cannot open connections through this host's firewall: that requires Linux 6.6"
             return [PlaneEvent(f"{text} and nf_defrag_ipv6 ({error.strerror})", about="IPv6 fragments")]
         self._defragments = True
         return []
 
     def close(self) -> None:
-        """Stop following the firewall. The program stays attached."""
+        """Stop monitoring the firewall. The program stays attached."""
         for changes in self._changes:
             changes.close()
         self._firewall.close()
@@ -121,9 +121,9 @@ class Filters:
             self._late = None
 
     def detach(self) -> None:
-        """Let new connections pass without the firewall, then detach the program.
+        """Disable the firewall checks for new connections, then detach the program.
 
-        In this order: while the flag is set, a connection opens only if the program has seen its first packet.
+        The order matters: while the flag is set, a connection opens only if the program has admitted its first packet.
         """
         self._set_flags(consult=False, marks=False)
         self.close()
@@ -133,13 +133,13 @@ class Filters:
 
 
 def renew(links: Path, program: int | None) -> None:
-    """Replace an attached program by a newly loaded one: the former program does not know the new maps."""
+    """Replace an attached program with a newly loaded one, because the old program does not use the new maps."""
     if program is not None and (links / f"filters{NFPROTO_IPV4}").exists():
         attach(links, program)
 
 
 def attach(links: Path, program: int) -> str:
-    """Attach the program in place of any former one; return why it is at no hook, or an empty string."""
+    """Attach the program, replacing any previous one; return the errors if both families fail, or an empty string."""
     links.mkdir(exist_ok=True)
     problems = []
     for version, family in (("IPv4", NFPROTO_IPV4), ("IPv6", NFPROTO_IPV6)):
@@ -148,7 +148,7 @@ def attach(links: Path, program: int) -> str:
                 _link(links / f"{name}{family}", program, family, hook)
         except OSError as error:
             problems.append(f"{version}: {error.strerror}")
-    return "; ".join(problems) if len(problems) > 1 else ""  # one failure is normal: the kernel may be without IPv6
+    return "; ".join(problems) if len(problems) > 1 else ""  # one failure is normal: IPv6 may be disabled
 
 
 def _link(file: Path, program: int, family: int, hook: int, flags: int = 0) -> None:
@@ -157,33 +157,33 @@ def _link(file: Path, program: int, family: int, hook: int, flags: int = 0) -> N
         try:
             link = syscall.netfilter_link(program, family, hook, priority, flags)
         except OSError as error:
-            if error.errno != errno.EBUSY:  # that priority is taken, perhaps by the former link: try the next
+            if error.errno != errno.EBUSY:  # the priority is in use, perhaps by the previous link
                 raise
         else:
-            syscall.pin_in_place(link, str(file))  # this ends the former link, if any, and not before the new one is there
+            syscall.pin_in_place(link, str(file))  # this releases any previous link, after the new one exists
             return
-    raise OSError(errno.EBUSY, "other programs have every place behind the filters")
+    raise OSError(errno.EBUSY, "all netfilter hook priorities after the firewall are in use by other programs")
 
 
-# Sends on what the host's filters have admitted too late for a copy (``bpf/netfilter_admit.h``).
+# Reinjection of packets that the firewall accepted when no copy of them was waiting (``bpf/netfilter_admit.h``).
 #
-# These are the only packets that pass through this process: those that a filter has held back, that the kernel has put together
-# from fragments, or that TC has not seen. A thread of its own reads them, so that no client waits for the event loop.
+# These are the only packets that pass through this process: packets that the firewall delayed, that the kernel reassembled from
+# fragments, or that bypassed TC. A dedicated thread reads them, so that clients do not wait for the event loop.
 
 
 HEADER: Final = Struct("<10xH2x")
 """``struct late_packet``, of which only ``largest`` is read here."""
 LONGEST: Final = HEADER.size + 0xFFFF
 ETHERNET_MTU: Final = 1500
-"""Larger packets are cut: the kernel may have merged them from segments, and runs a program on less than a page."""
+"""Larger packets are fragmented: the kernel may have merged them from segments, and a test run takes less than a page."""
 SMALLEST_FRAGMENT: Final = 256
-"""Bytes: room for the longest headers of IP and TCP, which a first fragment must have."""
+"""Bytes needed for the longest IP and TCP headers, which must fit in the first fragment."""
 BATCH: Final = 64
-"""Records between two looks at whether the thread shall end."""
+"""Records read between two checks for a stop request."""
 
 
 class LatePackets:
-    """Empties the ring of an instance, from now until ``close``, into the network namespace of the thread that makes this."""
+    """Reinjects the packets in an instance's ring buffer into the calling thread's network namespace, until ``close``."""
 
     def __init__(self, instance: Instance) -> None:
         self._program = instance.programs["relevo_resume"]
@@ -198,7 +198,7 @@ class LatePackets:
             poll.register(descriptor, select.POLLIN)
         while self._ending not in dict(poll.poll()):
             for record in self._ring.read(BATCH):
-                with contextlib.suppress(OSError):  # no memory, or shorter than its headers: lost as on a wire
+                with contextlib.suppress(OSError):  # out of memory, or a truncated packet: drop it
                     self._send(record)
 
     def _send(self, record: bytes) -> None:
@@ -209,7 +209,7 @@ class LatePackets:
             syscall.test_run(self._program, header + fragment)
 
     def close(self) -> None:
-        """End the thread. What is in the ring stays there for the next daemon."""
+        """Stop the thread. Unread records stay in the ring for the next daemon."""
         os.eventfd_write(self._ending, 1)
         self._thread.join()
         os.close(self._ending)

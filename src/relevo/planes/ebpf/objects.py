@@ -10,7 +10,7 @@ SOURCES: Final = HERE / "bpf"
 OBJECTS: Final = HERE / "objects"
 NEEDED: Final = ("control", "tc", "xdp", "bare")
 PROGRAMS: Final = (*NEEDED, "filters")
-"""Kernels before Linux 6.4 refuse ``filters``, and the plane does without it."""
+"""Kernels before Linux 6.4 reject ``filters``; the data plane then runs without it."""
 
 
 def object_file(program: str) -> Path:

@@ -1,6 +1,6 @@
-"""The BPF file system: a program, map or link that has a file there outlives the process that made it.
+"""The BPF file system: a program, map or link that is pinned there persists after its process exits.
 
-Each instance has a folder: ``maps``, ``links``, and ``programs-…`` with the fingerprint of their build.
+Each instance has a directory that contains ``maps``, ``links`` and ``programs-FINGERPRINT``.
 """
 
 from __future__ import annotations
@@ -15,25 +15,25 @@ from relevo.host import libc
 
 ROOT: Final = Path("/sys/fs/bpf")
 BPF_FS_MAGIC: Final = 0xCAFE4A11
-"""By which statfs(2) tells such a file system from a folder of that name."""
+"""The file system type that statfs(2) returns for a BPF file system."""
 
 
 def ensure_bpf_fs(root: Path = ROOT) -> None:
-    """Mount a BPF file system at ``root`` unless there is one; ``PlaneError`` when that fails."""
+    """Mount a BPF file system at ``root`` unless one is mounted; ``PlaneError`` on failure."""
     try:
         if libc.file_system_type(str(root)) == BPF_FS_MAGIC:
             return
         root.mkdir(exist_ok=True)
         libc.mount("bpf", str(root), "bpf")
     except OSError as error:
-        hint = "mount -t bpf bpf /sys/fs/bpf, as root"
-        raise PlaneError(f"{root} is not a BPF file system: {error.strerror}", hint=hint) from error
+        hint = "run 'mount -t bpf bpf /sys/fs/bpf' as root"
+        raise PlaneError(f"cannot mount a BPF file system at {root}: {error.strerror}", hint=hint) from error
 
 
 def give_pins(path: Path, uid: int, gid: int) -> None:
-    """Make an instance's folder, and the one that it is in, those of a user; ``OSError`` if the system refuses.
+    """Change the owner of an instance's directory tree and of its parent directory; ``OSError`` on failure.
 
-    The balancer becomes that user when the programs are loaded, and pins links of new interfaces later.
+    The balancer process switches to that user after loading the programs, and must still pin links for new interfaces.
     """
     os.chown(path.parent, uid, gid)
     os.chown(path, uid, gid)
@@ -43,7 +43,7 @@ def give_pins(path: Path, uid: int, gid: int) -> None:
 
 
 def remove_pins(path: Path) -> None:
-    """Remove a folder of pins with what is in it, as far as the system allows."""
+    """Remove a directory of pins recursively, ignoring errors."""
     for folder, _, files in os.walk(path, topdown=False):
         with contextlib.suppress(OSError):
             for name in files:

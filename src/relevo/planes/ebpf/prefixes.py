@@ -26,20 +26,20 @@ def key_of(prefix: bytes) -> bytes:
 def canonical(key: bytes) -> bytes:
     """Return a key with its host bits cleared; a map ignores them."""
     length, address = KEY.unpack(key)
-    if length == ADDRESS_BITS:  # most of a long list
+    if length == ADDRESS_BITS:  # the common case in long lists
         return key
     host_bits = ADDRESS_BITS - length
     return KEY.pack(length, (int.from_bytes(address, "big") >> host_bits << host_bits).to_bytes(16, "big"))
 
 
 def parse_keys(prefixes: Iterable[str]) -> list[bytes]:
-    """Return the canonical keys of what an administrator has typed; ``PlaneError`` if a prefix is invalid."""
+    """Return the canonical keys of prefixes entered by the user; ``PlaneError`` if one is invalid."""
     keys = []
     for prefix in prefixes:
         try:
             keys.append(canonical(key_of(prefix.encode())))
         except (ValueError, OSError):
-            raise PlaneError(f"'{prefix}' is no address or prefix", hint="such as 192.0.2.0/24") from None
+            raise PlaneError(f"invalid address or prefix '{prefix}'", hint="use a form such as 192.0.2.0/24") from None
     return keys
 
 

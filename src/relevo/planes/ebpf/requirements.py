@@ -1,7 +1,7 @@
-"""What the plane can do, and what it needs of this system.
+"""The capabilities of the eBPF data plane, and its system requirements.
 
-Every ``relevo check`` asks for both, and would take half as long again if it loaded the whole plane for that. So this file
-imports what it tries, and no more.
+Every ``relevo check`` needs both, and would take 50 % longer if it imported the whole data plane. This module therefore imports
+only the modules that its checks use.
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ SYSCTL_FLAGS: Final = {
     "expire_quiescent_template": "EXPIRE_QUIESCENT",
     "sync_persist_mode": "SYNC_TEMPLATES_ONLY",
 }
-"""Sysctls that are flags of the programs, by the names of ``SettingFlag``. They are off unless configured, whatever IPVS's
-default is (without ``expire_nodest_conn``, orphans are reset).
+"""The sysctls that map to flags of the programs, with their names in ``SettingFlag``. They are off unless configured, regardless
+of IPVS's default (without ``expire_nodest_conn``, connections to a removed server are reset).
 """
 SYNC_SYSCTLS: Final = ("sync_ports", "sync_refresh_period", "sync_retries", "sync_threshold")
-"""Sysctls with numbers, all of synchronisation."""
-NEEDS: Final = "it needs CAP_BPF, CAP_PERFMON and CAP_NET_ADMIN"
+"""The numeric sysctls, all of which control connection sync."""
+NEEDS: Final = "CAP_BPF, CAP_PERFMON and CAP_NET_ADMIN are required"
 OLDEST_FILTERS: Final = (6, 4)
-"""The first Linux that runs programs at netfilter's hooks."""
+"""The first Linux version that supports eBPF programs at netfilter hooks."""
 
 
 def capabilities_of_ebpf() -> Capabilities:
@@ -60,13 +60,13 @@ def capabilities_of_ebpf() -> Capabilities:
 
 @cache
 def unavailable_reason() -> str:
-    """Return why this system cannot run the plane, or an empty string.
+    """Return why this system cannot run the data plane, or an empty string.
 
-    It tries what fails in practice: permission, the ring buffer (Linux 5.8), libbpf, the BPF file system, the objects. Loading
-    the programs would be certain, but takes a second.
+    This checks the causes that occur in practice: permissions, ring buffer support (Linux 5.8), libbpf, the BPF file system and
+    the object files. Loading the programs would be conclusive, but takes a second.
     """
     try:
-        if not privileges.may_load_programs():  # asked first: some kernels allow anybody a ring buffer, and no program
+        if not privileges.may_load_programs():  # first: some kernels let any user create a ring buffer, but no program
             return NEEDS
         library()
         require_programs()
@@ -80,7 +80,7 @@ def unavailable_reason() -> str:
 
 
 def why_unfiltered() -> str:
-    """Return why no program can be behind the host's filters on this kernel, or an empty string. Only loading it is certain."""
+    """Return why this kernel cannot run the netfilter program, or an empty string. Only loading it is conclusive."""
     if kernel_version() < OLDEST_FILTERS:
-        return f"the kernel's netfilter takes no eBPF programs before Linux {'.'.join(map(str, OLDEST_FILTERS))}"
-    return "" if Path("/sys/kernel/btf/vmlinux").exists() else "this kernel has no type information (CONFIG_DEBUG_INFO_BTF)"
+        return f"netfilter does not support eBPF programs before Linux {'.'.join(map(str, OLDEST_FILTERS))}"
+    return "" if Path("/sys/kernel/btf/vmlinux").exists() else "this kernel has no BTF type information (CONFIG_DEBUG_INFO_BTF)"

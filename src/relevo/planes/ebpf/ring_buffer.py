@@ -1,13 +1,13 @@
-"""A BPF ring buffer (Linux 5.8), into which the programs write: entries for the other directors, or packets to send on.
+"""Reads a BPF ring buffer (Linux 5.8), into which the programs write sync entries or packets to reinject.
 
-The kernel offers it as memory:
+The kernel exposes the ring as memory:
 
-    page 0     the consumer's position: how far this process has read; the only page that is written here
-    page 1     the producer's position: how far the programs have written
-    page 2 …   the data, mapped twice in a row, so that a record across the end is in one piece
+    page 0     the consumer position: how far this process has read; the only page that this process writes
+    page 1     the producer position: how far the programs have written
+    page 2 …   the data, mapped twice in a row, so that a record that wraps around is contiguous
 
-Both positions count bytes since the ring was made, and never wrap. A record has a header of eight bytes, whose first word is its
-length and the flag ``BUSY``; then its content, padded to a multiple of eight.
+Both positions count bytes since the ring was created, and never wrap. A record has an eight-byte header, whose first word holds
+its length and the flag ``BUSY``. The content follows, padded to a multiple of eight bytes.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ BUSY: Final = 1 << 31
 """The record is still being written."""
 HEADER: Final = 8
 SYNC_ENTRY: Final = 72
-"""Bytes of the longest entry of IPVS's protocol (``wire.ipvs_sync``), that of IPv6."""
+"""Size of the largest entry of the IPVS sync protocol (``wire.ipvs_sync``), an IPv6 entry."""
 WINDOW: Final = 64 << 10
-"""Bytes of the data that are mapped at a time, whole pages. Each counts as memory of the process, also if nobody reads it."""
+"""Bytes of data that are mapped at a time, in whole pages. Mapped pages add to memory usage even if they are never read."""
 _WORD: Final = Struct("<I")
 
 
 class Ring:
-    """A ring with a single reader, and records of at most ``longest`` bytes. The programs count those that find no room."""
+    """A ring with a single reader, and records of at most ``longest`` bytes. The programs count records that do not fit."""
 
     def __init__(self, ring: Map, longest: int = SYNC_ENTRY) -> None:
         self._size, self._longest = ring.max_entries, HEADER + longest
@@ -39,8 +39,8 @@ class Ring:
         self._consumed = memoryview(self._consumer_page).cast("Q")
         self._produced = memoryview(self._producer_page).cast("Q")
         self._window_size = min(WINDOW, self._size)
-        self._window_start = -1  # the place in the data at which ``_data`` begins; -1 before the first read
-        self._data = self._producer_page  # a stand-in until then
+        self._window_start = -1  # the offset at which ``_data`` begins; -1 before the first read
+        self._data = self._producer_page  # a placeholder until then
 
     @property
     def room(self) -> int:
@@ -54,15 +54,15 @@ class Ring:
         while position != produced and len(records) < limit:
             data, begin = self._data_at(position % self._size)
             (length,) = _WORD.unpack_from(data, begin)
-            if length & BUSY:  # later ones may be there, but records are read in order
+            if length & BUSY:  # later records may be complete, but records are read in order
                 break
             records.append(data[begin + HEADER : begin + HEADER + length])
             position += (HEADER + length + 7) & ~7
-        self._consumed[0] = position  # not before all are copied: now the programs may write over them
+        self._consumed[0] = position  # only after copying, because the programs may now overwrite the records
         return records
 
     def _data_at(self, place: int) -> tuple[mmap.mmap, int]:
-        """Return memory that has the whole record at this place of the data, and where it begins there."""
+        """Return a mapping that contains the whole record at this data offset, and the record's offset in that mapping."""
         begin = place % self._window_size
         if place - begin != self._window_start:
             if self._window_start >= 0:
@@ -80,7 +80,7 @@ class Ring:
 
     def close(self) -> None:
         """Unmap the ring."""
-        self._consumed.release()  # a memory with views of it cannot be closed
+        self._consumed.release()  # an mmap cannot be closed while views of it exist
         self._produced.release()
         for memory in (self._consumer_page, self._producer_page, self._data):
             memory.close()

@@ -1,12 +1,12 @@
-"""What the schedulers read: the list of each service's servers and, for some schedulers, a hash table (``bpf/schedule.h``).
+"""Writes the schedulers' input: each service's server list and, for some schedulers, a hash table (``bpf/schedule.h``).
 
-Both are ranges of the array ``server_lists``, and a word of the service names each range by its first entry and its length:
+Both are ranges of the array ``server_lists``. One word in the service holds the first index and the length of each range:
 
     services      server_list = 5 << 32 | 3
     server_lists  … 17 4 9 …                    entries 5, 6 and 7: the indices of servers, the newest first
 
-A program may read a range at any moment, so that its entries never change while a service has it. A new list is written to a
-free range, and one store of the word puts it in place of the former one.
+A program may read a range at any time, so its entries never change while a service uses it. A new list is written to a free
+range, and a single store of the word then replaces the previous list.
 """
 
 from __future__ import annotations
@@ -26,15 +26,15 @@ from relevo.schedulers import destination_hash, maglev, source_hash
 from relevo.schedulers.base import fold
 
 FEW_ENTRIES: Final = 4096
-"""Entries that are mapped at first: every mapped page counts as memory of the process, also those that nothing touches."""
+"""Entries that are mapped initially. Every mapped page adds to the process's memory usage, even if it is never accessed."""
 READING_S: Final = 0.01
-"""A program reads a list for some microseconds: after this time nobody has one that was replaced before."""
+"""Grace period after which no program still reads a replaced list. A read takes a few microseconds."""
 ENTRY_BYTES: Final = 8
-"""An array's values are 8 bytes apart, though these have 4."""
+"""Array values are 8 bytes apart, although these are 4 bytes long."""
 
 
 class ServerLists:
-    """The array ``server_lists``. ``maglev_size`` is the number of slots of a table of ``mh``."""
+    """The array ``server_lists``. ``maglev_size`` is the number of slots in an ``mh`` table."""
 
     def __init__(self, array: Map, maglev_size: int) -> None:
         self._array = array
@@ -43,7 +43,7 @@ class ServerLists:
         self._allocator = Allocator(array.max_entries)
 
     def adopt(self, service: Service) -> None:
-        """Take over the ranges of a service that a previous daemon left; ``written`` then has its servers."""
+        """Take over the ranges of a service that a previous daemon left, and read its servers into ``written``."""
         for word in (service.value.server_list, service.value.table):
             if word:
                 self._allocator.reserve(*_range(word))
@@ -54,8 +54,8 @@ class ServerLists:
         self._allocator.reclaim()
 
     def publish(self, service: Service) -> None:
-        """Show the programs the present servers of a service. ``MemoryError`` without room."""
-        # ``value`` is the memory that the programs read: each assignment to it takes effect at once, so their order matters.
+        """Publish a service's current servers to the programs. ``MemoryError`` if the array is full."""
+        # ``value`` is shared with the programs. Each assignment takes effect at once, so the order matters.
         value, numbers = service.value, [server.number for server in service.servers]
         if numbers != service.written:
             former, word = value.server_list, self._store(numbers, "server lists")
@@ -67,7 +67,8 @@ class ServerLists:
         scheduler = known_scheduler(service.entry.scheduler)
         if scheduler in TABLED:
             self._publish_table(service, scheduler)
-        value.scheduler = scheduler  # after a new table, and before an old one goes: without its table, it refuses every client
+        # After writing a new table and before freeing an old one: a hash scheduler without a table refuses all clients.
+        value.scheduler = scheduler
         if scheduler not in TABLED:
             self._free(value.table)
             value.table = 0
@@ -76,10 +77,10 @@ class ServerLists:
     def _publish_table(self, service: Service, scheduler: SchedulerNumber) -> None:
         former, numbers = service.value.table, self._hash_table(service.servers, scheduler)
         if former and numbers == self._read(former):
-            return  # as after most changes of a weight to 0: mh keeps the slots of such a server
+            return  # typical after a weight changes to 0, because mh keeps that server's slots
         try:
             service.value.table = self._store(numbers, "hash tables")
-        except MemoryError:  # not beside the former one: in its place, though new clients are refused for ``READING_S``
+        except MemoryError:  # both tables do not fit: free the old one first, which refuses new clients for ``READING_S``
             service.value.table = 0
             self._free(former)
             service.value.table = self._store(numbers, "hash tables")
@@ -87,14 +88,14 @@ class ServerLists:
             self._free(former)
 
     def drop(self, service: Service) -> None:
-        """Leave a service without servers, and free its ranges."""
+        """Clear a service's server list and hash table, and free their ranges."""
         for word in (service.value.server_list, service.value.table):
             self._free(word)
         service.value.server_list = service.value.table = 0
         service.written = []
 
     def _hash_table(self, servers: Sequence[Server], scheduler: SchedulerNumber) -> list[int]:
-        """Return the servers' indices by hash value; 0 is no server."""
+        """Return the server indices by hash value; 0 means no server."""
         numbers = [server.number for server in servers]
         match scheduler:
             case SchedulerNumber.SH:
@@ -111,16 +112,16 @@ class ServerLists:
     # -- memory ------------------------------------------------------------------------------------------------
 
     def _store(self, numbers: Sequence[int], what: str) -> int:
-        """Write servers' indices to a free range; return the word that names it. ``MemoryError`` without room for ``what``."""
+        """Write server indices to a free range; return the word that describes it. ``MemoryError`` if ``what`` does not fit."""
         if not numbers:
             return 0
         first = self._allocator.allocate(len(numbers))
-        if first is None:  # each table that this call has replaced still has its former range
+        if first is None:  # the ranges of tables that this update has replaced are not reclaimed yet
             time.sleep(READING_S)
             self._allocator.reclaim()
             first = self._allocator.allocate(len(numbers))
         if first is None:
-            raise MemoryError(f"no room for {what}")
+            raise MemoryError(f"the eBPF maps have no space left for {what}")
         end = first + len(numbers)
         entries = b"".join(number.to_bytes(ENTRY_BYTES, "little") for number in numbers)
         self._mapped_to(end)[first * ENTRY_BYTES : end * ENTRY_BYTES] = entries
@@ -142,7 +143,7 @@ class ServerLists:
 
 
 def _range(word: int) -> tuple[int, int]:
-    """Return the first entry and the length of the range that a word names."""
+    """Return the first index and the length of the range that a word describes."""
     return word >> 32, word & 0xFFFFFFFF
 
 
@@ -155,10 +156,10 @@ def _moved(former: Sequence[int], cursor: int, numbers: Sequence[int]) -> int:
 
 
 def restart_wrr(service: Service) -> None:
-    """Have wrr begin at the head of the list again, as the kernel's does after each change of a server.
+    """Restart wrr at the head of the list, as IPVS does after each change to a server.
 
-    These are the steps of ``ip_vs_wrr_dest_changed``, on which the sequence of picks depends: the threshold stays where it is
-    if some weight still reaches it.
+    This follows ``ip_vs_wrr_dest_changed``, which determines the sequence of picks: the threshold is kept if some weight still
+    reaches it.
     """
     weights = [server.entry.weight for server in service.servers if server.entry.weight]
     value = service.value

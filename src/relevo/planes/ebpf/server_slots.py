@@ -1,15 +1,15 @@
-"""Allocates the slots of the eBPF array ``servers``. A generation number tells apart the servers that have had one slot.
+"""Allocates the slots of the eBPF array ``servers``. A generation number distinguishes successive users of one slot.
 
-A connection names its server by slot and generation. For each packet the programs compare that generation with the slot's; if
-they differ, the server was removed. So changing one number ends all connections of a server, however many there are:
+A connection refers to its server by slot and generation. For each packet, the programs compare that generation with the slot's.
+If they differ, the server was removed. Changing one number therefore ends all connections of a server, however many there are:
 
-    generation   owner of the slot           connections that were made in generation 2
+    generation   owner of the slot           connections that were created in generation 2
     2            server A                    continue
-    3            none: A was removed         are orphans; their ends are still counted in this slot
-    2            A, which has returned       continue
-    4            B, if it came instead       are orphans for good
+    3            none: A was removed         are orphaned; this slot's counters are still updated when they end
+    2            A, added again              continue
+    4            B, added instead            are orphaned permanently
 
-A free slot is reused as late as possible, so that a server whose check fails for a moment gets its own slot back.
+A free slot is reused as late as possible, so that a server whose health check fails briefly gets its own slot back.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ class ServerSlots:
         """Take over the array of a previous daemon, in which the slots in ``used`` are occupied."""
         self._free = Numbers(FIRST, self.capacity, used)
         for number, copy in self._values.copies():
-            if copy.is_spared:  # nobody knows any more whose connections these are, and nobody would end them
+            if copy.is_spared:  # the new daemon cannot identify a retained server, so it would never end its connections
                 self._values[number].generation += 1
                 self._values[number].is_spared = False
 
@@ -70,7 +70,7 @@ class ServerSlots:
         return self._take_another()
 
     def _take_again(self, number: int) -> ServerValue:
-        """Give a returning server its old slot and generation. Its connections continue, unless a packet came meanwhile."""
+        """Give a returning server its old slot and generation. Connections that had no packet in the meantime continue."""
         self._free.take_again(number)
         del self._slot_of[self._last_in.pop(number)]
         value = self._values[number]
@@ -92,7 +92,7 @@ class ServerSlots:
         return number, value
 
     def give_back(self, key: ServiceKey, server: Server) -> None:
-        """Free a server's slot. Its connections are orphans from now on."""
+        """Free a server's slot, which orphans its connections."""
         server.value.generation += 1
         server.value.weight = server.value.is_spared = 0
         self._free.give(server.number)
@@ -104,11 +104,11 @@ class ServerSlots:
     def _release_ports(self, number: int, value: ServerValue) -> None:
         """Free the FULLNAT ports that connections to the slot's previous server have reserved.
 
-        The programs could not do it: they find a connection's port by the address in its slot, which is about to change.
+        The programs cannot do this later, because they find a port by the server address in the slot, which is about to change.
         """
         translations, buckets = self._maps["translations"], self._maps["buckets"]
         remote = bytes(value.address.bytes)
-        for key in list(translations.keys()):  # a copy: after a deleted key, the kernel's listing would start over
+        for key in list(translations.keys()):  # a copy, because the kernel restarts the iteration after a deleted key
             place = int.from_bytes(translations.lookup(key) or NOWHERE.to_bytes(4, "little"), "little")
             if key[: len(remote)] != remote or place == NOWHERE:
                 continue

@@ -1,7 +1,7 @@
-"""The addresses by which servers see their clients with FULLNAT, in the array ``snat_addresses``.
+"""The source addresses that FULLNAT uses towards real servers, in the array ``snat_addresses``.
 
-A server's value names its addresses by the first one and their number, so that they are in a row. Servers with the same
-addresses share a row. No row is ever freed: each connection names its address by the place in the array.
+A server refers to its addresses by first index and count, so they must be contiguous. Servers with the same addresses share a
+range. Ranges are never freed, because each connection refers to its address by array index.
 """
 
 from __future__ import annotations
@@ -16,28 +16,28 @@ ADDRESS_BYTES: Final = 16
 
 
 class SnatAddresses:
-    """The array of an instance."""
+    """The array ``snat_addresses`` of an instance."""
 
     def __init__(self, array: Map) -> None:
         self.capacity = array.max_entries
         self._memory = array.mapped()
 
     def place(self, addresses: Sequence[str]) -> int | None:
-        """Return the place of the first of these addresses in a row. They are added if they are new; ``None`` without room."""
+        """Return the first index of a range with these addresses, adding them if necessary; ``None`` if the array is full."""
         row = b"".join(map(packed, addresses))
         memory = bytes(self._memory)
         begin = memory.find(row)
-        while begin % ADDRESS_BYTES and begin >= 0:  # the end of one address and the beginning of the next may look like another
+        while begin % ADDRESS_BYTES and begin >= 0:  # skip matches that straddle two addresses
             begin = memory.find(row, begin + 1)
         if begin >= 0:
             return begin // ADDRESS_BYTES
         used = -(-len(memory.rstrip(b"\0")) // ADDRESS_BYTES)  # the last address may itself end with zeros
-        if used + len(addresses) > self.capacity:  # the memory is whole pages, of which the programs see the array alone
+        if used + len(addresses) > self.capacity:  # the mapping is whole pages, so it may be larger than the array
             return None
         self._memory[used * ADDRESS_BYTES : used * ADDRESS_BYTES + len(row)] = row
         return used
 
     def row(self, first: int, count: int) -> tuple[str, ...]:
-        """Return the addresses in a row."""
+        """Return the addresses in a range."""
         begins = range(first * ADDRESS_BYTES, (first + count) * ADDRESS_BYTES, ADDRESS_BYTES)
         return tuple(address_text(self._memory[begin : begin + ADDRESS_BYTES]) for begin in begins)

@@ -1,11 +1,10 @@
-"""Synchronisation daemon of the eBPF plane: sends this node's connections, and imports those of other directors.
+"""Connection sync daemon of the eBPF data plane: sends this node's connections, and imports those of its peers.
 
     programs → ring → ``Exporter`` → ``SyncPeers`` → socket      as master
     socket → ``SyncPeers`` → ``SyncImport`` → table              as backup
 
-It sends version 1 of IPVS's sync protocol and reads versions 0 and 1, so the other director may use the kernel's IPVS.
-``SyncPeers`` takes part only with ``lvs_sync_key``. Messages are then numbered, acknowledged and authenticated, and all others
-are refused.
+It sends version 1 of the IPVS sync protocol and reads versions 0 and 1, so a peer may use the kernel's IPVS. ``SyncPeers`` is
+used only with ``lvs_sync_key``. Messages are then numbered, acknowledged and authenticated, and all other messages are rejected.
 """
 
 from __future__ import annotations
@@ -34,14 +33,15 @@ from relevo.wire import ipvs_sync, sync_messages
 from relevo.wire.sync_messages import Message
 
 RECEIVE_LIMIT: Final = 32
-"""Datagrams read in one turn of the event loop."""
+"""Datagrams read in one iteration of the event loop."""
 ACK_TIMEOUT_S: Final = 1.0
-"""How long a hand-over waits for the other directors to acknowledge all entries."""
+"""How long a planned failover waits for the peers to acknowledge all entries."""
 ACK_POLL_S: Final = 0.005
 WINDOW_S: Final = 0.05
 WINDOW_MESSAGES: Final = 120
-"""Without a key, the most datagrams read in each ``WINDOW_S``: one and a half times the rate of a hand-over of a million
-connections. A datagram of thirty entries takes 0.3 ms."""
+"""Without a key, the maximum number of datagrams read per ``WINDOW_S``. This is 1.5 times the rate of a planned failover with a
+million connections. A datagram with thirty entries takes 0.3 ms.
+"""
 
 
 def _new_guard() -> FloodGuard:
@@ -85,9 +85,9 @@ class Synchroniser:
         return self._open_problem or self._send_problem or self._sync_problem
 
     def match(self, task: SyncTask) -> str:
-        """Open and close sockets to suit ``task``; return the current problem, or an empty string.
+        """Open and close sockets as ``task`` requires; return the current problem, or an empty string.
 
-        It is called every few seconds, so it also notices an interface that was created anew, on which the old sockets are dead.
+        This is called every few seconds, so it also detects a recreated interface, on which the old sockets no longer work.
         """
         index = interface_index(task.interface)
         if self._open_problem or index != self._interface_index or _socket_settings(task) != _socket_settings(self.task):
@@ -120,7 +120,7 @@ class Synchroniser:
         task = self.task
         if not needed:
             self._close_receivers()
-        elif not self._receivers:  # a kernel may send by several ports (sync_ports)
+        elif not self._receivers:  # IPVS may send on several ports (sync_ports)
             for port in range(task.port, min(task.port + task.ports, 65_536)):
                 receiver = SyncReceiver(task.interface, task.group, port, task.peers)
                 self._receivers.append(receiver)
@@ -180,10 +180,10 @@ class Synchroniser:
             self._send_problem = f"{self.task.interface}: {error.strerror or error}"
 
     async def complete(self) -> int:
-        """Send every connection, half-open ones too, before a hand-over; return how many entries were sent.
+        """Send all connections before a planned failover, including half-open ones; return how many entries were sent.
 
-        With a key, peers that have acknowledged everything get only the connections that they lack. This then waits for their
-        acknowledgements, for ``ACK_TIMEOUT_S`` at most.
+        With a key, peers that have acknowledged everything receive only the connections that were not synced yet. This method
+        then waits up to ``ACK_TIMEOUT_S`` for their acknowledgements.
         """
         peers = self._peers
         if peers is None:
@@ -242,19 +242,19 @@ class Synchroniser:
         return self._perform(peers.receive(sync_states.MessageReceived(message, source), time.monotonic()))
 
     def _limit_senders(self) -> None:
-        """Set or clear the socket filter that the flood guard asks for: each forged message would cost a digest."""
+        """Set or clear the flood guard's socket filter, which saves computing a digest for each forged message."""
         for receiver in self._receivers:
             with contextlib.suppress(OSError):
                 receiver.limit(self._guard.limited_to, SAMPLE)
 
     def table_changed(self, *, added: bool) -> None:
-        """Follow a change of the table, timeouts or sysctls. ``added``: entries that waited for a server may now have it."""
+        """Handle a change to the table, timeouts or sysctls. With ``added``, retry the entries that wait for a server."""
         if added:
             self._import.table_changed(time.monotonic())
         else:
             self._import.forget_targets()
 
-    # -- directors that share a key ----------------------------------------------------------------------------
+    # -- authenticated sync ------------------------------------------------------------------------------------
 
     def _match_peers(self) -> None:
         key = key_of(self.task.key_file) if self.task.key_file else b""  # a reload may have changed it
@@ -270,7 +270,7 @@ class Synchroniser:
             self._schedule_peers(self._peers)
 
     def _drop_peers(self) -> None:
-        """Forget all peers, and cancel the sync that is being sent to them."""
+        """Discard all peer state, and cancel any sync in progress."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -308,14 +308,14 @@ class Synchroniser:
         return messages
 
     async def _run_sync(self, selection: SyncExport) -> None:
-        """Send the table and report ``SyncComplete``. A director that lacks messages afterwards requests a resync itself."""
+        """Send the table and report ``SyncComplete``. A peer that is still missing messages requests a resync itself."""
         peers, done = self._peers, False
         try:
             await self._exporter.send_table(selection)
             done, self._sync_problem = self._exporter.is_on, ""
         except OSError as error:
             self._sync_problem = f"cannot send all connections: {error.strerror or error}"
-        if peers is not None and peers is self._peers:  # otherwise the key has changed, and that machine is gone
+        if peers is not None and peers is self._peers:  # otherwise the key has changed, and the state machine was replaced
             self._sync_task = None
             self._perform(peers.receive(sync_states.SyncComplete(done), time.monotonic()))
 

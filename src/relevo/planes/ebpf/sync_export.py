@@ -1,6 +1,6 @@
-"""Sends the entries that the programs write to the sync ring: as packets come, or all of the table for a director that lacks it.
+"""Sends the entries that the programs write to the sync ring, either as packets arrive or for a full sync of the table.
 
-The programs decide which connection is due (``bpf/sync_export.h``). Here entries only become messages, and wait for their turn.
+The programs decide when a connection is synced (``bpf/sync_export.h``). This module only batches entries and paces messages.
 """
 
 from __future__ import annotations
@@ -16,16 +16,16 @@ from relevo.planes.ebpf.ring_buffer import Ring
 from relevo.planes.threads import in_thread
 
 BATCH_S: Final = 0.02
-"""Entries wait so long to be sent together. A crash loses those younger than this."""
+"""How long entries are collected for one batch. A crash loses the entries that are younger than this."""
 READ_LIMIT: Final = 2048
-"""Entries put into messages at once, which keeps the event loop busy for some milliseconds."""
+"""Entries processed at a time. This many block the event loop for a few milliseconds."""
 BURST_MESSAGES: Final = 16
 BURST_PAUSE_S: Final = 0.01
-"""The whole table is sent in bursts: a receiver's socket buffer may have room for hardly a hundred messages."""
+"""A full sync is sent in bursts, because a receiver's socket buffer may hold barely a hundred messages."""
 
 
 class Exporter:
-    """Empties the ring of an instance while it is on. ``assemble`` makes messages of entries, ``send`` sends one."""
+    """Drains an instance's sync ring while enabled. ``assemble`` packs entries into messages, and ``send`` sends a message."""
 
     def __init__(
         self, instance: Instance, assemble: Callable[[Sequence[bytes]], list[bytes]], send: Callable[[bytes], None]
@@ -43,11 +43,11 @@ class Exporter:
         """Start or stop the programs writing entries to the ring."""
         if on and not self.is_on:
             if not self._left_over:
-                self._ring.skip()  # entries from before it was switched off: their connections may have ended since
+                self._ring.skip()  # discard old entries, whose connections may have ended while export was off
             self._instance.set_flag(SettingFlag.SYNC, on=True)
             self._watch()
         elif not on and (self.is_on or self._left_over):
-            self._instance.set_flag(SettingFlag.SYNC, on=False)  # first: then the ring has an end
+            self._instance.set_flag(SettingFlag.SYNC, on=False)  # clear the flag first, so that the loop terminates
             while self._send_some():
                 pass
             self._unwatch()
@@ -58,7 +58,7 @@ class Exporter:
         self.switch(on=False)
         self._ring.close()
 
-    # -- as packets come ---------------------------------------------------------------------------------------
+    # -- incremental sync --------------------------------------------------------------------------------------
 
     def _watch(self) -> None:
         asyncio.get_running_loop().add_reader(self._ring.descriptor, self._wait_for_more)
@@ -70,7 +70,7 @@ class Exporter:
         asyncio.get_running_loop().remove_reader(self._ring.descriptor)
 
     def _wait_for_more(self) -> None:
-        """The ring has entries: read it after ``BATCH_S``, when there are enough for a message."""
+        """Schedule a read after ``BATCH_S``, so that enough entries for a message can accumulate."""
         self._unwatch()
         self._timer = asyncio.get_running_loop().call_later(BATCH_S, self._export)
 
@@ -93,10 +93,10 @@ class Exporter:
         self.entries_sent += len(entries)
         return self._assemble(entries)
 
-    # -- the whole table ---------------------------------------------------------------------------------------
+    # -- full sync ---------------------------------------------------------------------------------------------
 
     async def send_table(self, which: SyncExport) -> int:
-        """Send the entries of the table that ``which`` selects; return how many were sent, with those of packets meanwhile."""
+        """Send the table entries that ``which`` selects; return how many were sent, including concurrent incremental updates."""
         async with self._whole_table:
             if not self.is_on:
                 return 0
@@ -106,7 +106,7 @@ class Exporter:
                 await self._send_in_bursts()
                 bucket: int | None = 0
                 while bucket is not None and self.is_on:
-                    # Half of the ring is left to packets, whose entries would else be lost.
+                    # Leave half of the ring for incremental updates, which would otherwise be lost.
                     bucket = await in_thread(self._instance.export_connections, bucket, self._ring.room // 2, which)
                     await self._send_in_bursts()
             finally:

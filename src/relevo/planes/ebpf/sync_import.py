@@ -1,11 +1,11 @@
-"""Inserts the connections that other directors have sent into the eBPF plane's connection table.
+"""Inserts the connections received from peers into the eBPF connection table.
 
-    sync entry ─▶ Target: its service and server in this table ─▶ struct connection ─▶ inserted, 32 at a time (``requests.py``)
-                  no such server ─▶ it waits until the server is added, or its timeout ends
+    sync entry ─▶ Target: its service and server in this table ─▶ struct connection ─▶ inserted, 32 at a time
+                  no such server ─▶ it waits until the server is added, or its timeout expires
 
-A sync entry names its service and server by address, while the table uses numbers. A hand-over brings a million entries at once,
-most of which differ only in their client. So the look-up and the rest of the struct are cached as a ``Target``. Entries may be
-forged, so both the cache and the waiting list have limits.
+A sync entry identifies its service and server by address, while the table uses indices. A planned failover delivers a million
+entries at once, most of which differ only in their client. The lookup result and the rest of the struct are therefore cached as a
+``Target``. Entries may be forged, so both the cache and the waiting list are bounded.
 """
 
 from __future__ import annotations
@@ -38,9 +38,9 @@ from relevo.wire import ipvs_sync
 from relevo.wire.ipvs_sync import Entry
 
 MAX_WAITING: Final = 65_536
-"""The most entries that wait for their server, which may be down on this node only, or not configured yet."""
+"""Maximum number of entries that wait for their server, which may be down on this node only, or not configured yet."""
 MAX_TARGETS: Final = 65_536
-"""The most cached targets. Entries with ever new addresses must not exhaust the memory."""
+"""Maximum number of cached targets, so that entries with constantly changing addresses cannot exhaust memory."""
 TEMPLATE_S: Final = 180
 """The timeout of a persistence template that carries none, as in version 0 of the protocol. IPVS uses the same."""
 
@@ -48,7 +48,7 @@ TEMPLATE_S: Final = 180
 NO_SERVER: Final = "no_server"
 NO_ROOM: Final = "no_room"
 UNSUITABLE: Final = "unsuitable"
-"""This plane cannot continue such a connection: SCTP, a persistence engine, or a server that is FULLNAT here."""
+"""This data plane cannot continue the connection: it uses SCTP, a persistence engine, or a server that is FULLNAT here."""
 SUPERSEDED: Final = "superseded"
 """The table has the connection with another server, and the received one is inactive (IPVS's rule)."""
 
@@ -62,7 +62,7 @@ class Target(msgspec.Struct):
 
     server: Server
     generation: int
-    """The server's generation at the look-up. It changes when the server is removed."""
+    """The server's generation at the lookup. It changes when the server is removed."""
     virtual: bytes
     tail: bytes
     """The bytes of the struct from the virtual port on."""
@@ -121,7 +121,7 @@ class SyncImport(msgspec.Struct):
                 self.inserted += 1
 
     def table_changed(self, now: float) -> None:
-        """Insert the waiting entries whose server has been added, with the rest of their time-out."""
+        """Insert the waiting entries whose server has been added, with their remaining timeout."""
         self.forget_targets()
         self.waiting(now)
         # Thousands may wait for a server that is never added: look up only the entries whose address is in some service.
@@ -150,7 +150,7 @@ class SyncImport(msgspec.Struct):
             del self._waiting[next(iter(self._waiting))]
         self._waiting[key] = entry, now
 
-    # -- look-up ----------------------------------------------------------------------------------------------
+    # -- lookup -----------------------------------------------------------------------------------------------
 
     def _target(self, entry: Entry) -> Target | None:
         """Return the cached target of an entry, or look it up."""
@@ -196,7 +196,7 @@ class SyncImport(msgspec.Struct):
                 flags |= ConnectionFlag.ACTIVE
             state = entry.state if entry.protocol == ipvs_sync.TCP else TcpState.UDP
             seconds, longest = entry.seconds, settings.timeout[state]
-        # Cap the timeout at that of a local connection, or a forged entry would stay for as long as it claims.
+        # Cap the timeout at that of a local connection, so that a forged entry cannot stay indefinitely.
         jiffies = min(jiffies_of(seconds, settings.hz) or longest, longest)
         virtual = entry.virtual
         if entry.is_template and not entry.protocol:  # a firewall-mark template has the mark in place of the address

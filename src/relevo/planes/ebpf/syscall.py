@@ -1,8 +1,9 @@
-"""The bpf(2) system call, for what the plane does without libbpf: pins, maps, test runs and links.
+"""The bpf(2) system call, for the operations that do not use libbpf: pins, maps, test runs and links.
 
 A command takes its arguments in one member of ``union bpf_attr``, and the kernel writes its results into the same fields. Each
-member is declared here above the functions that use it, with the names of ``linux/bpf.h``. It may end early: the kernel takes the
-remaining fields for 0. Pointers are plain numbers, so the caller must keep their buffers alive during the call.
+member is declared here above the functions that use it, with the names from ``linux/bpf.h``. A declaration may be truncated,
+because the kernel treats the remaining fields as 0. Pointers are plain integers, so the caller must keep their buffers alive
+during the call.
 """
 
 from __future__ import annotations
@@ -35,9 +36,9 @@ from typing import Final, NamedTuple
 from relevo.errors import PlaneError
 
 _SYSCALL_NUMBERS: Final = {"x86_64": 321, "aarch64": 280, "riscv64": 280, "ppc64le": 361}
-"""For the processors that have the byte order of our programs."""
+"""Only for little-endian architectures, which have the byte order of the compiled programs."""
 _NO_SYSCALL: Final = -1
-"""For all others: the kernel answers ENOSYS, as one without BPF does."""
+"""Used on all other architectures. The kernel returns ENOSYS, as a kernel without BPF does."""
 _MACHINE: Final = os.uname().machine
 _libc = CDLL(None, use_errno=True)
 
@@ -79,7 +80,9 @@ def bpf(command: int, attr: Structure, operation: str) -> int:
 def as_plane_error(operation: str, error: OSError) -> PlaneError:
     """Return ``error`` as a ``PlaneError``, with a hint if a capability is missing."""
     if error.errno in (errno.EPERM, errno.EACCES):
-        return PlaneError(f"{operation}: {error.strerror}", hint="the ebpf plane needs CAP_BPF and CAP_NET_ADMIN (root has them)")
+        return PlaneError(
+            f"{operation}: {error.strerror}", hint="the ebpf data plane requires CAP_BPF and CAP_NET_ADMIN, or root"
+        )
     return PlaneError(f"{operation}: {error.strerror or error}")
 
 
@@ -89,10 +92,10 @@ class _MapCreateAttr(Structure):
 
 def try_ring_buffer() -> None:
     """Create a ring buffer and close it; ``OSError`` without permission for BPF, or on kernels before 5.8."""
-    os.close(bpf(Command.MAP_CREATE, _MapCreateAttr(map_type=_RING_BUFFER, max_entries=mmap.PAGESIZE), "map of a ring buffer"))
+    os.close(bpf(Command.MAP_CREATE, _MapCreateAttr(map_type=_RING_BUFFER, max_entries=mmap.PAGESIZE), "create ring buffer"))
 
 
-# -- objects: maps, programs and links alike ---------------------------------------------------------------------------
+# -- operations common to maps, programs and links ---------------------------------------------------------------------
 
 
 class _PinAttr(Structure):
@@ -100,13 +103,13 @@ class _PinAttr(Structure):
 
 
 def pin(descriptor: int, path: str) -> None:
-    """Pin an object at ``path`` in a BPF file system, so that it outlives this process."""
+    """Pin an object at ``path`` in a BPF file system, so that it persists after this process exits."""
     name = create_string_buffer(os.fsencode(path))
     bpf(Command.OBJ_PIN, _PinAttr(pathname=addressof(name), bpf_fd=descriptor), f"pin {path}")
 
 
 def pin_in_place(descriptor: int, path: str) -> None:
-    """Pin an object in place of a former one, and close it."""
+    """Pin an object, replacing any existing pin, and close its descriptor."""
     try:
         Path(path).unlink(missing_ok=True)
         pin(descriptor, path)
@@ -122,7 +125,7 @@ def get(path: str) -> int:
 
 @contextlib.contextmanager
 def opened(path: Path) -> Iterator[int]:
-    """Open a pinned object for the length of the context."""
+    """Open a pinned object for the duration of the context."""
     descriptor = get(str(path))
     try:
         yield descriptor
@@ -142,7 +145,7 @@ def read_info(descriptor: int, info: Structure, operation: str) -> None:
 # -- maps: the memory that this process shares with the eBPF programs ----------------------------------------------------
 
 PER_CPU_TYPES: Final = frozenset((5, 6, 10))
-"""BPF_MAP_TYPE_PERCPU_HASH, PERCPU_ARRAY and LRU_PERCPU_HASH: a look-up returns one value for every possible CPU."""
+"""BPF_MAP_TYPE_PERCPU_HASH, PERCPU_ARRAY and LRU_PERCPU_HASH: a lookup returns one value for every possible CPU."""
 
 
 class _MapInfo(Structure):
@@ -155,8 +158,8 @@ class _ElementAttr(Structure):
 
 class _BatchAttr(Structure):
     _fields_ = [
-        ("in_batch", c_uint64),  # points to where a listing goes on; 0 is its beginning
-        ("out_batch", c_uint64),  # the kernel notes there where it has stopped
+        ("in_batch", c_uint64),  # points to the position at which to continue; 0 starts from the beginning
+        ("out_batch", c_uint64),  # the kernel stores the position at which it stopped
         ("keys", c_uint64),
         ("values", c_uint64),
         ("count", c_uint32),
@@ -165,13 +168,13 @@ class _BatchAttr(Structure):
 
 
 class Map:
-    """A map by descriptor, which it owns. Thread-safe. There are three ways to its entries:
+    """A BPF map, which owns its descriptor. Thread-safe. Its entries can be accessed in three ways:
 
-        lookup, update, delete, keys                one entry in each system call
-        batches, chunks, update_many, delete_many   many entries in each; not for per-CPU maps
+        lookup, update, delete, keys                one entry per system call
+        batches, chunks, update_many, delete_many   many entries per system call; not for per-CPU maps
         mapped                                      an array as memory, without system calls
 
-    Keys and values are bytes; ``layout.py`` has their structures. Many keys or values are passed as one string, end to end.
+    Keys and values are bytes; ``layout.py`` defines their structures. Multiple keys or values are passed concatenated.
     """
 
     def __init__(self, descriptor: int) -> None:
@@ -183,7 +186,7 @@ class Map:
         self.max_entries: int = info.max_entries
         self._cpus = _possible_cpus() if info.type in PER_CPU_TYPES else 1
         self._stride = _padded(self.value_size) if info.type in PER_CPU_TYPES else self.value_size
-        # The buffers for one entry are made once, because counters are looked up by the thousand. The lock guards them.
+        # The single-entry buffers are allocated once, because thousands of counters are looked up. The lock protects them.
         self._lock = threading.Lock()
         self._key = create_string_buffer(self.key_size or 1)  # a ring buffer has neither keys nor values
         self._value = create_string_buffer(self._stride * self._cpus)
@@ -198,11 +201,11 @@ class Map:
         os.close(self.descriptor)
 
     def lookup(self, key: bytes) -> bytes | None:
-        """Return the value at ``key``, or ``None``. A per-CPU value is the values of all CPUs, end to end."""
+        """Return the value at ``key``, or ``None``. For a per-CPU map, the values of all CPUs are concatenated."""
         with self._lock:
             self._key.raw = key.ljust(len(self._key), b"\0")
             try:
-                bpf(Command.MAP_LOOKUP_ELEM, self._element, "look-up")
+                bpf(Command.MAP_LOOKUP_ELEM, self._element, "map lookup")
             except FileNotFoundError:
                 return None
             return self._value.raw
@@ -213,29 +216,29 @@ class Map:
         return [values[begin : begin + self.value_size] for begin in range(0, len(values), self._stride)]
 
     def update(self, key: bytes, value: bytes) -> None:
-        """Set the value at ``key``; of a per-CPU map, every CPU's."""
+        """Set the value at ``key``. In a per-CPU map, set it for every CPU."""
         with self._lock:
             self._key.raw = key.ljust(len(self._key), b"\0")
             self._value.raw = value.ljust(self._stride, b"\0") * self._cpus
-            bpf(Command.MAP_UPDATE_ELEM, self._element, "update")
+            bpf(Command.MAP_UPDATE_ELEM, self._element, "map update")
 
     def delete(self, key: bytes) -> bool:
         """Remove ``key``; False when it was not there."""
         with self._lock:
             self._key.raw = key.ljust(len(self._key), b"\0")
             try:
-                bpf(Command.MAP_DELETE_ELEM, _ElementAttr(map_fd=self.descriptor, key=addressof(self._key)), "delete")
+                bpf(Command.MAP_DELETE_ELEM, _ElementAttr(map_fd=self.descriptor, key=addressof(self._key)), "map delete")
             except FileNotFoundError:
                 return False
             return True
 
     def keys(self) -> Iterator[bytes]:
-        """Yield the keys of a hash map. Do not delete meanwhile: after a key that is gone, the kernel starts over."""
+        """Yield the keys of a hash map. Do not delete during the iteration: the kernel restarts it after a deleted key."""
         key, next_key = create_string_buffer(self.key_size), create_string_buffer(self.key_size)
-        attr = _ElementAttr(map_fd=self.descriptor, value=addressof(next_key))  # without a key, the first one is next
-        with contextlib.suppress(FileNotFoundError):  # there is no next one
+        attr = _ElementAttr(map_fd=self.descriptor, value=addressof(next_key))  # a null key requests the first key
+        with contextlib.suppress(FileNotFoundError):  # the end of the map
             while True:
-                bpf(Command.MAP_GET_NEXT_KEY, attr, "next key")
+                bpf(Command.MAP_GET_NEXT_KEY, attr, "map next key")
                 yield next_key.raw
                 key.raw, attr.key = next_key.raw, addressof(key)
 
@@ -252,15 +255,15 @@ class Map:
             yield first, memoryview(values)[: count * self.value_size]
 
     def _read_into(self, keys: Array[c_char], values: Array[c_char], entries: int) -> Iterator[int]:
-        """Fill the buffers with one batch after the other; yield how many entries each has."""
+        """Fill the buffers with successive batches; yield the number of entries in each."""
         position = create_string_buffer(max(8, self.key_size))  # opaque: the number of a bucket, or a key
         attr = _BatchAttr(map_fd=self.descriptor, out_batch=addressof(position), keys=addressof(keys), values=addressof(values))
         is_last = False
         while not is_last:
             attr.count = entries
             try:
-                bpf(Command.MAP_LOOKUP_BATCH, attr, "batch look-up")
-            except FileNotFoundError:  # it comes with the last entries
+                bpf(Command.MAP_LOOKUP_BATCH, attr, "map batch lookup")
+            except FileNotFoundError:  # ENOENT is returned together with the last entries
                 is_last = True
             yield attr.count
             attr.in_batch = attr.out_batch
@@ -276,13 +279,13 @@ class Map:
     def _change_many(self, command: Command, keys: bytes, values: bytes, count: int) -> None:
         keys_in, values_in = create_string_buffer(keys), create_string_buffer(values)
         attr = _BatchAttr(map_fd=self.descriptor, keys=addressof(keys_in), values=addressof(values_in), count=count)
-        bpf(command, attr, "batch")
+        bpf(command, attr, "map batch change")
 
     def mapped(self, entries: int | None = None, first: int = 0) -> mmap.mmap:
         """Return the values of a mappable array, or ``entries`` of them, as memory shared with the programs.
 
-        The value of index ``first`` has to begin a page. Every mapped page counts as memory of the process, also those that
-        nothing touches.
+        The value at index ``first`` must be page-aligned. Every mapped page adds to the process's memory usage, even if it is
+        never accessed.
         """
         stride = _padded(self.value_size)
         remaining = self.max_entries - first
@@ -292,22 +295,22 @@ class Map:
 
 
 def _possible_cpus() -> int:
-    """Return the number of CPUs for which a per-CPU value has room: also of those that are off, or could be plugged in."""
+    """Return the number of possible CPUs, including offline and hot-pluggable ones. A per-CPU value has a slot for each."""
     with open("/sys/devices/system/cpu/possible") as file:  # such as 0-3,8-11
         last = file.read().strip().split(",")[-1].split("-")[-1]
     return int(last) + 1
 
 
 def _untouched_buffer(size: int) -> Array[c_char]:
-    """Return a buffer of which only the pages that the kernel fills take memory, and only while it lives.
+    """Return a buffer that uses memory only for the pages that the kernel writes, and releases it when it is freed.
 
-    ``create_string_buffer`` would write zeros to all of it: a megabyte for reading an empty map, which malloc(3) then keeps.
+    ``create_string_buffer`` would zero the whole buffer. Reading an empty map would then use a megabyte, which malloc(3) keeps.
     """
     return (c_char * size).from_buffer(mmap.mmap(-1, size, mmap.MAP_PRIVATE))
 
 
 def _padded(size: int) -> int:
-    """Return how far apart values of an array, and those of CPUs, are in the kernel."""
+    """Return the kernel's stride for array values and per-CPU values."""
     return (size + 7) // 8 * 8
 
 
@@ -319,7 +322,7 @@ class _ProgramInfo(Structure):
 
 
 def program_number(program: int) -> int:
-    """Return the number by which the kernel knows a program."""
+    """Return a program's kernel ID."""
     info = _ProgramInfo()
     read_info(program, info, "program info")
     return int(info.id)
@@ -352,8 +355,8 @@ class TestRun(NamedTuple):
 def test_run(program: int, data: bytes, *, repeat: int = 1, room: int = 512, context: bytes = b"") -> TestRun:
     """Run a program on a packet in the kernel; a run that a signal interrupts is repeated.
 
-    ``room`` is how much longer the packet may become. ``context`` is a leading part of the program's context
-    (``struct __sk_buff`` or ``struct xdp_md``).
+    ``room`` is the number of bytes by which the packet may grow. ``context`` is a leading part of the program's context (``struct
+    __sk_buff`` or ``struct xdp_md``).
     """
     packet_in, packet_out = create_string_buffer(data, len(data)), create_string_buffer(len(data) + room)
     attr = _TestRunAttr(prog_fd=program, repeat=repeat, data_in=addressof(packet_in), data_size_in=len(data))
@@ -367,7 +370,7 @@ def test_run(program: int, data: bytes, *, repeat: int = 1, room: int = 512, con
             return TestRun(attr.retval, packet_out.raw[: attr.data_size_out], attr.duration)
 
 
-# -- links: a link keeps a program at a hook for as long as it has a descriptor or a pin -------------------------------
+# -- links: a link keeps a program attached for as long as it is open or pinned ----------------------------------------
 
 
 class _NetfilterHook(Structure):
@@ -387,11 +390,11 @@ class _LinkCreateAttr(Structure):
 def link_create(program: int, interface: int, attach_type: int, flags: int = 0) -> int:
     """Attach a program to an interface; return the link's descriptor."""
     attr = _LinkCreateAttr(prog_fd=program, target_ifindex=interface, attach_type=attach_type, flags=flags)
-    return bpf(Command.LINK_CREATE, attr, "link")
+    return bpf(Command.LINK_CREATE, attr, "link create")
 
 
 def netfilter_link(program: int, family: int, hook: int, priority: int, flags: int = 0) -> int:
-    """Attach a program to a hook of netfilter in this network namespace; return the link's descriptor."""
+    """Attach a program to a netfilter hook in this network namespace; return the link's descriptor."""
     attr = _LinkCreateAttr(prog_fd=program, attach_type=NETFILTER_ATTACH)
     attr.netfilter = _NetfilterHook(pf=family, hooknum=hook, priority=priority, flags=flags)
     return bpf(Command.LINK_CREATE, attr, "netfilter link")
@@ -417,13 +420,13 @@ class _QueryAttr(Structure):
         ("prog_attach_flags", c_uint64),
         ("link_ids", c_uint64),
         ("link_attach_flags", c_uint64),
-        ("revision", c_uint64),  # not used, but the kernel writes it even behind a shorter structure (bpf_mprog_query)
+        ("revision", c_uint64),  # unused, but the kernel writes it even past the end of a shorter structure (bpf_mprog_query)
     ]
 
 
 def attached_programs(interface: int, attach_type: int) -> list[int]:
-    """Return the numbers of the programs at a hook of an interface, in the order in which they run."""
+    """Return the IDs of the programs at a hook of an interface, in execution order."""
     numbers = (c_uint32 * _MOST_AT_A_HOOK)()
     attr = _QueryAttr(target_ifindex=interface, attach_type=attach_type, prog_ids=addressof(numbers), prog_cnt=len(numbers))
-    bpf(Command.PROG_QUERY, attr, "query")
+    bpf(Command.PROG_QUERY, attr, "program query")
     return list(numbers[: attr.prog_cnt])

@@ -1,11 +1,11 @@
-"""The table of services and servers of the eBPF plane, in maps that the daemon and the programs both have in memory.
+"""The services and servers of the eBPF data plane, in maps that the daemon and the programs share in memory.
 
-The programs read the table without a lock while it changes. So an entry is first written where no program looks, and then
-published by a single store: the index of a service, the pointer to a list of servers (``server_lists.py``), the generation of a
-removed server (``server_slots.py``). Keep that order. Weights and thresholds are single words, and are written in place.
+The programs read the table without a lock while it changes. An entry is therefore first written where no program reads it, and
+then published by a single store: the index of a service, the pointer to a server list (``server_lists.py``), or the generation of
+a removed server (``server_slots.py``). Keep that order. Weights and thresholds are single words, and are written in place.
 
-A *spared* server has been removed from its service but may be back soon. It gets no new connections, and keeps its slot and its
-open connections. The caller of ``apply`` says which servers are spared. A new daemon adopts the table of the previous one.
+A *retained* server has been removed from its service but may return soon. It gets no new connections, and keeps its slot and its
+open connections. The caller of ``apply`` specifies which servers are retained. A new daemon adopts the previous daemon's table.
 """
 
 from __future__ import annotations
@@ -75,11 +75,11 @@ from relevo.planes.interface import Refused
 from relevo.schedulers import maglev
 
 SourceTowards = Callable[[str], str]
-"""Returns the source address of this node's packets to an address: that address itself if it is the node's own."""
+"""Returns the source address of this node's packets to an address. A local address is returned unchanged."""
 
 
 class Table:
-    """The services of an instance. With ``adopt`` it begins with those that a previous daemon left."""
+    """The services of an instance. With ``adopt``, the table starts with the services that a previous daemon left."""
 
     def __init__(
         self, instance: Instance, source_towards: SourceTowards, *, maglev_size: int = maglev.DEFAULT_SIZE, adopt: bool = True
@@ -94,7 +94,7 @@ class Table:
         self._shields = Shields(instance)
         self._virtual_filter = AddressFilter(instance.settings.virtual_filter)
         self._server_filter = AddressFilter(instance.settings.server_filter)
-        self._closed: frozenset[str] | None = None  # virtual addresses that another node has; ``None`` until that is known
+        self._closed: frozenset[str] | None = None  # VIPs that another node holds; ``None`` until that is known
         self._removed: deque[tuple[Service, Server]] = deque()  # deleted by ``apply``, until ``_release_removed``
         self._spared: Spared = frozenset()
         self._out_of_memory: MemoryError | None = None
@@ -107,7 +107,7 @@ class Table:
     def apply(self, operations: Sequence[Operation], spared: Spared | None = None) -> list[Refused]:
         """Apply operations in order; return those that were refused, with reasons. A refused operation changes nothing.
 
-        If a service's list of servers finds no room, that service refuses new clients, and ``MemoryError`` is raised at the end.
+        If a service's server list does not fit, that service refuses new clients, and ``MemoryError`` is raised at the end.
         """
         self._out_of_memory = None
         spared_before = self._spared
@@ -117,7 +117,7 @@ class Table:
         refused = []
         for operation in operations:
             if self._removed and not isinstance(operation, DeleteServer):
-                self._release_removed()  # the operation may be about such a server, or need its slot
+                self._release_removed()  # the operation may refer to a removed server, or need its slot
             if reason := self._apply(operation):
                 refused.append(Refused(operation, reason))
         self._release_removed()
@@ -152,7 +152,7 @@ class Table:
         self._instance.set_flag(SettingFlag.SERVES_ITSELF, on=any(server.value.is_local for server in self._servers()))
 
     def _publish_changed(self) -> None:
-        # Services that have a list come first: their new list may be shorter, and leave room for a service that has none.
+        # Publish services that already have a list first: a shorter new list may free space for a service that has none.
         for service in sorted(self.services.values(), key=lambda service: not service.written):
             if service.dirty:
                 self._publish(service)
@@ -161,7 +161,7 @@ class Table:
         try:
             self._lists.publish(service)
         except MemoryError as error:
-            self._lists.drop(service)  # the former list has slots that may soon be those of another service
+            self._lists.drop(service)  # the previous list refers to slots that another service may soon reuse
             self._out_of_memory = error
 
     # -- services ----------------------------------------------------------------------------------------------
@@ -214,12 +214,12 @@ class Table:
         return None
 
     def _serve_address(self, key: ServiceKey) -> None:
-        """Have the programs look at packets to a service's address. A service of a firewall mark has no address."""
+        """Add a service's address to the programs' Bloom filter. A firewall-mark service has no address."""
         if not key.mark:
             self._virtual_filter.add(key.endpoint.address)
 
     def _write_service(self, service: Service) -> None:
-        """Write a service's value, except for what ``ServerLists`` writes."""
+        """Write a service's value, except for the fields that ``ServerLists`` writes."""
         entry, value = service.entry, service.value
         key = entry.key
         flags = ServiceFlag.USED
@@ -227,8 +227,8 @@ class Table:
             flags |= ServiceFlag.FALLBACK
         if {"sh-port", "mh-port"} & set(entry.scheduler_flags):
             flags |= ServiceFlag.HASH_PORT
-        # In a persistent service without a port, IPVS keeps the port that the client has asked for (``ip_vs_sched_persist``):
-        # a firewall mark may join 80 and 443, while its servers name only one port, for their checks.
+        # In a persistent service without a port, IPVS keeps the client's destination port (``ip_vs_sched_persist``). For example,
+        # a firewall mark may combine ports 80 and 443, while its servers specify only one port, for their health checks.
         if entry.persistence_timeout_s and not key.endpoint.port:
             flags |= ServiceFlag.ANY_PORT
         if entry.one_packet:
@@ -238,7 +238,7 @@ class Table:
         if key.endpoint.address in (self._closed or ()):
             flags |= ServiceFlag.CLOSED
         flags |= self._shields.write(service.number, value.flags, entry.shield, ipv6=key.is_ipv6)
-        # Templates have a firewall mark as an address, as in IPVS and its sync protocol: 0.0.0.7 for 7.
+        # Templates store a firewall mark as an address, as IPVS and its sync protocol do: mark 7 is 0.0.0.7.
         value.address.bytes[:] = packed(str(IPv4Address(key.mark)) if key.mark else key.endpoint.address)
         value.mask.bytes[:] = mask_bytes(entry.persistence_granularity, key.is_ipv6)
         value.port = port_to(key.endpoint.port)
@@ -254,14 +254,14 @@ class Table:
             if not entry.flags & ConnectionFlag.TEMPLATE:
                 continue
             if (bytes(entry.virtual.bytes), entry.virtual_port, entry.protocol) == virtual:
-                self._instance.delete(place, 0)  # a template has no client's port
+                self._instance.delete(place, 0)  # a template has no client port
 
     @staticmethod
     def _mark_changed(service: Service) -> None:
-        """Note that a service's scheduler or servers have changed: their list is written once, after the last operation."""
+        """Mark a service's scheduler or servers as changed. The list is written once, after the last operation."""
         service.dirty = True
         if known_scheduler(service.entry.scheduler) is SchedulerNumber.WRR:
-            restart_wrr(service)  # at once: the new state of wrr depends on that after the previous operation
+            restart_wrr(service)  # immediately, because the new wrr state depends on the state after the previous operation
 
     # -- servers -----------------------------------------------------------------------------------------------
 
@@ -289,7 +289,7 @@ class Table:
         return None
 
     def _spared_server(self, service: Service, entry: ServerEntry) -> Server | None:
-        """Return a spared server for reuse. With another forwarding method it is freed: its connections have the former one."""
+        """Return a retained server for reuse. If the forwarding method differs, free it: its connections use the old method."""
         server = service.spared.pop(entry.endpoint, None)
         if server is None:
             return None
@@ -327,7 +327,7 @@ class Table:
         return None
 
     def _release_removed(self) -> None:
-        """Publish the lists without the removed servers, so that no scheduler picks them; then spare or free these servers."""
+        """Publish the lists without the removed servers, so that no scheduler picks them; then retain or free these servers."""
         for service in dict.fromkeys(service for service, _ in self._removed):
             self._publish(service)
         while self._removed:
@@ -345,7 +345,7 @@ class Table:
                 self._free_server(service, service.spared.pop(endpoint))
 
     def _free_server(self, service: Service, server: Server) -> None:
-        """Free a removed server's slot: its connections become orphans, its traffic is added to the service's."""
+        """Free a removed server's slot, which orphans its connections, and add its traffic counters to the service's."""
         traffic = self._traffic(server.number)
         former = service.value.former
         for name in COUNTER_NAMES:
@@ -354,7 +354,7 @@ class Table:
         self._slots.give_back(service.entry.key, server)
 
     def _cannot_carry(self, key: ServiceKey, entry: ServerEntry) -> Refusal | None:
-        """Return why the plane cannot forward to a server as declared, or ``None``."""
+        """Return why this data plane cannot forward to a server as configured, or ``None``."""
         if entry.forwarding is Forwarding.TUN:
             if entry.tunnel.kind not in TUNNELS:
                 return Refusal(Kind.NO_TUNNEL, entry.tunnel.kind)
@@ -364,7 +364,7 @@ class Table:
             return Refusal(Kind.NO_TRANSLATION)
         if entry.forwarding is Forwarding.FULLNAT:
             addresses = entry.local_addresses or (self._source_towards(entry.endpoint.address),)
-            # This stores them already. ``_write_server`` then finds them, and no server refers to them if it is not called.
+            # This already stores the addresses, for ``_write_server`` to find. If that is not called, they stay unused.
             if self._snat_addresses.place(addresses) is None:
                 return Refusal(Kind.MANY_LOCAL_ADDRESSES, limit=self._snat_addresses.capacity)
         return None
@@ -388,7 +388,7 @@ class Table:
         _update_overload(value)
 
     def _local_addresses(self, value: ServerValue) -> tuple[str, ...]:
-        """Return the local addresses that were declared for a server; none if it has only the default one, the director's own."""
+        """Return a server's configured local addresses, or none if it uses only the default, this node's own address."""
         if value.forwarding != FORWARDINGS[Forwarding.FULLNAT]:
             return ()
         addresses = self._snat_addresses.row(value.snat_first, value.snat_count)
@@ -397,7 +397,7 @@ class Table:
     # -- addresses of this node --------------------------------------------------------------------------------
 
     def follow_addresses(self) -> None:
-        """After a change of this node's addresses or routes, renew which servers are local and which source they see."""
+        """Update which servers are local, and their source addresses, after this node's addresses or routes have changed."""
         addresses = {server.entry.endpoint.address for server in self._servers()}
         sources = {address: self._source_towards(address) for address in addresses}  # a system call each
         for server in self._servers():
@@ -417,7 +417,7 @@ class Table:
         return False
 
     def close_addresses(self, closed: frozenset[str]) -> None:
-        """Do not balance packets to the addresses in ``closed``, which another node has now."""
+        """Stop balancing packets to the addresses in ``closed``, which another node now holds."""
         if closed == self._closed:
             return
         self._closed = closed
@@ -425,7 +425,7 @@ class Table:
             self._write_service(service)
 
     def use_local_ports(self, ports: range) -> None:
-        """Set the ports by which servers of FULLNAT see their clients."""
+        """Set FULLNAT's source port range."""
         settings = self._instance.settings
         settings.local_port_first, settings.local_port_count = ports.start, len(ports)
 
@@ -436,7 +436,7 @@ class Table:
 
     @property
     def replaces_clients(self) -> bool:
-        """Whether some server sees addresses of this node instead of its clients' (FULLNAT)."""
+        """Whether any server uses FULLNAT."""
         return any(server.entry.forwarding is Forwarding.FULLNAT for server in self._servers())
 
     def families(self) -> set[int]:
@@ -460,7 +460,7 @@ class Table:
         return [self._service_state(service) for service in self.services.values()]
 
     def without_room(self) -> list[ServiceKey]:
-        """Return the services whose list of servers has found no room. Each ``apply`` tries again."""
+        """Return the services whose server list did not fit in the map. Each ``apply`` retries them."""
         return [key for key, service in self.services.items() if service.dirty]
 
     def _service_state(self, service: Service) -> ServiceState:
@@ -477,7 +477,7 @@ class Table:
             for server, counted in zip(service.servers, traffic, strict=True)
         ]
         spared = (self._traffic(server.number) for server in service.spared.values())
-        parts = [*traffic, *spared, service.value.former]  # what removed servers had stays in the sums, which never fall
+        parts = [*traffic, *spared, service.value.former]  # include removed servers, so that the totals never decrease
         refused = int(service.value.refused)
         return ServiceState(
             service=service.entry,
@@ -518,16 +518,16 @@ class Table:
     def _adopted_server(self, slot: int, value: ServerValue) -> Server:
         entry = server_entry(value, self._local_addresses(value))
         self._server_filter.add(entry.endpoint.address)
-        return Server(entry, slot, value, last_weight=value.weight or 1)  # a drained server's former weight is not stored
+        return Server(entry, slot, value, last_weight=value.weight or 1)  # a drained server's previous weight is not stored
 
 
 def _may_cross(entry: ServerEntry) -> bool:
-    """Whether a server can have clients of the other IP version. No packet that comes in may have a loopback address."""
+    """Whether a server can have clients of the other IP version. An incoming packet must not have a loopback address."""
     return entry.forwarding is Forwarding.FULLNAT and not ip_address(entry.endpoint.address).is_loopback
 
 
 def _update_overload(value: ServerValue) -> None:
-    """Do at once what the programs do when the next connection begins or ends (``update_overload`` in ``bpf/count.h``)."""
+    """Update the overload flag now, as the programs do when a connection opens or closes (``bpf/count.h``)."""
     connections = value.active + value.inactive
     if not value.upper:
         value.overloaded = 0
