@@ -1,11 +1,12 @@
-"""State machines without I/O: one for each decision that has a history.
+"""Finite state machines without I/O: one for each decision that depends on past events.
 
-They have one interface::
+They share one interface::
 
     receive(input, now) -> list[Effect]
     deadline() -> float | None             when ``expire`` must be called next
     expire(now) -> list[Effect]
 
-``now`` is in seconds of a monotonic clock of the caller's choice. What a machine does in each state stands in its transition
-table (``machine``), from which the diagrams of the reference are drawn, and the tests that give every input to every state.
+``now`` is in seconds, on a monotonic clock of the caller's choice. Each state machine's behaviour is defined by its transition
+table (see ``base``). The diagrams in the reference are generated from these tables, and the tests use them to feed every input to
+every state.
 """

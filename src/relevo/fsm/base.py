@@ -1,6 +1,7 @@
-"""Shared by all machines: timers as data, and transition tables.
+"""Shared by all state machines: timers as data, and transition tables.
 
-A table maps (state, symbol) to a rule. A machine classifies each input into a symbol, looks up the rule, and runs its action::
+A table maps (state, symbol) to a rule. A state machine classifies each input into a symbol, looks up the rule, and runs its
+action::
 
     class Door:
         def _shut(self, now): ...
@@ -10,8 +11,8 @@ A table maps (state, symbol) to a rule. A machine classifies each input into a s
             **ignored(State.SHUT, Symbol.PUSH),
         }
 
-A pair that the table does not have cannot happen, and raises. One without any consequence is named as ``ignored``: so a reader
-sees that somebody has thought of it.
+A pair that is missing from the table is impossible, and raises an exception. A pair without any effect is listed with
+``ignored``, which shows that it was considered.
 """
 
 from __future__ import annotations
@@ -31,9 +32,9 @@ Action = TypeVar("Action")
 
 
 class Rule(msgspec.Struct, Generic[State, Action], frozen=True):
-    """Entry of a transition table: the machine's method to call, and the states that may follow.
+    """An entry of a transition table: the method to call, and the states that may follow.
 
-    It is the function of the class, not a method of one machine: a copy of a machine acts on itself.
+    ``action`` is the unbound function, not a bound method, so that a copy of a state machine acts on itself.
     """
 
     action: Action
@@ -44,7 +45,7 @@ Table = Mapping[tuple[State, Symbol], Rule[State, Action]]
 
 
 def ignored(state: State, *symbols: Symbol) -> dict[tuple[State, Symbol], Rule[State, Callable[..., list[Any]]]]:
-    """Return the rules of what has no consequence in ``state``."""
+    """Return rules that ignore ``symbols`` in ``state``."""
     return {(state, symbol): Rule(_ignore, (state,)) for symbol in symbols}
 
 
@@ -53,7 +54,7 @@ def _ignore(*_: object) -> list[Any]:
 
 
 def find_rule(table: Table[State, Symbol, Action], state: State, symbol: Symbol, who: str) -> Rule[State, Action]:
-    """Look up a (state, symbol) pair; ``ImpossibleTransition``, naming ``who``, if the table does not list it."""
+    """Look up a (state, symbol) pair; raise ``ImpossibleTransition``, naming ``who``, if it is not in the table."""
     rule = table.get((state, symbol))
     if rule is None:
         raise ImpossibleTransition(f"{who}: no transition from {state} on {symbol}")
@@ -61,7 +62,7 @@ def find_rule(table: Table[State, Symbol, Action], state: State, symbol: Symbol,
 
 
 def earliest(due: Iterable[float | None]) -> float | None:
-    """Return the earliest deadline of several machines; ``None`` if none has one."""
+    """Return the earliest of several deadlines; ``None`` if none is set."""
     return min((at for at in due if at is not None), default=None)
 
 
@@ -104,7 +105,7 @@ class Timers(Generic[T]):
         """Remove and return the timer with the earliest deadline, ``None`` if none is due."""
         if not self._due:
             return None
-        timer = min(self._due, key=self._due.__getitem__)  # of those due together, the one that was to fire first
+        timer = min(self._due, key=self._due.__getitem__)  # if several are due, the one with the earliest deadline
         if self._due[timer] > now:
             return None
         del self._due[timer]
@@ -112,9 +113,9 @@ class Timers(Generic[T]):
 
 
 def diagram(table: Table[State, Symbol, Action], title: str) -> str:
-    """Draw a table's changes of state as a Mermaid diagram: one arrow between two states, with all that leads there.
+    """Return a table as a Mermaid state diagram: one arrow per pair of states, labelled with all its symbols.
 
-    What a state takes without leaving it is not drawn: the table says it.
+    Transitions that stay in the same state are not drawn.
     """
     arrows: dict[tuple[str, str], list[str]] = {}
     for (state, symbol), rule in table.items():

@@ -7,16 +7,15 @@ Each packet carries the state of its sender. A three-way handshake brings the se
     DOWN → UP  ◀─── "init" ────    INIT
     UP         ──── "up" ─────▶    INIT → UP
 
-The session goes down when the neighbour reports that it is down, or sends nothing for the detection time. Both ends then start
-the handshake again, with one packet a second. A neighbour that ends it on purpose has not failed, and the last verdict stays
-(RFC 5882 §3.2, §4.2).
+The session goes down when the neighbour reports that it is down, or sends nothing for the detection time. Both ends then restart
+the handshake, with one packet a second. An administrative shutdown by the neighbour is not a failure, so the last reported status
+is kept (RFC 5882 §3.2, §4.2).
 
-The inputs are the neighbour's packets and the timers. The effects are ``Send``, and a ``Verdict`` for the trackers of the
-session.
+The inputs are the neighbour's packets and the timers. The effects are ``Send``, and a ``Verdict`` for the session's trackers.
 
-``TRANSITIONS`` decides every change of state. A pair of state and input that the table lacks cannot occur, and raises
-``ImpossibleTransition``. The negotiation of intervals bypasses the table: ``receive`` handles the Poll and Final bits, restarts
-the detection timer and reschedules the next packet, and ``reconfigure`` starts a Poll Sequence.
+``TRANSITIONS`` defines every state change. A pair of state and input that is not in the table cannot occur, and raises
+``ImpossibleTransition``. Interval negotiation bypasses the table: ``receive`` handles the Poll and Final bits, restarts the
+detection timer and reschedules the next packet, and ``reconfigure`` starts a Poll Sequence.
 """
 
 from __future__ import annotations
@@ -37,7 +36,7 @@ FIRST_VERDICT: Final = 3
 
 
 class Symbol(enum.StrEnum):
-    """The inputs of the transition table: a packet, by the neighbour's state in it, a stop, or a timer."""
+    """The inputs of the transition table: a packet (classified by the neighbour's state), a stop, or a timer."""
 
     NEIGHBOUR_ADMIN_DOWN = "neighbour_admin_down"
     NEIGHBOUR_DOWN = "neighbour_down"
@@ -46,7 +45,7 @@ class Symbol(enum.StrEnum):
     STOP = "stop"
     DETECTION_TIMER = "detection_timer"
     TRANSMIT_TIMER = "transmit_timer"
-    VERDICT_TIMER = "verdict_timer"
+    VERDICT_TIMER = "startup_timer"
 
 
 _BY_STATE: Final = {
@@ -84,8 +83,8 @@ class BfdMachine:
         self.since = now
         self.reason = "no packet received"
         self.remote_discriminator = 0  # the neighbour's id in packets; 0 while it is unknown
-        self.verdict: bool | None = None  # the last one reported
-        self.suspended = False  # whether the neighbour has shut the session down since then
+        self.verdict: bool | None = None  # the last status reported
+        self.suspended = False  # whether the neighbour has administratively shut the session down since then
         self._draw = draw
         self._diagnostic = Diagnostic.NONE
         self._remote_min_rx_s = 0.000001  # RFC 5880 §6.8.1: a microsecond at first, because 0 would mean "send no packets"
@@ -100,7 +99,7 @@ class BfdMachine:
         if not session.passive:
             self._timers.set(Symbol.TRANSMIT_TIMER, now)
 
-    # -- interface of every machine ----------------------------------------------------------------------------
+    # -- common state machine interface ------------------------------------------------------------------------
 
     def receive(self, packet: ControlPacket, now: float) -> list[Effect]:
         """Process a packet of this session; return the effects, in order."""
@@ -120,7 +119,7 @@ class BfdMachine:
             effects.append(self._packet(final=True))  # at once, in addition to the periodic packets (§6.8.7)
         due = self._timers.get(Symbol.TRANSMIT_TIMER)
         if due is None and self._remote_min_rx_s:
-            self._schedule(now)  # a passive end has found its neighbour, or the neighbour accepts packets again
+            self._schedule(now)  # a passive end has received its first packet, or the neighbour accepts packets again
         elif due is not None and max(self._tx_s, self._remote_min_rx_s) < old_interval_s:
             self._schedule(now, due)  # the interval has become shorter, and the neighbour already relies on that
         return effects
@@ -137,14 +136,14 @@ class BfdMachine:
         return effects
 
     def stop(self, now: float) -> list[Effect]:
-        """End the session with ADMIN_DOWN, which tells the neighbour that this is no failure."""
+        """End the session with ADMIN_DOWN, so that the neighbour does not treat it as a failure."""
         return self._step(Symbol.STOP, now)
 
     def reconfigure(self, session: BfdSession, now: float) -> None:
         """Change the intervals. In a running session the neighbour must confirm them (RFC 5880 §6.8.3)."""
         former, self.session = self.session, session
         if former.passive and not session.passive and self._timers.get(Symbol.TRANSMIT_TIMER) is None:
-            self._schedule(now, now)  # it has waited for its neighbour, which may be passive too
+            self._schedule(now, now)  # start sending: the neighbour may be passive too
         if (former.min_tx_s, former.min_rx_s) != (session.min_tx_s, session.min_rx_s) and self.state is UP:
             self._polling = True
             # Until then, use the safe values: send at least as often as before, and wait at least as long.
@@ -157,7 +156,7 @@ class BfdMachine:
         assert self.state in rule.targets, f"{symbol} led to {self.state}"
         return effects
 
-    # -- times -------------------------------------------------------------------------------------------------
+    # -- timers ------------------------------------------------------------------------------------------------
 
     @property
     def _desired_tx_s(self) -> float:
@@ -167,7 +166,7 @@ class BfdMachine:
 
     @property
     def detection_s(self) -> float:
-        """Seconds without a packet after which the neighbour counts as lost (RFC 5880 §6.8.4)."""
+        """Seconds without a packet after which the neighbour is considered down (RFC 5880 §6.8.4)."""
         return self._remote_multiplier * max(self._rx_s, self._remote_min_tx_s)
 
     def _schedule(self, now: float, latest_at: float = math.inf) -> None:
@@ -183,26 +182,27 @@ class BfdMachine:
     # -- actions -----------------------------------------------------------------------------------------------
 
     def _initialise(self, now: float) -> list[Effect]:
-        return self._enter(INIT, "the neighbour answers", now)
+        return self._enter(INIT, "received a packet from the neighbour", now)
 
     def _come_up(self, now: float) -> list[Effect]:
         self._diagnostic = Diagnostic.NONE
         self._timers.cancel(Symbol.VERDICT_TIMER)
         self._polling = True  # the interval shrinks from the idle one, which the neighbour must confirm
-        return [*self._enter(UP, "the neighbour hears this end", now), *self._report(up=True)]
+        return [*self._enter(UP, "the neighbour confirmed the session", now), *self._report(up=True)]
 
     def _go_down(self, now: float) -> list[Effect]:
         self._diagnostic = Diagnostic.NEIGHBOUR_DOWN
-        return self._leave("the neighbour ended the session", now)
+        return self._leave("the neighbour signalled session down", now)
 
     def _suspend(self, now: float) -> list[Effect]:
         self._diagnostic, self._polling, self.suspended = Diagnostic.NEIGHBOUR_DOWN, False, True
-        return self._enter(DOWN, "the neighbour has shut the session down on purpose", now)
+        return self._enter(DOWN, "the neighbour is administratively down", now)
 
     def _lose_neighbour(self, now: float) -> list[Effect]:
         self._diagnostic = Diagnostic.EXPIRED
         reason = f"no packet from {self.session.neighbour} for {self.detection_s:.3g} s"
-        self.remote_discriminator = 0  # §6.8.1: the neighbour may return with a new one, and would drop packets with the old one
+        # §6.8.1: the neighbour may come back with a new one, and would drop packets with the old one
+        self.remote_discriminator = 0
         return self._leave(reason, now)
 
     def _leave(self, reason: str, now: float) -> list[Effect]:
@@ -235,7 +235,7 @@ class BfdMachine:
     # -- shared ------------------------------------------------------------------------------------------------
 
     def _enter(self, state: SessionState, reason: str, now: float) -> list[Effect]:
-        """Change the state, and tell the neighbour at once."""
+        """Change the state, and send a packet to the neighbour immediately."""
         self.state, self.since, self.reason = state, now, reason
         self._tx_s, self._rx_s = self._desired_tx_s, self.session.min_rx_s
         self._schedule(now)
@@ -270,7 +270,7 @@ class BfdMachine:
         (DOWN, Symbol.STOP): Rule(_stop, (ADMIN_DOWN,)),
         **ignored(DOWN, Symbol.NEIGHBOUR_UP),  # the neighbour has not noticed yet that the old session is over
         **ignored(DOWN, Symbol.NEIGHBOUR_ADMIN_DOWN),
-        # INIT: we receive the neighbour, and wait for it to confirm that it receives us.
+        # INIT: the neighbour's packets arrive; wait for it to confirm that ours do.
         (INIT, Symbol.NEIGHBOUR_ADMIN_DOWN): Rule(_suspend, (DOWN,)),
         (INIT, Symbol.NEIGHBOUR_INIT): Rule(_come_up, (UP,)),
         (INIT, Symbol.NEIGHBOUR_UP): Rule(_come_up, (UP,)),
@@ -278,15 +278,15 @@ class BfdMachine:
         (INIT, Symbol.TRANSMIT_TIMER): Rule(_transmit, (INIT,)),
         (INIT, Symbol.VERDICT_TIMER): Rule(_count_as_down, (INIT,)),
         (INIT, Symbol.STOP): Rule(_stop, (ADMIN_DOWN,)),
-        **ignored(INIT, Symbol.NEIGHBOUR_DOWN),  # our answer is still on its way, or lost: the next packet repeats it
-        # UP: both ends hear each other. There is no verdict timer any more.
+        **ignored(INIT, Symbol.NEIGHBOUR_DOWN),  # our reply is in flight or was lost: the next packet repeats it
+        # UP: packets pass in both directions. The startup timer is cancelled.
         (UP, Symbol.NEIGHBOUR_ADMIN_DOWN): Rule(_suspend, (DOWN,)),
         (UP, Symbol.NEIGHBOUR_DOWN): Rule(_go_down, (DOWN,)),
         (UP, Symbol.DETECTION_TIMER): Rule(_lose_neighbour, (DOWN,)),
         (UP, Symbol.TRANSMIT_TIMER): Rule(_transmit, (UP,)),
         (UP, Symbol.STOP): Rule(_stop, (ADMIN_DOWN,)),
         **ignored(UP, Symbol.NEIGHBOUR_INIT, Symbol.NEIGHBOUR_UP),
-        # ADMIN_DOWN: stopped, without timers. The neighbour's packets may still come.
+        # ADMIN_DOWN: stopped, without timers. The neighbour's packets may still arrive.
         **ignored(ADMIN_DOWN, *_BY_STATE.values(), Symbol.STOP),
     }
     """(state, symbol) → action and possible next states."""

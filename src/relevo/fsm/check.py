@@ -1,4 +1,4 @@
-"""The state machine of one health check of one real server: when to probe, and when the server counts as up or down.
+"""The state machine of one health check of one real server: when to probe, and when to mark the server up or down.
 
 ::
 
@@ -6,8 +6,8 @@
                  state       UP   RETRYING   DOWN   DOWN   UP
                  then waits  ①    ②          ①      ①      ①        ① delay_loop   ② delay_before_retry
 
-A check starts as up, or as down with ``alpha``. As in keepalived, its first result counts at once, without retries, and a probe
-that this node could not send changes nothing. The probes themselves are in ``probes``.
+A check starts as up, or as down with ``alpha``. As in keepalived, its first result applies immediately, without retries, and a
+probe that this node could not send changes nothing. The probes themselves are in ``probes``.
 """
 
 from __future__ import annotations
@@ -25,8 +25,9 @@ from relevo.model.checks import CheckTiming
 from relevo.model.reason import Reason, Why
 
 LOCAL_PAUSE_S: Final = 1.0
-"""Seconds between probes that fail because this node has no address or route. When its network returns, it may be master within
-seconds, and its servers must be in service by then, whatever ``delay_loop`` is."""
+"""Seconds between probes that fail because this node has no address or route. Once its network is back, the node may become
+master within seconds, and its servers must be in service by then, regardless of ``delay_loop``.
+"""
 
 
 class State(enum.StrEnum):
@@ -41,16 +42,16 @@ class State(enum.StrEnum):
 
 
 class Symbol(enum.StrEnum):
-    """Results of a probe, and the timer of the next one."""
+    """The results of a probe, and the timer for the next probe."""
 
     PASSED = "passed"
     FAILED = "failed"
-    NOT_ASKED = "not_asked"
+    NOT_ASKED = "not_run"
     DUE = "due"
 
 
 class Failure(enum.StrEnum):
-    """Why a probe failed. The values are names in metrics and status; they do not change."""
+    """Why a probe failed. The values appear in metrics and status, and must not change."""
 
     REFUSED = "connection refused"
     TIMEOUT = "timeout"
@@ -89,19 +90,19 @@ class Result(msgspec.Struct, frozen=True):
     """The result of a probe."""
 
     failure: Failure | None = None
-    """``None`` if it has passed."""
+    """``None`` if the probe passed."""
     detail: str | Reason = ""
     local: bool = False
-    """Whether the probe could not leave this node, for lack of an address or route."""
+    """Whether the probe could not be sent, because this node has no address or route."""
     weight: Weight | None = None
     certificate: Certificate | None = None
-    """The server's TLS certificate; of several, the one that expires first."""
+    """The server's TLS certificate; if there are several, the one that expires first."""
     asked: bool = True
-    """False if this node lacked something for the probe, such as a port: the result says nothing about the server."""
+    """False if the probe was not run because of a local error, such as no free port. The server's health is unknown then."""
 
     @classmethod
     def not_asked(cls, why: str) -> Result:
-        """Return the result of a probe that this node could not make."""
+        """Return the result of a probe that this node could not run."""
         return cls(Failure.LOCAL, why, local=True, asked=False)
 
     @property
@@ -130,7 +131,7 @@ class Verdict(msgspec.Struct, frozen=True):
 
 
 class FailureNoted(msgspec.Struct, frozen=True):
-    """A probe has failed without changing the verdict. It is failure ``number`` in a row."""
+    """A probe failed without changing the check status. ``number`` counts the consecutive failures."""
 
     number: int
     reason: Reason | None
@@ -146,7 +147,7 @@ _IN_SERVICE: Final = (UP, RETRYING, UNPROVEN_UP)
 class CheckMachine:
     """Schedules probes by ``timing``. ``first_at`` is the time of the first one; the caller adds the random warm-up.
 
-    ``up`` is a verdict carried over from before a reload. Without one, the check starts as unproven.
+    ``up`` is a status carried over from before a reload. Without one, the check starts as unproven.
     """
 
     def __init__(self, timing: CheckTiming, first_at: float, *, up: bool | None = None) -> None:
@@ -157,26 +158,26 @@ class CheckMachine:
         self.failures = 0
         self.last: Result | None = None
         self.last_at: float | None = None
-        self.hindrance: Result | None = None  # of the last probe, if that could not be made; ``last`` is an earlier one then
+        self.hindrance: Result | None = None  # the last result, if that probe was not run; ``last`` is then an earlier result
         self.since = first_at
         self._due: float | None = first_at
 
     @property
     def up(self) -> bool:
-        """The verdict on the server."""
+        """Whether the server is considered up."""
         return self.state in _IN_SERVICE
 
     @property
     def is_unproven(self) -> bool:
-        """Whether nothing is known of the server yet."""
+        """Whether the check has no result yet."""
         return self.state in (UNPROVEN_UP, UNPROVEN_DOWN)
 
     def copy(self) -> CheckMachine:
-        """Return a machine in the same state."""
+        """Return a copy in the same state."""
         return copy(self)
 
     def reconfigure(self, timing: CheckTiming, next_at: float) -> None:
-        """Use other settings. The verdict stays until the next result; its probe starts at ``next_at`` at the latest."""
+        """Apply new settings. The status is kept until the next result; that probe starts no later than ``next_at``."""
         self.timing = timing
         self._due = next_at if self._due is None else min(self._due, next_at)
 
@@ -242,7 +243,7 @@ class CheckMachine:
         return [Verdict(up=False, reason=self._reason())]
 
     def _pause_s(self) -> float:
-        """Return the delay before a failed server is probed again; shorter while this node itself is cut off."""
+        """Return the delay before a failed server is probed again; shorter while this node itself has no connectivity."""
         local = self.last is not None and self.last.local
         return min(self.timing.delay_loop_s, LOCAL_PAUSE_S) if local else self.timing.delay_loop_s
 
@@ -262,7 +263,8 @@ class CheckMachine:
         (UNPROVEN_DOWN, Symbol.DUE): Rule(_probe, (UNPROVEN_DOWN,)),
         (UNPROVEN_DOWN, Symbol.NOT_ASKED): Rule(_ask_again, (UNPROVEN_DOWN,)),
         (UNPROVEN_DOWN, Symbol.PASSED): Rule(_go_up, (UP,)),
-        (UNPROVEN_DOWN, Symbol.FAILED): Rule(_go_down, (DOWN,)),  # a verdict, although nothing changes: it causes the alert
+        # Reported although the status is unchanged, to trigger the alert.
+        (UNPROVEN_DOWN, Symbol.FAILED): Rule(_go_down, (DOWN,)),
         (UP, Symbol.DUE): Rule(_probe, (UP,)),
         (UP, Symbol.NOT_ASKED): Rule(_ask_again, (UP,)),
         (UP, Symbol.PASSED): Rule(_stay_up, (UP,)),

@@ -1,6 +1,6 @@
-"""What machines say to the world outside: lines for the log, and events for whoever gets alerts.
+"""The output of the state machines: log lines, and events for alerts.
 
-They leave the process as they are, so that every process knows them; hence they import nothing of the machines.
+These types are sent between processes unchanged, so every process imports them. They must not import any state machine.
 """
 
 from __future__ import annotations
@@ -12,14 +12,14 @@ from relevo.severity import Severity
 
 
 class Log(msgspec.Struct, frozen=True, tag=True):
-    """A line for the log, in keepalived's words where it has any: people search for them."""
+    """A log line. It uses keepalived's wording where keepalived has the same message, because users search for it."""
 
     text: str
     severity: Severity = Severity.INFO
 
 
 class ServerChanged(msgspec.Struct, frozen=True, tag="ServerChanged"):
-    """A check of a server changed. With ``transition`` the server entered or left service by it."""
+    """A check of a server changed status. ``transition`` is set if the server entered or left service as a result."""
 
     service: str
     server: str
@@ -28,7 +28,7 @@ class ServerChanged(msgspec.Struct, frozen=True, tag="ServerChanged"):
     check: str
     reason: Reason | None
     in_maintenance: bool = False
-    """An administrator keeps it out of service, whatever the check says."""
+    """Whether an override keeps the server out of service, regardless of the check."""
 
 
 class QuorumChanged(msgspec.Struct, frozen=True, tag="QuorumChanged"):

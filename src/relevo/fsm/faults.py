@@ -1,4 +1,4 @@
-"""Causes for which a virtual router enters FAULT, as values: the same cause compares equal wherever it was found."""
+"""The causes for which a VRRP instance enters FAULT. They are values, so equal causes compare equal wherever they were found."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from relevo.model.reason import Reason
 
 
 class FaultKind(enum.StrEnum):
-    """Kind of cause. The values are names in status and metrics; they do not change."""
+    """The kind of cause. The values appear in status and metrics, and must not change."""
 
     INTERFACE_DOWN = "interface_down"
     INTERFACE_UP = "interface_up"
@@ -18,7 +18,7 @@ class FaultKind(enum.StrEnum):
     INTERFACE_MISSING = "interface_missing"
     SCRIPT_FAILED = "script_failed"
     SCRIPT_SUCCEEDED = "script_succeeded"
-    """A script that is tracked in reverse succeeds; the next ones alike."""
+    """A script that is tracked in reverse succeeds. The following pairs work the same way."""
     PROCESS_MISSING = "process_missing"
     PROCESS_RUNNING = "process_running"
     SESSION_DOWN = "bfd_down"
@@ -28,34 +28,34 @@ class FaultKind(enum.StrEnum):
     FILE = "file"
     """The number in a tracked file, times its weight, is -254 or less; without a weight it is not 0."""
     NO_SOURCE_ADDRESS = "no_source_address"
-    """The interface has no address of its own, or the configured source address is not on this machine."""
+    """The interface has no address of its own, or the configured source address is not on this host."""
     NO_PEER = "no_peer"
     """There is no unicast peer, and the instance must not use multicast."""
     NO_KEY = "no_key"
-    """The file with the key that adverts are signed with cannot be used."""
+    """The key file for signing adverts is unusable."""
     LINK = "virtual_link"
-    """The macvlan or ipvlan of the instance cannot be made."""
+    """The instance's macvlan or ipvlan interface cannot be created."""
     ADDRESS = "virtual_address"
-    """The kernel refuses a virtual address."""
+    """The kernel rejects a VIP."""
     SOCKET = "socket"
     """The sockets for adverts cannot be opened."""
     SENDING = "sending"
     """Adverts cannot be sent to any destination."""
     NO_PROOF = "no_proof"
-    """With ``without_proof yield``: it may be this node that is cut off."""
+    """With ``no_quorum_policy yield``: this node has no quorum, so it may be the isolated side of a network partition."""
     SYNC_GROUP = "sync_group"
     """Another member of the sync group has a fault."""
 
 
 class Fault(msgspec.Struct, frozen=True, order=True):
-    """One cause. ``subject`` names the interface or tracker, or is a text: often the system's reason."""
+    """One cause. ``subject`` is the name of the interface or tracker, or free text such as a system error."""
 
     kind: FaultKind
     subject: str = ""
 
     @property
     def reason(self) -> Reason:
-        """The fault as the reason of a state."""
+        """The fault as the reason for a state."""
         return Reason(self.kind.value, (self.subject,) if self.subject else ())
 
     def __str__(self) -> str:

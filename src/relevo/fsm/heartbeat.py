@@ -1,19 +1,20 @@
-"""Detects within 0.4 s that another director is gone. All directors exchange small signed datagrams (*beats*) ten times a second.
+"""Detects a failed peer within 0.4 s. All nodes exchange small signed datagrams (heartbeats) ten times a second.
 
-When a peer's beat is overdue, this node sends it *questions*: beats that ask for an immediate answer.
+When a peer's heartbeat is overdue, this node sends it *polls*: heartbeats that request an immediate reply.
 
-    last beat   overdue    DOUBTED               LOST
-    ├───────────┼┬┬┬┬┬┬┬┬┬┬┼┬┬┬┬┬┬┬┬┬┬┬┬┬┬┬┬┬┬┬┬┬┤     a question every 10 ms
-    0           0.12       0.2                   0.4 s
+    last heartbeat  overdue    DOUBTED               LOST
+    ├───────────────┼┬┬┬┬┬┬┬┬┬┬┼┬┬┬┬┬┬┬┬┬┬┬┬┬┬┬┬┬┬┬┬┬┤     a poll every 10 ms
+    0               0.12       0.2                   0.4 s
 
-The machine counts unanswered questions, not seconds, so a node that was paused does not blame its peers. Even if a third of all
-packets is lost, all questions fail only once in ten million times.
+The state machine counts unanswered polls, not seconds, so a node that was paused does not declare its peers dead. Even with a
+third of all packets lost, the chance that all polls fail is one in ten million.
 
-Against replays, each beat carries the sender's clock and an *echo*: the sender's estimate of the receiver's clock. A beat is
-accepted only if its echo is right. Each clock has a random origin, which a peer can only have learnt from a beat of this run.
+For replay protection, each heartbeat carries the sender's clock and an *echo*: the sender's estimate of the receiver's clock. A
+heartbeat is accepted only if its echo is correct. Each clock has a random origin, which a peer can only have learnt from a
+heartbeat of the current run.
 
-The director's worker runs this machine, and gives the node only the changes (``Heard``): twenty beats a second would cost the
-node's time, and push everything else out of its recording.
+The VRRP process runs this state machine, and passes only the changes (``Heard``) to the node: twenty heartbeats a second would
+cost CPU time, and push everything else out of the flight recorder.
 """
 
 from __future__ import annotations
@@ -33,18 +34,18 @@ from relevo.wire import heartbeat
 from relevo.wire.heartbeat import Beat, Stance
 
 BEAT_S: Final = 0.1
-"""Seconds between beats to a peer that has sent a beat itself."""
+"""Seconds between heartbeats to a peer that has sent a heartbeat itself."""
 CALL_S: Final = 1.0
-"""Seconds between beats to a peer that has never sent one: keepalived, a former release, or a machine that is off."""
+"""Seconds between heartbeats to a peer that has never sent one: keepalived, an older release, or a host that is off."""
 MISSED_S: Final = 0.12
-"""Seconds after a peer's beat at which its next beat is overdue."""
+"""Seconds after a peer's heartbeat at which its next one is overdue."""
 QUESTION_S: Final = 0.01
-"""Seconds between questions."""
+"""Seconds between polls."""
 DOUBTED_AFTER: Final = 8
 LOST_AFTER: Final = 28
-"""Unanswered questions. A peer that pauses for 0.25 s, just before a beat is due, leaves 23 unanswered."""
+"""Numbers of unanswered polls. A peer that pauses for 0.25 s, just before a heartbeat is due, leaves 23 unanswered."""
 SHORTEST_LOSS_S: Final = MISSED_S + LOST_AFTER * QUESTION_S - BEAT_S
-"""The shortest pause by which a peer can be lost."""
+"""The shortest pause after which a peer can be declared lost."""
 LATE_S: Final = 0.2
 """The tolerance for an echo, and so the longest round trip."""
 DRIFT: Final = 0.001
@@ -52,18 +53,19 @@ DRIFT: Final = 0.001
 ORIGINS_S: Final = 1e12
 """The range of a clock's random origin. A float of this size still resolves milliseconds."""
 CUT_S: Final = 2.5
-"""Seconds for which beats must fail, while hellos arrive, before that is reported; and for which the report lasts after a hello.
-Hellos come every second."""
+"""Seconds for which heartbeats must fail while hellos arrive before a problem is raised. The problem also lasts this long after
+the last hello. Hellos are sent every second.
+"""
 _LAG_S: Final = 0.005
-"""A node that beats in step with a peer waits this much longer, so that the peer's beat comes first."""
+"""Extra delay for a node that sends in step with a peer, so that the peer's heartbeat arrives first."""
 _TICK_S: Final = 0.001
-"""The least difference between the clocks of two beats, so that the clock orders all beats."""
+"""The minimum difference between the clocks of two heartbeats, so that the clock orders all heartbeats."""
 _SAME_RUN_S: Final = 86_400.0
 """A peer whose clock has gone back by more than this has restarted with a new origin."""
 
 
 class Hearing(enum.StrEnum):
-    """Whether the beats of another director arrive."""
+    """Whether a peer's heartbeats arrive."""
 
     HEARD = "heard"
     DOUBTED = "doubted"
@@ -71,72 +73,72 @@ class Hearing(enum.StrEnum):
 
 
 class Heard(msgspec.Struct, frozen=True, tag="Heard"):
-    """The new state of the director at ``address``. While it is not heard, the fields keep the values of its last beat."""
+    """The new status of the peer at ``address``. Without heartbeats, the fields keep the values of the last one."""
 
     address: str
     hearing: Hearing
     hears_us: bool = False
-    """Whether the director reports that this node's beats arrive."""
+    """Whether the peer reports that it receives this node's heartbeats."""
     stances: tuple[Stance, ...] = ()
     silent_since: float = 0.0
-    """When its last beat came; set once it is doubted."""
+    """When its last heartbeat arrived; set once it is DOUBTED."""
     refused: bool = False
-    """Its host answers that the daemon is gone."""
+    """Whether its host reports that the daemon's ports are closed."""
 
     @property
     def is_mutual(self) -> bool:
-        """Whether beats pass in both directions."""
+        """Whether heartbeats pass in both directions."""
         return self.hearing is Hearing.HEARD and self.hears_us
 
 
 class SendBeat(msgspec.Struct, frozen=True):
-    """Send a datagram to the director at ``address``."""
+    """Send a datagram to the peer at ``address``."""
 
     address: str
     payload: bytes
 
 
 class _Peer(msgspec.Struct):
-    """The timers and clocks for one other director."""
+    """The timers and clocks for one peer."""
 
     heard: Heard  # the state last reported to the node
 
     # Sending.
-    beat_at: float  # when the next beat is due
+    beat_at: float  # when the next heartbeat is due
     sent_at: float = -math.inf
-    in_step: bool = False  # the beat that is due was brought forward to follow the peer's
-    ask_at: float = math.inf  # when the next question is due; never, while the peer is lost
+    in_step: bool = False  # the next heartbeat was brought forward to follow the peer's
+    ask_at: float = math.inf  # when the next poll is due; never, while the peer is lost
     unanswered: int = 0
 
-    # The peer's last accepted beat: its clock, and when it came.
+    # The peer's last accepted heartbeat: its clock and its arrival time.
     accepted_clock: float = -math.inf
     accepted_at: float = -math.inf
 
-    # The peer's beat that this node echoes. It had the right key, but need not have been accepted: one side must echo first.
+    # The heartbeat that this node echoes. It had the right key, but may not have been accepted: one side must echo first.
     read_clock: float = 0.0
     read_at: float | None = None
 
-    # The peer's hellos, which show that it lives while beats fail.
+    # The peer's hellos, which show that it is alive while heartbeats fail.
     fails_since: float | None = None
     hello_at: float = -math.inf
 
 
 class Heartbeat:
-    """Exchanges beats between the addresses ``own`` and ``others``, signed with ``key``. ``chance`` is random, in [0, 1)."""
+    """Exchanges heartbeats between ``own`` and ``others``, signed with ``key``. ``chance`` is a random number in [0, 1)."""
 
     def __init__(self, own: str, others: Iterable[str], key: bytes, chance: float, now: float) -> None:
         self._own = own
         self._key = key
         self._origin = chance * ORIGINS_S
         self._started_at = now
-        self._clock = 0.0  # as sent in the last beat
+        self._clock = 0.0  # as sent in the last heartbeat
         self._stances: tuple[Stance, ...] = ()
         self._peers = {address: _Peer(Heard(address, Hearing.LOST), beat_at=now) for address in others}
 
     # -- sending -----------------------------------------------------------------------------------------------
 
     def say(self, stances: tuple[Stance, ...], now: float) -> None:
-        """Put these states of this node's virtual routers into every beat, and send the first at once."""
+        """Set the instance statuses that every heartbeat carries, and send the next heartbeat immediately."""
         self._stances = stances
         for peer in self._peers.values():
             peer.beat_at = now
@@ -146,7 +148,7 @@ class Heartbeat:
         return min((min(peer.beat_at, peer.ask_at) for peer in self._peers.values()), default=None)
 
     def expire(self, now: float) -> list[SendBeat | Heard]:
-        """Send the beats and questions that are due."""
+        """Send the heartbeats and polls that are due."""
         effects: list[SendBeat | Heard] = []
         for peer in self._peers.values():
             if peer.ask_at <= now:
@@ -167,7 +169,7 @@ class Heartbeat:
         return [question] if peer.heard is former else [question, peer.heard]
 
     def _beat(self, peer: _Peer, now: float, *, asks: bool = False) -> SendBeat:
-        """Return a beat for the peer, and schedule the next."""
+        """Return a heartbeat for the peer, and schedule the next."""
         if peer.read_at is None:
             age_s, pause_s = 0.0, CALL_S
         else:
@@ -186,25 +188,25 @@ class Heartbeat:
         if peer is None:
             return []
         beat = heartbeat.decode(payload, self._key, source, self._own)
-        if beat is None or 0 <= peer.accepted_clock - beat.clock < _SAME_RUN_S:  # forged, duplicated or overtaken
+        if beat is None or 0 <= peer.accepted_clock - beat.clock < _SAME_RUN_S:  # forged, duplicated or reordered
             return []
         former = peer.heard
         is_first, was_heard = peer.read_at is None, former.hearing is Hearing.HEARD
         accepted = self._is_acceptable(beat, former, now)
-        if accepted or not was_heard:  # while beats work, a replay must not spoil our echo
+        if accepted or not was_heard:  # while heartbeats work, a replay must not corrupt our echo
             peer.read_clock, peer.read_at = beat.clock, now
         if accepted:
             self._accept(peer, beat, now)
 
         if is_first or (accepted and (beat.asks or not was_heard)):
-            answer_at = max(now, peer.sent_at + QUESTION_S / 2)  # a flood of questions must not cause a flood of answers
+            answer_at = max(now, peer.sent_at + QUESTION_S / 2)  # a flood of polls must not cause a flood of replies
             peer.beat_at = min(peer.beat_at, answer_at)
         elif accepted and now - peer.sent_at > BEAT_S / 2:
             peer.beat_at, peer.in_step = now, True  # sending right after receiving saves every other wake-up
         return [] if peer.heard == former else [peer.heard]
 
     def _is_acceptable(self, beat: Beat, former: Heard, now: float) -> bool:
-        """Whether a beat echoes the clock of this run, and has valid stances."""
+        """Whether a heartbeat echoes the clock of this run, and has valid instance statuses."""
         # An older reading may have drifted further. The age is capped, or a sender could make any echo pass by claiming more.
         age_s = min(beat.echo_age_s, now - self._started_at)
         is_fresh = abs(self._origin + now - beat.echo) <= LATE_S + DRIFT * age_s
@@ -220,11 +222,11 @@ class Heartbeat:
     # -- other evidence about a peer ---------------------------------------------------------------------------
 
     def is_awaited(self, address: str) -> bool:
-        """Whether a director has sent beats, and is not lost yet."""
+        """Whether a peer has sent heartbeats, and is not lost yet."""
         return self._peers[address].heard.hearing is not Hearing.LOST
 
     def refuse(self, address: str) -> list[Heard]:
-        """Note that the host of a director has answered that the ports of its daemon are closed."""
+        """Record that a peer's host has reported that the daemon's ports are closed."""
         peer = self._peers.get(address)
         if peer is None or peer.heard.hearing is Hearing.LOST or peer.heard.refused:
             return []
@@ -232,11 +234,11 @@ class Heartbeat:
         return [peer.heard]
 
     def end(self) -> list[Heard]:
-        """Report every peer that has sent beats as lost, because a new ``Heartbeat`` replaces this one."""
+        """Report every peer that has sent heartbeats as lost, because a new ``Heartbeat`` replaces this one."""
         return [Heard(address, Hearing.LOST) for address, peer in self._peers.items() if peer.read_at is not None]
 
     def hear_hello(self, address: str, now: float) -> list[Hold]:
-        """Record a hello in which a director says that it sends beats; return a condition if beats have failed for ``CUT_S``."""
+        """Record a hello from a peer that has heartbeats enabled; raise a problem if they have failed for ``CUT_S``."""
         peer = self._peers.get(address)
         if peer is None or peer.heard.is_mutual:
             return []
@@ -247,7 +249,8 @@ class Heartbeat:
             return []
         if peer.heard.hearing is Hearing.HEARD:
             why = Reason(Why.BEATS_NOT_TAKEN)
-        elif peer.read_at is not None and now - peer.read_at < CUT_S:  # beats arrive with the right key, but are not accepted
+        # Heartbeats arrive with the right key, but are not accepted.
+        elif peer.read_at is not None and now - peer.read_at < CUT_S:
             why = Reason(Why.BEATS_LATE, (f"{LATE_S:g} s",))
         else:
             why = Reason(Why.BEATS_MISSING)

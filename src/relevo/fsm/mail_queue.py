@@ -1,16 +1,16 @@
-"""The state machine of an alert queue: it decides which mails are sent next, and when to retry. ``alerts`` stores and sends them.
+"""The state machine of an alert queue: it decides which alerts are sent next, and when to retry. ``alerts`` does the I/O.
 
 ::
 
           queued               temporary failure, or a batch was sent
     IDLE ───────▶ SENDING ───────────────────────────────────────────────▶ WAITING
-      ▲           │  ▲ └▶ next mail                                          │
+      ▲           │  ▲ └▶ next alert                                         │
       └───────────┘  └──────────────────────── timer ────────────────────────┘
        queue empty
 
-Mails are sent strictly in order, so that a reader sees DOWN before UP: one that cannot be delivered delays the others. If many
-are waiting, they are sent as one batch, so a dead rack causes one mail and not a thousand. A temporary failure is retried with
-exponential back-off. A permanent failure drops only that mail.
+Alerts are sent strictly in order, so that DOWN arrives before UP: an undeliverable alert delays the others. If many are queued,
+they are sent as one batch, so a rack failure causes one email and not a thousand. A temporary failure is retried with
+exponential backoff. A permanent failure drops only that alert.
 """
 
 from __future__ import annotations
@@ -27,15 +27,15 @@ from relevo.fsm.base import Rule, Table, Timers, find_rule, ignored
 
 FIRST_RETRY_S: Final = 2.0
 LONGEST_RETRY_S: Final = 60.0
-"""The longest back-off, and so the longest delay after the mail server comes back."""
+"""The maximum backoff, and so the longest delay after the mail server comes back."""
 MAX_QUEUED: Final = 25_000
-"""Mails kept while the server is away: enough for ten thousand servers that go down and come back, with their services. Further
-mails are dropped and counted, so that a flapping cluster cannot fill the disk.
+"""Maximum number of queued alerts: enough for ten thousand servers that go down and come back, with their services. Further
+alerts are dropped and counted, so that a flapping cluster cannot fill the disk.
 """
 MANY: Final = 10
-"""If more mails than this are waiting, they are batched."""
+"""If more alerts than this are queued, they are batched."""
 MOST_TOGETHER: Final = 1000
-"""Alerts in one batch: a hundred kilobytes, which every mail server accepts."""
+"""Maximum number of alerts in one batch: about a hundred kilobytes, which every mail server accepts."""
 GATHER_S: Final = 0.5
 """The pause after a batch, in which further alerts accumulate for the next batch."""
 
@@ -59,19 +59,19 @@ class Symbol(enum.StrEnum):
 
 
 class Queued(msgspec.Struct, frozen=True):
-    """Mail ``number`` has been stored. Numbers only increase."""
+    """Alert ``number`` has been stored. Numbers only increase."""
 
     number: int
 
 
 class Sent(msgspec.Struct, frozen=True):
-    """The server accepted mail ``number``."""
+    """The server accepted alert ``number``."""
 
     number: int
 
 
 class Failed(msgspec.Struct, frozen=True):
-    """Delivery has failed; ``permanent`` if the server will never accept this mail. ``wait_s`` is the least back-off."""
+    """Delivery failed; ``permanent`` if the server will never accept this alert. ``wait_s`` is the minimum backoff."""
 
     number: int
     reason: str
@@ -80,13 +80,13 @@ class Failed(msgspec.Struct, frozen=True):
 
 
 class Deliver(msgspec.Struct, frozen=True):
-    """Send these alerts now, as one mail. The reply is ``Sent`` or ``Failed``, with the first number."""
+    """Send these alerts now, as one message. The reply is ``Sent`` or ``Failed``, with the first number."""
 
     numbers: tuple[int, ...]
 
 
 class Forget(msgspec.Struct, frozen=True):
-    """Remove these mails: they were ``delivered``, or dropped for ``reason``."""
+    """Remove these alerts: they were ``delivered``, or dropped for ``reason``."""
 
     numbers: tuple[int, ...]
     delivered: bool
@@ -94,7 +94,7 @@ class Forget(msgspec.Struct, frozen=True):
 
 
 class Postponed(msgspec.Struct, frozen=True):
-    """Mail ``number`` will be retried in ``delay_s``."""
+    """Alert ``number`` will be retried in ``delay_s``."""
 
     number: int
     delay_s: float
@@ -114,18 +114,18 @@ IDLE, SENDING, WAITING = State
 
 
 class MailQueueMachine:
-    """The queue for one mail server."""
+    """The queue for one destination."""
 
     def __init__(self) -> None:
         self.hurried = False  # set by the caller to skip the pause after a batch
         self.state = IDLE
         self.attempts = 0
         self.last_error = ""
-        self.refused = 0  # mails dropped because the queue was full
-        # Includes the mails being sent. Not a plain dict, which would scan all its deleted entries to find the first key.
+        self.refused = 0  # alerts dropped because the queue was full
+        # Includes the alerts being sent. Not a plain dict, which would scan all its deleted entries to find the first key.
         self._waiting: OrderedDict[int, None] = OrderedDict()
         self._under_way: tuple[int, ...] = ()
-        self._singles = 0  # how many of the next mails are sent one by one, because their batch was rejected
+        self._singles = 0  # how many of the next alerts are sent one by one, because their batch was rejected
         self._wait_s = 0.0  # ``Failed.wait_s`` of the last failure
         self._timers: Timers[Symbol] = Timers()
 
@@ -138,7 +138,7 @@ class MailQueueMachine:
             case Queued(number=number):
                 if len(self._waiting) >= MAX_QUEUED:
                     self.refused += 1
-                    return [Forget((number,), delivered=False, reason=f"more than {MAX_QUEUED} mails are waiting")]
+                    return [Forget((number,), delivered=False, reason=f"the queue is full ({MAX_QUEUED} alerts)")]
                 self._waiting[number] = None
                 return self._step(Symbol.QUEUED, now)
             case Sent():
@@ -180,7 +180,7 @@ class MailQueueMachine:
         forget = Forget(self._under_way, delivered, reason)
         if len(self._under_way) == 1 or self.hurried:
             return [forget, *self._send_next(now)]
-        # After many failures more are likely. Without a pause, the first of them would go out in a mail of its own.
+        # After a burst of alerts, more are likely. Without a pause, the first of them would be sent alone.
         self.state = WAITING
         self._timers.set(Symbol.RETRY, now + GATHER_S)
         return [forget, Gathering(GATHER_S)]

@@ -1,4 +1,4 @@
-"""The pool of one virtual server: which real servers are in service, and whether they make a quorum.
+"""The pool of one virtual server: which real servers are in service, and whether they reach the quorum.
 
     effects = pool.receive(CheckVerdict(server, check, up=False, reason=reason), now)  # log lines and events
     table = pool.desired()                                                             # the entries for the data plane
@@ -44,17 +44,17 @@ class State(enum.StrEnum):
 class Symbol(enum.StrEnum):
     """The live weight compared with quorum and hysteresis."""
 
-    ENOUGH = "enough"
-    BETWEEN = "between"
-    TOO_LITTLE = "too_little"
+    ENOUGH = "quorum_reached"
+    BETWEEN = "within_hysteresis"
+    TOO_LITTLE = "below_quorum"
 
 
 BY_ORDER: Final = CheckName("relevo server", 0)
 BY_RELOAD: Final = CheckName("reload", 0)
-"""These two take the place of the check's name in an event that an administrator has caused."""
+"""These two replace the check's name in an event that an administrator caused."""
 NO_WEIGHTS: Final[Mapping[Endpoint, Mapping[CheckName, Weight]]] = {}
 GROW_S: Final = 1.0
-"""Seconds between two updates of the plane's weights during slow starts, however many servers are starting."""
+"""Seconds between weight updates in the data plane during slow starts, however many servers are starting."""
 
 
 # -- inputs and effects -----------------------------------------------------------------------------------------------
@@ -78,7 +78,7 @@ class CheckWeight(msgspec.Struct, frozen=True):
 
 
 class Grown(msgspec.Struct, frozen=True):
-    """A slow start has raised weights: the plane must be updated."""
+    """A slow start has raised weights, so the data plane must be updated."""
 
 
 Effect = Log | ServerChanged | QuorumChanged | Grown
@@ -108,19 +108,19 @@ class PoolMachine:
             if endpoint in self.servers:
                 self.servers[endpoint].failing[check] = reason
                 self.servers[endpoint].is_awaited = True
-        # Updated with every change, not summed each time: ten thousand servers may fail one after the other.
+        # Updated incrementally, not summed each time: ten thousand servers may fail one after the other.
         self._live_weight = sum(health.live_weight for health in self.servers.values())
         self.state = State.DOWN
-        # The hysteresis counts at a start too, as in keepalived.
+        # The hysteresis also applies at startup, as in keepalived.
         if self._symbol() is Symbol.ENOUGH or (had_quorum and self._symbol() is Symbol.BETWEEN):
             self.state = State.UP
         self.since = now
         self._growing: dict[Endpoint, ServerHealth] = {}
         self._grown_at = now
-        self._may_have_kept = False  # false only if ``max_unavailable`` keeps no server: it saves a scan of all servers
+        self._may_have_kept = False  # false only if ``max_unavailable`` keeps no server; this saves a scan of all servers
         self._desired: list[Desired] | None = None  # the cache of ``desired``; every change must clear it
 
-    # -- health checks and orders ------------------------------------------------------------------------------
+    # -- health checks and overrides ---------------------------------------------------------------------------
 
     def receive(self, result: CheckVerdict | CheckWeight, now: float) -> list[Effect]:
         """Process the result of a health check; return the effects, in order."""
@@ -145,8 +145,8 @@ class PoolMachine:
             return self._server_turned(health, check, reason, now)
         if was_up and not verdict.up:
             return self._report_kept(health.server, check, reason)
-        # The server stays as it is. But the first failure of one that started as down (``alpha``) is reported as a transition,
-        # so that the administrator gets an alert.
+        # The server's state is unchanged. But the first failure of a server that started as down (``alpha``) is reported as a
+        # transition, so that the administrator gets an alert.
         first_failure = health.is_awaited and not verdict.up
         if first_failure:
             health.is_awaited = False
@@ -169,7 +169,7 @@ class PoolMachine:
         return [self._weight_line(health, old_weight), *self._update_quorum(now)]
 
     def set_order(self, server: Endpoint, order: ServerOrder | None, now: float) -> list[Effect]:
-        """Apply an order of ``relevo server``; ``None`` leaves the server to the configuration and the checks again."""
+        """Apply an override from ``relevo server``; ``None`` returns the server to its configuration and its checks."""
         health = self.servers[server]
         if health.order == order:
             return []
@@ -185,7 +185,7 @@ class PoolMachine:
         return []
 
     def _server_turned(self, health: ServerHealth, by: CheckName, reason: Reason | None, now: float) -> list[Effect]:
-        """A server has just entered or left service: begin its slow start, report it, and judge the quorum again."""
+        """Handle a server that entered or left service: begin its slow start, report it, and re-evaluate the quorum."""
         health.turn(now)
         if health.grows_at() is not None:
             self._growing[health.server.endpoint] = health
@@ -231,7 +231,7 @@ class PoolMachine:
         now: float,
         weights: Mapping[Endpoint, Mapping[CheckName, Weight]] = NO_WEIGHTS,
     ) -> list[Effect]:
-        """Apply a reload, given the present results of the checks. The pool keeps its state, so the hysteresis still applies."""
+        """Apply a reload, given the current check results. The pool keeps its state, so the hysteresis still applies."""
         self._desired = None
         old_servers, old_sorry = self.servers, self._sorry_in_use()
         self.service = service
@@ -243,7 +243,7 @@ class PoolMachine:
             if old is not None:
                 health.order = old.order
                 if health.failing:
-                    keep = old.up and service.max_unavailable > 0  # for now: ``_remove_kept`` below applies the limit
+                    keep = old.up and service.max_unavailable > 0  # provisional: ``_remove_kept`` below applies the limit
                     health.kept_since = old.kept_since or (now if keep else None)
             effects += self._reload_server(old, health, now)
             self.servers[server.endpoint] = health
@@ -291,7 +291,7 @@ class PoolMachine:
         quorum_lost = [QuorumChanged(name, up=False, weight=0)] if self.state is State.UP else []
         reason = Reason(Why.SERVICE_REMOVED)
         servers = [self._event(server, False, BY_RELOAD, reason, transition=True) for server in self._in_plane()]
-        return [Log(f"Removing VS {name} by a reload"), *quorum_lost, *servers]
+        return [Log(f"Removing VS {name} (removed by a reload)"), *quorum_lost, *servers]
 
     # -- slow starts -------------------------------------------------------------------------------------------
 
@@ -301,7 +301,7 @@ class PoolMachine:
         return None if due is None else max(due, self._grown_at + GROW_S)
 
     def expire(self, now: float) -> list[Effect]:
-        """Take the steps of slow starts that are due."""
+        """Apply the slow start steps that are due."""
         due = self.deadline()
         if due is None or due > now:
             return []
@@ -324,18 +324,18 @@ class PoolMachine:
         return self.state is State.DOWN and self.service.sorry_server is not None
 
     def desired(self) -> list[Desired]:
-        """Return the entries that the plane must have. They are cached, as the plane is compared with them every few seconds."""
+        """Return the entries that the data plane must have. They are cached, as they are reconciled every few seconds."""
         if self._desired is None:
             self._desired = desired(self.service, self.servers.values(), uses_sorry=self.uses_sorry)
         return self._desired
 
     def _in_plane(self) -> list[RealServer]:
-        """Return the live servers that the plane has. Beside the sorry server it has only those with ``inhibit_on_failure``."""
+        """Return the live servers in the data plane. While the sorry server is in use, only ``inhibit_on_failure`` ones stay."""
         live = (health.server for health in self.servers.values() if health.up)
         return [server for server in live if not self.uses_sorry or server.inhibit_on_failure]
 
     def names_in_plane(self) -> tuple[str, ...]:
-        """Return the names of the live servers in the plane, as logs and scripts show them."""
+        """Return the names of the live servers in the data plane, as logs and scripts show them."""
         return tuple(server.endpoint.formatted(self.service.protocol) for server in self._in_plane())
 
     # -- log lines and events, in keepalived's wording ---------------------------------------------------------
@@ -345,18 +345,18 @@ class PoolMachine:
         return ServerChanged(self.service.name, endpoint, up=up, transition=transition, check=by.kind, reason=reason)
 
     def _report_change(self, server: RealServer, up: bool, by: CheckName, reason: Reason | None) -> list[Effect]:
-        """Report that a server enters or leaves service. The reason of a check is left out: the check has logged it."""
+        """Report that a server enters or leaves service. A check's reason is omitted, because the check has logged it."""
         verb, preposition = ("Adding", "to") if up else ("Removing", "from")
         because = f" ({reason})" if by in (BY_ORDER, BY_RELOAD) else ""
         if up and server.slow_start_s:
-            because += f", to its full weight within {server.slow_start_s:g} s"
+            because += f", slow start over {server.slow_start_s:g} s"
         event = self._event(server, up, by, reason, transition=True)
         return [Log(f"{verb} service {event.server} {preposition} VS {event.service}{because}"), event]
 
     def _report_kept(self, server: RealServer, check: CheckName, reason: Reason | None) -> list[Effect]:
         event = self._event(server, False, check, reason, transition=False)
         limit = f"max_unavailable {self.service.max_unavailable}%"
-        text = f"Keeping service {event.server} of VS {event.service}, which fails ({reason}): {limit}"
+        text = f"Keeping service {event.server} of VS {event.service} despite a failed check ({reason}): {limit} reached"
         return [Symptom(text, kind=Kind.SERVERS_DOWN), event]
 
     def _weight_line(self, health: ServerHealth, before: int) -> Log:
@@ -380,7 +380,7 @@ class PoolMachine:
     # -- the quorum --------------------------------------------------------------------------------------------
 
     def _update_quorum(self, now: float, *, log_sorry: bool = True) -> list[Effect]:
-        """Compare the live weight with the quorum, and change the state by ``TRANSITIONS``."""
+        """Compare the live weight with the quorum, and apply ``TRANSITIONS``."""
         rule = find_rule(self.TRANSITIONS, self.state, self._symbol(), self.service.name)
         effects = rule.action(self, now)
         assert self.state in rule.targets

@@ -1,13 +1,13 @@
-"""What the data plane must have of a pool: the virtual server, and the real servers that get connections or keep them.
+"""Computes the data plane entries of a pool: the virtual server, and the real servers that receive or keep connections.
 
-A server is in the plane with its weight, is there with weight 0 and keeps its connections, or is absent:
+A real server has an entry with its weight, an entry with weight 0 (which keeps its connections), or no entry:
 
-                                     as a rule     with inhibit_on_failure
+                                     by default    with inhibit_on_failure
     up                               its weight    its weight
     down                             absent        0
-    up, the sorry server answers     absent *      0                          * 0 while it is drained
+    up, sorry server in use          absent *      0                          * 0 while it is drained
 
-These are pure functions of what ``pool`` has decided; they keep nothing.
+These are pure functions of the state in ``pool``.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ def desired(service: VirtualServer, servers: Iterable[ServerHealth], *, uses_sor
 
 
 def _entry(service: VirtualServer, health: ServerHealth, uses_sorry: bool) -> ServerEntry | None:
-    """Return the entry of a server; ``None`` if the plane must not have it, so that its connections are cut."""
+    """Return the entry of a server; ``None`` if it must be absent from the data plane, which ends its connections."""
     server = health.server
     if not health.up and not server.inhibit_on_failure:
         return None
@@ -38,7 +38,7 @@ def _entry(service: VirtualServer, health: ServerHealth, uses_sorry: bool) -> Se
         return None
     return ServerEntry(
         endpoint=server.endpoint,
-        weight=health.present_weight if health.up and not uses_sorry else 0,  # weight 0 takes none and keeps those it has
+        weight=health.present_weight if health.up and not uses_sorry else 0,  # weight 0: only existing connections
         forwarding=server.forwarding,
         tunnel=server.tunnel,
         local_addresses=_local_addresses(service, server.endpoint, server.forwarding),
@@ -66,7 +66,7 @@ def _with_sorry(service: VirtualServer, sorry: Endpoint, entries: list[ServerEnt
 
 
 def _local_addresses(service: VirtualServer, server: Endpoint, forwarding: Forwarding) -> tuple[str, ...]:
-    """Return those of the server's IP version. Without any, the plane takes the node's own."""
+    """Return the local addresses of the server's IP version. Without any, the data plane uses the node's own address."""
     if forwarding is not Forwarding.FULLNAT:
         return ()
     return tuple(address for address in service.local_addresses if (":" in address) == (":" in server.address))
@@ -87,13 +87,13 @@ def _of_key(service: VirtualServer, key: ServiceKey, servers: Sequence[ServerEnt
 
 
 def _flags(service: VirtualServer) -> tuple[str, ...]:
-    """Return the flags as planes read them back from their bits: else a new daemon would find a difference, and edit it."""
+    """Return the flags as a data plane reads them back, so that a restarted daemon finds no difference to correct."""
     synonyms = zip(flag_names(service.scheduler), flag_names(""), flag_names("sh"), flag_names("mh"), strict=True)
     return tuple(names[0] for names in synonyms if not set(names).isdisjoint(service.scheduler_flags))
 
 
 def _granularity(service: VirtualServer, key: ServiceKey) -> int:
-    """Return the prefix length of a client: as declared, or one address for keys of a mixed group's other IP version."""
+    """Return the persistence prefix length: as configured, or a host prefix for the other IP version in a mixed group."""
     if key.is_ipv6 == service.keys[0].is_ipv6:
         return service.persistence_granularity
     return 128 if key.is_ipv6 else 32

@@ -1,14 +1,15 @@
-"""Whether a backup may preempt a master of lower priority, and what it waits for.
+"""Decides whether a backup may preempt a master of lower priority, or why it must wait.
 
-A backup preempts by ignoring the master's adverts, until its master-down timer fires (RFC 9568 §6.4.2). While there is a reason
-to wait, an advert of lower priority restarts that timer as any other does. So nothing here delays the takeover from a master that
-is silent.
+A backup preempts by ignoring the master's adverts until its master-down timer fires (RFC 9568 §6.4.2). While there is a reason to
+wait, a lower-priority advert restarts that timer like any other advert. So nothing here delays the takeover from a master that
+has stopped sending adverts.
 
-The first reason counts, in this order: ``nopreempt``, a planned hand-over, a data plane that is not ready, connections that are
-not here yet (``preempt_when_synced``), a lower master that has not been there for ``preempt_delay``.
+The first reason that applies wins: ``nopreempt``, a planned failover, a data plane that is not ready, incomplete connection sync
+(``preempt_when_synced``), and a ``preempt_delay`` that has not elapsed.
 
-With ``preempt_failing_master`` a node whose tracker fails has the priority of the last resort, and ``nopreempt`` does not spare
-such a master. Only the backup knows whether it is any better off: where both fail they are equals, and nothing moves.
+With ``preempt_failing_master``, a node whose tracker fails advertises the last-resort priority, and is preempted even with
+``nopreempt``. The backup makes this decision, because only it has its own tracker state: if both nodes fail, their priorities are
+equal and there is no takeover.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from relevo.model.vrrp import PRIORITY_LAST_RESORT
 
 
 class Waiting(enum.StrEnum):
-    """Why a backup does not preempt. The values are names in status and metrics; they do not change."""
+    """Why a backup does not preempt. The values appear in status and metrics, and must not change."""
 
     NOPREEMPT = "nopreempt"
     HANDED_OVER = "handed_over"
@@ -39,7 +40,7 @@ class Verdict(msgspec.Struct, frozen=True):
 
 
 class Preemption:
-    """The rule of one virtual router. ``synced`` and ``plane_ready`` are observations; a hand-over sets ``suppressed``."""
+    """The preemption state of one instance. The caller sets ``synced`` and ``plane_ready``; a failover sets ``suppressed``."""
 
     def __init__(self, instance: VrrpInstance) -> None:
         self.instance = instance
@@ -48,19 +49,19 @@ class Preemption:
         self.plane_ready = True
         self.waiting: Waiting | None = None
         self.lower_since: float | None = None  # when ``preempt_delay`` began
-        self._sync_since: float | None = None  # when the wait for connections began
+        self._sync_since: float | None = None  # when the wait for connection sync began
 
     def reset(self) -> None:
-        """Restart the delays: there is no lower master any more."""
+        """Restart the delays, because there is no lower-priority master any more."""
         self.waiting, self.lower_since, self._sync_since = None, None, None
 
     def end_delay(self) -> None:
-        """Have a delay that runs begin anew later: something else is in the way now."""
+        """Cancel a running ``preempt_delay``, because something else now blocks preemption. It restarts later."""
         if self.waiting is Waiting.DELAY:
             self.reset()
 
     def consider(self, master: str, priority: int, now: float) -> Verdict:
-        """Decide about an advert of lower ``priority`` that was received from ``master``."""
+        """Decide how to react to an advert of lower ``priority`` from ``master``."""
         before = self.waiting
         self.waiting = self._judge(priority, now)
         if self.waiting is None or self.waiting is before:
@@ -77,7 +78,7 @@ class Preemption:
             return Waiting.PLANE
         if self._waits_for_connections(now):
             return Waiting.SYNC
-        if self.lower_since is None:  # the delay begins when nothing else is in the way
+        if self.lower_since is None:  # the delay begins when nothing else blocks preemption
             self.lower_since = now
         return Waiting.DELAY if now < self.lower_since + self.instance.preempt_delay_s else None
 
@@ -87,15 +88,18 @@ class Preemption:
             return False
         if self._sync_since is None:
             self._sync_since = now
-        return now < self._sync_since + limit_s  # a master that cannot send its connections must not stay for ever
+        return now < self._sync_since + limit_s  # a master that cannot sync its connections must not block preemption forever
 
     def _message(self, waiting: Waiting, master: str) -> str:
         name, instance = self.instance.name, self.instance
         match waiting:
             case Waiting.PLANE:
-                return f"({name}) waits for its data plane before it takes over from {master}"
+                return f"({name}) Waiting for the data plane before preempting {master}"
             case Waiting.SYNC:
-                return f"({name}) waits for the connections of {master}, at most {instance.preempt_when_synced_s:g} secs"
+                return (
+                    f"({name}) Waiting up to {instance.preempt_when_synced_s:g} secs for connection sync from {master} "
+                    "before preempting"
+                )
             case Waiting.DELAY:
                 return f"({name}) start preempt delay ({instance.preempt_delay_s:g} secs)"
             case _:

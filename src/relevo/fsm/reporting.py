@@ -1,11 +1,11 @@
-"""How anything in the daemon says that something is wrong. There is no other way to a warning in the log.
+"""The types with which any part of the daemon reports a fault. They are the only way to log a warning.
 
-    something is wrong from now on            Hold(Kind.PIPE_FAILS, path, "Permission denied"), and later Release(…)
-    something is, and the snapshot shows it   Symptom("Lost quorum …", kind=Kind.SERVICE_DOWN)
-    something was, and is over                Incident("address … was removed: putting it back", kind=Mishap.SET_RIGHT)
-    nothing is wrong                          Log("(VI_1) Entering MASTER STATE")
+    a lasting problem, such as a FIFO that cannot be opened      ``Hold``, and later ``Release``
+    a problem that the snapshot shows, such as a lost quorum     ``Symptom``
+    a one-off error, such as a VIP that had to be restored       ``Incident``
+    normal operation, such as "Entering MASTER STATE"            ``Log``
 
-They are effects of a node, and messages of a worker, as they are. The supervisor takes them in ``daemon.component.Daemon.say``.
+They serve both as node effects and as worker messages. The supervisor processes them in ``daemon.component.Daemon.say``.
 """
 
 from __future__ import annotations
@@ -21,24 +21,24 @@ from relevo.severity import Severity
 
 
 class Symptom(Log, frozen=True, tag=True, kw_only=True):
-    """A warning in the log about a condition that needs no ``Hold``: the snapshot shows it, or another speaker holds it."""
+    """A logged warning about a problem that needs no ``Hold``: it is derived from the snapshot, or raised elsewhere."""
 
     severity: Severity = Severity.WARNING
     kind: Kind
 
 
 class Incident(Log, frozen=True, tag=True, kw_only=True):
-    """A line about something that is over. It stays as an event."""
+    """A log line about a one-off error. It is also stored as an event."""
 
     severity: Severity = Severity.WARNING
     kind: Mishap
 
 
 class Hold(msgspec.Struct, frozen=True, tag=True):
-    """A condition begins, or goes on. It lasts until its ``Release``; that of a dead worker ends unless the successor repeats it.
+    """Raise or renew a problem. It lasts until its ``Release``, or until its worker dies and the replacement does not raise it.
 
-    Of some conditions nobody sees the end: their signs just cease. Such a one ends ``lasts_s`` seconds after its last ``Hold``.
-    ``ask`` is the command that tells an administrator more.
+    Some problems have no observable end: their symptoms just stop. These expire ``lasts_s`` seconds after the last ``Hold``.
+    ``ask`` is a command that gives the administrator more details.
     """
 
     kind: Kind
@@ -50,7 +50,7 @@ class Hold(msgspec.Struct, frozen=True, tag=True):
 
 
 class Release(msgspec.Struct, frozen=True, tag=True):
-    """A condition is over, if the speaker holds it. Without a ``subject`` all of the kind are, except those of ``but``."""
+    """Clear a problem that the sender raised. Without a ``subject``, clear all of this kind except the subjects in ``but``."""
 
     kind: Kind
     subject: str = ""
@@ -62,21 +62,21 @@ Say = Callable[[Said], None]
 
 
 def hold_if(kind: Kind, subject: str, why: Reason | str | None, level: Level = Level.WARNING, ask: str = "") -> Hold | Release:
-    """Return what to say after an attempt: the condition if there is a reason for it, else its end."""
+    """Return the report for an attempt: raise the problem if ``why`` is set, and clear it otherwise."""
     return Hold(kind, subject, why, level, ask) if why else Release(kind, subject)
 
 
 def hold_these(kind: Kind, reasons: Mapping[str, Reason | str], ask: str = "") -> list[Hold | Release]:
-    """Hold a condition for each subject in ``reasons``, and release it for every other subject."""
+    """Raise a problem for each subject in ``reasons``, and clear it for every other subject."""
     return [*(Hold(kind, subject, why, ask=ask) for subject, why in reasons.items()), Release(kind, but=frozenset(reasons))]
 
 
 def limited(worker: str, lacking: Sequence[str]) -> Hold | Release:
-    """Return the condition of a new worker if the system refused a priority or a confinement (``lacking``), else its end."""
+    """Raise a problem if the system denied a new worker a priority or a sandbox setting (``lacking``); otherwise clear it."""
     return hold_if(Kind.PROCESS_LIMITED, f"process {worker}", "; ".join(lacking), ask="relevo doctor")
 
 
 def own_fault(what: str, error: BaseException | str) -> Incident:
-    """Return the incident for a bug of Relevo that the daemon has survived; ``what`` names the work that failed."""
+    """Return the incident for a bug in Relevo that the daemon survived; ``what`` names the operation that failed."""
     cause = error if isinstance(error, str) else f"{type(error).__name__}: {error}"
     return Incident(f"{what}: {cause}", severity=Severity.ERROR, kind=Mishap.OWN_FAULT)

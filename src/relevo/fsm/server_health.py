@@ -1,6 +1,6 @@
 """The state of one real server in a pool, and the weight that follows from it.
 
-An order of ``relevo server`` overrides the weights that health checks report, and these adjust the configured weight. During a
+A ``relevo server`` override replaces the weights that health checks report, and these adjust the configured weight. During a
 ``slow_start`` the data plane gets only a growing fraction of the result.
 """
 
@@ -16,7 +16,7 @@ from relevo.model.diff import CheckName
 from relevo.model.reason import Reason
 
 MAX_WEIGHT: Final = 65_535
-"""The greatest weight of a server, as in IPVS."""
+"""The maximum weight of a server, as in IPVS."""
 STEPS: Final = 20
 """The number of steps in which a weight grows during a slow start, as in HAProxy."""
 
@@ -32,9 +32,9 @@ class ServerHealth(msgspec.Struct):
     weights: dict[CheckName, Weight] = {}
     """The weights that checks have reported."""
     order: ServerOrder | None = None
-    """The order of ``relevo server``, if there is one."""
+    """The override set with ``relevo server``, if there is one."""
     kept_since: float | None = None
-    """Since when ``max_unavailable`` keeps the server in service although a check fails."""
+    """When ``max_unavailable`` began to keep the server in service despite a failed check."""
     is_awaited: bool = False
     """Whether the server started as down (``alpha``), and no check has reported a result yet."""
     step: int = STEPS
@@ -53,7 +53,7 @@ class ServerHealth(msgspec.Struct):
 
     @property
     def weight(self) -> int:
-        """The weight that an order sets, or else the configured weight plus the changes of all checks (keepalived.conf(5))."""
+        """The override's weight, or else the configured weight plus the adjustments of all checks (keepalived.conf(5))."""
         if self.order is not None:
             return self.order.weight if self.order.mode is ServerMode.WEIGHT else 0
         declared = self.server.weight
@@ -63,7 +63,7 @@ class ServerHealth(msgspec.Struct):
 
     @property
     def drains(self) -> bool:
-        """Whether the server keeps its connections but gets no new ones, by an order or because its agent reports 0 %."""
+        """Whether the server keeps its connections but gets no new ones, due to an override or an agent that reports 0 %."""
         if self.order is not None:
             return self.order.mode is ServerMode.DRAIN
         return any(weight.percent and weight.value == 0 for weight in self.weights.values())
@@ -85,7 +85,7 @@ class ServerHealth(msgspec.Struct):
         self.step = 1 if self.server.slow_start_s else STEPS
 
     def continue_from(self, former: ServerHealth) -> None:
-        """Take over the times and the slow start of the same server before a reload."""
+        """Copy the timestamps and the slow start progress from the same server before a reload."""
         self.since, self.is_awaited = former.since, former.is_awaited
         self.step = former.step if self.server.slow_start_s else STEPS
 
@@ -96,7 +96,7 @@ class ServerHealth(msgspec.Struct):
         return self.since + self.server.slow_start_s * self.step / STEPS
 
     def grow(self, now: float) -> bool:
-        """Take the steps of the slow start that are due; return whether there were any."""
+        """Apply the slow start steps that are due; return whether there were any."""
         former = self.step
         while (due := self.grows_at()) is not None and due <= now:
             self.step += 1

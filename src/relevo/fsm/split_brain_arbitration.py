@@ -1,14 +1,14 @@
-"""Decides which of two directors serves a virtual router when VRRP adverts are cut between them, but heartbeats still pass.
+"""Decides which of two nodes is master of an instance when VRRP adverts are blocked between them, but heartbeats still pass.
 
-Each heartbeat carries its sender's ``Stance``: its priority, who answers it on the clients' network (``reach``), and whether the
-other director answers its ARP requests (``together``). Both directors have both stances, so each comes to the same result alone.
-The first row that applies decides:
+Each heartbeat carries its sender's ``Stance``: its priority, which hosts it reaches on the client network (``reach``), and
+whether the peer replies to its ARP requests (``together``). Both nodes have both statuses, so each computes the same result
+independently. The first row that applies decides:
 
-    the other director hears no heartbeats        the other director: nothing can make it yield
-    one answers the other's ARP                   by priority: they share a network, and a filter drops the adverts
-    one has the better reach                      that director: the witness beats a neighbour, and a neighbour beats nobody
-    both have the same reach                      by priority
-    neither reaches anybody                       both, as in plain VRRP: either may have the clients
+    the peer receives no heartbeats     the peer: nothing can make it step down
+    one replies to the other's ARP      by priority: they share a network, and a filter drops the adverts
+    one has the better reach            that node: the witness ranks above a neighbour, and a neighbour above no host
+    both have the same reach            by priority
+    neither reaches any host            both, as in plain VRRP: the clients may be on either side
 """
 
 from __future__ import annotations
@@ -22,27 +22,27 @@ from relevo.wire.vrrp import address_rank
 
 
 class Precedence(enum.Enum):
-    """Who serves. Where one director finds ``OURS``, the other must find ``THEIRS``: a new rule must keep that."""
+    """Which node is master. If one node computes ``OURS``, the other must compute ``THEIRS``; a new rule must preserve that."""
 
     OURS = enum.auto()
     THEIRS = enum.auto()
     BY_PRIORITY = enum.auto()
-    """As if adverts passed, with ``nopreempt`` and its like."""
+    """As if adverts passed, including ``nopreempt`` and similar settings."""
     BOTH = enum.auto()
     OPEN = enum.auto()
-    """Answers are awaited, and nothing changes meanwhile."""
+    """Probe results are pending, and nothing changes meanwhile."""
 
 
 def precedence(ours: Stance, theirs: Stance, *, hears_us: bool) -> Precedence:
-    """Return who serves; ``hears_us`` is whether the other director gets the beats of this one."""
+    """Return which node is master; ``hears_us`` is whether the peer receives this node's heartbeats."""
     ours, theirs = _towards(ours, theirs), _towards(theirs, ours)
     if not hears_us:
         return _of_deaf(ours, theirs)
-    if ours.together or theirs.together:  # one answer is proof: it has gone there and back
+    if ours.together or theirs.together:  # one reply is enough: it proves connectivity in both directions
         return Precedence.BY_PRIORITY
     if ours.reach is None or theirs.reach is None or ours.together is None or theirs.together is None:
         return Precedence.OPEN
-    if max(ours.reach, theirs.reach) < Reach.NEIGHBOUR:  # to choose by priority could lose the clients that VRRP keeps
+    if max(ours.reach, theirs.reach) < Reach.NEIGHBOUR:  # choosing by priority could lose clients that plain VRRP would serve
         return Precedence.BOTH
     if ours.reach is theirs.reach:
         return Precedence.BY_PRIORITY
@@ -50,13 +50,13 @@ def precedence(ours: Stance, theirs: Stance, *, hears_us: bool) -> Precedence:
 
 
 def _towards(stance: Stance, other: Stance) -> Stance:
-    """Clear ``together`` if it refers to a third director: an answer from there proves nothing about these two."""
+    """Clear ``together`` if it refers to a third node: a reply from that node proves nothing about these two."""
     return stance if stance.counterpart in ("", other.source) else replace(stance, together=False)
 
 
 def _of_deaf(ours: Stance, theirs: Stance) -> Precedence:
-    """Leave the addresses to a master that hears no heartbeats, unless it seems to hear no clients either."""
-    if theirs.together:  # its link works, so its firewall is what keeps everything out
+    """Leave the VIPs to a master that receives no heartbeats, unless it seems to receive no client traffic either."""
+    if theirs.together:  # its link works, so its firewall is dropping all incoming packets
         return Precedence.BOTH
     if ours.reach is None or theirs.reach is None:
         return Precedence.OPEN

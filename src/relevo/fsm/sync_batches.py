@@ -3,8 +3,8 @@
 A batch is a message with connection entries. A *resync* is a run of batches that holds the master's whole table. This node is up
 to date if it has received a resync and every batch since. Batches are not held back behind a gap::
 
-    41  42  ··  44  45      43 is missing, and asked for. 44 and 45 are imported at once: a crash must not cost them too.
-            43  44  45      43 comes. It may have older states of their connections, so they are imported once more.
+    41  42  ··  44  45      43 is missing, and is requested. 44 and 45 are imported immediately, in case the master crashes.
+            43  44  45      43 arrives. It may hold older states of their connections, so they are imported again.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from typing import Final
 from relevo.wire.sync_messages import MAX_MISSING
 
 KEPT: Final = 4096
-"""The most batches that a sender keeps until they are acknowledged: 6 MB on Ethernet, and 2.5 s of a resync."""
+"""Maximum number of unacknowledged batches that a sender keeps: 6 MB on Ethernet, or 2.5 s of a resync."""
 ASK_AGAIN_S: Final = 0.2
 """Seconds after which an unanswered request is repeated."""
 
@@ -28,17 +28,17 @@ class Batches:
     def __init__(self, sent: int = 0) -> None:
         self.sent = sent
         self.has_table = False
-        """Whether a resync has ended, and every batch since its first one has come or can still be asked for."""
+        """Whether a resync has ended, and every batch since its first one has arrived or can still be requested."""
         self._counted_from = sent + 1  # a resync that began before this batch cannot be completed
         # Number → when the gap was noticed, in rising order. A plain dict would scan its deleted entries to find the first key.
         self._missing: OrderedDict[int, float] = OrderedDict()
-        self._ahead: dict[int, bytes] = {}  # batches that came while an earlier batch was missing
+        self._ahead: dict[int, bytes] = {}  # batches that arrived while an earlier batch was missing
         self._last_asked = 0  # the highest number in the latest request
         self._ask_again_at = 0.0
 
     @property
     def received_up_to(self) -> int:
-        """The number up to which nothing is missing here; 0 without the table."""
+        """The highest number up to which no batch is missing; 0 without a complete table."""
         return self._first_missing - 1 if self.has_table else 0
 
     @property
@@ -51,23 +51,23 @@ class Batches:
         return next(iter(self._missing), self.sent + 1)
 
     def missing_s(self, now: float) -> float:
-        """Return for how long the oldest gap has been known; 0 without a gap, and infinity without the table."""
+        """Return the age of the oldest gap; 0 without a gap, and infinity without a complete table."""
         return now - next(iter(self._missing.values()), now) if self.has_table else math.inf
 
     def expect(self, sent: int, now: float) -> None:
-        """Note that the batches up to ``sent`` have been sent."""
+        """Record that the batches up to ``sent`` have been sent."""
         if sent <= self.sent:
             return
-        discarded = sent - KEPT  # the sender cannot repeat batches up to this number
+        discarded = sent - KEPT  # the sender cannot resend batches up to this number
         self._missing |= dict.fromkeys(range(max(self.sent, discarded) + 1, sent + 1), now)
         last_lost = discarded if discarded > self.sent else 0
         self.sent = sent
         last_lost = max(last_lost, self._drop_up_to(discarded))
-        if last_lost:  # only another resync can make up for it
+        if last_lost:  # only another resync can recover from this
             self._counted_from, self.has_table = last_lost + 1, False
 
     def record(self, number: int, now: float) -> bool:
-        """Note that a batch has come; return whether it was missing."""
+        """Record that a batch has arrived; return whether it was missing."""
         self.expect(number, now)
         return self._missing.pop(number, None) is not None
 
@@ -79,13 +79,13 @@ class Batches:
         return [batch, *self._take_ahead()]
 
     def end_resync(self, first: int) -> None:
-        """Note the end of a resync that began with batch ``first``. Earlier batches are no longer needed."""
+        """Record the end of a resync that began with batch ``first``. Earlier batches are no longer needed."""
         if first >= self._counted_from:
             self.has_table = True
             self._drop_up_to(first - 1)
 
     def to_ask(self, now: float) -> tuple[int, ...]:
-        """Return the numbers to request now. One request is open at a time, so batches come no faster than they are read."""
+        """Return the numbers to request now. Only one request is outstanding, so batches arrive no faster than they are read."""
         request_is_open = self._last_asked in self._missing and now < self._ask_again_at
         if not self._missing or request_is_open:
             return ()
@@ -103,6 +103,6 @@ class Batches:
         return last
 
     def _take_ahead(self) -> list[bytes]:
-        """Remove and return the kept batches before which nothing is missing any more, in order."""
+        """Remove and return, in order, the buffered batches that no longer follow a gap."""
         gap = self._first_missing
         return [self._ahead.pop(number) for number in sorted(self._ahead) if number < gap]

@@ -1,15 +1,15 @@
 """A sync group: instances that are MASTER, BACKUP or FAULT together (keepalived.conf(5), "vrrp_sync_group").
 
-A router between two networks has a virtual address in each. If another node took over one of them alone, packets would come in by
-one node, and their answers by the other::
+A router between two networks has a VIP in each. If another node took over only one of them, requests would pass through one node
+and replies through the other::
 
-    outside ─ ASK ──▶ group                    the master-down timer of this member has fired
-                      group ◀── ASK ─ inside   that of the last one too
-    outside ◀─ MASTER ─ group ─ MASTER ─▶ inside
+    outside ─ REQUEST ─▶ group                        this member's master-down timer has fired
+                         group ◀─ REQUEST ─ inside    and now the last member's too
+    outside ◀─ MASTER ── group ── MASTER ─▶ inside
 
-The group becomes MASTER when every member asks for it, or when one becomes master by itself. It leaves MASTER with the first
-member that does, and is in FAULT while any member has a fault of its own. Members send reports, the group answers with orders.
-The node delivers them, and adds the cause ``GROUP_FAULT`` to the other members of a group in FAULT.
+The group becomes MASTER when every member requests it, or when one becomes master on its own. It leaves MASTER as soon as one
+member does, and is in FAULT while any member has a fault of its own. Members send reports, and the group replies with commands.
+The node delivers both, and adds the cause ``GROUP_FAULT`` to the other members of a group in FAULT.
 """
 
 from __future__ import annotations
@@ -25,27 +25,27 @@ from relevo.fsm.vrrp import State
 
 
 class Symbol(enum.StrEnum):
-    """Events of the whole group (the first four), and reports of a member."""
+    """Events of the whole group (the first four), and reports from a member."""
 
     START = "start"
     STOP = "stop"
     FAIL = "fail"
     RECOVER = "recover"
-    ASK = "ask"
+    ASK = "request"
     WITHDRAW = "withdraw"
     BACKUP = "backup"
     MASTER = "master"
 
 
 class Report(msgspec.Struct, frozen=True):
-    """Member ``name`` asks for mastery, or has entered a state; ``name`` is empty for events of the whole group."""
+    """Member ``name`` requests the MASTER state, or has entered a state; ``name`` is empty for events of the whole group."""
 
     symbol: Symbol
     name: str = ""
 
 
 class OrderMember(msgspec.Struct, frozen=True):
-    """Order a member to become MASTER or BACKUP."""
+    """Command a member to become MASTER or BACKUP."""
 
     name: str
     state: State
@@ -70,10 +70,10 @@ class SyncGroupMachine:
         self.name = name
         self.members = members
         self.state = INIT
-        self.asking: set[str] = set()  # members that hear no master; one that hears it again withdraws
+        self.asking: set[str] = set()  # members whose master has timed out; a member withdraws when adverts resume
 
     def receive(self, report: Report, now: float) -> list[Effect]:
-        """Process a report; return orders."""
+        """Process a report; return the effects."""
         if report.symbol is Symbol.ASK:
             self.asking.add(report.name)
         elif report.symbol in (Symbol.BACKUP, Symbol.WITHDRAW):
@@ -84,14 +84,14 @@ class SyncGroupMachine:
         return effects
 
     def set_members(self, members: tuple[str, ...]) -> None:
-        """Set the members that a reload declares. The caller calls ``unite`` once they are reconfigured."""
+        """Set the members after a reload. The caller calls ``unite`` once they are reconfigured."""
         self.members = members
         self.asking &= set(members)
 
     def unite(self, masters: Iterable[str]) -> list[Effect]:
-        """Bring members that a reload put together into one state; ``masters`` are master now.
+        """Bring the members into one state after a reload; ``masters`` are the instances that are master now.
 
-        The group is MASTER if any member is: a member that joins does not end an existing mastery.
+        The group is MASTER if any member is, so that adding a member does not make a master step down.
         """
         if self.state not in (BACKUP, MASTER):
             return []
@@ -107,7 +107,7 @@ class SyncGroupMachine:
         """Return nothing."""
         return []
 
-    # Each action takes the member that has reported, as the table calls them all alike.
+    # Every action takes the reporting member, because the table calls them all with the same signature.
 
     def _ask(self, reporter: str) -> list[Effect]:
         return self._order_all() if self.asking.issuperset(self.members) else []
@@ -138,7 +138,7 @@ class SyncGroupMachine:
         # INIT: before the start, and after the stop.
         (INIT, Symbol.START): Rule(_begin, (BACKUP,)),
         **ignored(INIT, *(symbol for symbol in Symbol if symbol is not Symbol.START)),
-        # BACKUP: waits until all members ask.
+        # BACKUP: waits until all members request MASTER.
         (BACKUP, Symbol.STOP): Rule(_stop, (INIT,)),
         (BACKUP, Symbol.FAIL): Rule(_fail, (FAULT,)),
         (BACKUP, Symbol.ASK): Rule(_ask, (MASTER, BACKUP)),
@@ -150,7 +150,7 @@ class SyncGroupMachine:
         (MASTER, Symbol.ASK): Rule(_order_all, (MASTER,)),  # a member that is still backup catches up
         (MASTER, Symbol.BACKUP): Rule(_yield, (BACKUP,)),
         **ignored(MASTER, Symbol.RECOVER, Symbol.WITHDRAW, Symbol.MASTER),
-        # FAULT: at least one member has a fault of its own. The others have one because of it, and need no orders.
+        # FAULT: at least one member has a fault of its own. The others get the group fault, and need no commands.
         (FAULT, Symbol.STOP): Rule(_stop, (INIT,)),
         (FAULT, Symbol.RECOVER): Rule(_begin, (BACKUP,)),
         **ignored(FAULT, Symbol.FAIL, Symbol.ASK, Symbol.WITHDRAW, Symbol.MASTER, Symbol.BACKUP),

@@ -1,24 +1,24 @@
-"""The state machine of authenticated connection synchronisation: it knows whether this node has every master's connections.
+"""The state machine of authenticated connection sync. It tracks whether this node has every master's connections.
 
-A master multicasts its connections in numbered ``Entries`` messages, called batches here. A backup that starts requests a
-resync: the master's whole table. Each director has a random session id, and a handshake proves that it is live::
+A master multicasts its connections in numbered ``Entries`` messages, called batches here. A backup that starts requests a resync:
+the master's whole table. Each node has a random session ID, and a handshake proves that the session is live::
 
     backup                                      master
       │ ─── hello ────────────────────────────▶  │   Not trusted yet: it could be a replayed packet.
-      │ ◀──────── hello, seen: backup ────────── │   Only a live master can repeat the backup's new session id.
-      │ ─── hello, seen: master ──────────────▶  │   The same proof in the other direction.
+      │ ◀──────── hello, seen: backup ────────── │   Only a live master can repeat the backup's new session ID.
+      │ ─── hello, seen: master ──────────────▶  │   The same verification in the other direction.
       │ ─── resync request ───────────────────▶  │
       │ ◀─────────── batches 41, 42, 43 … ────── │   The whole table, mixed with new connections.
-      │ ─── missing: 57 ──────────────────────▶  │   As soon as a later one has come.
+      │ ─── missing: 57 ──────────────────────▶  │   As soon as a later batch has arrived.
       │ ◀─────────── batch 57 ────────────────── │
       │ ◀─────────── resync end: 41 to 90 ────── │
-      │ ─── hello, seen: master up to 90 ─────▶  │   The acknowledgement. A planned hand-over waits for it.
+      │ ─── hello, seen: master up to 90 ─────▶  │   The acknowledgement. A planned failover waits for it.
 
-The backup then stays in sync until a batch stays missing. Every hello carries the sender's count of batches, so the loss of the
-last batch is noticed too. A batch that cannot be had again costs another resync.
+The backup then stays in sync until a batch remains missing. Every hello carries the sender's batch count, so the loss of the last
+batch is detected too. A batch that cannot be resent causes another resync.
 
-``SyncPeers`` classifies each message as a ``Symbol``, and runs the action that ``TRANSITIONS`` has for the sender's state.
-``Batches`` does the counting for one sender. The caller authenticates and sends the messages, and reads the connection table.
+``SyncPeers`` classifies each message as a ``Symbol``, and runs the action that ``TRANSITIONS`` lists for the sender's state.
+``Batches`` tracks the batches of one sender. The caller authenticates and sends messages, and reads the connection table.
 """
 
 from __future__ import annotations
@@ -52,19 +52,19 @@ from relevo.wire.sync_messages import MAX_SEEN, Body, Entries, Hello, Message, M
 
 HELLO_S: Final = 1.0
 PEER_TIMEOUT_S: Final = 3.5
-"""A peer that is silent for this long is forgotten: three hellos were lost, or it is gone."""
+"""A peer that sends nothing for this long is removed: three hellos were lost, or it is down."""
 RESYNC_RETRY_S: Final = 3.0
-"""If the master runs no sync for this long, the request or the end of the resync counts as lost."""
+"""If the master runs no sync for this long, the request or the end of the resync is considered lost."""
 MAX_RESYNC_PAUSE_S: Final = 15.0
-"""The longest pause between resyncs that fail. It doubles up to this: a link that is too full must not get more."""
+"""The maximum backoff between failed resyncs. The delay doubles up to this, to avoid adding load to a congested link."""
 ANSWER_S: Final = 0.5
-"""A backup is still in sync while it has asked for a batch for no longer than this. Else each loss would be told twice."""
+"""A backup stays in sync while a batch request is pending for up to this long. Otherwise each loss would be reported twice."""
 GIVE_UP_S: Final = 5.0
-"""A batch that has been asked for in vain for this long is gone at its sender."""
+"""A batch that was requested for this long without success is assumed to be discarded by its sender."""
 MAX_PEERS: Final = MAX_SEEN
 """A hello must list every peer, because a peer that is not listed is never verified."""
 MAX_PAST_SESSIONS: Final = 1024
-"""How many forgotten sessions keep their last sequence number, so that a replay of their messages is recognised."""
+"""How many removed sessions keep their last sequence number, so that a replay of their messages is detected."""
 REPLAY_WINDOW: Final = 1024
 """How many sequence numbers below the highest are accepted, each once (an anti-replay window as in RFC 4303 §3.4.3)."""
 _ALL_RECEIVED: Final = (1 << REPLAY_WINDOW) - 1
@@ -82,10 +82,10 @@ class SyncPeers:
         self.master = self.backup = False
         self.in_sync = False
         self.sent = 0  # batches
-        self._kept: deque[bytes] = deque(maxlen=KEPT)  # the last batches, which a peer may ask for again
+        self._kept: deque[bytes] = deque(maxlen=KEPT)  # the last batches, which a peer may request again
         self._sequence = 0
         self._hello_at = now
-        self._past_sessions: dict[bytes, int] = {}  # the highest sequence number of each forgotten session
+        self._past_sessions: dict[bytes, int] = {}  # the highest sequence number of each removed session
         self._running: StartSync | None = None  # the sync that this node is sending
         self._pending: StartSync | None = None  # the sync that follows it
         self._first_batch = 1  # of the running sync
@@ -104,7 +104,7 @@ class SyncPeers:
             case SetRoles(master=master, backup=backup):
                 return self._set_roles(master, backup, now)
             case PrepareHandover():
-                # With no batch sent, "all acknowledged" is true but proves nothing: the peers may lack the whole table.
+                # With no batch sent, "all acknowledged" is trivially true: the peers may be missing the whole table.
                 up_to_date = self.sent > 0 and self.all_acked
                 return self._queue_sync(StartSync(full=not up_to_date, half_open=True))
             case SyncComplete(done=done):
@@ -119,7 +119,7 @@ class SyncPeers:
                 effects += self._step(peer, Symbol.BECAME_BACKUP, None, now)
         if master != self.master:
             self.master = master
-            effects.append(self._hello())  # at once: backups request the table of a new master
+            effects.append(self._hello())  # immediately: backups request the table of a new master
         return effects + self._update_in_sync()
 
     def deadline(self) -> float:
@@ -127,7 +127,7 @@ class SyncPeers:
         return self._hello_at
 
     def expire(self, now: float) -> list[Effect]:
-        """Forget silent peers and acknowledged batches, and send the periodic hello."""
+        """Remove timed-out peers and acknowledged batches, and send the periodic hello."""
         if now < self._hello_at:
             return []
         self._hello_at = now + HELLO_S
@@ -150,7 +150,7 @@ class SyncPeers:
 
     @property
     def _all_resend(self) -> bool:
-        """Whether batches may be asked for and sent again. All hear it, and former releases miscount a repeated batch."""
+        """Whether all peers support retransmission. It is multicast, and older releases miscount a repeated batch."""
         return all(peer.resends for peer in self.peers.values() if peer.state is not UNVERIFIED)
 
     # -- receiving and sending ---------------------------------------------------------------------------------
@@ -169,7 +169,7 @@ class SyncPeers:
                 return [Refused(PeerRefusal.TOO_MANY)]
             peer = self.peers[message.session] = Peer(message.session, received.source, now)
             peer.highest_sequence = self._past_sessions.pop(message.session, 0)
-            peer.replay_bits = _ALL_RECEIVED  # no message from before the session was forgotten is accepted again
+            peer.replay_bits = _ALL_RECEIVED  # reject every message from before the session was removed
         if not peer.is_new(message.sequence):
             return [Refused(PeerRefusal.REPLAYED)]
         peer.heard_at, peer.source = now, received.source
@@ -198,7 +198,7 @@ class SyncPeers:
             case ResyncEnd(first=first, last=last, full=full):
                 peer.batches.expect(last, now)
                 if peer.state is SYNCING and not full:
-                    return Symbol.RESYNC_GAP  # a partial sync for a hand-over; the requested full sync is still to come
+                    return Symbol.RESYNC_GAP  # a partial sync for a planned failover; the requested full sync is still to come
                 if peer.state in (SYNCING, SYNCED):
                     peer.resync_last = last
                     if full:
@@ -206,7 +206,7 @@ class SyncPeers:
                 return Symbol.RESYNC_COMPLETE if peer.batches.received_up_to >= last else Symbol.RESYNC_GAP
 
     def _lags(self, peer: Peer, patience_s: float, now: float) -> bool:
-        """Return whether batches are missing, other than those that have been asked for since less than ``patience_s``."""
+        """Return whether batches are missing, apart from those first requested less than ``patience_s`` ago."""
         return peer.batches.lag > 0 and not (self._all_resend and peer.batches.missing_s(now) < patience_s)
 
     def _ask_for_missing(self, peer: Peer, now: float) -> list[Effect]:
@@ -249,7 +249,7 @@ class SyncPeers:
         return self._greet(peer) + self._request_resync(peer, now)
 
     def _greet(self, peer: Peer) -> list[Effect]:
-        """Answer a new peer at once, but only once: replayed hellos must not set the pace of our sending."""
+        """Reply to a new peer immediately, but only once: replayed hellos must not control our sending rate."""
         if peer.greeted:
             return []  # the periodic hello lists its session too
         peer.greeted = True
@@ -263,17 +263,17 @@ class SyncPeers:
         return [self._send(ResyncRequest(peer.session))]
 
     def _wait_or_request(self, peer: Peer, hello: Hello, now: float) -> list[Effect]:
-        """On a hello of a master with which this node is not in sync: request a resync, unless waiting will do."""
+        """Handle a hello from a master that this node is not in sync with: request a resync, unless waiting is enough."""
         if self.backup and peer.batches.has_table:
-            if peer.requested_at is None and not self._lags(peer, ANSWER_S, now):  # the missing batch has come after all
+            if peer.requested_at is None and not self._lags(peer, ANSWER_S, now):  # the missing batch has arrived after all
                 peer.state = SYNCED
                 return []
             if not self._lags(peer, GIVE_UP_S, now):
                 return []
         if peer.requested_at is None:
             return self._request_resync(peer, now)
-        # The running sync answers our request, or ours comes next. It may outlast many hellos, and a new request at each hello
-        # would keep the master sending its table for ever.
+        # The running sync serves our request, or ours is next. It may last for many hellos, and a new request at each hello would
+        # make the master send its table forever.
         if hello.sync_running:
             peer.requested_at = now
             return []
@@ -288,7 +288,7 @@ class SyncPeers:
         was_missing = peer.batches.record(entries.number, now)
         if peer.state is PEER or not peer.resends:
             batches = [entries.ipvs_message]
-        else:  # one that was sent again for another director would bring back former states
+        else:  # a batch that was resent for another node would restore outdated states
             batches = peer.batches.in_order(entries.number, entries.ipvs_message) if was_missing else []
         effects: list[Effect] = [*map(Import, batches)]
         if peer.resync_complete:  # ``ResyncEnd`` has overtaken this batch
@@ -297,7 +297,7 @@ class SyncPeers:
 
     def _complete_resync(self, peer: Peer, _: object, now: float) -> list[Effect]:
         peer.state, peer.requested_at, peer.resync_last, peer.requests = SYNCED, None, None, 0
-        return [self._hello()]  # the acknowledgement, at once: a master that hands over waits for it
+        return [self._hello()]  # acknowledge immediately: a planned failover waits for this
 
     def _lose_sync(self, peer: Peer, _: object, now: float) -> list[Effect]:
         peer.state, peer.requested_at = SYNCING, None
@@ -309,7 +309,7 @@ class SyncPeers:
         return []
 
     def _serve_resync(self, peer: Peer, request: ResyncRequest, now: float) -> list[Effect]:
-        if request.session != self.session or not self.master:  # requests are multicast: most are for another director
+        if request.session != self.session or not self.master:  # requests are multicast: most are for another node
             return []
         return self._queue_sync(StartSync(full=True, half_open=False))
 
@@ -352,7 +352,7 @@ class SyncPeers:
         return [InSync(in_sync)]
 
     def _evict_unverified(self) -> bool:
-        """Forget the unverified peer that has been silent longest: replayed sessions must not keep a new director out."""
+        """Remove the unverified peer that has been idle longest, so that replayed sessions cannot lock out a new node."""
         unverified = [peer for peer in self.peers.values() if peer.state is UNVERIFIED]
         if unverified:
             self._forget(min(unverified, key=lambda peer: peer.heard_at))
@@ -365,7 +365,7 @@ class SyncPeers:
         self._past_sessions[peer.session] = peer.highest_sequence
 
     TRANSITIONS: ClassVar[Table[State, Symbol, Callable[[SyncPeers, Peer, Any, float], list[Effect]]]] = {
-        # UNVERIFIED: it has not named our session. Everything but its hellos may be a recording.
+        # UNVERIFIED: it has not echoed our session ID. Its messages may be replays, so only hellos are processed.
         (UNVERIFIED, Symbol.HELLO_UNVERIFIED): Rule(_reply_hello, (UNVERIFIED,)),
         (UNVERIFIED, Symbol.HELLO_PEER): Rule(_accept_peer, (PEER,)),
         (UNVERIFIED, Symbol.HELLO_CURRENT): Rule(_accept_master, (SYNCING,)),
@@ -376,8 +376,9 @@ class SyncPeers:
         (UNVERIFIED, Symbol.RESYNC_COMPLETE): Rule(_refuse, (UNVERIFIED,)),
         (UNVERIFIED, Symbol.RESYNC_GAP): Rule(_refuse, (UNVERIFIED,)),
         **ignored(UNVERIFIED, Symbol.BECAME_BACKUP),
-        # PEER: no master, so nothing of it can be missing here.
-        (PEER, Symbol.HELLO_UNVERIFIED): Rule(_reply_hello, (UNVERIFIED,)),  # it has forgotten us, and needs our proof again
+        # PEER: not a master, so it has no connections to sync.
+        # It has dropped our session, and must verify it again.
+        (PEER, Symbol.HELLO_UNVERIFIED): Rule(_reply_hello, (UNVERIFIED,)),
         (PEER, Symbol.HELLO_CURRENT): Rule(_accept_master, (SYNCING,)),
         (PEER, Symbol.HELLO_LAG): Rule(_accept_master, (SYNCING,)),
         (PEER, Symbol.ENTRIES): Rule(_import, (PEER,)),
@@ -395,50 +396,51 @@ class SyncPeers:
         (SYNCING, Symbol.RESYNC_COMPLETE): Rule(_complete_resync, (SYNCED,)),
         (SYNCING, Symbol.BECAME_BACKUP): Rule(_restart, (SYNCING,)),
         **ignored(SYNCING, Symbol.RESYNC_GAP),  # a late batch may close it; else a hello leads to another request
-        # SYNCED: every connection of this master is here.
+        # SYNCED: this node has every connection of this master.
         (SYNCED, Symbol.HELLO_UNVERIFIED): Rule(_reply_hello, (UNVERIFIED,)),
         (SYNCED, Symbol.HELLO_PEER): Rule(_accept_peer, (PEER,)),
         (SYNCED, Symbol.HELLO_LAG): Rule(_lose_sync, (SYNCING,)),  # no request yet: a hello may overtake entries
         (SYNCED, Symbol.ENTRIES): Rule(_import, (SYNCED,)),
         (SYNCED, Symbol.MISSING): Rule(_resend, (SYNCED,)),
         (SYNCED, Symbol.RESYNC_REQUEST): Rule(_serve_resync, (SYNCED,)),
-        (SYNCED, Symbol.RESYNC_COMPLETE): Rule(_complete_resync, (SYNCED,)),  # a sync for another director, or before a hand-over
-        (SYNCED, Symbol.BECAME_BACKUP): Rule(_restart, (SYNCING,)),  # what came before was not imported
+        (SYNCED, Symbol.RESYNC_COMPLETE): Rule(_complete_resync, (SYNCED,)),  # a sync for another node, or before a failover
+        (SYNCED, Symbol.BECAME_BACKUP): Rule(_restart, (SYNCING,)),  # earlier batches were not imported
         **ignored(SYNCED, Symbol.HELLO_CURRENT, Symbol.RESYNC_GAP),
     }
-    """(state of a director, symbol) → action and possible next states."""
+    """(peer state, symbol) → action and possible next states."""
 
 
 class Peer(msgspec.Struct):
-    """What this node knows of one session of another director.
+    """The state of one session of a peer.
 
-    There are two counters. Every message has a sequence number, against replays. Batches also have a batch number, against loss.
+    There are two counters. Every message has a sequence number, to detect replays. Batches also have a batch number, to detect
+    loss.
     """
 
     session: bytes
     source: str
-    """The address from which its last message came."""
+    """The source address of its last message."""
     heard_at: float
     state: State = UNVERIFIED
     resends: bool = False
-    """Whether its hellos say that it knows ``Missing``."""
+    """Whether its hellos announce support for ``Missing``."""
     batches: Batches = msgspec.field(default_factory=Batches)
     acked: int = 0
     """How many of this node's batches the peer has received without a gap."""
     requests: int = 0
-    """How many resyncs have been requested since one was complete."""
+    """How many resyncs have been requested since the last complete one."""
     requested_at: float | None = None
     """When a resync was requested, or last seen running. ``None`` if this node is not waiting for a resync."""
     resync_last: int | None = None
     """The last batch of a sync that has ended and is not acknowledged yet."""
     greeted: bool = False
-    """Whether the peer has had its one immediate hello."""
+    """Whether the one immediate hello has been sent to this peer."""
     highest_sequence: int = 0
     replay_bits: int = 0
     """The replay window: bit n is set if sequence number ``highest_sequence - n`` was received."""
 
     def is_new(self, sequence: int) -> bool:
-        """Mark a sequence number as received; return false if it is a replay, or too old to tell."""
+        """Mark a sequence number as received; return false if it is a replay, or outside the window."""
         ahead = sequence - self.highest_sequence
         if ahead > 0:
             # The shift is capped: a number may be 2^64 ahead, and Python would try to make an integer of that many bits.

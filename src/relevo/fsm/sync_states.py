@@ -1,4 +1,4 @@
-"""States, inputs and effects of synchronisation with another director that shares the key."""
+"""The states, inputs and effects of authenticated connection sync."""
 
 from __future__ import annotations
 
@@ -10,28 +10,28 @@ from relevo.wire.sync_messages import Message
 
 
 class State(enum.StrEnum):
-    """What this node knows of another director. The values appear in status."""
+    """The state of a peer, as seen by this node. The values appear in status."""
 
     UNVERIFIED = "unverified"
-    """It has not named our session yet, so its messages may be replayed ones."""
+    """It has not echoed our session ID yet, so its messages may be replays."""
     PEER = "peer"
-    """Verified, and not a master: it has no connections that we need."""
+    """Verified, and not a master, so it has no connections to sync."""
     SYNCING = "syncing"
-    """A master, some of whose connections may be missing here."""
+    """A master; this node may be missing some of its connections."""
     SYNCED = "synced"
-    """A master, all of whose connections are here."""
+    """A master; this node has all of its connections."""
 
 
 class Symbol(enum.StrEnum):
-    """Columns of the transition table: messages, classified, and the change of this node's own role."""
+    """The inputs of the transition table: classified messages, and a change of this node's own role."""
 
     HELLO_UNVERIFIED = "hello_unverified"
-    """It does not name our session."""
+    """The hello does not list our session."""
     HELLO_PEER = "hello_peer"
     HELLO_CURRENT = "hello_current"
-    """From a master, all of whose messages of entries have been received, or have just been asked for again."""
+    """From a master whose batches have all been received, or have just been requested again."""
     HELLO_LAG = "hello_lag"
-    """From a master that has sent more messages of entries than have been received."""
+    """From a master that has sent more batches than this node has received."""
     ENTRIES = "entries"
     MISSING = "missing"
     RESYNC_REQUEST = "resync_request"
@@ -39,11 +39,11 @@ class Symbol(enum.StrEnum):
     RESYNC_GAP = "resync_gap"
     """The resync has ended, and some of its messages are late or lost."""
     BECAME_BACKUP = "became_backup"
-    """This node imports entries from now on; those sent before are missing here."""
+    """This node imports entries from now on; those sent earlier are missing."""
 
 
 class PeerRefusal(enum.StrEnum):
-    """Why an authenticated message was refused. The values appear in status and metrics, so they are stable."""
+    """Why an authenticated message was rejected. The values appear in status and metrics, and must not change."""
 
     UNVERIFIED = "unverified"
     REPLAYED = "replayed"
@@ -75,7 +75,7 @@ class SendEntries(msgspec.Struct, frozen=True):
 
 
 class PrepareHandover(msgspec.Struct, frozen=True):
-    """Another director is about to take over: send it every connection that it may lack."""
+    """A peer is about to take over: send it every connection that it may be missing."""
 
 
 class SyncComplete(msgspec.Struct, frozen=True):
@@ -97,16 +97,16 @@ class Send(msgspec.Struct, frozen=True):
 
 
 class Import(msgspec.Struct, frozen=True):
-    """Import the entries of an IPVS sync message, from a verified director."""
+    """Import the entries of an IPVS sync message from a verified peer."""
 
     ipvs_message: bytes
 
 
 class StartSync(msgspec.Struct, frozen=True):
-    """Send the connections of the table with ``SendEntries``, then report ``SyncComplete``.
+    """Send the connection table with ``SendEntries``, then report ``SyncComplete``.
 
-    ``full``: all of them, else only those not sent yet, or so long ago that the other directors would drop them much sooner.
-    ``half_open``: those that are not established yet too, for a hand-over.
+    With ``full``, send all connections. Otherwise send only those not sent yet, or sent so long ago that the peers would expire
+    them much too early. With ``half_open``, include connections that are not established yet, for a planned failover.
     """
 
     full: bool
@@ -124,7 +124,7 @@ class InSync(msgspec.Struct, frozen=True):
 
 
 class Refused(msgspec.Struct, frozen=True):
-    """A message was refused."""
+    """A message was rejected."""
 
     reason: PeerRefusal
 

@@ -1,12 +1,12 @@
-"""One ``vrrp_script``: when its command runs, and when its verdict changes (keepalived.conf(5), "vrrp_script").
+"""One ``vrrp_script``: when its command runs, and when its status changes (keepalived.conf(5), "vrrp_script").
 
 ::
 
     rise 2, fall 3     result    ok  fail  fail  fail  ok    ok
-                       verdict   UP  UP    UP    DOWN  DOWN  UP
+                       status    UP  UP    UP    DOWN  DOWN  UP
 
-The first result decides alone, but with ``init_fail`` the script counts as failed until it has succeeded ``rise`` times. The
-command starts every ``interval_s``; one that is still running then is not started a second time.
+The first result applies immediately, but with ``init_fail`` the script is considered failed until it has succeeded ``rise``
+times. The command starts every ``interval_s``, unless the previous run is still in progress.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from relevo.model.trackers import VrrpScript
 
 
 class State(enum.StrEnum):
-    """Verdict on the script; UNKNOWN before the first result."""
+    """The status of the script; UNKNOWN before the first result."""
 
     UNKNOWN = "unknown"
     UP = "up"
@@ -47,7 +47,7 @@ UNKNOWN, UP, DOWN = State
 
 
 class ScriptMachine:
-    """Schedules and judges the runs of ``script``. ``due`` is when the next run starts; a run in progress delays it."""
+    """Schedules and evaluates the runs of ``script``. ``due`` is when the next run starts; a run in progress delays it."""
 
     def __init__(self, script: VrrpScript, now: float) -> None:
         self.script = script
@@ -56,21 +56,22 @@ class ScriptMachine:
         self.running = False
         self.reason = ""
         self.last_at: float | None = None
-        self._proven = script.init_fail  # whether one result is not enough to change the verdict
-        self._streak = 0  # results in a row against the verdict
+        self._proven = script.init_fail  # whether ``rise`` and ``fall`` apply to the next result
+        self._streak = 0  # consecutive results that contradict the status
 
     @property
     def up(self) -> bool | None:
-        """The verdict, ``None`` before there is one."""
+        """The status; ``None`` before the first result."""
         return None if self.state is UNKNOWN else self.state is UP
 
     def reconfigure(self, script: VrrpScript, now: float) -> None:
-        """Take a reload: the command is due at once, as in keepalived, since whoever reloads may have changed what it looks at.
+        """Apply a reload. As in keepalived, the command is due immediately, because the state that it checks may have changed
+        too.
 
-        The verdict stays until the next result, which decides alone if it is that of another command.
+        The status is kept until the next result. If the command has changed, that result applies without ``rise`` or ``fall``.
         """
         former, self.script, self.due = self.script, script, now
-        if former.script != script.script:  # the caller ends the run of the former command
+        if former.script != script.script:  # the caller terminates the previous command
             self.running, self._proven = False, False
 
     def deadline(self) -> float | None:
@@ -83,7 +84,7 @@ class ScriptMachine:
         self.due = now + self.script.interval_s
 
     def receive(self, reason: str, now: float) -> Verdict | None:
-        """Process the result of the run; ``reason`` says why it failed, empty after a success. Return a change."""
+        """Process the result of a run; ``reason`` is the failure, or empty on success. Return the new status if it changed."""
         self.running = False
         self.last_at = now
         self.reason = reason

@@ -1,6 +1,6 @@
-"""Tracking: from observations to faults and the effective priority of an instance.
+"""Tracking: computes the faults and the effective priority of an instance from its trackers.
 
-What a source adds to the priority of its instance:
+A tracker adjusts the priority of its instance as follows:
 
     ============================  =======  =======
     weight                        is up    is down
@@ -13,9 +13,9 @@ What a source adds to the priority of its instance:
     0 reverse                     FAULT    0
     ============================  =======  =======
 
-A file has a number instead: it is multiplied by the weight, and -254 or less means FAULT. With weight 0 any number but 0 does, in
-reverse 0 does. All this is keepalived's (``initialise_tracking_priorities`` in its source); its manual can be read otherwise
-(keepalived.conf(5), "track_interface", "track_script", "track_file").
+A tracked file contains a number, which is multiplied by the weight; a product of -254 or less means FAULT. With weight 0, any
+non-zero number means FAULT, or zero if reversed. This follows keepalived's source (``initialise_tracking_priorities``); its
+manual is ambiguous (keepalived.conf(5), "track_interface", "track_script", "track_file").
 """
 
 from __future__ import annotations
@@ -30,12 +30,12 @@ from relevo.model import Tracked, TrackerKind
 from relevo.model.vrrp import PRIORITY_OWNER
 
 FAULT_SUM: Final = -254
-"""Product of a file's number and its weight from which on there is FAULT."""
+"""A file's number times its weight causes FAULT at or below this value."""
 MAX_SUM: Final = 253
-"""Largest contribution of a file."""
+"""The maximum priority adjustment of a file."""
 
 Observed = Callable[[Tracked], int | None]
-"""Present value of a source: 0 or 1 for down and up, the number in a file; ``None`` if it is unknown or cannot be observed."""
+"""Returns a tracker's current value: 0 for down, 1 for up, or the number in a file; ``None`` if it is unknown."""
 
 _FAULTS: Final = {
     TrackerKind.INTERFACE: (FaultKind.INTERFACE_DOWN, FaultKind.INTERFACE_UP),
@@ -44,11 +44,11 @@ _FAULTS: Final = {
     TrackerKind.BFD: (FaultKind.SESSION_DOWN, FaultKind.SESSION_UP),
     TrackerKind.SERVICE: (FaultKind.SERVICE_DOWN, FaultKind.SERVICE_UP),
 }
-"""Faults of a source that is down, and of one that is up in reverse."""
+"""The faults of a tracker that is down, and of a reversed tracker that is up."""
 
 
 class Share(msgspec.Struct, frozen=True):
-    """What one source means for an instance now: a part of the priority, or a fault. ``value`` as in ``Observed``."""
+    """The current effect of one tracker on an instance: a priority adjustment or a fault. ``value`` is as in ``Observed``."""
 
     tracked: Tracked
     value: int | None
@@ -57,13 +57,15 @@ class Share(msgspec.Struct, frozen=True):
 
     @property
     def fails(self) -> bool:
-        """Whether the source is known to cost priority. A file has no best number: it does so while its share is negative."""
+        """Whether the tracker is known to lower the priority. A file has no best value, so it fails while its weight is
+        negative.
+        """
         best = 0 if self.tracked.kind is TrackerKind.FILE else max(0, _signed(self.tracked))
         return self.value is not None and self.weight < best
 
 
 class Standing(msgspec.Struct, frozen=True):
-    """Faults and effective priority of an instance, and whether a source with a weight is ``failing``."""
+    """The faults and effective priority of an instance, and whether a weighted tracker is ``failing``."""
 
     faults: tuple[Fault, ...]
     priority: int
@@ -71,8 +73,8 @@ class Standing(msgspec.Struct, frozen=True):
 
 
 def share_of(tracked: Tracked, value: int | None) -> Share:
-    """Return what a source with this value means."""
-    if value is None:  # what is not known neither costs nor earns
+    """Return the effect of a tracker with this value."""
+    if value is None:  # an unknown value does not affect the priority
         return Share(tracked, value)
     if tracked.kind is TrackerKind.FILE:
         return _share_of_file(tracked, value)
@@ -81,7 +83,7 @@ def share_of(tracked: Tracked, value: int | None) -> Share:
         if_down, if_up = _FAULTS[tracked.kind]
         is_fault = up if tracked.reverse else not up
         return Share(tracked, value, fault=Fault(if_up if up else if_down, tracked.name) if is_fault else None)
-    counts = up if tracked.weight > 0 else not up  # the sign as written says when; `reverse` only turns the amount round
+    counts = up if tracked.weight > 0 else not up  # the configured sign selects the state; `reverse` only negates the amount
     return Share(tracked, value, _signed(tracked) if counts else 0)
 
 
@@ -101,10 +103,10 @@ def _signed(tracked: Tracked) -> int:
 
 
 def evaluate(base: int, tracked: Iterable[Tracked], observed: Observed) -> Standing:
-    """Return faults and effective priority; ``base`` is the declared priority."""
+    """Return the faults and the effective priority; ``base`` is the configured priority."""
     shares = [share_of(source, observed(source)) for source in tracked]
     priority = base + sum(share.weight for share in shares)
-    # 0 would tell the others that this router stops, and 255 that it owns the address (RFC 9568 §5.2.4).
+    # Priority 0 means that the router is stopping, and 255 that it owns the address (RFC 9568 §5.2.4).
     bounded = base if base == PRIORITY_OWNER else max(1, min(PRIORITY_OWNER - 1, priority))
     faults = tuple(dict.fromkeys(share.fault for share in shares if share.fault is not None))
     return Standing(faults, bounded, any(share.fails for share in shares))

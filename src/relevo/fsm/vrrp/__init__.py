@@ -1,4 +1,4 @@
-"""One virtual router: what it can be, hear and do (``states``), its table (``machine``), and its ``actions``."""
+"""The VRRP state machine: states, inputs and effects (``states``), the transition table (``machine``), and ``actions``."""
 
 from relevo.fsm.vrrp.machine import VrrpMachine
 from relevo.fsm.vrrp.states import (

@@ -1,18 +1,18 @@
-"""The state of a virtual router, and what it does in each transition (RFC 9568 §6.4).
+"""The state of a virtual router, and its action in each transition (RFC 9568 §6.4).
 
-Read this beside the table in ``machine``: each public method is the action of some of its rows, such as::
+Read this alongside the table in ``machine``. Each public method is the action of one or more rows, such as::
 
     (BACKUP, Symbol.MASTER_DOWN_TIMER): Rule(Actions.take_over, (MASTER, BACKUP))
 
-An action takes the input (``_`` if it needs none) and the time, sets the state and its timers, and returns effects. It need not
-check the state in which it is called: the table has done that. The sections follow the life of a router, from start to hand-over.
+An action takes the input (``_`` if unused) and the time, sets the state and its timers, and returns effects. It need not check
+the current state, because the table has done that. The sections follow the life cycle, from startup to planned failover.
 
-These terms are not in the RFC (docs/design/vrrp.md has the reasons):
+These terms are not in the RFC (docs/design/vrrp.md gives the reasons):
 
-    announce    send gratuitous ARP or neighbour advertisements, so that the neighbours send to this node
-    beats       signed datagrams between directors (``fsm.heartbeat``), which show that a master lives when no advert comes
-    stall       a time in which this node did not run, as in a paused virtual machine
-    last word   one more advert of a former master, which makes the present master announce the addresses again
+    announce       send gratuitous ARP or unsolicited neighbour advertisements for the VIPs
+    heartbeats     signed datagrams between nodes (``fsm.heartbeat``), which show that a master is alive without adverts
+    stall          a period in which this node did not run, as in a paused virtual machine
+    final advert   one more advert from the previous master, which makes the current master announce the VIPs again
 """
 
 from __future__ import annotations
@@ -56,19 +56,19 @@ from relevo.model.vrrp import PRIORITY_LAST_RESORT, PRIORITY_OWNER
 from relevo.wire.vrrp import PRIORITY_STOP, address_rank
 
 SHORTEST_INTERVAL_S: Final = 0.01
-"""The unit of intervals in version 3. An advert that says 0 counts as this, or the timer would fire without end."""
+"""The unit of intervals in VRRPv3. An advertised interval of 0 is raised to this, or the timer would fire continuously."""
 LISTEN_INTERVALS: Final = 1.25
-"""Advert intervals for which a router listens after a stall: one, and a margin for a late advert."""
+"""Advert intervals for which a router waits after a stall: one, plus a margin for a late advert."""
 MAX_STALLS: Final = 3
-"""Stalls that may extend one wait. A node that stalls all the time must still take over from a dead master."""
+"""How many stalls may extend one wait. A node that stalls constantly must still take over from a dead master."""
 GRACE_S: Final = 1.0
-"""Seconds after a takeover in which the former master may still use the addresses: it keeps them until it hears its successor."""
+"""Seconds after a takeover in which the previous master may still use the VIPs: it keeps them until our advert arrives."""
 MAIL_EVERY_S: Final = 3600.0
-"""The pause between two alerts about another host that uses the addresses."""
+"""The minimum interval between alerts about a VIP conflict."""
 ROUND_TRIP_S: Final = 0.2
-"""Seconds that an advert with priority 0 and the successor's first advert take on a slow network."""
+"""Seconds allowed for a priority 0 advert and the new master's first advert to cross a slow network."""
 LONGEST_LEAVING_S: Final = 1.0
-"""The longest time for which a master that stops waits for its successor."""
+"""The maximum time for which a stopping master waits for the new master."""
 
 
 class Actions:
@@ -88,7 +88,7 @@ class Actions:
         self.since = 0.0
         self.reason = Reason(Why.NOT_STARTED)
         self.counters = Counters()
-        self.was_announced = False  # neighbours may still send here: this node was master, and no other has announced since
+        self.was_announced = False  # ARP caches may still point here: this node was master, and no other has announced since
         self._timers: Timers[Symbol] = Timers()
         self._throttle = Throttle()
 
@@ -101,44 +101,44 @@ class Actions:
         # As backup.
         self.preemption = Preemption(instance)
         self._lateness = timers.Lateness()
-        self._silent_since = 0.0  # the master's last advert, or when this router began to listen
-        self._stalls = 0  # how many have extended the present wait
-        self._asked_group = False  # the master-down timer has fired, and the sync group has not answered yet
+        self._silent_since = 0.0  # the time of the master's last advert, or when this router began to wait
+        self._stalls = 0  # how many stalls have extended the current wait
+        self._asked_group = False  # the master-down timer has fired, and the sync group's decision is pending
 
-        # Why a backup is about to take over. The first that is set becomes the reason; without any, the master was silent.
+        # Why a backup is about to take over. The first that is set becomes the reason; if none is, the master timed out.
         self._resigned_master = ""  # its address, if its last advert had priority 0
-        self._early_reason: Reason | None = None  # the node has cut the wait short (``Released``)
-        self._preempt_reason: Reason | None = None  # the master lives, but has a lower priority
+        self._early_reason: Reason | None = None  # the node has shortened the wait (``Released``)
+        self._preempt_reason: Reason | None = None  # the master is alive, but has a lower priority
 
-        # From beats.
-        self.vouched: Vouched | None = None  # a master whose beats arrive
-        self.defers = False  # no adverts come, and only ``vouched`` keeps this backup from taking over
-        self.missed_after_s = math.inf  # the shortest stall that other directors notice by the missing beats
+        # From heartbeats.
+        self.vouched: Vouched | None = None  # a master whose heartbeats arrive
+        self.defers = False  # no adverts arrive, and only ``vouched`` keeps this backup from taking over
+        self.missed_after_s = math.inf  # the shortest stall that peers detect from missing heartbeats
 
         # As master.
         self._advert_due = 0.0
-        self._garp_count = 0  # how often each address is announced when the GARP timer fires
+        self._garp_count = 0  # how many times each VIP is announced when the GARP timer fires
         self._defence = Defence()
-        self._unreported_claim = ""  # which host uses which address too; reported when the defend timer fires
+        self._unreported_claim = ""  # the conflicting host and VIP; reported when the defend timer fires
         self._grace_until = 0.0  # see ``GRACE_S``
 
-        # While leaving or handing over.
-        self._earliest_successor_at = 0.0  # an advert that comes earlier is not the successor's
-        self._suspended_garp_at: float | None = None  # the GARP timer, which is set again if the hand-over fails
+        # While stopping, or during a planned failover.
+        self._earliest_successor_at = 0.0  # an earlier advert cannot be from the new master
+        self._suspended_garp_at: float | None = None  # the GARP timer, which is restored if the planned failover fails
 
     @property
     def has_addresses(self) -> bool:
-        """Whether the virtual addresses belong on this node now."""
+        """Whether this node must hold the VIPs now."""
         return self.state in (State.MASTER, State.LEAVING, State.HANDING_OVER)
 
-    # -- times -------------------------------------------------------------------------------------------------
+    # -- timers ------------------------------------------------------------------------------------------------
 
     def skew_s(self) -> float:
-        """Skew time with the present priority and interval."""
+        """Return the skew time for the current priority and interval."""
         return timers.skew_s(self.instance.version, self.priority, self.master_interval_s)
 
     def master_down_s(self) -> float:
-        """Seconds without adverts after which the master counts as down: longer if it has been late."""
+        """Return the seconds without adverts after which the master is considered down; longer if its adverts have been late."""
         return max(self._declared_down_s(), self._lateness.wait_s + self.skew_s())
 
     def _declared_down_s(self) -> float:
@@ -169,7 +169,7 @@ class Actions:
         if order.resume:
             return self._become_master(now, Reason(Why.RESUMED))
         plane_ready = self.preemption.plane_ready
-        # RFC 9568 §6.4.1: an owner waits for nobody. With ``state BACKUP`` it does, as in keepalived.
+        # RFC 9568 §6.4.1: the address owner becomes master immediately. With ``state BACKUP`` it waits, as in keepalived.
         is_owner = self.priority == PRIORITY_OWNER and self.instance.starts_as_master
         if is_owner and plane_ready and now >= self.hold_until:
             return self._become_master(now, Reason(Why.OWNER))
@@ -183,7 +183,7 @@ class Actions:
         return effects
 
     def start_with_plane(self, _: object, now: float) -> list[Effect]:
-        """Give a router with ``state MASTER`` the short first wait that it did not get while the data plane was not ready."""
+        """Give a router with ``state MASTER`` its short first wait, which was withheld while the data plane was not ready."""
         if self.preemption.plane_ready and self._starts_quickly and self.master_priority < self.priority:
             self._shorten_wait(self._first_wait_s(), now)
         return []
@@ -194,14 +194,14 @@ class Actions:
         return self.instance.starts_as_master and not self.grouped
 
     def _first_wait_s(self) -> float:
-        """Return the first wait of a node declared MASTER: an interval, and the skew of the highest priority."""
+        """Return the first wait with ``state MASTER``: one interval plus the skew time of the highest priority."""
         return self.instance.advert_interval_s * 257 / 256
 
     def stop(self, _: object, now: float) -> list[Effect]:
         return self._enter(State.INIT, now, Reason(Why.STOPPED))
 
     def leave(self, _: object, now: float) -> list[Effect]:
-        """Begin to stop as master: send priority 0, but keep the addresses until a successor advertises."""
+        """Begin to stop as master: send priority 0, but keep the VIPs until the new master advertises."""
         self._wait_for_successor(State.LEAVING, now)
         return [*self._resign(), Log(f"({self.instance.name}) sent 0 priority")]
 
@@ -212,8 +212,8 @@ class Actions:
         return self._enter(State.INIT, now, Reason(Why.STOPPED), before=State.MASTER)
 
     def fail(self, _: object, now: float) -> list[Effect]:
-        effects = self._resign() if self.state is State.MASTER else []  # a hand-over has sent priority 0 already
-        before = State.MASTER if self.has_addresses else self.state  # a hand-over is reported when it is finished
+        effects = self._resign() if self.state is State.MASTER else []  # a planned failover has already sent priority 0
+        before = State.MASTER if self.has_addresses else self.state  # HANDING_OVER is reported as MASTER
         return [*effects, *self._enter(State.FAULT, now, self._fault_reason(), before=before)]
 
     def recover(self, _: object, now: float) -> list[Effect]:
@@ -222,7 +222,7 @@ class Actions:
         return effects
 
     def start_over(self, order: Restart, now: float) -> list[Effect]:
-        """Begin again as a backup that knows no master, because the router gets another identity."""
+        """Restart as a backup without a known master, because the router's identity has changed."""
         effects = self._resign() if self.state is State.MASTER else []
         if self.state is not State.BACKUP:
             effects += self._enter(State.BACKUP, now, order.reason, before=State.MASTER)
@@ -234,11 +234,11 @@ class Actions:
     # -- as backup ---------------------------------------------------------------------------------------------
 
     def wait_skew_time(self, received: AdvertReceived, now: float) -> list[Effect]:
-        """On priority 0: take over after the skew time, unless a better backup does so first (RFC 9568 §6.4.2)."""
+        """On priority 0: take over after the skew time, unless a higher-priority backup does so first (RFC 9568 §6.4.2)."""
         # The sender need not be the master: a router in FAULT sends priority 0 to test whether it can send again.
         if self._preempt_reason or self.master_address in ("", received.source):
             self._resigned_master = received.source
-        # A last word now would sound like the successor's advert, and the leaving master would let go too early.
+        # A final advert now would be mistaken for the new master's, and the stopping master would release the VIPs too early.
         self._timers.cancel(Symbol.LAST_WORD_TIMER)
         self._early_reason = None
         self._timers.set(Symbol.MASTER_DOWN_TIMER, now + self.skew_s())
@@ -264,14 +264,14 @@ class Actions:
         return withdrawn
 
     def _learn_lateness(self, received: AdvertReceived, now: float) -> list[Effect]:
-        """Wait longer from now on if this master was silent for about as long as one that is dead."""
-        # Half an interval short of a dead master's silence, but 1.5 intervals at least, so that a punctual advert is never late.
+        """Extend the master-down timeout if this master's adverts were delayed almost long enough for a takeover."""
+        # Half an interval less than the timeout, but at least 1.5 intervals, so that a punctual advert is never considered late.
         usual_s = (max(self.instance.down_timer_adverts, 2) - 0.5) * self.master_interval_s
         silence_s = self._lateness.hear(received.source, usual_s, now)
         if not silence_s:
             return []
-        what = f"no advert from {received.source} for {silence_s * 1000:.0f} ms, and it is alive"
-        waits = f"it counts as down after {self.master_down_s() * 1000:.0f} ms from now on"
+        what = f"Advert from {received.source} arrived after a gap of {silence_s * 1000:.0f} ms"
+        waits = f"master-down timeout raised to {self.master_down_s() * 1000:.0f} ms"
         return [Incident(f"({self.instance.name}) {what}: {waits}", kind=Mishap.GONE_ON)]
 
     def _adopt_master(self, received: AdvertReceived, now: float) -> None:
@@ -295,7 +295,7 @@ class Actions:
         return [Incident(f"({self.instance.name}) WARNING - {what}", kind=Mishap.ADVICE)]
 
     def consider_preemption(self, received: AdvertReceived, now: float) -> list[Effect]:
-        """On an advert of lower priority: preempt its sender, unless beats or ``Preemption`` give a reason to wait."""
+        """On an advert of lower priority: preempt its sender, unless heartbeats or ``Preemption`` give a reason to wait."""
         if self.vouched is not None and self.vouched.firm:
             self._preempt_reason = None
             self.preemption.end_delay()
@@ -319,41 +319,41 @@ class Actions:
         return []
 
     def listen_after_stall(self, away: Away, now: float) -> list[Effect]:
-        """Give the master time for one more advert: its adverts may have been lost while this node did not run."""
+        """Give the master time for one more advert: its adverts may have been lost while this node was stalled."""
         due = self._master_down_at
         later = min(due + away.seconds, now + LISTEN_INTERVALS * self.master_interval_s)
-        # A master that has resigned waits for its successor for a second only.
+        # A master that has resigned waits only one second for the new master.
         if later <= due or self._stalls >= MAX_STALLS or self._resigned_master:
             return []
         self._stalls += 1
         self._timers.set(Symbol.MASTER_DOWN_TIMER, later)
-        text = f"this node stood still for up to {away.seconds:.3g} s: it listens before it takes over"
+        text = f"This node stalled for up to {away.seconds:.3g} s: waiting for an advert before taking over"
         return self._log_throttled("away", text, now)
 
     def retime_backup(self, _: object, now: float) -> list[Effect]:
-        """Use the intervals of a reload, but never extend the wait: repeated reloads must not delay a takeover."""
-        if self.instance.version == 2 or not self.master_address:  # in version 3 the master's own interval counts
+        """Apply the intervals of a reload, but never extend the wait: repeated reloads must not delay a takeover."""
+        if self.instance.version == 2 or not self.master_address:  # in VRRPv3 the master's own interval applies
             self.master_interval_s = self.instance.advert_interval_s
         self._shorten_wait(self.master_down_s(), now)
         self._asked_group = self._asked_group and self.grouped
         return []
 
-    # -- decisions by beats, where adverts are missing ---------------------------------------------------------
+    # -- heartbeat decisions while adverts are missing ---------------------------------------------------------
 
     def _set_defers(self, defers: bool) -> list[Effect]:
         changed, self.defers = defers != self.defers, defers
         return [Deferral()] if changed else []
 
     def _is_held_by(self, master: Vouched, now: float) -> bool:
-        """Decide whether a master whose beats arrive keeps this backup from taking over, by the rules for adverts."""
-        if self._resigned_master == master.source:  # its priority 0 is newer than its beat
+        """Decide whether a master confirmed by heartbeats keeps this backup from taking over, using the rules for adverts."""
+        if self._resigned_master == master.source:  # its priority 0 advert is newer than its heartbeat
             return False
         if master.firm or master.priority >= self.priority:
             self.preemption.end_delay()
             return True
         if self._preempt_reason:
             return False
-        if not self.defers:  # wait once more: only a deferral makes the directors find out which of them reaches the clients
+        if not self.defers:  # wait once more: only a deferral makes the nodes probe which of them reaches the clients
             return True
         if self.preemption.consider(master.source, master.priority, now).waiting is not None:
             return True
@@ -361,27 +361,29 @@ class Actions:
         return False
 
     def _defer(self, source: str, priority: int, now: float) -> list[Effect]:
-        """Stay backup behind a master that is known by its beats; ``priority`` is 0 if it is unknown."""
+        """Stay backup to a master that is known from its heartbeats; ``priority`` is 0 if it is unknown."""
         hears_adverts = self._preempt_reason is not None
         self._preempt_reason = None
         self.master_address, self.master_priority = source, priority or self.master_priority
         return [*self._set_defers(not hears_adverts), *self._wait_anew(now)]
 
     def cancel_early_takeover(self, _: object, now: float) -> list[Effect]:
-        """Undo ``take_over_early`` if beats show that a master lives after all."""
+        """Undo ``take_over_early`` if heartbeats show that a master is alive after all."""
         return self._wait_anew(now) if self.vouched is not None and self._early_reason else []
 
     def take_over_early(self, released: Released, now: float) -> list[Effect]:
-        """Cut the wait short. After priority 0 the skew time stays: it also orders the backups that send no beats."""
+        """Shorten the wait. After priority 0 the skew time is kept, because it also ranks backups without heartbeats."""
         if not self._resigned_master:
             self._early_reason = released.reason
             self._shorten_wait(released.after_s, now)
         return []
 
     def give_way_by_beats(self, rival: Outranked, now: float) -> list[Effect]:
-        """Become backup behind a master that has precedence by its beats. This also completes a hand-over."""
+        """Step down for a master that has precedence according to heartbeats. This also completes a planned failover."""
         self.preemption.suppressed = self.state is State.HANDING_OVER
-        effects: list[Effect] = [Log(f"({self.instance.name}) gives way by the beats: {rival.reason}")]
+        effects: list[Effect] = [
+            Log(f"({self.instance.name}) Stepping down, heartbeats report a preferred master: {rival.reason}")
+        ]
         effects += self._become_backup(now, rival.reason)
         return effects + self._defer(rival.source, rival.priority, now)
 
@@ -390,7 +392,7 @@ class Actions:
     def take_over(self, _: object, now: float) -> list[Effect]:
         if self.vouched is not None and self._is_held_by(self.vouched, now):
             return self._defer(self.vouched.source, self.vouched.priority, now)
-        if self.grouped:  # the group decides: its other members may still hear their masters
+        if self.grouped:  # the group decides: its other members may still be receiving adverts
             self._await_master(now)
             self._asked_group = True
             return [AskGroup()]
@@ -398,7 +400,7 @@ class Actions:
         return self._become_master(now, self._why_master(now), timeout)
 
     def _why_master(self, now: float) -> Reason:
-        """Return the reason of a takeover. Adverts do not say why a master went, so that part stays "untold"."""
+        """Return the reason for a takeover. Adverts do not carry the cause of a master's failure, so that part is unknown."""
         if self._resigned_master:
             return Reason(Why.MASTER_GAVE_UP, (self._resigned_master, Reason(Why.GAVE_UP_UNTOLD)))
         if reason := self._early_reason or self._preempt_reason:
@@ -417,7 +419,7 @@ class Actions:
         self.master_interval_s = self.instance.advert_interval_s
         self.counters.became_master += 1
         self.was_announced = True
-        self.preemption.suppressed = False  # a hand-over ends when there is no successor any more
+        self.preemption.suppressed = False  # a planned failover ends when its new master is gone
         had_master = bool(self.master_address or self._preempt_reason)
         self._grace_until = now + GRACE_S if had_master else now
         self._defence.note_takeover(now, from_silent=had_master and not (self._resigned_master or self._preempt_reason))
@@ -439,7 +441,7 @@ class Actions:
             self._timers.set(Symbol.ELSEWHERE_TIMER, now + self.instance.garp.elsewhere_s)
 
     def _schedule_advert(self, now: float) -> None:
-        """Set when the next advert leaves: relative to now, as a stalled process must not send a burst afterwards."""
+        """Schedule the next advert relative to now, so that a stalled process does not send a burst afterwards."""
         self._advert_due = now + self.instance.advert_interval_s
         self._timers.set(Symbol.ADVERT_TIMER, self._advert_due)
 
@@ -456,7 +458,7 @@ class Actions:
         return self._send_advert(self.priority)
 
     def answer_zero(self, _: object, now: float) -> list[Effect]:
-        """Send the other master, which is leaving, an advert (RFC 9568 §6.4.3): it may let go of the addresses then."""
+        """Reply to another master's priority 0 with an advert (RFC 9568 §6.4.3), so that it can release the VIPs."""
         if self._throttle.may_answer(now, self.instance.advert_interval_s):
             self._schedule_advert(now)
             return self._send_advert(self.priority)
@@ -467,9 +469,10 @@ class Actions:
         return self._unless_yielding(Announce(self._garp_count), now)
 
     def announce_after_stall(self, away: Away, now: float) -> list[Effect]:
-        """Announce the addresses after a stall: a backup may have taken over meanwhile, and died without a last word.
+        """Announce the VIPs after a stall: a backup may have taken over meanwhile, and died without a final advert.
 
-        The announcement waits for an advert interval, so that a better master is heard first and keeps its clients.
+        The announcement is delayed by an advert interval, so that a higher-priority master is detected first and keeps its
+        clients.
         """
         instance = self.instance
         was_missed = away.seconds > min((instance.down_timer_adverts - 1) * instance.advert_interval_s, self.missed_after_s)
@@ -490,20 +493,20 @@ class Actions:
         return [] if now < self._defence.yields_until else [announce]
 
     def retime_master(self, _: object, now: float) -> list[Effect]:
-        """Send an advert with the new declaration at once, and restart the intervals."""
+        """Send an advert with the new configuration immediately, and restart the intervals."""
         self._timers.cancel(Symbol.REFRESH_TIMER, Symbol.ELSEWHERE_TIMER)
         self._start_master_timers(now)
         self.master_interval_s = self.instance.advert_interval_s
         self.master_address, self.master_priority = self.own_address, self.priority
-        # Not in this step: the effective priority of the new declaration is still to come.
+        # Send it from the timer, not in this step: the new effective priority has not been set yet.
         self._advert_due = now
         self._timers.set(Symbol.ADVERT_TIMER, now)
         return []
 
-    # -- as master: another master is heard ---------------------------------------------------------------------
+    # -- as master: adverts from another master -----------------------------------------------------------------
 
     def outrank(self, received: AdvertReceived, now: float) -> list[Effect]:
-        """Make a master of lower priority give way by an advert, and win back the neighbours that it may have drawn."""
+        """Send an advert so that a lower-priority master steps down, and announce the VIPs to correct the ARP caches."""
         garp = self.instance.garp
         what = f"with lower priority {received.advert.priority}, ours {self.priority}, forcing new election"
         effects = self._log_throttled("lower priority", f"Received advert from {received.source} {what}", now)
@@ -522,14 +525,14 @@ class Actions:
         return effects
 
     def give_way(self, received: AdvertReceived, now: float) -> list[Effect]:
-        """Become backup behind a master of higher priority, or of equal priority and a higher address."""
+        """Step down for a master of higher priority, or of equal priority and a higher address."""
         priority, source = received.advert.priority, received.source
         how = f"higher priority {priority}, ours {self.priority}"
         if priority == self.priority:
             how = f"same priority {priority} but higher IP address than ours"
         text = f"({self.instance.name}) Master received advert from {source} with {how}"
         effects: list[Effect] = [Log(text)]
-        if self.instance.higher_prio_send_advert:  # so that the winner learns that there were two masters
+        if self.instance.higher_prio_send_advert:  # so that the winner detects the split brain
             effects += self._send_advert(self.priority)
         effects += self._learn_lateness(received, now)
         effects += self._become_backup(now, Reason(Why.MASTER_HIGHER, (source, str(priority))), received)
@@ -547,41 +550,41 @@ class Actions:
         self._await_master(now)
         return effects
 
-    # -- as master: another host uses the addresses -------------------------------------------------------------
+    # -- as master: another host uses the VIPs ----- -------------------------------------------------------------
 
     def hear_claim(self, claimed: Claimed, now: float) -> list[Effect]:
-        """Another host has announced or used a virtual address: schedule ``defend``."""
+        """Schedule ``defend``, because another host has announced or used a VIP."""
         due = self._defence.note_claim(now, self.instance.advert_interval_s, announced=claimed.announced)
         if self._timers.get(Symbol.DEFEND_TIMER) is None:
             self._timers.set(Symbol.DEFEND_TIMER, due)
-        if now < self._grace_until:  # the former master's kernel still asks for neighbours from the address: no rival
+        if now < self._grace_until:  # not a conflict: the previous master's kernel still sends ARP requests from the VIP
             return []
-        self._unreported_claim = f"{claimed.hardware_address.hex(':')} uses {claimed.address} too"
+        self._unreported_claim = f"host {claimed.hardware_address.hex(':')} also uses VIP {claimed.address}"
         line = self._throttle.line("claim", f"({self.instance.name}) {self._unreported_claim}", now)
         return [Symptom(line, kind=Kind.TWO_MASTERS)] if line else []
 
     def defend(self, _: object, now: float) -> list[Effect]:
-        """Report the claim, and announce the addresses again as soon as ``Defence`` allows it."""
+        """Report the conflict, and announce the VIPs again as soon as ``Defence`` allows it."""
         claim, self._unreported_claim = self._unreported_claim, ""
-        contested = self._report_contest(f"this node is master, and {claim}", now) if claim else []
+        contested = self._report_contest(f"this node is master, but {claim}", now) if claim else []
         if now < self._defence.yields_until:
             self._timers.set(Symbol.DEFEND_TIMER, self._defence.yields_until)
             return contested
         self._defence.note_answer(now)
         return [Announce(1), *contested]
 
-    # -- as backup again: the neighbours must learn who is master -----------------------------------------------
+    # -- as backup again: ARP caches must point to the new master -----------------------------------------------
 
     def _schedule_last_word(self, now: float) -> None:
-        """If neighbours may still send to this node, give the new master an advert interval to announce the addresses."""
+        """If ARP caches may still point to this node, give the new master one advert interval to announce the VIPs."""
         instance = self.instance
         if not self.was_announced or instance.lower_prio_no_advert or instance.transport.udp_port:
-            return  # adverts in UDP are for addresses that are not on a LAN
+            return  # adverts over UDP are for addresses that are not on a LAN
         if self._timers.get(Symbol.LAST_WORD_TIMER) is None:
             self._timers.set(Symbol.LAST_WORD_TIMER, now + self.instance.advert_interval_s)
 
     def hear_announcement(self, claimed: Claimed, now: float) -> list[Effect]:
-        """The master has announced the addresses: no last word is needed, and its hardware address is known."""
+        """Record the MAC address in the master's announcement of the VIPs, which makes a final advert unnecessary."""
         if not claimed.announced:
             return []
         self.was_announced = False
@@ -589,35 +592,35 @@ class Actions:
         hardware = claimed.hardware_address.hex(":")
         if not self.master_address or self.master_hardware_address == hardware:
             return []
-        former = f", formerly {self.master_hardware_address}" if self.master_hardware_address else ""
+        former = f", previously {self.master_hardware_address}" if self.master_hardware_address else ""
         self.master_hardware_address = hardware
-        text = f"Master {self.master_address} has the hardware address {hardware}{former}"
+        text = f"Master {self.master_address} has MAC address {hardware}{former}"
         return [*self._log_throttled("master", text, now), *self._report_false_owner(now)]
 
     def _report_false_owner(self, now: float) -> list[Effect]:
-        """Report a master that has an owner's priority and does not own the addresses (RFC 9568 §5.2.4): forged, or a mistake."""
+        """Report a master with the owner's priority that does not own the VIPs (RFC 9568 §5.2.4): forged or misconfigured."""
         is_owner = any(virtual.address == self.master_address for virtual in self.instance.addresses)
         if self.master_priority != PRIORITY_OWNER or is_owner:
             return []
         who = f"{self.master_address} ({self.master_hardware_address})"
-        return self._report_contest(f"{who} is master with priority {PRIORITY_OWNER}, and does not own the addresses", now)
+        return self._report_contest(f"{who} is master with priority {PRIORITY_OWNER}, but is not the address owner", now)
 
     def say_last_word(self, _: object, now: float) -> list[Effect]:
-        """Send one advert of lower priority, which the master (keepalived too) answers by announcing the addresses.
+        """Send one lower-priority advert, to which the master (including keepalived) responds by announcing the VIPs.
 
-        Otherwise the neighbours would go on sending to this node, where nobody answers any more, until their caches expire.
+        Otherwise the neighbours would keep sending to this node, which no longer has the VIPs, until their caches expire.
         """
         tie_is_ours = self.master_priority == self.priority and address_rank(self.own_address) > address_rank(self.master_address)
-        if self.master_priority < self.priority or tie_is_ours:  # the advert would make the master give way
+        if self.master_priority < self.priority or tie_is_ours:  # the advert would make the master step down
             return []
         self.was_announced = False
         return self._send_advert(self.priority)
 
-    # -- planned hand-over -------------------------------------------------------------------------------------
+    # -- planned failover - -------------------------------------------------------------------------------------
 
     def begin_hand_over(self, _: object, now: float) -> list[Effect]:
         self._wait_for_successor(State.HANDING_OVER, now)
-        return [*self._send_advert(PRIORITY_STOP), Log(f"({self.instance.name}) sent 0 priority, to hand over")]
+        return [*self._send_advert(PRIORITY_STOP), Log(f"({self.instance.name}) sent 0 priority for a planned failover")]
 
     def finish_hand_over(self, received: AdvertReceived, now: float) -> list[Effect]:
         if now < self._earliest_successor_at:
@@ -626,13 +629,13 @@ class Actions:
         return self._become_backup(now, Reason(Why.HANDED_OVER, (received.source,)), received)
 
     def abort_hand_over(self, _: object, now: float) -> list[Effect]:
-        """Stay master. No transition is reported, because none was when the hand-over began."""
+        """Stay master. No transition is reported, because none was reported when the planned failover began."""
         self.state = State.MASTER
         self._timers.clear()
         self._start_master_timers(now)
         if self._suspended_garp_at is not None:
             self._timers.set(Symbol.GARP_TIMER, max(self._suspended_garp_at, now + self.instance.advert_interval_s))
-        text = f"({self.instance.name}) WARNING - no other router takes over: staying master"
+        text = f"({self.instance.name}) WARNING - planned failover aborted, no other router took over: staying master"
         return [*self._send_advert(self.priority), Incident(text, kind=Mishap.GONE_ON), Deferral()]
 
     def suppress_preemption(self, _: object, now: float) -> list[Effect]:
@@ -648,13 +651,13 @@ class Actions:
     # -- shared ------------------------------------------------------------------------------------------------
 
     def _wait_for_successor(self, state: State, now: float) -> None:
-        """Enter LEAVING or HANDING_OVER, which keep the addresses until a successor advertises or the leave timer fires."""
+        """Enter LEAVING or HANDING_OVER, which keep the VIPs until the new master advertises or the leave timer fires."""
         version, interval_s = self.instance.version, self.instance.advert_interval_s
-        # An advert that comes within the shortest skew time was sent before our priority 0 arrived.
+        # An advert that arrives within the shortest skew time was sent before our priority 0 was received.
         self._earliest_successor_at = now + timers.skew_s(version, PRIORITY_OWNER - 1, interval_s)
         self._suspended_garp_at = self._timers.get(Symbol.GARP_TIMER)
         self._timers.clear()
-        # A stop has to end soon. A hand-over waits for the slowest successor, or it would fail needlessly.
+        # A stop must finish quickly. A planned failover waits for the slowest backup, or it would fail needlessly.
         slowest_s = timers.skew_s(version, PRIORITY_STOP, interval_s) + ROUND_TRIP_S
         wait_s = min(interval_s, LONGEST_LEAVING_S) if state is State.LEAVING else slowest_s
         self._timers.set(Symbol.LEAVE_TIMER, now + wait_s)
@@ -679,7 +682,7 @@ class Actions:
         return [SendAdvert(priority)]
 
     def _enter(self, state: State, now: float, reason: Reason, *, before: State | None = None, remark: str = "") -> list[Effect]:
-        """Change the state and cancel all timers. ``before`` is reported as the former state: LEAVING counts as MASTER."""
+        """Change the state and cancel all timers. ``before`` overrides the reported previous state: LEAVING shows as MASTER."""
         before = self.state if before is None else before
         self.state, self.since, self.reason = state, now, reason
         self._forget_master(now)

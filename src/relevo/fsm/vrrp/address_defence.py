@@ -1,9 +1,9 @@
-"""When a master announces an address again that another host has claimed, by using or announcing it.
+"""Decides when a master re-announces a VIP that another host has used or announced.
 
-After a short time with two masters, some neighbours send to the wrong one, and one announcement corrects that. But two masters
-that never hear each other would move the neighbours back and forth for ever. So the pauses between announcements double, and
-a master whose announcements get a *retort* (the rival announces too) yields, as in RFC 5227 §2.4: it keeps the address, but
-announces nothing until the rival has gone.
+After a brief split brain, some neighbours have the wrong MAC address cached, and one announcement corrects that. But two masters
+that never receive each other's adverts would flip the caches back and forth forever. So the delay between announcements doubles,
+and a master whose announcements are countered by the other host's gives up, as in RFC 5227 §2.4: it keeps the VIP, but announces
+nothing until the conflict has ended.
 """
 
 from __future__ import annotations
@@ -13,24 +13,24 @@ from typing import Final
 
 
 class Defence:
-    """The back-off of one virtual router's announcements against a rival."""
+    """The backoff of one virtual router's announcements during an address conflict."""
 
     FIRST_S: Final = 1.0
     LONGEST_S: Final = 600.0
-    """The bounds of the pause between two announcements."""
+    """The minimum and maximum delay between announcements."""
     FORGET_S: Final = 60.0
     """Seconds without a claim after which the next claim begins a new conflict."""
     MAX_RETORTS: Final = 2
-    """Retorts after which this master yields. The first may just be a part of the rival's takeover or start."""
+    """Counter-announcements after which this master gives up. The first may just be part of the other host's takeover."""
     GONE_S: Final = 3.5
-    """Seconds without a claim after which the rival has gone: the node asks for the address every second."""
+    """Seconds without a claim after which the other host is considered gone: the node probes the address every second."""
 
     def __init__(self) -> None:
         self._contested_at = -math.inf  # the last claim or takeover
         self._pause_ends_at = -math.inf
         self._pause_s = self.FIRST_S
         self._retorts = 0
-        self._announced_last = False  # the latest announcement was ours, so the rival's next one is a retort
+        self._announced_last = False  # the latest announcement was ours, so the other host's next one counters it
 
     @property
     def yields_until(self) -> float:
@@ -38,13 +38,13 @@ class Defence:
         return self._contested_at + self.GONE_S if self._retorts >= self.MAX_RETORTS else -math.inf
 
     def note_takeover(self, now: float, *, from_silent: bool) -> None:
-        """Record a takeover. A silent master that retorts is alive and has the connections, so its first retort wins."""
+        """Record a takeover. A timed-out master that counters is alive and has the connections, so it wins immediately."""
         self._touch(now)
         self._retorts = self.MAX_RETORTS - 1 if from_silent else 0
         self._announced_last = True
 
     def note_claim(self, now: float, interval_s: float, *, announced: bool) -> float:
-        """Record a claim; return when to answer it. That takes an advert interval at least: the rival may be a new master."""
+        """Record a claim; return when to defend. That is at least an advert interval away: the other host may be a new master."""
         self._touch(now)
         if announced and self._announced_last:
             self._retorts += 1
@@ -52,13 +52,13 @@ class Defence:
         return max(now + interval_s, self._pause_ends_at)
 
     def note_answer(self, now: float) -> None:
-        """Record that this master has announced the addresses again."""
+        """Record that this master has announced the VIPs again."""
         self._announced_last = True
         self._pause_ends_at = now + self._pause_s
         self._pause_s = min(2 * self._pause_s, self.LONGEST_S)
 
     def _touch(self, now: float) -> None:
-        """Continue the conflict, or begin a new one if the last is long over."""
+        """Continue the current conflict, or begin a new one if the last ended long ago."""
         if now - self._contested_at > self.FORGET_S and now >= self._pause_ends_at:
             self._pause_s, self._retorts, self._announced_last = self.FIRST_S, 0, False
         self._contested_at = now

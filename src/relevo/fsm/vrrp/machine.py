@@ -2,25 +2,25 @@
 
 ::
 
-              start              master-down timer, GROUP_MASTER
-     INIT ────────────▶ BACKUP ─────────────────────────────────▶ MASTER
-      ▲                  ▲   ◀───────────────────────────────────  │  │
-      │           recover│   ADVERT_HIGHER, GROUP_BACKUP           │  │hand_over
-      │                  │                                         │  ▼
-      │                FAULT ◀── fail (from any running state)     │ HANDING_OVER ─▶ BACKUP, or MASTER again
-      │                                                        stop│
-      └────────────────── LEAVING ◀────────────────────────────────┘
+             start              master-down timer, GROUP_MASTER
+    INIT ────────────▶ BACKUP ─────────────────────────────────▶ MASTER
+     ▲                  ▲   ◀───────────────────────────────────  │  │
+     │           recover│   ADVERT_HIGHER, GROUP_BACKUP           │  │planned failover
+     │                  │                                         │  ▼
+     │                FAULT ◀── fail (from any running state)     │ HANDING_OVER ─▶ BACKUP, or MASTER again
+     │                                                        stop│
+     └────────────────── LEAVING ◀────────────────────────────────┘
 
 Two states are not in the RFC:
 
-* **LEAVING.** A graceful stop sends priority 0 at once, but keeps the addresses until the first advert of the successor, at
-  most one advert interval. The RFC and keepalived remove the addresses first, so that no router answers during the skew time.
-* **HANDING_OVER.** The same for a planned hand-over. It ends as BACKUP, or as MASTER if no other router takes over.
+* **LEAVING.** A graceful stop sends priority 0 immediately, but keeps the VIPs until the new master's first advert, for at most
+  one advert interval. The RFC and keepalived remove the VIPs first, so no router serves them during the skew time.
+* **HANDING_OVER.** The same for a planned failover. It ends in BACKUP, or in MASTER if no other router takes over.
 
-Inputs are adverts that passed ``wire.vrrp.admit``, faults, the effective priority, orders of the sync group, and time. The
-machine classifies each into one symbol: an advert with priority 0 and one with a lower priority are different columns, so no
-action compares priorities. ``has_addresses`` says whether the node must have the virtual addresses; the node sets them on
-interfaces, runs scripts and sends mail.
+The inputs are adverts that passed ``wire.vrrp.admit``, faults, the effective priority, sync group commands, and time. Each is
+classified into one symbol. An advert with priority 0 and one with a lower priority are different symbols, so no action compares
+priorities. ``has_addresses`` is true while the node must hold the VIPs; the node configures them on interfaces, runs scripts and
+sends email.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ _PLAIN: Final = {
     Restore: Symbol.RESTORE,
     Restart: Symbol.RESTART,
 }
-"""Symbols of inputs that have one whatever their values are."""
+"""The inputs whose symbol depends only on their type."""
 _ADVERTS: Final = (Symbol.ADVERT_ZERO, Symbol.ADVERT_HIGHER, Symbol.ADVERT_LOWER)
 _GROUP: Final = (Symbol.GROUP_MASTER, Symbol.GROUP_BACKUP)
 _BEATS: Final = (Symbol.VOUCHED, Symbol.RELEASED, Symbol.OUTRANKED)
@@ -77,19 +77,19 @@ INIT, BACKUP, MASTER, FAULT, LEAVING, HANDING_OVER = State
 
 
 def classify_advert(received: AdvertReceived, state: State, priority: int, own_address: str) -> Symbol:
-    """Return the symbol of an advert; of two masters with equal priority the higher address wins (RFC 9568 §6.4.3)."""
+    """Return the symbol of an advert. Between masters of equal priority, the higher address wins (RFC 9568 §6.4.3)."""
     theirs = received.advert.priority
     if theirs == PRIORITY_STOP:
         return Symbol.ADVERT_ZERO
     if theirs != priority:
         return Symbol.ADVERT_HIGHER if theirs > priority else Symbol.ADVERT_LOWER
-    if state is BACKUP or address_rank(received.source) > address_rank(own_address):  # a backup preempts no equal
+    if state is BACKUP or address_rank(received.source) > address_rank(own_address):  # a backup never preempts on a tie
         return Symbol.ADVERT_HIGHER
     return Symbol.ADVERT_LOWER
 
 
 class VrrpMachine(Actions):
-    """A virtual router: the table, and what executes it. A timer has no input."""
+    """A virtual router: the transition table and the code that executes it. For a timer, the action's input is ``None``."""
 
     TRANSITIONS: ClassVar[Table[State, Symbol, Callable[[Actions, Any, float], list[Effect]]]] = {
         # INIT: before the start, and after the stop.
@@ -105,7 +105,7 @@ class VrrpMachine(Actions):
         (BACKUP, Symbol.CLAIM): Rule(Actions.hear_announcement, (BACKUP,)),
         (BACKUP, Symbol.GROUP_MASTER): Rule(Actions.take_over_with_group, (MASTER,)),
         (BACKUP, Symbol.GROUP_BACKUP): Rule(Actions.wait_again, (BACKUP,)),
-        (BACKUP, Symbol.HAND_OVER): Rule(Actions.suppress_preemption, (BACKUP,)),  # it must not take back what others hand over
+        (BACKUP, Symbol.HAND_OVER): Rule(Actions.suppress_preemption, (BACKUP,)),  # do not preempt the target of a failover
         (BACKUP, Symbol.RESTORE): Rule(Actions.allow_preemption, (BACKUP,)),
         (BACKUP, Symbol.RECONFIGURE): Rule(Actions.retime_backup, (BACKUP,)),
         (BACKUP, Symbol.RESTART): Rule(Actions.start_over, (BACKUP,)),
@@ -114,9 +114,9 @@ class VrrpMachine(Actions):
         (BACKUP, Symbol.VOUCHED): Rule(Actions.cancel_early_takeover, (BACKUP,)),
         (BACKUP, Symbol.RELEASED): Rule(Actions.take_over_early, (BACKUP,)),
         **ignored(BACKUP, Symbol.OUTRANKED),
-        (BACKUP, Symbol.MASTER_DOWN_TIMER): Rule(Actions.take_over, (MASTER, BACKUP)),  # BACKUP: by its group, or by beats
+        (BACKUP, Symbol.MASTER_DOWN_TIMER): Rule(Actions.take_over, (MASTER, BACKUP)),  # BACKUP: held by its group or heartbeats
         (BACKUP, Symbol.LAST_WORD_TIMER): Rule(Actions.say_last_word, (BACKUP,)),
-        # MASTER: advertises; yields to a higher priority only (RFC 9568 §6.4.3).
+        # MASTER: sends adverts; steps down only for a higher priority (RFC 9568 §6.4.3).
         (MASTER, Symbol.STOP): Rule(Actions.leave, (LEAVING,)),
         (MASTER, Symbol.FAIL): Rule(Actions.fail, (FAULT,)),
         (MASTER, Symbol.ADVERT_ZERO): Rule(Actions.answer_zero, (MASTER,)),
@@ -128,7 +128,7 @@ class VrrpMachine(Actions):
         (MASTER, Symbol.HAND_OVER): Rule(Actions.begin_hand_over, (HANDING_OVER,)),
         (MASTER, Symbol.RECONFIGURE): Rule(Actions.retime_master, (MASTER,)),
         (MASTER, Symbol.RESTART): Rule(Actions.start_over, (BACKUP,)),
-        (MASTER, Symbol.ADVERT_TIMER): Rule(Actions.advertise, (MASTER, BACKUP)),  # BACKUP: the process was stalled for long
+        (MASTER, Symbol.ADVERT_TIMER): Rule(Actions.advertise, (MASTER, BACKUP)),  # BACKUP: after a long stall
         (MASTER, Symbol.GARP_TIMER): Rule(Actions.announce_again, (MASTER,)),
         (MASTER, Symbol.REFRESH_TIMER): Rule(Actions.refresh, (MASTER,)),
         (MASTER, Symbol.ELSEWHERE_TIMER): Rule(Actions.announce_elsewhere, (MASTER,)),
@@ -138,11 +138,11 @@ class VrrpMachine(Actions):
         # FAULT: no adverts until it recovers.
         (FAULT, Symbol.STOP): Rule(Actions.stop, (INIT,)),
         (FAULT, Symbol.RECOVER): Rule(Actions.recover, (BACKUP,)),
-        (FAULT, Symbol.CLAIM): Rule(Actions.hear_announcement, (FAULT,)),  # so it need say no last word when it recovers
-        (FAULT, Symbol.RESTORE): Rule(Actions.allow_preemption, (FAULT,)),  # given back while its cable is out
+        (FAULT, Symbol.CLAIM): Rule(Actions.hear_announcement, (FAULT,)),  # then no final advert is needed on recovery
+        (FAULT, Symbol.RESTORE): Rule(Actions.allow_preemption, (FAULT,)),  # a failback while its link is down
         **ignored(FAULT, Symbol.HAND_OVER, Symbol.RECONFIGURE, Symbol.RESTART, Symbol.PLANE, Symbol.AWAY, *_ADVERTS, *_GROUP),
         **ignored(FAULT, *_BEATS),
-        # LEAVING: keeps its addresses. The successor's first advert, whatever its priority, the timer or a second stop ends it.
+        # LEAVING: keeps the VIPs until the new master's first advert of any priority, the leave timer, or a second stop.
         (LEAVING, Symbol.STOP): Rule(Actions.release, (INIT,)),
         (LEAVING, Symbol.FAIL): Rule(Actions.release, (INIT,)),
         (LEAVING, Symbol.ADVERT_HIGHER): Rule(Actions.release_to_successor, (LEAVING, INIT)),
@@ -151,7 +151,7 @@ class VrrpMachine(Actions):
         (LEAVING, Symbol.OUTRANKED): Rule(Actions.release, (INIT,)),
         **ignored(LEAVING, Symbol.ADVERT_ZERO, Symbol.CLAIM, Symbol.PLANE, Symbol.VOUCHED, Symbol.RELEASED, *_GROUP),
         **ignored(LEAVING, Symbol.HAND_OVER, Symbol.RESTORE, Symbol.RECONFIGURE, Symbol.RESTART, Symbol.AWAY),
-        # HANDING_OVER: the same for a planned hand-over. Without a successor the timer ends it, and the router stays master.
+        # HANDING_OVER: the same for a planned failover. If no router takes over before the timer fires, this one stays master.
         (HANDING_OVER, Symbol.STOP): Rule(Actions.release, (INIT,)),
         (HANDING_OVER, Symbol.FAIL): Rule(Actions.fail, (FAULT,)),
         (HANDING_OVER, Symbol.ADVERT_HIGHER): Rule(Actions.finish_hand_over, (HANDING_OVER, BACKUP)),
@@ -168,13 +168,13 @@ class VrrpMachine(Actions):
 
     @property
     def waiting(self) -> Waiting | None:
-        """Why this backup does not preempt a lower master; ``None`` if it may."""
+        """Why this backup does not preempt a lower-priority master; ``None`` if it may."""
         if self.state is not BACKUP:
             return None
-        # After a hand-over this is known before the successor's first advert.
+        # After a planned failover, this is known before the new master's first advert.
         return Waiting.HANDED_OVER if self.preemption.suppressed else self.preemption.waiting
 
-    # -- interface of every machine ----------------------------------------------------------------------------
+    # -- common state machine interface ------------------------------------------------------------------------
 
     def receive(self, event: Input, now: float) -> list[Effect]:
         """Process an input; return effects in order."""
@@ -199,7 +199,7 @@ class VrrpMachine(Actions):
         return effects
 
     def _classify(self, event: Input) -> Symbol | None:
-        """Note what an input says; return its symbol, ``None`` if nothing follows before the next advert or timer."""
+        """Store the values of an input; return its symbol, or ``None`` if it has no effect until the next advert or timer."""
         match event:
             case SetFaults(faults=faults):
                 return self._take_faults(faults)
@@ -230,7 +230,7 @@ class VrrpMachine(Actions):
         before, self.faults = self.faults, faults
         if self.state is FAULT and faults:
             self.reason = self._fault_reason()
-        if bool(before) is bool(faults):  # one cause more or less
+        if bool(before) is bool(faults):  # only the set of causes changed
             return None
         return Symbol.FAIL if faults else Symbol.RECOVER
 

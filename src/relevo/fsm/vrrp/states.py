@@ -1,4 +1,4 @@
-"""What a virtual router can be, hear, do and count: its states, inputs, effects and counters, all as values."""
+"""The states, inputs, effects and counters of a virtual router."""
 
 from __future__ import annotations
 
@@ -14,20 +14,20 @@ from relevo.wire.vrrp import Advert
 
 
 class State(enum.StrEnum):
-    """States of RFC 9568 §6.4 and of keepalived, and two more."""
+    """The states of RFC 9568 §6.4, keepalived's FAULT, and two of Relevo's own."""
 
     INIT = "INIT"
     BACKUP = "BACKUP"
     MASTER = "MASTER"
     FAULT = "FAULT"
     LEAVING = "LEAVING"
-    """The router has sent priority 0 and keeps its addresses until the successor sends an advert."""
+    """The router has sent priority 0, and keeps its VIPs until the new master sends an advert."""
     HANDING_OVER = "HANDING_OVER"
-    """The same for a planned hand-over: then BACKUP, or MASTER again without a successor."""
+    """Like LEAVING, but for a planned failover. It ends in BACKUP, or in MASTER if no router takes over."""
 
 
 class Symbol(enum.StrEnum):
-    """Columns of the transition table: every input and timer, classified against the router's own priority."""
+    """The inputs and timers of the transition table. Adverts are classified against the router's own priority."""
 
     START = "start"
     STOP = "stop"
@@ -39,22 +39,22 @@ class Symbol(enum.StrEnum):
     CLAIM = "claim"
     GROUP_MASTER = "group_master"
     GROUP_BACKUP = "group_backup"
-    HAND_OVER = "hand_over"
-    RESTORE = "restore"
+    HAND_OVER = "planned_failover"
+    RESTORE = "allow_preemption"
     RECONFIGURE = "reconfigure"
     RESTART = "restart"
-    PLANE = "plane"
-    AWAY = "away"
-    VOUCHED = "vouched"
-    RELEASED = "released"
-    OUTRANKED = "outranked"
+    PLANE = "plane_ready"
+    AWAY = "stall"
+    VOUCHED = "master_confirmed"
+    RELEASED = "early_takeover"
+    OUTRANKED = "preferred_master"
     MASTER_DOWN_TIMER = "master_down_timer"
     ADVERT_TIMER = "advert_timer"
     GARP_TIMER = "garp_timer"
     REFRESH_TIMER = "refresh_timer"
-    ELSEWHERE_TIMER = "elsewhere_timer"
+    ELSEWHERE_TIMER = "extra_garp_timer"
     LEAVE_TIMER = "leave_timer"
-    LAST_WORD_TIMER = "last_word_timer"
+    LAST_WORD_TIMER = "final_advert_timer"
     DEFEND_TIMER = "defend_timer"
 
 
@@ -72,13 +72,13 @@ class Stop(msgspec.Struct, frozen=True):
 
 
 class SetFaults(msgspec.Struct, frozen=True):
-    """All present faults; empty if there are none."""
+    """All current faults; empty if there are none."""
 
     faults: tuple[Fault, ...] = ()
 
 
 class SetPriority(msgspec.Struct, frozen=True):
-    """The effective priority, with the weights of trackers."""
+    """The effective priority, including tracker weights."""
 
     priority: int
 
@@ -91,7 +91,7 @@ class AdvertReceived(msgspec.Struct, frozen=True):
 
 
 class Claimed(msgspec.Struct, frozen=True):
-    """Somebody else, with ``hardware_address``, used the virtual ``address``, or ``announced`` it."""
+    """Another host, with MAC address ``hardware_address``, used or ``announced`` the VIP ``address``."""
 
     address: str
     hardware_address: bytes
@@ -99,13 +99,13 @@ class Claimed(msgspec.Struct, frozen=True):
 
 
 class Away(msgspec.Struct, frozen=True):
-    """This node stood still for up to so many of the last ``seconds``, as a paused virtual machine does: adverts may be lost."""
+    """This node was stalled for up to ``seconds``, like a paused virtual machine, so adverts may have been lost."""
 
     seconds: float
 
 
 class Vouched(msgspec.Struct, frozen=True):
-    """A master that beats tell of. A ``firm`` one is not preempted, whatever its priority."""
+    """A master that heartbeats confirm to be alive. A ``firm`` one is not preempted, regardless of its priority."""
 
     source: str
     priority: int
@@ -113,20 +113,20 @@ class Vouched(msgspec.Struct, frozen=True):
 
 
 class SetVouched(msgspec.Struct, frozen=True):
-    """The master that lives whether its adverts come or not; ``None`` if none is known to."""
+    """The master that is known to be alive, even if its adverts do not arrive; ``None`` if there is none."""
 
     master: Vouched | None
 
 
 class Released(msgspec.Struct, frozen=True):
-    """A backup need not wait for its master for more than ``after_s``."""
+    """A backup may take over after ``after_s``, without waiting for the full master-down timeout."""
 
     after_s: float
     reason: Reason
 
 
 class Outranked(msgspec.Struct, frozen=True):
-    """Another master has precedence, and its adverts have not settled that."""
+    """Heartbeats report another master that has precedence, and adverts have not resolved the conflict."""
 
     source: str
     priority: int
@@ -134,13 +134,13 @@ class Outranked(msgspec.Struct, frozen=True):
 
 
 class Order(msgspec.Struct, frozen=True):
-    """The sync group orders a state, MASTER or BACKUP."""
+    """The sync group commands a state: MASTER or BACKUP."""
 
     state: State
 
 
 class HandOver(msgspec.Struct, frozen=True):
-    """Hand mastery over to a router of any priority. Preemption is suppressed until its adverts stop, or until ``Restore``."""
+    """Fail over to a router of any priority. Preemption is suppressed until its adverts stop, or until ``Restore``."""
 
 
 class Restore(msgspec.Struct, frozen=True):
@@ -148,7 +148,7 @@ class Restore(msgspec.Struct, frozen=True):
 
 
 class SetSynced(msgspec.Struct, frozen=True):
-    """Whether this node has every connection of the present master."""
+    """Whether this node has every connection of the current master."""
 
     synced: bool
 
@@ -160,14 +160,14 @@ class SetPlaneReady(msgspec.Struct, frozen=True):
 
 
 class Reconfigure(msgspec.Struct, frozen=True):
-    """A reload changed the declaration; ``grouped`` says whether the router is in a sync group now."""
+    """A reload changed the instance's configuration; ``grouped`` is whether it is now in a sync group."""
 
     instance: VrrpInstance
     grouped: bool
 
 
 class Restart(msgspec.Struct, frozen=True):
-    """Release mastery and begin as backup, because the router gets another identity; ``reason`` says which part changed."""
+    """Step down and restart as backup, because the router's identity has changed; ``reason`` names the changed setting."""
 
     reason: Reason
 
@@ -202,9 +202,9 @@ class SendAdvert(msgspec.Struct, frozen=True):
 
 
 class Announce(msgspec.Struct, frozen=True):
-    """Announce each virtual address ``count`` times, by gratuitous ARP or unsolicited neighbour advertisement.
+    """Announce each VIP ``count`` times, by gratuitous ARP or unsolicited neighbour advertisement.
 
-    With ``elsewhere`` only those on interfaces that adverts do not leave by.
+    With ``elsewhere``, announce only the VIPs on interfaces that do not send adverts.
     """
 
     count: int
@@ -220,25 +220,25 @@ class Transition(msgspec.Struct, frozen=True):
 
 
 class AskGroup(msgspec.Struct, frozen=True):
-    """The master-down timer of a group member fired: ask the group for mastery. A false ``wish`` withdraws the request."""
+    """A group member's master-down timer fired: request MASTER from the group. A false ``wish`` withdraws the request."""
 
     wish: bool = True
 
 
 class LowerPriority(msgspec.Struct, frozen=True):
-    """A master received an advert of lower priority from ``source``: there were two masters."""
+    """A master received an advert of lower priority from ``source``, so there was a split brain."""
 
     source: str
 
 
 class Contested(msgspec.Struct, frozen=True):
-    """Another host takes the virtual addresses in a way that no working configuration does: the administrator must know."""
+    """Another host uses the VIPs in a way that indicates a misconfiguration, so the administrator must be alerted."""
 
     reason: str
 
 
 class Deferral(msgspec.Struct, frozen=True):
-    """What beats say of this router has changed without a transition: whether it ``defers``, or a hand-over has failed."""
+    """The status sent in heartbeats changed without a transition: ``defers`` changed, or a planned failover failed."""
 
 
 Effect = Deferral | SendAdvert | Announce | Transition | AskGroup | LowerPriority | Contested | Log
@@ -248,7 +248,7 @@ Effect = Deferral | SendAdvert | Announce | Transition | AskGroup | LowerPriorit
 
 
 class Counters(msgspec.Struct):
-    """Counts since the router was created; ``refused`` counts discarded adverts by reason."""
+    """Counters since the router was created; ``refused`` counts discarded adverts by reason."""
 
     adverts_sent: int = 0
     adverts_received: int = 0
@@ -258,7 +258,7 @@ class Counters(msgspec.Struct):
     priority_zero_received: int = 0
     address_list_mismatches: int = 0
     unanswered: int = 0
-    """Adverts of lower priority, or of priority 0, that came to a master within an interval of an answer."""
+    """Adverts of lower priority or priority 0 that a master did not reply to, because of the rate limit."""
     latest_advert_s: float = 0.0
-    """How late an advert left at the most."""
+    """The longest delay in sending an advert."""
     refused: dict[str, int] = {}

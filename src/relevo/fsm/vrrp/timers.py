@@ -4,12 +4,12 @@
 
     advert    missing   missing   missing
     ├─────────┼─────────┼─────────┼─────┤
-    0 s       1 s       2 s       3 s   3.6 s     priority 100, an advert a second: now the master counts as down
+    0 s       1 s       2 s       3 s   3.6 s     priority 100, an advert a second: the master is now considered down
 
-The last part is the skew time, which lets the backup of the highest priority take over first.
+The last part is the skew time, which lets the highest-priority backup take over first.
 
 ``Lateness`` extends the wait for a master that has been late before. A host may pause a virtual machine for up to 0.1 s in every
-second (``cpu.max``). With adverts every 10 ms, each such pause would cause a takeover, and another one back.
+second (``cpu.max``). With adverts every 10 ms, each such pause would cause a takeover, followed by a preemption.
 """
 
 from __future__ import annotations
@@ -17,28 +17,28 @@ from __future__ import annotations
 from typing import Final
 
 MAX_SILENCE_S: Final = 0.25
-"""The longest silence that counts as lateness. A longer one is an outage, and extends no wait."""
+"""The longest gap between adverts that is treated as a delay. A longer gap is an outage, and does not extend the wait."""
 MARGIN: Final = 3
-"""The extended wait is this multiple of the longest silence, as three adverts may be lost."""
+"""The extended wait is this multiple of the longest gap, as three adverts may be lost."""
 MAX_WAIT_S: Final = 0.3
 """The cap of the extended wait. With adverts every 0.1 s or slower, the RFC's wait is that long already."""
 MEMORY_S: Final = 600.0
-"""Seconds without lateness after which the RFC's wait applies again."""
+"""Seconds without a late advert after which the RFC's wait applies again."""
 
 
 def skew_s(version: int, priority: int, advert_interval_s: float) -> float:
-    """Return the skew time: the lower the priority, the longer. In version 2 it is a part of one second."""
+    """Return the skew time, which is longer for lower priorities. In VRRPv2 it is a fraction of one second."""
     whole = 1.0 if version == 2 else advert_interval_s
     return (256 - priority) * whole / 256
 
 
 def master_down_s(version: int, priority: int, advert_interval_s: float, adverts: int) -> float:
-    """Return after how long without adverts the master counts as down; ``adverts`` is ``down_timer_adverts``."""
+    """Return the seconds without adverts after which the master is considered down; ``adverts`` is ``down_timer_adverts``."""
     return adverts * advert_interval_s + skew_s(version, priority, advert_interval_s)
 
 
 class Lateness:
-    """Measures the silences between a master's adverts. ``wait_s`` is the extended wait; 0 while the master is punctual."""
+    """Measures the gaps between a master's adverts. ``wait_s`` is the extended wait; 0 while the adverts are on time."""
 
     def __init__(self) -> None:
         self.wait_s = 0.0
@@ -47,9 +47,9 @@ class Lateness:
         self._forget_at = 0.0
 
     def hear(self, master: str, usual_s: float, now: float) -> float:
-        """Record an advert; return the silence before it if that has extended the wait, else 0.
+        """Record an advert; return the gap before it if that extended the wait, and 0 otherwise.
 
-        A silence of up to ``usual_s`` is no lateness. A pause of this node counts too: its host may pause the master as well.
+        A gap of up to ``usual_s`` is normal. A pause of this node is included, because its host may pause the master as well.
         """
         silence_s = now - self._heard_at
         same_master = master == self._master
