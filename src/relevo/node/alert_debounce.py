@@ -1,12 +1,12 @@
-"""Which changes of conditions are worth an alert: a beginning at once, an end when the condition has stayed away.
+"""Debounces alerts: a raised problem is alerted immediately, a cleared one only after it has stayed clear for a while.
 
-     0 s   begins    alert: WARNING
-     5 s   ends
-    20 s   begins    nothing: the last alert is true again
-    25 s   ends
+     0 s   raised    alert: WARNING
+     5 s   cleared
+    20 s   raised    no alert: the last one applies again
+    25 s   cleared
     55 s             alert: OVER
 
-So a condition that comes and goes makes one alert, and the last alert never says "over" of one that lasts.
+A flapping problem therefore causes one alert, and the last alert never reports an active problem as over.
 """
 
 from __future__ import annotations
@@ -18,17 +18,17 @@ from relevo.model.condition import Condition
 from relevo.node.problem_registry import Change, Key
 
 ALL_CLEAR_S: Final = 30.0
-"""Seconds that a condition must stay away before an alert says that it is over."""
+"""Seconds that a problem must stay clear before an alert reports that it is over."""
 
 
 class Alarms:
-    """Holds back the ends of conditions for ``ALL_CLEAR_S``."""
+    """Delays the alert for a cleared problem by ``ALL_CLEAR_S``."""
 
     def __init__(self) -> None:
-        self._ended: dict[Key, tuple[Condition, float]] = {}  # with the time at which that is told
+        self._ended: dict[Key, tuple[Condition, float]] = {}  # with the time at which the alert is due
 
     def follow(self, changes: list[Change], now: float) -> list[Change]:
-        """Take the changes of a ledger; return those to alert now."""
+        """Process the changes of the problem registry; return those to alert now."""
         alerts = []
         for change in changes:
             condition = change.condition

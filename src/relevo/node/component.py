@@ -1,4 +1,4 @@
-"""What makes something a part of a node: one concern, in the shape of a machine."""
+"""The protocol of a node's components: each handles one concern and has the interface of a state machine."""
 
 from __future__ import annotations
 
@@ -9,15 +9,15 @@ Effect_co = TypeVar("Effect_co", covariant=True)
 
 
 class Part(Protocol[Effect_co]):
-    """One concern of a director or a balancer, which finds it by the kinds of inputs that it takes."""
+    """One concern of the VRRP engine or the balancer, which dispatches inputs to it by their type."""
 
     INPUTS: ClassVar[tuple[type, ...]]
 
     def receive(self, observed: Any, now: float) -> Sequence[Effect_co]:
-        """Process an input of one of ``INPUTS``."""
+        """Process an input of one of the types in ``INPUTS``."""
 
     def deadline(self) -> float | None:
         """Return when ``expire`` must be called next."""
 
     def expire(self, now: float) -> Sequence[Effect_co]:
-        """Process every timer that is due; none may be."""
+        """Process every timer that is due. It may be called when none is."""

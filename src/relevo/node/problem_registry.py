@@ -1,12 +1,12 @@
-"""The supervisor's list of conditions: which process holds which, since when, and which have begun or ended.
+"""The supervisor's registry of problems: which process has raised which, since when, and which were raised or cleared.
 
-    director  Hold(TWO_MASTERS, "VI_1", …)  ─▶  a line for the log; ``present`` has it
-    director  Hold(TWO_MASTERS, "VI_1", …)  ─▶  nothing new
-    director  dies                          ─▶  it stays for ``SUCCESSOR_S``: nobody knows that it is over
-    director  Release(TWO_MASTERS, "VI_1")  ─▶  a line for the log; ``changes`` has its beginning and its end
+    VRRP process  Hold(TWO_MASTERS, "VI_1", …)  ─▶  a log line; ``present`` lists the problem
+    VRRP process  Hold(TWO_MASTERS, "VI_1", …)  ─▶  no change
+    VRRP process  dies                          ─▶  the problem stays for ``SUCCESSOR_S``, because its state is unknown
+    VRRP process  Release(TWO_MASTERS, "VI_1")  ─▶  a log line; ``changes`` lists its start and its end
 
-A holder may be flooded or compromised, so the number of entries and the length of texts are limited, and a condition that flaps
-is logged once. Times are monotonic: setting the clock ends no condition, and makes none older.
+A reporting process may be flooded or compromised, so the number of entries and the length of texts are limited, and a flapping
+problem is logged once. Times are monotonic: setting the clock neither clears a problem nor changes its age.
 """
 
 from __future__ import annotations
@@ -26,24 +26,24 @@ from relevo.non_utf8 import in_one_line
 from relevo.severity import Severity
 
 MAX_HELD: Final = 1000
-"""Subjects of one kind that a holder has at a time. Packets can make them without end."""
+"""Maximum number of subjects per kind and reporter. Packets can create an unlimited number."""
 OVERFLOW: Final = "more than can be kept"
-"""The subject that stands for all the others."""
+"""The subject that represents all subjects above the limit."""
 MAX_TEXT: Final = 400
-"""Characters of somebody else's words: a script or a mail server may say anything."""
+"""Maximum length of untrusted text: a script or a mail server may return anything."""
 SETTLE_S: Final = 10.0
-"""A condition that comes back within so many seconds is flapping. It is over only when it has stayed away for as long."""
+"""A problem that recurs within this many seconds is flapping. It is cleared only after it has been absent for as long."""
 LONGEST_S: Final = 900.0
-"""Seconds that a condition lasts at most after its last sign: three adverts of the longest interval."""
+"""Maximum lifetime of a problem after it was last raised, in seconds: three adverts at the longest interval."""
 SUCCESSOR_S: Final = 10.0
-"""Seconds in which a worker that replaces a dead one finds out again what that one held."""
+"""Seconds within which a replacement worker raises the problems of its dead predecessor again."""
 
 Key = tuple[Kind, str]
-"""A condition's kind and subject."""
+"""A problem's kind and subject."""
 
 
 class Change(NamedTuple):
-    """A condition has begun, or ended."""
+    """A problem was raised or cleared."""
 
     condition: Condition
     begun: bool
@@ -51,38 +51,38 @@ class Change(NamedTuple):
 
 class _Entry(msgspec.Struct):
     condition: Condition
-    held_at: float  # the last ``Hold``
-    ends_at: float | None = None  # ``None``: with its ``Release``
-    flapping: bool = False  # it began within ``SETTLE_S`` of its last end
+    held_at: float  # time of the last ``Hold``
+    ends_at: float | None = None  # ``None``: until its ``Release``
+    flapping: bool = False  # it was raised within ``SETTLE_S`` of being cleared
 
 
 class Ledger:
-    """Keeps conditions by their holders. Two may hold the same one: it is shown once, and lasts until both have let go."""
+    """Stores problems by reporter. A problem that two reporters raise is shown once, and lasts until both have cleared it."""
 
     def __init__(self) -> None:
-        self._held: dict[tuple[str, Kind], dict[str, _Entry]] = {}  # by holder and kind, then by subject
+        self._held: dict[tuple[str, Kind], dict[str, _Entry]] = {}  # by reporter and kind, then by subject
         self._ended_at: dict[Key, float] = {}  # of the last ``SETTLE_S``
         self._changes: list[Change] = []
 
     def present(self, but: str | None = None) -> list[Condition]:
-        """Return the conditions that last, without those of the holder ``but``."""
+        """Return the active problems, except those of the reporter ``but``."""
         conditions: dict[Key, Condition] = {}
         for (holder, kind), entries in self._held.items():
             if holder == but:
                 continue
             for subject, entry in entries.items():
-                # Of two holders the first counts, unless the other knows that clients feel it.
+                # The first reporter's entry wins, unless another reports the problem as critical.
                 if (kind, subject) not in conditions or entry.condition.level is Level.CRITICAL:
                     conditions[kind, subject] = entry.condition
         return list(conditions.values())
 
     def changes(self) -> list[Change]:
-        """Return the conditions that have begun or ended since the last call, in their order."""
+        """Return the problems that were raised or cleared since the last call, in order."""
         changes, self._changes = self._changes, []
         return changes
 
     def receive(self, holder: str, message: Hold | Release, now: float) -> list[Log]:
-        """Process a holder's message; return the lines for the log. A ``Release`` without a subject is for its whole kind."""
+        """Process a reporter's message; return the log lines. A ``Release`` without a subject applies to its whole kind."""
         entries = self._held.setdefault((holder, message.kind), {})
         message = replace(message, subject=_line(message.subject))
         if isinstance(message, Hold):
@@ -91,7 +91,7 @@ class Ledger:
         return [line for subject in subjects if subject in entries for line in self._release(entries, subject, now)]
 
     def orphan(self, holder: str, started_at: float, now: float) -> None:
-        """Let the conditions of a holder's former process end soon, unless the process that began ``started_at`` holds them."""
+        """Expire the problems of a reporter's previous process soon, unless the one started at ``started_at`` raises them."""
         for (owner, _), entries in self._held.items():
             for entry in entries.values():
                 if owner == holder and entry.held_at < started_at:
@@ -102,7 +102,7 @@ class Ledger:
         return earliest(entry.ends_at for entries in self._held.values() for entry in entries.values())
 
     def expire(self, now: float) -> list[Log]:
-        """End the conditions of which nothing has been heard for their time."""
+        """Clear the problems that were not raised again within their lifetime."""
         self._ended_at = {key: at for key, at in self._ended_at.items() if now - at < SETTLE_S}
         lines = []
         for entries in self._held.values():
@@ -113,7 +113,7 @@ class Ledger:
 
     def _hold(self, entries: dict[str, _Entry], hold: Hold, now: float) -> list[Log]:
         if hold.subject not in entries and len(entries) >= MAX_HELD:
-            # Nobody releases this one, and what it stands for is not known to be over while the rest is there.
+            # No reporter clears this entry, and the problems that it represents may still be active while the others are.
             hold = Hold(hold.kind, OVERFLOW, hold.why, hold.level, lasts_s=LONGEST_S)
         entry = entries.get(hold.subject)
         condition = _condition(hold, now if entry is None else entry.condition.since_at)
@@ -122,19 +122,20 @@ class Ledger:
             ended_at = self._ended_at.pop((hold.kind, hold.subject), None)
             lines = self._change(condition, begun=True)
             entry = entries[hold.subject] = _Entry(condition, now, flapping=ended_at is not None and now - ended_at < SETTLE_S)
-        elif entry.condition.level is Level.WARNING and condition.level is Level.CRITICAL:  # a certificate that has ended now
+        # For example, a certificate has now expired.
+        elif entry.condition.level is Level.WARNING and condition.level is Level.CRITICAL:
             lines = self._announce(condition, begun=True)
         entry.condition, entry.held_at, entry.ends_at = condition, now, None
         if hold.lasts_s is not None:
             shortest_s = SETTLE_S if entry.flapping else 0.0
-            entry.ends_at = now + min(LONGEST_S, max(shortest_s, hold.lasts_s))  # in this order no NaN comes out
+            entry.ends_at = now + min(LONGEST_S, max(shortest_s, hold.lasts_s))  # this order of arguments never yields NaN
         return lines
 
     def _release(self, entries: dict[str, _Entry], subject: str, now: float) -> list[Log]:
         entry = entries[subject]
         if not entry.flapping:
             return self._end(entries, subject, now)
-        # Between two of its failures nobody must be told that all is well. A repeated release does not put the end off.
+        # A flapping problem must not look healthy between two failures. A repeated release does not postpone the end.
         if entry.ends_at is None or entry.ends_at > now + SETTLE_S:
             entry.ends_at = now + SETTLE_S
         return []
@@ -145,7 +146,7 @@ class Ledger:
         return self._change(condition, begun=False)
 
     def _change(self, condition: Condition, *, begun: bool) -> list[Log]:
-        """Note the beginning or the end of a condition, unless somebody else holds it."""
+        """Record that a problem was raised or cleared, unless another reporter has it too."""
         if any(kind is condition.kind and condition.subject in entries for (_, kind), entries in self._held.items()):
             return []
         return self._announce(condition, begun=begun)
@@ -154,11 +155,11 @@ class Ledger:
         self._changes.append(Change(condition, begun))
         if begun:
             return [Log(str(condition), Severity.ERROR if condition.level is Level.CRITICAL else Severity.WARNING)]
-        return [Log(f"no longer: {replace(condition, reason='')}", Severity.NOTICE)]
+        return [Log(f"Problem cleared: {replace(condition, reason='')}", Severity.NOTICE)]
 
 
 def _condition(hold: Hold, since_at: float | None) -> Condition:
-    """Return the condition of a ``Hold``. A compromised worker can neither claim "ok", nor forge lines or commands."""
+    """Return the problem for a ``Hold``. A compromised worker can neither report "ok" nor forge log lines or commands."""
     level = Level.CRITICAL if hold.level is Level.CRITICAL else Level.WARNING
     words = str(hold.why)
     why = hold.why if isinstance(hold.why, Reason) and _line(words) == words else _line(words)

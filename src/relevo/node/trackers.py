@@ -1,6 +1,7 @@
 """The trackers of a node: schedules each ``vrrp_script``, and turns results, files and process counts into observations.
 
-The driver runs the commands, reads the files and counts the processes. The director gets an ``Observation`` only for a change::
+The driver runs the commands, reads the files and counts the processes. The VRRP engine gets an ``Observation`` only for a
+change::
 
     expire(0.0)                                   → RunScript("chk", run=1, …)
     script_ended(1, "exited with status 1", 0.1)  → Observation(SCRIPT, 0, "chk")
@@ -27,11 +28,11 @@ from relevo.node.vrrp.tracker_values import SourceKey, declared_sources, tracked
 
 MIN_NUMBER: Final = -(2**31)
 MAX_NUMBER: Final = 2**31
-"""Range of a number in a tracked file; keepalived keeps the former one when it reads another."""
+"""Valid range of the number in a tracked file. keepalived keeps the previous value if it reads one outside this range."""
 
 
 class RunScript(msgspec.Struct, frozen=True):
-    """Run the command of a ``vrrp_script``; the answer is ``script_ended`` with the same ``run``."""
+    """Run the command of a ``vrrp_script``; the driver then calls ``script_ended`` with the same ``run``."""
 
     name: str
     run: int
@@ -40,7 +41,7 @@ class RunScript(msgspec.Struct, frozen=True):
 
 
 class StopScript(msgspec.Struct, frozen=True):
-    """End the command of this run; its result is not needed."""
+    """Terminate the command of this run; its result is not needed."""
 
     run: int
 
@@ -61,7 +62,7 @@ Effect = Said | Observation | RunScript | StopScript | WatchFiles | WatchProcess
 
 
 class Trackers:
-    """The sources of a configuration. ``observed`` are their present values, for a director that starts later."""
+    """The trackers of a configuration. ``observed`` has their current values, for a VRRP process that starts later."""
 
     def __init__(self) -> None:
         self.scripts: dict[str, ScriptMachine] = {}
@@ -70,13 +71,15 @@ class Trackers:
         self._services: frozenset[str] = frozenset()
         self._files: tuple[TrackFile, ...] = ()
         self._unusable: set[str] = set()
-        # Scripts by run, and the other way round. The result of a run that was stopped finds no script any more.
+        # Scripts by run, and runs by script. The result of a stopped run matches no script and is ignored.
         self._runs: dict[int, str] = {}
         self._run_of: dict[str, int] = {}
         self._last_run = 0
 
     def configure(self, configuration: Configuration, unusable: Mapping[str, str], now: float) -> list[Effect]:
-        """Use a configuration. ``unusable`` says why a script of this name cannot run: it is not tracked, as in keepalived."""
+        """Apply a configuration. ``unusable`` maps scripts that cannot run to the reason; they are not tracked, as in
+        keepalived.
+        """
         declared = configuration.trackers
         effects = self._configure_scripts(declared.scripts, unusable, now)
         effects += self._configure_processes(declared.processes)
@@ -104,7 +107,7 @@ class Trackers:
                 if machine.up is not None:
                     effects += self._observe(TrackerKind.SCRIPT, name, machine.up)
             else:
-                if machine.script.script != script.script:  # the result of the former command is of no use
+                if machine.script.script != script.script:  # the result of the previous command is obsolete
                     effects += self._stop(name)
                 machine.reconfigure(script, now)
         effects += [Release(Kind.CHECK_NOT_RUN, f"vrrp_script {name}") for name in sorted(self._unusable - unusable.keys())]
@@ -122,7 +125,7 @@ class Trackers:
         return [StopScript(run)]
 
     def script_ended(self, run: int, reason: str, now: float) -> list[Effect]:
-        """Process the result of a run; ``reason`` says why it failed, empty after a success."""
+        """Process the result of a run; ``reason`` is the cause of its failure, or empty after a success."""
         name = self._runs.pop(run, None)
         if name is None:
             return []
@@ -138,9 +141,9 @@ class Trackers:
     # -- files, processes and services -------------------------------------------------------------------------
 
     def file_read(self, name: str, number: int) -> list[Effect]:
-        """Process the number in a file. A missing file counts as 0."""
+        """Process the number in a file. A missing file is treated as 0."""
         if not MIN_NUMBER <= number <= MAX_NUMBER:
-            return [Incident(f"track_file {name}: the number is out of range: ignored", kind=Mishap.LEFT_OUT)]
+            return [Incident(f"track_file {name}: ignoring a value that is out of range", kind=Mishap.LEFT_OUT)]
         return self._observe(TrackerKind.FILE, name, number)
 
     def _configure_processes(self, declared: tuple[TrackProcess, ...]) -> list[Effect]:
@@ -165,12 +168,12 @@ class Trackers:
         lines: list[Effect] = []
         if not up:
             lines.append(Symptom(f"Quorum lost for tracked process {name}: {machine.count} running", kind=Kind.TRACKER_FAILS))
-        elif (TrackerKind.PROCESS, name) in self.observed:  # processes that run from the start are no news
+        elif (TrackerKind.PROCESS, name) in self.observed:  # processes that already run at startup are not logged
             lines.append(Log(f"Quorum gained for tracked process {name}: {machine.count} running"))
         return lines + self._observe(TrackerKind.PROCESS, name, up)
 
     def service_changed(self, name: str, up: bool) -> list[Effect]:
-        """Process whether a virtual server has its quorum; one that nothing tracks is ignored."""
+        """Process the quorum state of a virtual server; an untracked one is ignored."""
         return self._observe(TrackerKind.SERVICE, name, up) if name in self._services else []
 
     def _observe(self, kind: TrackerKind, name: str, value: int | None) -> list[Effect]:

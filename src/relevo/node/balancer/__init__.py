@@ -1,1 +1,1 @@
-"""The decisions about services: checks, pools, the table of the data plane, routes, other directors."""
+"""Decision logic for services: health checks, pools, the data plane's table, BGP routes and peers."""

@@ -1,11 +1,11 @@
-"""The service side of a node: checks, pools, the table of the data plane, the routes that lead here, and the other directors.
+"""The service side of a node: health checks, pools, the data plane's table, BGP routes and peers.
 
-The worker runs probes and calls the plane; what is due, who is in service, and what the table needs is decided here. What follows
-when a server dies::
+The worker runs probes and calls the data plane. This module decides which probes are due, which servers are in service, and how
+the table must change. When a server fails::
 
-    services ── StartProbe ──▶ worker ── ProbeFinished ──▶ services: the pool has one server less
-    services ── MatchTable ──▶ worker, which applies ``table.operations`` to the plane
-                               worker ── TableMatched ──▶ table, others, announcing: does a route still lead here?
+    services ── StartProbe ──▶ worker ── ProbeFinished ──▶ services: the server is removed from the pool
+    services ── MatchTable ──▶ worker, which applies ``table.operations`` to the data plane
+                               worker ── TableMatched ──▶ table, peers, routes: are the routes still announced?
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ from relevo.node.component import Part
 class Balancer:
     """All virtual servers of a configuration. ``draw`` returns a number in [0, 1), for spreading checks in time.
 
-    Other directors know this one by its router_id, or else the ``name`` of its host, and the time of its start, in Unix seconds.
+    Peers identify this node by its router_id (default: the host ``name``) and its start time in Unix seconds.
     """
 
     def __init__(self, draw: Callable[[], float], name: str = "", started_at: float = 0.0) -> None:
@@ -49,7 +49,7 @@ class Balancer:
 
     def _assemble(self, services: Services, table: PlaneTable, cluster: Cluster, routes: BgpRoutes) -> None:
         self.services, self.table, self.cluster, self.routes = services, table, cluster, routes
-        # An input goes to all parts that take it, in this order: routes are judged when the table has been recorded.
+        # Each component that accepts an input gets it, in this order: routes are evaluated after the table has been recorded.
         self._parts: tuple[Part[Effect], ...] = (
             services,
             table,
@@ -58,14 +58,14 @@ class Balancer:
         )
 
     def copy(self) -> Balancer:
-        """Return a copy that can be configured without any effect on this one; they share what does not change."""
+        """Return a copy that can be reconfigured without affecting this object. Immutable data is shared."""
         twin, services = copy(self), self.services.copy()
         twin._assemble(services, self.table.copy(services), self.cluster.copy(), self.routes.copy())
         return twin
 
     @property
     def configuration(self) -> Configuration:
-        """The configuration that counts now."""
+        """The active configuration."""
         return self.services.configuration
 
     @property
@@ -73,7 +73,7 @@ class Balancer:
         """The pools of the virtual servers, by name."""
         return self.services.pools
 
-    # -- interface of every machine ----------------------------------------------------------------------------
+    # -- state machine interface -------------------------------------------------------------------------------
 
     def receive(self, observed: Input, now: float) -> list[Effect]:
         """Process an input; return effects in order."""
@@ -90,7 +90,7 @@ class Balancer:
         return [effect for part in self._parts for effect in part.expire(now)]
 
     def _configure(self, configuration: Configuration, now: float) -> list[Effect]:
-        """Use a configuration, at the start or by a reload."""
+        """Apply a configuration, at startup or on a reload."""
         starting = self.table.begin(configuration)
         effects = self.services.configure(configuration, now, starting=starting)
         effects += self.routes.configure(configuration.bgp)
@@ -98,18 +98,17 @@ class Balancer:
         return [*effects, MatchTable()]
 
 
-# Collects the facts on which BGP routes depend into a ``Serving``, by which ``bgp.BgpRoutes`` announces or withdraws them.
-#
-# The facts are: whether the data plane is ready and answers, whether it has each service, whether the pools have their quorums
-# and their first results, whether VRRP has an address on another node, and whether other directors serve something else.
+# BGP route announcement. ``bgp.BgpRoutes`` announces or withdraws routes based on a ``Serving``, which is collected here:
+# whether the data plane is ready, responds and has each service, whether the pools have quorum and first check results, whether
+# VRRP has placed an address on another node, and whether the peers serve something else.
 
 
 PLANE_PATIENCE_S: Final = 1.0
-"""Seconds without an answer of the plane after which this node announces no routes."""
+"""Seconds without a response from the data plane after which this node withdraws its routes."""
 
 
 class Announcing:
-    """Has the routes judged anew each time that the balancer has read the plane's table, or has failed to."""
+    """Re-evaluates the routes after each attempt, successful or not, to read the data plane's table."""
 
     INPUTS: ClassVar[tuple[type, ...]] = (TableMatched, PlaneFailed, Leave, RoutesPresent)
 
@@ -118,14 +117,14 @@ class Announcing:
         self._services = services
         self._table = table
         self._cluster = cluster
-        self._silent_since: float | None = None  # since when the plane has not answered
-        self._refused: dict[str, str] = {}  # services that the plane does not have, with the reason
+        self._silent_since: float | None = None  # since when the data plane has not responded
+        self._refused: dict[str, str] = {}  # services missing from the data plane, with the reason
 
     def receive(self, observed: Input, now: float) -> list[Effect]:
-        """Decide anew after a look at the table; begin or end to leave."""
+        """Re-evaluate the routes after the table was read, or start or stop draining."""
         match observed:
             case TableMatched(current=False):
-                return []  # a route would be withdrawn for services that the plane is about to have
+                return []  # otherwise a route would be withdrawn for services that are about to be added
             case TableMatched(observed=states):
                 self._silent_since = None
                 return self._judge(states, now)
@@ -143,7 +142,7 @@ class Announcing:
         raise AssertionError(observed)
 
     def _judge(self, observed: tuple[ServiceState, ...] | None, now: float) -> list[Effect]:
-        """Decide which routes lead here. ``observed`` is ``None`` if the plane did not answer: it counts as it was last seen."""
+        """Decide which routes to announce. ``observed`` is ``None`` if the data plane did not respond: its last state applies."""
         services = self._services
         if services.configuration.bgp is None:
             return []
@@ -152,7 +151,7 @@ class Announcing:
             present = {state.service.key: state for state in observed}
             pools = services.pools.items()
             self._refused = {name: reason for name, pool in pools if (reason := _refusal(pool.service, present))}
-            # Only a change of this sum matters. The proxy plane counts bytes and no packets.
+            # Only a change of this sum matters. The proxy data plane counts bytes but not packets.
             traffic = sum(state.traffic.packets_in + state.traffic.bytes_in for state in observed)
             effects += self._routes.observe_traffic(traffic, now)
         silent = self._silent_since is not None and now - self._silent_since >= PLANE_PATIENCE_S
@@ -173,26 +172,26 @@ class Announcing:
         return [*self._routes.judge(serving, now), *effects]
 
     def deadline(self) -> float | None:
-        """Return when to look again."""
+        """Return when the table must be read again."""
         return self._routes.deadline()
 
     def expire(self, now: float) -> list[Effect]:
-        """Have the table looked at when it is time: what has changed meanwhile decides."""
+        """Request a reconciliation when the timer is due, so that the routes are evaluated against the current table."""
         return [MatchTable()] if self._routes.expire(now) else []
 
 
 def _refusal(service: VirtualServer, present: Mapping[ServiceKey, ServiceState]) -> str:
-    """Return why clients of a service reach nobody, whatever its servers do; empty if they do."""
+    """Return why a service is unreachable regardless of the state of its servers; empty if it is reachable."""
     if any(key not in present for key in service.keys):
-        return "the data plane does not have it"
+        return "the service is missing from the data plane"
     return next((present[key].listening for key in service.keys if present[key].cannot_listen), "")
 
 
-# The other directors: what they are told of this one, and what they say.
+# The exchange of hellos with peers.
 
 
 class Others:
-    """Keeps the ``cluster`` up to date. ``presence`` returns what this node announces, and which instances are master here."""
+    """Keeps ``cluster`` up to date. ``presence`` returns this node's announced prefixes and master instances."""
 
     INPUTS: ClassVar[tuple[type, ...]] = (HelloHeard, OthersKnown, Parting, Standing, TableMatched)
 
@@ -204,7 +203,7 @@ class Others:
         self._presence = presence
 
     def receive(self, observed: Input, now: float) -> Sequence[Effect]:
-        """Process a message of another director, or what this one will tell them."""
+        """Process a peer's message, or an update of the state that this node sends to its peers."""
         match observed:
             case HelloHeard(address=address, said=said):
                 return self.cluster.hear(address, said, now)
@@ -215,7 +214,7 @@ class Others:
             case Standing():
                 self.cluster.standing = observed
             case TableMatched(observed=states) if self._services.configuration.directors.addresses:
-                # Without those that an administrator has added here: they would make this table differ from the others'.
+                # Exclude services that were added manually: they would make this table differ from the peers' tables.
                 ours = {key for pool in self._services.pools.values() for key in pool.service.keys}
                 self.cluster.observe([state for state in states if state.service.key in ours])
         return []
@@ -225,6 +224,6 @@ class Others:
         return self.cluster.deadline()
 
     def expire(self, now: float) -> Sequence[Effect]:
-        """Say hello when it is time."""
+        """Send a hello if one is due."""
         announced, masters = self._presence()
         return self.cluster.expire(announced, now, masters)

@@ -1,12 +1,12 @@
-"""Decides which BGP routes a node announces: only those for prefixes that it can serve. ``speakers`` carries the decision out.
+"""Decides which BGP routes a node announces: only those for prefixes that it can serve. ``speakers`` applies the decision.
 
-``BgpRoutes.judge`` compares each ``announce`` line with the node's state, and emits a ``RouteChanged`` for each difference. A
-node that starts announces last, when its data plane is ready and every check has a result. A node that stops drains first::
+``BgpRoutes.judge`` compares each ``announce`` line with the node's state and emits a ``RouteChanged`` for each difference. A
+starting node announces its routes last, when its data plane is ready and every check has a result. A stopping node drains first::
 
     announced ── Leave ──▶ marked ── quiet ──▶ withdrawn ── quiet ──▶ Drained: the node may stop
 
 A marked route has the graceful-shutdown community (RFC 8326). Neighbours then prefer other nodes, so the traffic moves while
-every packet still has a route. Each step ends after a second without a packet (*quiet*), or at the latest after the drain time.
+every packet still has a route. Each step ends after one second without a packet (*quiet*), or at the latest after the drain time.
 """
 
 from __future__ import annotations
@@ -27,40 +27,40 @@ from relevo.model.bgp import Announcement, Bgp, BgpRoute
 from relevo.model.problems import Kind
 
 QUIET_S: Final = 1.0
-"""Seconds without a packet after which a draining node's traffic counts as moved."""
+"""Seconds without a packet after which a draining node's traffic is considered to have moved."""
 LOOK_S: Final = 0.25
 """Seconds between two readings of the traffic counters while draining."""
 REMEMBERED_S: Final = 600.0
 """Flap damping: a route that was withdrawn more than once in this time must wait before it is announced again."""
 LONGEST_WAIT_S: Final = 60.0
 REMEMBERED: Final = 16
-"""How many withdrawals of a route are kept: more than it takes to reach ``LONGEST_WAIT_S``."""
+"""Number of withdrawals stored per route: more than enough to reach ``LONGEST_WAIT_S``."""
 
 
 class Withheld(enum.StrEnum):
-    """Why a route is not announced. The values are names in status and metrics; they do not change."""
+    """Why a route is not announced. The values appear in status output and metrics and must not change."""
 
     STARTING = "starting"
     """The data plane does not have the services yet."""
     FIRST_CHECKS = "first_checks"
     """A check has had no result yet."""
     DATA_PLANE = "data_plane"
-    """The data plane does not answer."""
+    """The data plane does not respond."""
     ELSEWHERE = "elsewhere"
-    """VRRP has the address on another node."""
+    """VRRP has placed the address on another node."""
     QUORUM = "quorum"
     DIFFERENT = "different"
-    """Most other directors have different virtual servers, or a different table."""
+    """Most peers have different virtual servers or a different table."""
     FLAPPING = "flapping"
-    """The route was withdrawn several times lately, and neighbours would suppress it (RFC 2439)."""
+    """The route was withdrawn several times recently, and neighbours would suppress it (RFC 2439)."""
     DRAINED = "drained"
-    """The node is stopping, or was ordered to drain."""
+    """The node is stopping, or an operator is draining it."""
 
 
 UNDECIDED: Final = frozenset((Withheld.STARTING, Withheld.FIRST_CHECKS))
-"""These withdraw no route: a restarted balancer leaves its predecessor's routes in place until it knows better."""
+"""These reasons withdraw no route: a restarted balancer keeps its predecessor's routes until it has enough information."""
 CAUSES: Final = {Withheld.QUORUM: Kind.SERVICE_DOWN, Withheld.DATA_PLANE: Kind.PLANE_FAILED}
-"""The condition of which a withheld route is only a symptom. For the other reasons, the route itself is the condition."""
+"""The underlying problem for each reason. For the other reasons, the withheld route itself is the problem."""
 
 
 class Withholding(msgspec.Struct, frozen=True):
@@ -87,27 +87,28 @@ Effect = Log | RouteChanged | Drained
 
 
 class Serving(msgspec.Struct, frozen=True):
-    """The state of the node, as far as it decides about routes."""
+    """The node state on which route announcements depend."""
 
     ready: bool
-    """Whether the data plane has had its table."""
+    """Whether the desired table has been applied to the data plane."""
     plane_error: str
     elsewhere: AddressIndex[str]
-    """The virtual addresses that VRRP has on another node."""
+    """The VIPs that VRRP has placed on another node."""
     awaited: Collection[str]
-    """The services whose first checks are not done."""
+    """The services whose first checks have not finished."""
     undiscovered: Collection[str]
-    """The services whose sources have named no server yet."""
+    """The services whose discovery sources have not listed any server yet."""
     pools: Mapping[str, PoolMachine]
     refused: Mapping[str, str]
-    """The services that the data plane has refused, each with the reason."""
+    """The services that the data plane has rejected, each with the reason."""
     different: str = ""
-    """How this node differs from most other directors; empty if it does not."""
+    """How this node differs from most peers; empty if it does not."""
 
     def judge(self, announcement: Announcement) -> Withholding | BgpRoute:
         """Return the route to announce, or the reason to withhold it."""
         services = announcement.services
-        # Before the ``UNDECIDED`` reasons: if the plane never answers a restarted balancer, the old routes must go.
+        # Before the ``UNDECIDED`` reasons: if the data plane never responds to a restarted balancer, old routes must be
+        # withdrawn.
         if self.plane_error:
             return Withholding(Withheld.DATA_PLANE, self.plane_error)
         if not self.ready:
@@ -115,7 +116,7 @@ class Serving(msgspec.Struct, frozen=True):
         if addresses := sorted(self.elsewhere.within(announcement.route.prefix)):
             return Withholding(Withheld.ELSEWHERE, f"{addresses[0]} is on another node")
         if waiting := [name for name in services if name in self.awaited]:
-            return Withholding(Withheld.FIRST_CHECKS, f"the checks of {waiting[0]} are not done")
+            return Withholding(Withheld.FIRST_CHECKS, f"the first health checks of {waiting[0]} have not finished")
         if self.different:
             return Withholding(Withheld.DIFFERENT, self.different)
         refused = [name for name in services if name in self.refused]
@@ -125,9 +126,9 @@ class Serving(msgspec.Struct, frozen=True):
         if not down or (announcement.any_service and len(down) < len(services)):
             return announcement.route
         failed = [name for name in down if name not in self.undiscovered]
-        if not failed:  # a source that has not answered yet withdraws no route
+        if not failed:  # a source that has not responded yet withdraws no route
             return Withholding(Withheld.FIRST_CHECKS, f"{down[0]} has no servers yet")
-        if all(self.pools[name].uses_sorry for name in down):  # neighbours are to prefer a node that has real servers
+        if all(self.pools[name].uses_sorry for name in down):  # neighbours should prefer a node that has real servers
             return announcement.route.marked()
         return Withholding(Withheld.QUORUM, f"{failed[0]} has no quorum")
 
@@ -138,14 +139,14 @@ class RouteState(msgspec.Struct, frozen=True):
     route: BgpRoute | None = None
     why: Withheld | None = Withheld.STARTING
     withdrawn_at: tuple[float, ...] = ()
-    """When failures have withdrawn the route, oldest first."""
+    """Times at which failures withdrew the route, oldest first."""
 
     def recent_withdrawals(self, now: float) -> int:
         """Return how often the route was withdrawn in the last ``REMEMBERED_S``."""
         return sum(at > now - REMEMBERED_S for at in self.withdrawn_at)
 
     def waits_until(self, now: float) -> float:
-        """Return when the route may be announced again: at once after one withdrawal, then after 2, 4, 8 … seconds."""
+        """Return when the route may be announced again: immediately after one withdrawal, then after 2, 4, 8 … seconds."""
         withdrawals = self.recent_withdrawals(now)
         if withdrawals <= 1:
             return now
@@ -156,7 +157,7 @@ class _Draining(msgspec.Struct, frozen=True):
     """The progress of draining."""
 
     until: float
-    """When the present step ends at the latest."""
+    """The latest time at which the current step ends."""
     marked: bool = True
     """True in the first step, with marked routes; false in the second, with withdrawn routes."""
     traffic: int = -1  # the last reading; -1 differs from any, so the first reading starts the quiet time
@@ -192,7 +193,7 @@ class BgpRoutes:
         return [RouteChanged(prefix, None) for prefix in removed]
 
     def judge(self, serving: Serving, now: float) -> list[Effect]:
-        """Decide about every route; return the changes."""
+        """Evaluate every route; return the changes."""
         effects: list[Effect] = []
         waits = []
         for prefix in self._announcements:
@@ -207,7 +208,7 @@ class BgpRoutes:
 
     def _decide(self, prefix: str, serving: Serving, now: float) -> Withholding | BgpRoute:
         if self._draining is not None and not self._draining.marked:
-            return Withholding(Withheld.DRAINED, "this node leaves")
+            return Withholding(Withheld.DRAINED, "this node is draining")
         decision = serving.judge(self._announcements[prefix])
         if isinstance(decision, Withholding):
             return decision
@@ -215,7 +216,10 @@ class BgpRoutes:
             return decision.marked()
         state = self.states[prefix]
         if state.route is None and state.waits_until(now) > now:
-            text = f"it was withdrawn {state.recent_withdrawals(now)} times lately: {state.waits_until(now) - now:.0f} s to wait"
+            text = (
+                f"flap damping after {state.recent_withdrawals(now)} recent withdrawals, {state.waits_until(now) - now:.0f} "
+                "s left"
+            )
             return Withholding(Withheld.FLAPPING, text)
         return decision
 
@@ -227,7 +231,7 @@ class BgpRoutes:
             if decision == state.route:
                 return []
             self.states[prefix] = replace(state, route=decision, why=None)
-            text = f"Announcing {prefix} with other attributes" if was_announced else f"Announcing {prefix}"
+            text = f"Announcing {prefix} with changed attributes" if was_announced else f"Announcing {prefix}"
             return [Log(text), RouteChanged(prefix, decision)]
         if decision.why in UNDECIDED or decision.why is state.why:
             return []
@@ -266,14 +270,14 @@ class BgpRoutes:
         if self._declared is None:
             return [Drained()]
         self._draining = _Draining(now + self._declared.drain_time_s)
-        return [Log("Marking the BGP routes: neighbours may prefer other nodes")]
+        return [Log("Marking BGP routes for graceful shutdown, so that neighbours prefer other nodes")]
 
     def come_back(self) -> None:
         """Stop draining: the next ``judge`` announces the routes again."""
         self._draining = None
 
     def observe_present(self, routes: frozenset[BgpRoute]) -> None:
-        """Record which of our routes the routing daemon has now."""
+        """Record which of this node's routes are installed in the routing daemon."""
         self._in_speaker = routes
 
     def observe_traffic(self, traffic: int, now: float) -> list[Effect]:
@@ -281,7 +285,7 @@ class BgpRoutes:
         draining = self._draining
         if draining is None or draining.done:
             return []
-        # Quiet counts only once the routing daemon has the marked routes: before that, neighbours had no reason to move.
+        # The quiet time starts only when the routing daemon has the marked routes: until then neighbours do not move traffic.
         routes = (state.route for state in self.states.values() if state.route)
         mark_pending = draining.marked and not self._in_speaker.issuperset(routes)
         if traffic != draining.traffic or mark_pending:

@@ -1,8 +1,8 @@
-"""Schedules the health checks of all real servers, and carries their state over reloads.
+"""Schedules the health checks of all real servers, and preserves their state across reloads.
 
     for runner in checks.due(now):   # at checks.deadline()
         ...                          # the worker starts a probe
-    checks.finish(key, result, now)  # when the probe ends; returns the verdicts
+    checks.finish(key, result, now)  # when the probe ends; returns the status changes
 
 Two things keep ten thousand checks cheap. Time is divided into slots, and all checks of a slot start with one wake-up. And if
 several services have an equal check of the same server, only one of these checks, the leader, sends probes::
@@ -35,10 +35,10 @@ from relevo.model.diff import CheckName, check_names
 from relevo.model.reason import Reason, Why
 
 FIRST_CHECK_S: Final = 1.0
-"""The first check comes this long after the start, plus a random part of the warm-up (keepalived's rule)."""
+"""Delay of the first check after startup. A random part of the warm-up is added, as in keepalived."""
 
 EDITED_PER_S: Final = 1000
-"""How many edited checks are repeated ahead of their time in a second: one line of a file may change ten thousand."""
+"""Edited checks that are rerun early per second. The limit is needed because one line may change ten thousand checks."""
 
 SLOTS_PER_S: Final = 200
 """The resolution of the schedule. Without slots, each of ten thousand checks would wake the process."""
@@ -65,19 +65,19 @@ class CheckRunner(msgspec.Struct, eq=False):
     check: Check
     machine: CheckMachine
     running: bool = False
-    """Whether its probe is under way."""
+    """Whether its probe is running."""
     has_result: bool = False
-    """Whether it has had a result with its present settings, which an equal check may therefore copy."""
+    """Whether it has a result with its current settings, which an identical check may therefore copy."""
     weight: Weight | None = None
     """The weight that it has reported for the server."""
     suspended: bool = False
     leader: CheckRunner | None = None
-    """The equal check whose probes count for this one."""
+    """The identical check whose probe results apply to this one."""
     followers: list[CheckRunner] | None = None
 
     @property
     def is_awaited(self) -> bool:
-        """Whether its first result is still to come, by a probe that nothing holds back."""
+        """Whether its first result is pending and its probe is able to run."""
         held_back = self.suspended or self.machine.hindrance is not None
         return self.machine.is_unproven and not held_back and not isinstance(self.check, ObservedCheck)
 
@@ -135,7 +135,7 @@ class Checks:
                     yield runner
 
     def finish(self, key: CheckKey, result: Result, now: float) -> list[tuple[CheckRunner, list[checking.Effect]]]:
-        """Give a probe's result to its check and all followers; return their effects. A cancelled probe has none."""
+        """Pass a probe's result to its check and all followers; return their effects. A cancelled probe has no effects."""
         runner = self.runners.get(key)
         if runner is None or not runner.running:
             return []
@@ -145,7 +145,7 @@ class Checks:
         verdicts = [(runner, runner.machine.receive(result, now))]
         runner.has_result = True
         for follower in runner.followers or ():
-            if not follower.running:  # otherwise its own probe, from before it had a leader, is still under way
+            if not follower.running:  # otherwise its own probe, started before it had a leader, is still running
                 follower.has_result = True
                 verdicts.append((follower, follower.machine.receive(result, now)))
         self._schedule(runner)
@@ -155,9 +155,10 @@ class Checks:
         return verdicts
 
     def _ask_former_primary(self, risen: CheckRunner, now: float) -> None:
-        """A script has let its server in. If scripts let just one other server of the service pass, run those again now.
+        """After a script has brought its server up, rerun the scripts of the only other passing server, if there is just one.
 
-        Such scripts often pass for the primary of a database alone. Until the former one is asked again, both would get writers.
+        Such scripts often pass only for the primary of a database. Until the previous primary is checked again, both would
+        receive writes.
         """
         passing = [
             runner
@@ -176,13 +177,13 @@ class Checks:
         return [(runner, weigh(runner.check, number or 0)) for runner in runners if isinstance(runner.check, ObservedCheck)]
 
     def _advance(self, runner: CheckRunner, at: float) -> None:
-        """Have the next probe of a check start by ``at``, unless one is under way."""
+        """Schedule the next probe of a check no later than ``at``, unless one is running."""
         if not runner.running:
             runner.machine.reconfigure(runner.check.timing, at)
             self._schedule(runner)
 
     def _schedule(self, runner: CheckRunner) -> None:
-        """Put a check into the slot of its machine's deadline."""
+        """Put a check into the slot for its state machine's deadline."""
         due = runner.machine.deadline()
         if due is not None:
             slot = math.ceil(due * SLOTS_PER_S - 1e-6)  # the margin keeps a rounding error from choosing the next slot
@@ -206,10 +207,10 @@ class Checks:
     def configure(
         self, services: Iterable[VirtualServer], passing: dict[tuple[str, Endpoint], bool], now: float
     ) -> list[CheckKey]:
-        """Use the checks of these services; return the checks whose running probes must be cancelled.
+        """Apply the checks of these services; return the checks whose running probes must be cancelled.
 
-        An existing check keeps its state; if its settings have changed, its next probe comes soon. A new check starts with its
-        server's verdict in ``passing``, so that editing the configuration does not move a server in or out of service.
+        An existing check keeps its state; if its settings have changed, it is probed again soon. A new check starts with its
+        server's status in ``passing``, so that editing the configuration does not move a server in or out of service.
         """
         former, self.runners = self.runners, {}
         self._by_source = {}
@@ -235,7 +236,7 @@ class Checks:
         self._start(runner, now)
 
     def _keep(self, runner: CheckRunner, server: RealServer, check: Check, now: float, turns: Iterator[float]) -> bool:
-        """Carry a check over a reload; return whether a probe with its old settings is running, and must be cancelled."""
+        """Preserve a check across a reload; return whether a probe with its old settings is running and must be cancelled."""
         self.runners[runner.key] = runner
         runner.server = server
         if runner.check == check:
@@ -249,7 +250,7 @@ class Checks:
         return abandoned
 
     def _start(self, runner: CheckRunner, now: float) -> None:
-        """Schedule the first probe of a check. An ``ObservedCheck`` takes the present value of its tracker instead."""
+        """Schedule the first probe of a check. An ``ObservedCheck`` takes the current value of its tracker instead."""
         if not isinstance(runner.check, ObservedCheck):
             self._schedule(runner)
             return
@@ -261,7 +262,7 @@ class Checks:
             runner.weight = result.weight
 
     def recall(self, key: CheckKey, result: Result, now: float) -> None:
-        """Begin a check with a result that a former balancer had. Its first probe is not put off."""
+        """Initialise a check with a result from the previous balancer process. Its first probe is not postponed."""
         runner = self.runners.get(key)
         if runner is None or (first_at := runner.machine.deadline()) is None:
             return
@@ -322,7 +323,7 @@ class Checks:
         if runner.leader is None:
             return
         runner.leader = None
-        # A machine that was copied from a leader in the middle of a probe has no deadline.
+        # A state machine that was copied from a leader during a probe has no deadline.
         if runner.machine.deadline() is None and not runner.running:
             runner.machine.reconfigure(runner.check.timing, now)
         self._schedule(runner)
@@ -334,9 +335,10 @@ class Checks:
         leader.followers.append(runner)
 
     def _catch_up(self, runner: CheckRunner, leader: CheckRunner, now: float, *, is_new: bool) -> None:
-        """Give a follower without a result the leader's state, or else advance the leader's next probe.
+        """Copy the leader's state to a follower that has no result, or else run the leader's next probe early.
 
-        Only the pool of a new check reads its state; any other learns of a change by the verdict that a result brings.
+        The pool reads the state only of a new check. For an existing check, it is updated by the status change that a result
+        causes.
         """
         if is_new and runner.machine.is_unproven:
             runner.machine, runner.weight, runner.has_result = leader.machine.copy(), leader.weight, True
@@ -347,27 +349,29 @@ class Checks:
 
 
 def _is_better_leader(candidate: CheckRunner, leader: CheckRunner) -> bool:
-    """Prefer a check whose probe is under way, then one that has a result."""
+    """Prefer a check whose probe is running, then one that has a result."""
     return (candidate.running, candidate.has_result) > (leader.running, leader.has_result)
 
 
 def weigh(check: ObservedCheck, number: int) -> Result:
     """Turn the value of a tracker into the result of a check (keepalived.conf(5), "FILE_CHECK", "BFD_CHECK")."""
     if isinstance(check, BfdCheck):
-        return Result() if number else Result(Failure.SESSION, f"{check.session} is down")
+        return Result() if number else Result(Failure.SESSION, f"BFD session {check.session} is down")
     if check.weight == 0:
         fails = (number != 0) is not check.reverse
-        return Result(Failure.FILE, f"{check.track_file} has {number}") if fails else Result(detail=str(number))
+        return (
+            Result(Failure.FILE, f"track_file {check.track_file} has the value {number}") if fails else Result(detail=str(number))
+        )
     change = number * check.weight * (-1 if check.reverse else 1)
     if change <= FAULT_WEIGHT:
-        return Result(Failure.FILE, f"{check.track_file} has {number}")
+        return Result(Failure.FILE, f"track_file {check.track_file} has the value {number}")
     return Result(detail=str(number), weight=Weight(change))
 
 
 def _agent_result(machine: CheckMachine, result: Result) -> Result:
-    """Return the result of an agent check. If the agent is unreachable or sends nonsense, its last result stays in force.
+    """Return the result of an agent check. If the agent is unreachable or its reply is invalid, its last result still applies.
 
-    The exception is a server that started as down (``alpha``): it stays down until its agent first answers.
+    The exception is a server that started as down (``alpha``): it stays down until its agent first responds.
     """
     last = machine.last
     if result.failure in (None, Failure.AGENT) or not (last or machine.up):

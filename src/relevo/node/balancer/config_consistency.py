@@ -1,12 +1,12 @@
-"""Compares the configuration and the table of this director with those of the other active directors, by digests.
+"""Compares digests of this node's configuration and table with those of the other active nodes.
 
-When a director comes or goes, routers move connections to another director, which must choose the same real servers. So a
-director whose digest differs from the majority's withdraws its BGP routes::
+When a node joins or leaves, routers move connections to another node, which must choose the same real servers. A node whose
+digest differs from the majority's therefore withdraws its BGP routes::
 
     d1   d2   d3   d4       withdraws
     A    A    A    B        d4
-    A    A    B    B        none: it takes more than half of all directors, so a tie cannot make all withdraw
-    A    A    B    -        d3: a director that announces no route has no vote
+    A    A    B    B        none: more than half of all nodes are needed, so a tie cannot make all withdraw
+    A    A    B    -        d3: a node that announces no route has no vote
 """
 
 from __future__ import annotations
@@ -24,17 +24,17 @@ from relevo.model.service_table import ServiceState
 from relevo.wire.hello import Hello
 
 FILE_PATIENCE_S: Final = 5.0
-"""Seconds for which a different configuration is tolerated: directors are reloaded one after the other."""
+"""Seconds for which a different configuration is tolerated, because nodes are reloaded one after the other."""
 TABLE_PATIENCE_S: Final = 30.0
-"""Seconds for which a different table is tolerated, or longer with slow checks: directors notice a failure at different times."""
+"""Seconds for which a different table is tolerated (longer with slow checks): nodes detect a failure at different times."""
 
 
 class Agreement:
-    """The two digests of this director, and whether the others outvote them."""
+    """This node's two digests, and whether a majority of the nodes has different ones."""
 
     def __init__(self) -> None:
-        self.services = Vote("other virtual servers in their file", FILE_PATIENCE_S)
-        self.table = Vote("another table of servers", TABLE_PATIENCE_S)
+        self.services = Vote("different virtual servers in their configuration", FILE_PATIENCE_S)
+        self.table = Vote("different real servers in their table", TABLE_PATIENCE_S)
 
     def copy(self) -> Agreement:
         """Return a copy that can be reconfigured without affecting this object."""
@@ -43,33 +43,34 @@ class Agreement:
         return twin
 
     def configure(self, configuration: Configuration) -> None:
-        """Use this configuration."""
+        """Update the digest of the configuration."""
         self.services.digest = declared_digest(configuration)
         self.table.patience_s = max(TABLE_PATIENCE_S, slowest_notice_s(configuration) + FILE_PATIENCE_S)
 
     def observe(self, table: Iterable[ServiceState]) -> None:
-        """Use this table of the data plane."""
+        """Update the digest of the data plane's table."""
         self.table.digest = table_digest(table)
 
     def differing(self, hellos: Iterable[Hello], now: float) -> str:
-        """Return how this director differs from most others, given their last hellos; empty if it does not."""
+        """Return how this node differs from the majority, given the peers' last hellos; empty if it does not."""
         voters = [hello for hello in hellos if hello.routes and hello.table]
-        # The configuration first: a different one also makes a different table, and the message is to name the cause.
+        # The configuration is compared first: a different one also causes a different table, and the message should name the
+        # cause.
         difference = self.services.judge([hello.services for hello in voters], now)
         return difference or self.table.judge([hello.table for hello in voters], now)
 
 
 class Vote(msgspec.Struct):
-    """Compares one ``digest`` of this director with those of the others."""
+    """Compares one ``digest`` of this node with those of its peers."""
 
     subject: str
-    """What the majority has, for the message."""
+    """Describes the majority's state in the message."""
     patience_s: float
     digest: str = ""
     outvoted_since: float | None = None
 
     def judge(self, others: list[str], now: float) -> str:
-        """Return a message if a majority has had another digest for ``patience_s``; otherwise an empty string."""
+        """Return a message if a majority has had a different digest for ``patience_s``; otherwise an empty string."""
         commonest, count = Counter(others).most_common(1)[0] if others else (self.digest, 0)
         directors = len(others) + 1
         outvoted = bool(self.digest) and commonest != self.digest and 2 * count > directors
@@ -78,13 +79,13 @@ class Vote(msgspec.Struct):
             return ""
         if self.outvoted_since is None:
             self.outvoted_since = now
-        return f"{count} of {directors} directors have {self.subject}" if now - self.outvoted_since >= self.patience_s else ""
+        return f"{count} of {directors} nodes have {self.subject}" if now - self.outvoted_since >= self.patience_s else ""
 
 
 def table_digest(table: Iterable[ServiceState]) -> str:
     """Return a digest of a table. Two tables with the same digest send clients to the same servers.
 
-    The order of the servers and their exact weights are left out: they change less than a hundredth of a hash table.
+    The order of the servers and their exact weights are excluded: they change less than 1 % of a hash table.
     """
     rows = []
     for state in table:
@@ -97,7 +98,7 @@ def table_digest(table: Iterable[ServiceState]) -> str:
 def declared_digest(configuration: Configuration) -> str:
     """Return a digest of the configured virtual servers, as far as their settings affect clients.
 
-    Discovered servers are left out, because each director learns of them at a different time.
+    Discovered servers are excluded, because each node discovers them at a different time.
     """
     rows = []
     for service in configuration.virtual_servers:
@@ -109,11 +110,11 @@ def declared_digest(configuration: Configuration) -> str:
 
 
 def _hash(rows: Iterable[tuple[Any, ...]]) -> str:
-    """Directors of different releases compare these digests: neither the rows nor this encoding may change."""
+    """Nodes of different releases compare these digests: neither the rows nor this encoding may change."""
     return hashlib.blake2b(msgspec.msgpack.encode(sorted(rows)), digest_size=4).hexdigest()
 
 
 def slowest_notice_s(configuration: Configuration) -> float:
-    """Return the longest time that any check needs to notice a server that does not answer."""
+    """Return the longest time that any check needs to detect an unresponsive server."""
     checks = (check for server in configuration.possible_servers() for check in server.checks)
     return max((check.timing.silent_s(check.limit_s) for check in checks), default=0.0)

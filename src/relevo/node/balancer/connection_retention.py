@@ -1,17 +1,16 @@
-"""Decides which servers keep their connections while failed checks have taken them out of the table.
+"""Decides which servers keep their connections after failed checks have removed them from the table.
 
-Resetting a connection helps its client only if another server takes over and the failed server stays away. When the link to all
-servers is down, they fail one after the other, and come back one after the other; TCP outlasts that by itself. So a server is
-*spared*, and keeps its connections, until it is clear that the fault is its own::
+Resetting a connection helps the client only if another server takes over and the failed server stays down. When the link to all
+servers is down, they fail one by one and recover one by one, and TCP survives that without help. A server's connections are
+therefore retained until it is clear that the server itself has failed::
 
     the server                its check reports           its connections are reset
-    answers, but fails        refused, status, script     as soon as another server or a sorry server is there
-    does not answer           time-out, unreachable       when it fails again, and another server has passed in between
+    responds, but fails       refused, status, script     as soon as another server or a sorry server is available
+    does not respond          timeout, unreachable        when it fails again, and another server has passed in between
 
-A server that starts as down (``alpha``) may have connections of a former daemon: it is spared until a check fails.
-
-A server that an administrator removes is never spared. The planes ``ebpf`` and ``proxy`` reset the connections of every removed
-server that is not spared; IPVS resets none.
+A server that starts as down (``alpha``) may have connections from a previous daemon: they are retained until a check fails. The
+connections of a server that an administrator removes are never retained. The ``ebpf`` and ``proxy`` data planes reset the
+connections of every removed server unless they are retained; IPVS resets none.
 """
 
 from __future__ import annotations
@@ -30,35 +29,36 @@ from relevo.model.service_table import Spared
 from relevo.node.balancer.checks import CheckKey, CheckRunner
 
 SILENT: Final = frozenset((Failure.TIMEOUT, Failure.UNREACHABLE, Failure.LOCAL))
-"""The failures that a broken link causes too. A failed script is not among them: it may say that a database is no longer the
-primary, and clients must not go on writing to it for another round of checks."""
+"""The failures that a broken link can also cause. A failed script is excluded: it may mean that a database is no longer the
+primary, and clients must not keep writing to it for another round of checks.
+"""
 
 
 class Absence(msgspec.Struct):
-    """The last failed probe of a spared server."""
+    """The last failed probe of a server whose connections are retained."""
 
     at: float
     is_silent: bool
 
 
 class Outage(msgspec.Struct):
-    """The spared servers of a pool, and what its other servers have done since."""
+    """The servers of a pool whose connections are retained, and the latest probe results of its other servers."""
 
     absent: dict[Endpoint, Absence] = {}
     passed_at: float = 0.0
-    """When a server that takes connections has last passed a probe."""
+    """When a server that accepts connections last passed a probe."""
     shaken_at: float = 0.0
-    """When a server has last failed while it was up, or has come back: the link may have changed then."""
+    """When a server last went down or came up. The link state may have changed at that time."""
 
 
 class Outages:
-    """The outages of all pools, by the names of their services."""
+    """The outages of all pools, by service name."""
 
     def __init__(self) -> None:
         self._outages: dict[str, Outage] = {}
 
     def note(self, pool: PoolMachine, key: CheckKey, result: Result, now: float, *, was_up: bool) -> bool:
-        """Process a result after the pool has; return whether it ends the sparing. ``was_up``: the check was up before."""
+        """Process a result after the pool has; return whether it ends the retention. ``was_up`` is the check's previous state."""
         if result.passed and not self._outages:  # nearly every probe
             return False
         health, outage = pool.servers[key.server], self._outages.get(key.service)
@@ -76,7 +76,7 @@ class Outages:
             if health.passes:
                 self._forget(key.service, key.server)
             return False
-        first_failing_check = next(iter(health.failing), None)  # of several checks that fail, only this one counts rounds
+        first_failing_check = next(iter(health.failing), None)  # of several failing checks, only this one counts rounds
         absence = outage.absent.get(key.server)
         if absence is None or key.check != first_failing_check:
             return False
@@ -101,18 +101,18 @@ class Outages:
             del self._outages[service]
 
     def spared(self, pools: Mapping[str, PoolMachine], runners: Mapping[CheckKey, CheckRunner]) -> Spared:
-        """Return the servers whose connections stay now."""
+        """Return the servers whose connections are currently retained."""
         return frozenset(
             (key, at_port(endpoint, key))
             for name, pool in pools.items()
             for endpoint in _spared_of(pool, self._outages.get(name), runners)
             for key in pool.service.keys
-            if key.protocol is Protocol.TCP  # datagrams lose nothing at another server
+            if key.protocol is Protocol.TCP  # datagrams can move to another server without loss
         )
 
 
 def _spared_of(pool: PoolMachine, outage: Outage | None, runners: Mapping[CheckKey, CheckRunner]) -> list[Endpoint]:
-    """Return the spared servers of one pool."""
+    """Return the servers of one pool whose connections are retained."""
     spared = [
         endpoint for endpoint, health in pool.servers.items() if health.failing and _only_started_as_down(pool, endpoint, runners)
     ]
@@ -120,7 +120,7 @@ def _spared_of(pool: PoolMachine, outage: Outage | None, runners: Mapping[CheckK
         has_alternative = pool.live_weight() or pool.uses_sorry
         spared += [endpoint for endpoint, absence in outage.absent.items() if absence.is_silent or not has_alternative]
     spared = [endpoint for endpoint in spared if not _is_in_maintenance(pool.servers[endpoint])]
-    # The sorry server also replaces servers that have not failed yet, or are back before the others.
+    # The sorry server also replaces servers that have not failed yet, or have recovered before the others.
     if spared and pool.uses_sorry:
         spared += [endpoint for endpoint, health in pool.servers.items() if health.up]
     return spared

@@ -1,4 +1,4 @@
-"""Effects of a balancer. Those that say what has happened are the messages by which other processes hear of it."""
+"""Effects of a balancer. Those that report an event are also the messages that are sent to other processes."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from relevo.node.vrrp.inputs import PlaneReady
 
 
 class StartProbe(msgspec.Struct, frozen=True):
-    """Run ``check``; the answer is ``ProbeFinished`` with its ``key``."""
+    """Run ``check``; the worker responds with ``ProbeFinished`` and the same ``key``."""
 
     key: CheckKey
     check: Check
@@ -29,7 +29,7 @@ class AbandonProbe(msgspec.Struct, frozen=True):
 
 
 class MatchTable(msgspec.Struct, frozen=True):
-    """The plane's table may differ from the desired one: compare them now. The answer is ``TableMatched`` or ``PlaneFailed``."""
+    """Reconcile the data plane's table with the desired one now. The worker responds with ``TableMatched`` or ``PlaneFailed``."""
 
 
 class ServerFound(msgspec.Struct, frozen=True, tag=True):
@@ -40,7 +40,7 @@ class ServerFound(msgspec.Struct, frozen=True, tag=True):
 
 
 class ServiceFound(msgspec.Struct, frozen=True, tag=True):
-    """A virtual server that a VRRP instance tracks since now, and whether it has its quorum."""
+    """The initial quorum state of a virtual server that a VRRP instance has started to track."""
 
     service: str
     up: bool

@@ -1,7 +1,8 @@
-"""Reports what the *shields* of virtual servers do: the data plane's defences against SYN floods and against greedy sources.
+"""Reports the activity of SYN flood protection: the data plane's SYN challenge and its per-source limits.
 
-The plane raises and lowers a shield by itself, and shows its state in the table. ``ShieldWatch`` compares each table with the one
-before. Every difference becomes a ``ShieldChanged``, but the log gets at most one line a minute, which sums up all services.
+The data plane turns the protection on and off by itself and shows its state in the table. ``ShieldWatch`` compares each table
+with the previous one. Every difference becomes a ``ShieldChanged``, but at most one line per minute is logged, which summarises
+all services.
 """
 
 from __future__ import annotations
@@ -20,34 +21,34 @@ from relevo.model.service_table import ServiceState
 
 SAID_EVERY_S: Final = 60.0
 MAX_NAMED: Final = 3
-"""Services that a line of the log names."""
+"""Maximum number of services named in one log line."""
 
 
 class ShieldEvent(enum.StrEnum):
-    """What a shield began or ended."""
+    """The start or end of a protective measure."""
 
     UP = "UP"
-    """Unknown clients prove their address first."""
+    """The SYN challenge is active for unverified clients."""
     DOWN = "DOWN"
     LIMITS = "LIMITS"
-    """Sources above their limits get no new connections."""
+    """New connections from sources above their limits are rejected."""
     LIMITS_NOBODY = "LIMITS NOBODY"
 
 
 Activity = tuple[str, ShieldEvent]
-"""The name of a service, and what its shield does."""
+"""The name of a service and one of its active measures."""
 
 ENDS: Final = {ShieldEvent.UP: ShieldEvent.DOWN, ShieldEvent.LIMITS: ShieldEvent.LIMITS_NOBODY}
 WORDS: Final = {
-    ShieldEvent.UP: "up for {}: unknown clients prove their address first",
-    ShieldEvent.DOWN: "down for {}",
-    ShieldEvent.LIMITS: "refuses sources above the limits of {}",
-    ShieldEvent.LIMITS_NOBODY: "refuses nobody any more for {}",
+    ShieldEvent.UP: "SYN challenge enabled for {}",
+    ShieldEvent.DOWN: "SYN challenge disabled for {}",
+    ShieldEvent.LIMITS: "rejecting sources that exceed the limits of {}",
+    ShieldEvent.LIMITS_NOBODY: "no longer rejecting sources for {}",
 }
 
 
 class ShieldChanged(msgspec.Struct, frozen=True, tag=True):
-    """The shield of a virtual server began or ended something."""
+    """A protective measure of a virtual server has started or ended."""
 
     service: str
     state: ShieldEvent
@@ -55,7 +56,7 @@ class ShieldChanged(msgspec.Struct, frozen=True, tag=True):
 
 
 class ShieldWatch:
-    """Follows what shields do by themselves. A shield that is configured to be always up is not reported."""
+    """Tracks automatic changes of the protection. A SYN challenge that is configured as always on is not reported."""
 
     def __init__(self) -> None:
         self._present: dict[Activity, str] = {}  # with the reasons
@@ -63,7 +64,7 @@ class ShieldWatch:
         self._logged_at = -math.inf
 
     def follow(self, observed: Iterable[ServiceState], now: float) -> list[ShieldChanged | Log]:
-        """Return what has changed since the last call."""
+        """Return the changes since the last call."""
         former, self._present = self._present, _events(observed)
         effects: list[ShieldChanged | Log] = [
             ShieldChanged(name, state, reason) for (name, state), reason in self._present.items() if (name, state) not in former
@@ -72,7 +73,7 @@ class ShieldWatch:
         return effects + self._log_changes(now)
 
     def _log_changes(self, now: float) -> list[Log]:
-        """Log what differs from the last line. An activity that began and ended in between is not logged."""
+        """Log the changes since the last log line. A measure that started and ended in between is not logged."""
         present = frozenset(self._present)
         if present == self._logged or now - self._logged_at < SAID_EVERY_S:
             return []
@@ -83,14 +84,14 @@ class ShieldWatch:
 
 
 def _events(observed: Iterable[ServiceState]) -> dict[Activity, str]:
-    """Return what shields do now, each with its reason."""
+    """Return the active measures, each with its reason."""
     events = {}
     for state in observed:
         name, shield = str(state.service.key), state.shield
         if shield is None:
             continue
         if shield.up and shield.above:
-            events[name, ShieldEvent.UP] = f"{shield.strangers_per_s} SYNs a second of unknown clients"
+            events[name, ShieldEvent.UP] = f"{shield.strangers_per_s} SYNs per second from unverified clients"
         if shield.offenders:
             events[name, ShieldEvent.LIMITS] = _first_names([offender.source for offender in shield.offenders])
     return events
@@ -101,7 +102,7 @@ def _line(changes: Iterable[Activity]) -> str:
     for name, state in sorted(changes):
         names.setdefault(state, []).append(name)
     clauses = (WORDS[state].format(_first_names(names[state])) for state in ShieldEvent if state in names)
-    return "shield: " + "; ".join(clauses)
+    return "SYN flood protection: " + "; ".join(clauses)
 
 
 def _first_names(names: Sequence[str]) -> str:

@@ -1,10 +1,10 @@
-"""The exchange of hellos between directors (``directors`` in ``global_defs``).
+"""The exchange of hellos between nodes (``directors`` in ``global_defs``).
 
-Each director sends a ``Hello`` every second: its name, its health, its routes and master instances, and digests of its
-configuration and its table. ``Cluster`` builds these hellos, and passes those of the other directors on::
+Each node sends a ``Hello`` every second: its name, its health, its routes and master instances, and digests of its configuration
+and its table. ``Cluster`` builds these hellos and dispatches those of the peers::
 
-    hello ─▶ roster       which directors are heard, and which are silent
-               └─▶ agreement    whether most of them have other servers than this director, which then withdraws its routes
+    hello ─▶ peer_table            which peers are up, and which are silent
+         └─▶ config_consistency    whether most peers have different servers; this node then withdraws its routes
 """
 
 from __future__ import annotations
@@ -26,33 +26,33 @@ from relevo.wire.hello import MAX_MASTERS, MAX_NAME, MAX_NAMED, MAX_TEXT, Depart
 
 
 class Standing(msgspec.Struct, frozen=True, tag="Standing"):
-    """The health of a director: the level of its worst problem, the number of its problems, and the worst one as text."""
+    """The health of a node: the level of its worst problem, the number of problems, and the worst one as text."""
 
     level: str = ""
     problems: int = 0
     worst: str = ""
     why: Reason | None = None
-    """The worst problem as a value."""
+    """The worst problem as a structured value."""
 
 
 class Parting(msgspec.Struct, frozen=True, tag="Parting"):
-    """Why this node has stopped being master, so that its successor can name the cause in its alert."""
+    """Why this node has stepped down, so that the new master can name the cause in its alert."""
 
     left: tuple[tuple[bytes, Reason, float], ...] = ()
-    """The virtual router ids that it has given up, with the reason and the time."""
+    """The virtual router IDs that it has released, with the reason and the time."""
     ending: Reason | None = None
     """Why its daemon is stopping, if it is."""
 
 
 class HelloTaken(msgspec.Struct, frozen=True, tag=True):
-    """The latest hello of the director at ``address``."""
+    """The latest hello from the peer at ``address``."""
 
     address: str
     hello: Hello
 
 
 class SendHello(msgspec.Struct, frozen=True):
-    """Send this hello to the other directors."""
+    """Send this hello to the peers."""
 
     hello: Hello
 
@@ -61,7 +61,7 @@ Effect = Log | Hold | SendHello | DirectorChanged
 
 
 class Cluster:
-    """This director among the others. They know it by its ``router_id`` or else its ``host``; ``started_at`` is Unix seconds."""
+    """Exchanges hellos. Peers identify this node by its ``router_id`` or else ``host``; ``started_at`` is in Unix seconds."""
 
     def __init__(self, host: str = "", started_at: float = 0.0) -> None:
         self.roster = Roster()
@@ -69,7 +69,7 @@ class Cluster:
         self._configuration = Configuration()
         self._next_at: float | None = None  # of the next hello; ``None`` without ``directors``
 
-        # What the hellos say of this director:
+        # The contents of this node's hellos:
         self._host = host
         self._started_at = started_at
         self._number = 0  # of the last hello
@@ -77,22 +77,22 @@ class Cluster:
         self.parting = Parting()
         self.connections = 0
 
-        self.rate = 0.0  # new connections a second
+        self.rate = 0.0  # new connections per second
         self._connections_before = 0  # at the last periodic hello
 
     @property
     def name(self) -> str:
-        """The name by which the other directors know this one."""
+        """The name by which peers identify this node."""
         return self._configuration.global_defs.router_id or self._host
 
     def copy(self) -> Cluster:
         """Return a copy for ``relevo plan``, which can be reconfigured without affecting this object."""
-        twin = copy(self)  # the roster can be shared: ``configure`` replaces it
+        twin = copy(self)  # the peer table can be shared: ``configure`` replaces it
         twin.agreement = self.agreement.copy()
         return twin
 
     def configure(self, configuration: Configuration, now: float) -> None:
-        """Use this configuration."""
+        """Apply a configuration."""
         self._configuration = configuration
         self.roster = self.roster.limited_to(configuration.directors.addresses)
         if not configuration.directors.addresses:
@@ -129,16 +129,16 @@ class Cluster:
         return self._next_at
 
     def expire(self, announced: Sequence[str], now: float, masters: Iterable[str] = ()) -> list[Effect]:
-        """Send the periodic hello, with this node's routes and master instances, and notice directors that have gone silent."""
+        """Send the periodic hello, with this node's routes and master instances, and detect peers that have gone silent."""
         if self._next_at is None or self._next_at > now:
             return []
-        self._next_at = max(self._next_at + HELLO_S, now)  # a process that was suspended does not make up for missed hellos
+        self._next_at = max(self._next_at + HELLO_S, now)  # a process that was suspended does not send the missed hellos
         self.rate = max(0, self.connections - self._connections_before) / HELLO_S
         self._connections_before = self.connections
         return [*self.roster.expire(now), SendHello(self._next_hello(announced, masters, now))]
 
     def part(self, parting: Parting, announced: Sequence[str], masters: Iterable[str], now: float) -> list[SendHello]:
-        """Send a changed ``Parting`` at once: the successor takes over within the skew time, and then sends its alert."""
+        """Send a changed ``Parting`` immediately: the new master takes over within the skew time and then sends its alert."""
         changed = parting != self.parting
         self.parting = parting
         if self._next_at is None or not changed:
@@ -146,7 +146,7 @@ class Cluster:
         return [SendHello(self._next_hello(announced, masters, now))]
 
     def _next_hello(self, announced: Sequence[str], masters: Iterable[str], now: float) -> Hello:
-        """Return a hello with the next number. Texts and lists are cut to the limits of the format."""
+        """Return a hello with the next number. Texts and lists are truncated to the limits of the format."""
         self._number += 1
         return Hello(
             name=self.name,
@@ -161,7 +161,7 @@ class Cluster:
             problems=self.standing.problems,
             worst=shortened(self.standing.worst, MAX_TEXT),
             masters=tuple(shortened(name, MAX_NAME) for name in sorted(masters)[:MAX_MASTERS]),
-            why=self.standing.why,  # ``worst`` has the same as text, for releases that do not know this field
+            why=self.standing.why,  # ``worst`` has the same as text, for releases without this field
             departures=tuple(Departure(routers, why, now - at) for routers, why, at in self.parting.left),
             ending=self.parting.ending,
             beats=bool(self._configuration.vrrp_instances),

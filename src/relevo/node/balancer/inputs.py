@@ -1,6 +1,6 @@
-"""What a balancer hears: results of checks, the table of the data plane, other directors, and what people want of it.
+"""Inputs of a balancer: check results, the data plane's table, messages from peers, and operator commands.
 
-Those that come from other processes are the messages themselves.
+Inputs that come from other processes are the inter-process messages themselves.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from relevo.wire.hello import Hello
 
 
 class UseConfiguration(msgspec.Struct, frozen=True, tag="UseConfiguration"):
-    """Use this configuration: a new one, or the present one with other discovered servers."""
+    """Apply this configuration: a new one, or the current one with different discovered servers."""
 
     configuration: Configuration
 
@@ -31,30 +31,30 @@ class Masters(msgspec.Struct, frozen=True, tag="Masters"):
 
 
 class Orders(msgspec.Struct, frozen=True, tag="Orders"):
-    """What an administrator says of servers now: all of it."""
+    """The complete set of current server overrides."""
 
     orders: tuple[ServerOrder, ...] = ()
 
 
 class Recalled(msgspec.Struct, frozen=True, tag="Recalled"):
-    """What the former balancer of this daemon knew: its ``Services.results``, and the services that had their quorum."""
+    """State from this daemon's previous balancer process: its ``Services.results``, and the services that had quorum."""
 
     results: tuple[tuple[CheckKey, Result], ...]
     with_quorum: frozenset[str]
 
 
 class ProbeFinished(msgspec.Struct, frozen=True, tag="ProbeFinished"):
-    """The probe that ``StartProbe`` asked for has a result."""
+    """The result of a probe that ``StartProbe`` requested."""
 
     key: CheckKey
     result: Result
 
 
 class TableMatched(msgspec.Struct, frozen=True, tag="TableMatched"):
-    """The plane has taken ``operations`` but for the ``refused`` ones, which have their reasons; ``observed`` is its table now.
+    """The data plane has applied ``operations``, except the ``refused`` ones (with reasons); ``observed`` is its table now.
 
-    ``problem`` is the reason why connections cannot be synchronised. The table is not ``current`` if a reload came meanwhile: it
-    lacks what that has added.
+    ``problem`` is the reason why connection sync fails. The table is not ``current`` if a reload happened in the meantime: the
+    additions of that reload are missing.
     """
 
     observed: tuple[ServiceState, ...]
@@ -65,15 +65,15 @@ class TableMatched(msgspec.Struct, frozen=True, tag="TableMatched"):
 
 
 class PlaneFailed(msgspec.Struct, frozen=True, tag="PlaneFailed"):
-    """The plane does not answer."""
+    """The data plane does not respond."""
 
     reason: str
 
 
 class Leave(msgspec.Struct, frozen=True, tag="Leave"):
-    """Withdraw the routes that lead here, in peace; the answer is ``Drained``. ``back`` ends that.
+    """Withdraw this node's routes gracefully; the balancer responds with ``Drained``. ``back`` cancels the drain.
 
-    ``gone``: a former balancer has done it already.
+    ``gone``: a previous balancer process has already drained the node.
     """
 
     back: bool = False
@@ -81,19 +81,19 @@ class Leave(msgspec.Struct, frozen=True, tag="Leave"):
 
 
 class RoutesPresent(msgspec.Struct, frozen=True, tag="RoutesPresent"):
-    """The program that speaks BGP has these routes from this node."""
+    """This node's routes that are installed in the BGP speaker."""
 
     routes: frozenset[BgpRoute]
 
 
 class OthersKnown(msgspec.Struct, frozen=True, tag="OthersKnown"):
-    """These directors should be heard: those of the file but this one."""
+    """The peers from which hellos are expected: all configured nodes except this one."""
 
     addresses: tuple[str, ...]
 
 
 class HelloHeard(msgspec.Struct, frozen=True, tag="HelloHeard"):
-    """What another director says of itself, or why that is refused."""
+    """A peer's hello, or the reason why it was rejected."""
 
     address: str
     said: Hello | str

@@ -1,7 +1,8 @@
-"""What an administrator has changed in the data plane's table by ``relevo ipvsadm``, since the balancer began.
+"""Tracks manual changes to the data plane's table made with ``relevo ipvsadm`` since the balancer started.
 
-- A service that was added by hand is not in the configuration, and reconciliation must leave it alone.
-- ``--zero`` resets the counters. A plane only counts up, so the present counters are stored, and subtracted from later readings.
+- A manually added service is not in the configuration, and reconciliation must not touch it.
+- ``--zero`` resets the counters. A data plane's counters only increase, so their current values are stored and subtracted from
+  later readings.
 """
 
 from __future__ import annotations
@@ -13,17 +14,17 @@ from relevo.model import Endpoint, ServiceKey
 from relevo.model.service_table import AddService, DeleteServer, DeleteService, Operation, ServiceState, Traffic
 
 Place = tuple[ServiceKey, Endpoint | None]
-"""Whose counters: those of a server of a service, or with ``None`` those of the service itself."""
+"""Identifies the counters of a server of a service, or with ``None`` those of the service itself."""
 
 
 class ManualChanges(msgspec.Struct):
-    """The ``services`` that were added by hand, and the counters as they were at the last zeroing."""
+    """The manually added ``services``, and the counter values at the last reset."""
 
     services: set[ServiceKey] = set()
     _zeros: dict[Place, Traffic] = {}
 
     def note(self, operation: Operation, refused: str) -> None:
-        """Record a manual operation; ``refused`` is the plane's reason, empty if it succeeded."""
+        """Record a manual operation; ``refused`` is the data plane's error, empty if it succeeded."""
         if refused:
             return
         if isinstance(operation, AddService):
@@ -62,5 +63,5 @@ class ManualChanges(msgspec.Struct):
         zero = self._zeros.get(place)
         if zero is None:
             return traffic
-        # At least 0: a server that left and came back has counted anew.
+        # At least 0: the counters of a server that was removed and added again have restarted.
         return Traffic(**{name: max(0, getattr(traffic, name) - getattr(zero, name)) for name in Traffic.__struct_fields__})

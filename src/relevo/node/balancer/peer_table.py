@@ -1,11 +1,11 @@
-"""The other directors, as their hellos show them: which are heard, which are silent, and which hellos are refused.
+"""The peer table, built from hellos: which peers are up, which are silent, and which hellos were rejected.
 
-    time since its last hello    the director
+    time since its last hello    the peer
     ``SILENT_S``                 is reported as silent (``DirectorChanged``), once
-    ``LOST_S``                   leaves ``peers``, and so loses its vote
-    ``REMEMBERED_S``             is forgotten; until then a replay of one of its hellos is refused
+    ``LOST_S``                   is removed from ``peers``, and so loses its vote
+    ``REMEMBERED_S``             is forgotten; until then a replay of one of its hellos is rejected
 
-A configured director that has never sent a hello is silent from the moment at which ``await_others`` names it.
+A configured peer that has never sent a hello is silent from the moment at which it is passed to ``await_others``.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ Effect = Log | Hold | DirectorChanged
 
 
 class Peer(NamedTuple):
-    """Another director's last hello. ``rate`` is its new connections a second."""
+    """A peer's last hello. ``rate`` is its number of new connections per second."""
 
     hello: Hello
     heard_at: float
@@ -41,25 +41,25 @@ class Peer(NamedTuple):
 
 
 class Silence(NamedTuple):
-    """A director sends no hellos. Its ``name`` is empty if it has never sent one."""
+    """A peer that sends no hellos. Its ``name`` is empty if it has never sent one."""
 
     name: str
     since: float
 
 
 class Roster(msgspec.Struct):
-    """Keeps the other directors by their addresses."""
+    """The peers, by address."""
 
     peers: dict[str, Peer] = {}
     silent: dict[str, Silence] = {}
     refused: Counter[str] = msgspec.field(default_factory=Counter)
-    """The number of refused hellos, by reason."""
+    """The number of rejected hellos, by reason."""
     _lost: dict[str, Peer] = {}
-    _reported: set[str] = set()  # the ``silent`` directors that have been reported
-    _refusal_due: dict[str, float] = {}  # when a director's bad hellos may be reported again
+    _reported: set[str] = set()  # the ``silent`` peers that have been reported
+    _refusal_due: dict[str, float] = {}  # when a peer's invalid hellos may be reported again
 
     def limited_to(self, addresses: Collection[str]) -> Roster:
-        """Return the roster for a configuration that lists these directors. This roster stays as it is."""
+        """Return a new peer table for a configuration that lists these addresses. This table is not modified."""
         return msgspec.structs.replace(
             self,
             peers={address: peer for address, peer in self.peers.items() if address in addresses},
@@ -68,15 +68,15 @@ class Roster(msgspec.Struct):
         )
 
     def await_others(self, addresses: Iterable[str], now: float) -> None:
-        """Expect hellos from these addresses: the configured directors other than this one."""
+        """Expect hellos from these addresses: the configured nodes other than this one."""
         self.silent |= {address: Silence("", now) for address in addresses if address not in self.peers}
 
     # -- hellos ------------------------------------------------------------------------------------------------
 
     def hear(self, address: str, hello: Hello, own_services: str, now: float) -> list[Effect]:
-        """Process a hello. ``own_services`` is the digest of this director's configuration."""
+        """Process a hello. ``own_services`` is the digest of this node's configuration."""
         previous = self.peers.get(address) or self._lost.get(address)
-        # Refuse replays. The start time is compared first, because a restarted daemon counts from 1 again.
+        # Reject replays. The start time is compared first, because a restarted daemon counts from 1 again.
         if previous is not None and (hello.started_at, hello.number) <= (previous.hello.started_at, previous.hello.number):
             self.refused["old"] += 1
             return []
@@ -87,19 +87,19 @@ class Roster(msgspec.Struct):
         return effects
 
     def _store(self, address: str, hello: Hello, own_services: str, now: float) -> list[Effect]:
-        """Store a valid hello; log a new director, or a change of its configuration."""
+        """Store a valid hello; log a new peer, or a change of its configuration."""
         previous = self.peers.get(address)
         if previous is None:
             self._lost.pop(address, None)
             self.peers[address] = Peer(hello, now)
-            return [Log(f"director {hello.name} ({address}) is there")]
+            return [Log(f"Peer {hello.name} ({address}) is up")]
         elapsed = now - previous.heard_at
         rate = max(0, hello.connections - previous.hello.connections) / elapsed if elapsed > 0 else previous.rate
         self.peers[address] = Peer(hello, now, rate)
         if hello.services == previous.hello.services:
             return []
-        verdict = "the same virtual servers as this one" if hello.services == own_services else "other virtual servers"
-        return [Log(f"director {hello.name} ({address}) reads another file now, with {verdict}")]
+        verdict = "match" if hello.services == own_services else "differ from"
+        return [Log(f"Peer {hello.name} ({address}) changed its configuration: its virtual servers {verdict} this node's")]
 
     def refuse(self, address: str, why: str, now: float) -> list[Effect]:
         """Count a hello that could not be decoded. If its sender is reported as silent, this is the cause: often a wrong key."""
@@ -107,15 +107,17 @@ class Roster(msgspec.Struct):
         if address in self._reported and now >= self._refusal_due.get(address, now):
             self._refusal_due[address] = now + HELLO_S  # rate-limited: any host can send such packets by the thousand
             name = self.silent[address].name if address in self.silent else ""
-            return [Hold(Kind.DIRECTOR_SILENT, f"director {name or address}", f"it is not understood: {why}", lasts_s=SILENT_S)]
+            return [
+                Hold(Kind.DIRECTOR_SILENT, f"director {name or address}", f"its hellos are rejected: {why}", lasts_s=SILENT_S)
+            ]
         if self.refused[why] == 1:
-            return [Incident(f"director {address} is not understood: {why}", kind=Mishap.LEFT_OUT)]
+            return [Incident(f"Rejected a hello from peer {address}: {why}", kind=Mishap.LEFT_OUT)]
         return []
 
     # -- silence -----------------------------------------------------------------------------------------------
 
     def expire(self, now: float) -> list[Effect]:
-        """Notice the directors whose hellos have stopped."""
+        """Detect the peers whose hellos have stopped."""
         return [*self._report_silent(now), *self._forget_lost(now)]
 
     def _report_silent(self, now: float) -> list[DirectorChanged]:
@@ -135,5 +137,7 @@ class Roster(msgspec.Struct):
         for address, peer in list(self.peers.items()):
             if now - peer.heard_at > LOST_S:
                 self._lost[address] = self.peers.pop(address)
-                lines.append(Symptom(f"director {peer.hello.name} ({address}) is not heard any more", kind=Kind.DIRECTOR_SILENT))
+                lines.append(
+                    Symptom(f"Peer {peer.hello.name} ({address}) is down: no hellos received", kind=Kind.DIRECTOR_SILENT)
+                )
         return lines

@@ -1,13 +1,13 @@
-"""Decides how to bring the data plane's table in line with the pools, and tracks the plane's errors and settings.
+"""Reconciles the data plane's table with the pools, and tracks the data plane's errors and settings.
 
-After every change, and every few seconds, the worker does this::
+After every change, and every few seconds, the worker runs::
 
     observed = await plane.observe()
     operations = table.operations(observed, shared=...)
     ...  # it applies them, and reports the result as ``TableMatched`` or ``PlaneFailed``
 
-Services that this daemon has never declared are left alone. An administrator may have added them by ``relevo ipvsadm``, and the
-kernel's IPVS table is shared with other programs.
+Services that this daemon has never declared are not touched. An administrator may have added them with ``relevo ipvsadm``, and
+the kernel's IPVS table is shared with other programs.
 """
 
 from __future__ import annotations
@@ -33,30 +33,30 @@ from relevo.node.balancer.services import Services
 from relevo.node.vrrp.inputs import PlaneReady
 
 MAX_NAMED: Final = 3
-"""How many of the plane's refusals a condition lists."""
+"""Maximum number of rejected operations that a problem lists."""
 EXPIRES: Final = Sysctl("expire_nodest_conn", (1,))
-"""With this sysctl the connections of a removed server are reset at once, whatever the reason for its removal."""
+"""With this sysctl the connections of a removed server are reset immediately, whatever the reason for its removal."""
 
 
 class PlaneTable:
-    """The part of the balancer that reconciles the plane's table with the pools of ``services``."""
+    """The balancer component that reconciles the data plane's table with the pools of ``services``."""
 
     INPUTS: ClassVar[tuple[type, ...]] = (Masters, TableMatched, PlaneFailed)
 
     def __init__(self, services: Services) -> None:
         self.masters: frozenset[str] = frozenset()
-        """The VRRP instances that are master here: they decide the roles in connection synchronisation."""
+        """The VRRP instances that are master on this node. They determine the roles in connection sync."""
         self.manual = ManualChanges()
         self.error = ""
-        """Why the plane does not answer; empty if it does."""
+        """Why the data plane does not respond; empty if it does."""
         self.ready = False
-        """Whether the plane has had the desired table at least once."""
+        """Whether the desired table has been applied to the data plane at least once."""
         self._services = services
-        self._ours: set[ServiceKey] | None = None  # of a shared table: all that were ever declared; ``None`` at first
+        self._ours: set[ServiceKey] | None = None  # for a shared table: all services ever declared; initially ``None``
         self._problems: set[str] = set()  # already logged
         self._refused = ""  # already reported
         self._shields = ShieldWatch()
-        self._timeouts: PlaneTimeouts | None = None  # as last given to the plane
+        self._timeouts: PlaneTimeouts | None = None  # as last set in the data plane
         self._sysctls: tuple[Sysctl, ...] = ()  # likewise
 
     def copy(self, services: Services) -> PlaneTable:
@@ -98,34 +98,34 @@ class PlaneTable:
         """Process a finished reconciliation. Each problem is reported only when it is new."""
         for operation in matched.operations:
             self.manual.forget(operation)
-        effects: list[Effect] = [Log("the data plane answers again")] if self.error else []
+        effects: list[Effect] = [Log("The data plane is responding again")] if self.error else []
         self.error = ""
-        refused = [f"it refused {type(operation).__name__}: {reason}" for operation, reason in matched.refused]
+        refused = [f"{type(operation).__name__} was rejected: {reason}" for operation, reason in matched.refused]
         refusals = "; ".join(sorted(set(refused))[:MAX_NAMED])
         if refusals != self._refused:
             self._refused = refusals
             effects.append(hold_if(Kind.PLANE_LIMITED, "data plane", refusals, ask="relevo status --listing"))
         symptoms = {state.listening: Kind.SERVICE_DOWN for state in matched.observed if state.cannot_listen}
         if matched.problem:
-            symptoms[f"connection synchronisation: {matched.problem}"] = Kind.SYNC_FAILS
+            symptoms[f"Connection sync failed: {matched.problem}"] = Kind.SYNC_FAILS
         effects += [Symptom(text, kind=kind) for text, kind in sorted(symptoms.items()) if text not in self._problems]
         self._problems = set(symptoms)
         if not self.ready and not self._services.first_round.awaited:
             self.ready = True
-            effects.append(PlaneReady())  # from now on this node may take virtual addresses
+            effects.append(PlaneReady())  # from now on this node may take over VIPs
         return effects
 
     # -- the table ---------------------------------------------------------------------------------------------
 
     def desired(self) -> list[Desired]:
-        """Return the desired table of the plane."""
+        """Return the desired table of the data plane."""
         return [item for pool in self._services.pools.values() for item in pool.desired()]
 
     def operations(self, observed: Sequence[ServiceState], *, shared: bool) -> list[Operation]:
         """Return the operations that turn the observed table into the desired one. ``shared``: other programs use it too."""
         desired = self.desired()
         ours = self.ours(observed, desired, shared=shared)
-        # A service that waits for its first checks stays as the previous run left it: hide it from both sides of the comparison.
+        # A service that waits for its first checks keeps its state from the previous run: exclude it from the comparison.
         if awaited := self._services.first_round.awaited:
             waiting = {key for name in awaited for key in self._services.pools[name].service.keys}
             desired = [item for item in desired if item.service.key not in waiting]
@@ -133,7 +133,7 @@ class PlaneTable:
         return reconcile(desired, ours)
 
     def spared(self, sysctls: frozenset[str]) -> Spared:
-        """Return the removed servers that keep their connections. ``sysctls`` are those that the plane has."""
+        """Return the removed servers that keep their connections. ``sysctls`` are those that the data plane supports."""
         if EXPIRES.name in sysctls and EXPIRES in self._services.configuration.global_defs.lvs_sysctls:
             return frozenset()
         return self._services.outages.spared(self._services.pools, self._services.checks.runners)
@@ -141,11 +141,11 @@ class PlaneTable:
     def ours(self, observed: Iterable[ServiceState], desired: Sequence[Desired], *, shared: bool) -> list[ServiceState]:
         """Return the observed services that this daemon may change or remove.
 
-        With ``lvs_flush``, all services of the first call count as ours, because keepalived clears the table at its start.
+        With ``lvs_flush``, all services of the first call are owned, because keepalived clears the table at its start.
         """
         declared = {item.service.key for item in desired}
-        if not shared:  # everything is ours, except the services that were added by hand
-            self.manual.services -= declared  # from now on they go with their blocks
+        if not shared:  # all services are owned, except the manually added ones
+            self.manual.services -= declared  # from now on they are removed with their configuration blocks
             return [state for state in observed if state.service.key not in self.manual.services]
         observed = list(observed)
         if self._ours is None:
@@ -155,7 +155,7 @@ class PlaneTable:
         return [state for state in observed if state.service.key in self._ours]
 
     def others(self, keys: Iterable[ServiceKey], *, shared: bool) -> list[ServiceKey]:
-        """Return those of the observed services that are left alone."""
+        """Return the observed services that this daemon does not manage."""
         if shared:
             return [] if self._ours is None else [key for key in keys if key not in self._ours]
         if not self.manual.services:
@@ -168,21 +168,21 @@ class PlaneTable:
         self._ours = set(removed)
 
     def removals(self, observed: Sequence[ServiceState], *, shared: bool) -> list[Operation]:
-        """Return the operations that remove our services at a stop, or all services with ``lvs_flush_on_stop``."""
+        """Return the operations that remove the owned services at shutdown, or all services with ``lvs_flush_on_stop``."""
         everything = self._services.configuration.global_defs.lvs_flush_on_stop
         return reconcile([], observed if everything else self.ours(observed, (), shared=shared))
 
     # -- settings ----------------------------------------------------------------------------------------------
 
     def begin(self, configuration: Configuration) -> bool:
-        """Return whether this is the first configuration; if so, record its timeouts, with which the plane was created."""
+        """Return whether this is the first configuration; if so, record its timeouts, with which the data plane was created."""
         first = self._timeouts is None
         if first:
             self._timeouts = configuration.global_defs.lvs_timeouts
         return first
 
     def wanted_timeouts(self, usual: PlaneTimeouts) -> PlaneTimeouts | None:
-        """Return the timeouts to set now; ``None`` if the plane has them already. ``usual`` are the plane's defaults."""
+        """Return the timeouts to set now; ``None`` if they are already set. ``usual`` are the data plane's defaults."""
         declared, former = self._services.configuration.global_defs.lvs_timeouts, self._timeouts
         if former is None or declared == former:
             return None
@@ -190,7 +190,7 @@ class PlaneTable:
         return declared.in_place_of(former, usual)
 
     def wanted_sysctls(self) -> tuple[Sysctl, ...] | None:
-        """Return the sysctls of IPVS to set now; ``None`` if they are the same as at the last call."""
+        """Return the IPVS sysctls to set now; ``None`` if they are unchanged since the last call."""
         declared = self._services.configuration.global_defs.lvs_sysctls
         if DRAINS.name not in {sysctl.name for sysctl in declared}:
             declared = (*declared, DRAINS)
@@ -213,7 +213,7 @@ class PlaneTable:
         if daemon.instance:
             roles = frozenset((SyncRole.MASTER if daemon.instance in self.masters else SyncRole.BACKUP,))
         settings = {sysctl.name: sysctl.values[0] for sysctl in configuration.global_defs.lvs_sysctls}
-        default_id = router_ids.get(daemon.instance, 0)  # as in keepalived: both directors must have the same id
+        default_id = router_ids.get(daemon.instance, 0)  # as in keepalived: both nodes must use the same ID
         return SyncTask(
             ports=settings.get("sync_ports", 1),
             roles=roles,

@@ -1,4 +1,4 @@
-"""Reconciliation of the plane's table: ordered operations from the observed to the desired one. Equal tables give none.
+"""Computes the ordered operations that turn the data plane's observed table into the desired one. Equal tables need none.
 
 ::
 
@@ -29,8 +29,8 @@ from relevo.model.service_table import (
 def reconcile(desired: Iterable[Desired], observed: Iterable[ServiceState]) -> list[Operation]:
     """Return the operations from ``observed`` to ``desired``.
 
-    Removals come first, so that a server's address can change its service. Servers are added in the declared order; the plane's
-    list then has the newest first.
+    Removals come first, so that a server's address can move to another service. Servers are added in the declared order; the data
+    plane then lists the newest first.
     """
     wanted = {item.service.key: item for item in desired}
     present = {state.service.key: state for state in observed}

@@ -1,13 +1,13 @@
-"""Connects the health checks of all virtual servers with their pools, and applies reloads and orders to both.
+"""Connects the health checks of all virtual servers with their pools, and applies reloads and overrides to both.
 
-A check belongs to one real server of one virtual server. Its verdict goes to the pool, which answers with effects::
+A check belongs to one real server of one virtual server. Its status is passed to the pool, which returns effects::
 
     ProbeFinished ─▶ TCP connection to [10.0.0.1]:tcp:80 failed (timeout).             Log, in keepalived's wording
                      Removing service [10.0.0.1]:tcp:80 from VS [192.0.2.1]:tcp:80     Log
-                     ServerChanged, and QuorumChanged if too few servers are left      for scripts, mails and status
+                     ServerChanged, and QuorumChanged if too few servers are left      for scripts, emails and status
                      MatchTable                                                        for the data plane
 
-This module does not touch the data plane. ``MatchTable`` only asks the worker to reconcile the plane with the pools.
+This module does not touch the data plane. ``MatchTable`` only requests that the worker reconcile it with the pools.
 """
 
 from __future__ import annotations
@@ -54,10 +54,10 @@ class Services:
         self.outages = Outages()
         self.orders: tuple[ServerOrder, ...] = ()
         self.local: frozenset[str] | None = None
-        """The virtual addresses that this node holds; ``None`` without VRRP, where it holds all."""
+        """The VIPs that this node holds; ``None`` without VRRP, in which case it holds all of them."""
         self._recalled: Recalled | None = None  # until the first configuration
         self._may_have_suspended = False  # false only if no check is suspended: it saves a scan of all checks
-        self._growing: frozenset[str] = frozenset()  # the services in which a slow start may be under way
+        self._growing: frozenset[str] = frozenset()  # the services in which a slow start may be in progress
 
     def copy(self) -> Services:
         """Return a copy for ``relevo plan``, which can be reconfigured without affecting this object."""
@@ -68,17 +68,19 @@ class Services:
         return twin
 
     def shutdown_notice(self) -> dict[str, tuple[str, ...]]:
-        """Return the ``omega`` services with their servers in the plane, for the notifications at a stop."""
+        """Return the ``omega`` services with their servers in the data plane, for the notifications at shutdown."""
         return {name: pool.names_in_plane() for name, pool in self.pools.items() if pool.service.omega}
 
     def results(self) -> dict[CheckKey, Result]:
-        """Return the results with which a successor has the same table. Left out are those that it would assume by itself."""
+        """Return the results from which a replacement process builds the same table. Results that match its defaults are
+        omitted.
+        """
         results = {}
         for key, runner in self.checks.runners.items():
             machine = runner.machine
             if machine.is_unproven or isinstance(runner.check, ObservedCheck):
                 continue
-            # A server that ``max_unavailable`` keeps counts as up: it will fail again, and be kept again.
+            # A server that ``max_unavailable`` keeps in service is treated as up: it will fail again, and be kept again.
             if machine.up or self.pools[key.service].servers[key.server].kept_since is not None:
                 if machine.timing.alpha or runner.weight is not None:
                     results[key] = Result(weight=runner.weight)
@@ -89,7 +91,7 @@ class Services:
     # -- inputs ------------------------------------------------------------------------------------------------
 
     def receive(self, observed: Input, now: float) -> list[Effect]:
-        """Process a probe's result, a tracker's value, the orders of ``relevo server``, or a change of the local addresses."""
+        """Process a probe's result, a tracker's value, the overrides of ``relevo server``, or a change of the local addresses."""
         match observed:
             case ProbeFinished():
                 return self._finish_probe(observed, now)
@@ -119,7 +121,7 @@ class Services:
         return effects
 
     def _apply_result(self, runner: CheckRunner, verdicts: list[checking.Effect], now: float) -> list[Effect]:
-        """Pass a check's verdicts and weight to the pool.
+        """Pass a check's status changes and weight to the pool.
 
         The weight is set before a server enters service, and cleared after it has left, so that no change of weight is logged.
         """
@@ -155,12 +157,13 @@ class Services:
         return [*self._pass_on(pool, pool.receive(CheckWeight(endpoint, name, weight), now)), MatchTable()]
 
     def _follow_orders(self, now: float) -> list[Effect]:
-        """Give each server its present order, or none."""
+        """Apply the current override of each server, or remove it."""
         orders = {(order.service, order.server): order for order in self.orders}
         effects: list[Effect] = []
         for name, pool in self.pools.items():
             for endpoint, health in pool.servers.items():
-                order = orders.get((name, str(endpoint))) if orders else None  # ten thousand servers, and usually no order
+                # Fast path: there may be ten thousand servers, and usually no override.
+                order = orders.get((name, str(endpoint))) if orders else None
                 if order != health.order:
                     effects += self._pass_on(pool, pool.set_order(endpoint, order, now))
         return effects
@@ -184,7 +187,7 @@ class Services:
         return earliest((self.checks.deadline(), *(self.pools[name].deadline() for name in self._growing)))
 
     def expire(self, now: float) -> list[Effect]:
-        """Start the probes that are due, and let weights grow."""
+        """Start the probes that are due, and raise the weights of servers in slow start."""
         effects: list[Effect] = [StartProbe(runner.key, runner.check) for runner in self.checks.due(now)]
         for name in sorted(self._growing):
             effects += self._pass_on(self.pools[name], self.pools[name].expire(now))
@@ -192,7 +195,7 @@ class Services:
         return effects
 
     def _pass_on(self, pool: PoolMachine, changes: list[PoolEffect]) -> list[Effect]:
-        """Return a pool's effects as the node's, and remember the pool if a slow start has begun in it."""
+        """Convert a pool's effects to the node's, and track the pool if a slow start has begun in it."""
         if pool.deadline() is not None:
             self._growing |= {pool.service.name}
         return [MatchTable() if isinstance(change, Grown) else change for change in changes]
@@ -200,11 +203,11 @@ class Services:
     # -- configuration -----------------------------------------------------------------------------------------
 
     def configure(self, configuration: Configuration, now: float, *, starting: bool) -> list[Effect]:
-        """Apply a configuration, at the start or at a reload."""
+        """Apply a configuration, at startup or on a reload."""
         previous, self.configuration = self.configuration, configuration
         services = configuration.virtual_servers
 
-        # The checks first: the pools start from their verdicts.
+        # Checks come first, because the pools are initialised from their status.
         verdicts = self._verdicts(services)
         effects: list[Effect] = [AbandonProbe(key) for key in self.checks.configure(services, verdicts, now)]
         for key, result in self._recalled.results if self._recalled else ():
@@ -221,7 +224,7 @@ class Services:
         self.outages.configure(self.pools)
 
         waiting, ready = self.first_round.configure(services, self.checks.runners, old_pools)
-        effects += [Log(f"VS {name} takes no connections before each of its checks has had a result") for name in waiting]
+        effects += [Log(f"VS {name} accepts no connections until each of its health checks has a result") for name in waiting]
         effects += [_ready_line(name) for name in ready if name in self.pools]
         effects += self._follow_orders(now)
         if starting and configuration.global_defs.rs_init_notifies and self._recalled is None:
@@ -253,9 +256,9 @@ class Services:
         pool = self.pools[service.name] = PoolMachine(service, now, reasons, check_weights, had_quorum=had_quorum)
         if orders := {order.server: order for order in self.orders if order.service == service.name}:
             for endpoint in pool.servers:
-                if str(endpoint) in orders:  # the effects are dropped: ``begin`` reports the initial state, orders included
+                if str(endpoint) in orders:  # the effects are dropped: ``begin`` reports the initial state, including overrides
                     pool.set_order(endpoint, orders[str(endpoint)], now)
-        lines = [] if starting else [Log(f"Adding VS {service.name} by a reload")]
+        lines = [] if starting else [Log(f"Adding VS {service.name} on reload")]
         return [*lines, *self._pass_on(pool, pool.begin())]
 
     def _check_results(self) -> tuple[Failing, Weights]:
@@ -308,20 +311,19 @@ class Services:
         failed = f"{runner.check.name} on service {self._server_name(runner)} failed ({reason})"
         if runner.check.timing.log_all_failures:
             return [Log(f"{failed}, {number} in a row.")]
-        return [Log(f"{failed}: trying again.")] if runner.machine.up and number == 1 else []
+        return [Log(f"{failed}, retrying.")] if runner.machine.up and number == 1 else []
 
 
 def _ready_line(service: str) -> Log:
-    return Log(f"VS {service} takes connections: each of its checks has had a result")
+    return Log(f"VS {service} now accepts connections: each of its health checks has a result")
 
 
-# Services that take no connections before each of their checks has had a result (``wait_for_checks``).
-#
-# This node takes over no virtual address meanwhile. Suspended checks (``ha_suspend``) are not waited for: they need the address.
+# ``wait_for_checks``: such a service accepts no connections until each of its checks has a result, and this node takes over no
+# VIP until then. Suspended checks (``ha_suspend``) are not waited for, because they need the VIP.
 
 
 class FirstRound:
-    """The checks that are waited for, by service. No value that it has is changed, so that a copy has the same."""
+    """The checks whose first result is pending, by service. Its values are never mutated, so a shallow copy is safe."""
 
     def __init__(self) -> None:
         self.awaited: Mapping[str, frozenset[CheckKey]] = {}
@@ -329,7 +331,7 @@ class FirstRound:
     def configure(
         self, services: Iterable[VirtualServer], runners: Mapping[CheckKey, CheckRunner], former: Collection[str]
     ) -> tuple[list[str], list[str]]:
-        """Wait for the checks of ``services`` that are not among the ``former``; return which begin and which end to wait."""
+        """Wait for the checks of ``services`` that are not in ``former``; return the services that start and stop waiting."""
         names = {service.name for service in services if service.wait_for_checks}
         awaited: dict[str, set[CheckKey]] = {name: set() for name in names if name not in former or name in self.awaited}
         for key, runner in runners.items() if awaited else ():  # most reloads add no service, and there may be many checks
@@ -339,7 +341,7 @@ class FirstRound:
         return sorted(self.awaited.keys() - before), sorted(before.keys() - self.awaited)
 
     def finish(self, key: CheckKey) -> bool:
-        """Note the first result of a check; return whether that was the last one that its service has waited for."""
+        """Record the first result of a check; return whether it was the last one that its service was waiting for."""
         name, waiting = key.service, self.awaited.get(key.service, frozenset())
         if key not in waiting:
             return False

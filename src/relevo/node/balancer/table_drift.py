@@ -1,4 +1,4 @@
-"""Tells what somebody else has changed in the plane's table from what the balancer has changed in the desired one."""
+"""Distinguishes external changes to the data plane's table from the balancer's own changes to the desired table."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from relevo.model.service_table import AddService, EditService, Operation, Servi
 
 
 def key_of(operation: Operation) -> ServiceKey:
-    """Return the service that an operation is about."""
+    """Return the service to which an operation applies."""
     return operation.service.key if isinstance(operation, AddService | EditService) else operation.key
 
 
 class Drift:
-    """Remembers how the last reconciliation left each service: by a hash, as there may be 100 000 servers."""
+    """Stores each service's state after the last reconciliation, as a hash because there may be 100 000 servers."""
 
     def __init__(self) -> None:
         self._left: dict[ServiceKey, int] = {}
@@ -24,7 +24,7 @@ class Drift:
         self._left = {state.service.key: _hash(state) for state in observed}
 
     def undoing(self, operations: Sequence[Operation], observed: Iterable[ServiceState]) -> list[Operation]:
-        """Return the operations on services that are not as they were left."""
+        """Return the operations on services that were changed externally since the last reconciliation."""
         known = {key_of(operation) for operation in operations} & self._left.keys()
         states = (state for state in observed if state.service.key in known)
         moved = known - {state.service.key for state in states if _hash(state) == self._left[state.service.key]}

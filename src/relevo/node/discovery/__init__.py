@@ -1,4 +1,4 @@
-"""Merges the real servers that sources list (DNS, Consul, etcd, …) into the configuration.
+"""Merges the real servers that discovery sources list (DNS, Consul, etcd, …) into the configuration.
 
 With the default ``max_leaving`` of 50 %:
 
@@ -6,9 +6,9 @@ With the default ``max_leaving`` of 50 %:
     A B C D              A B C D
     B C D E              B C D E       A is drained: it gets weight 0, and is removed a minute later.
     an error             B C D E       A source that fails removes no server.
-    F                    B C D E F     The answer is held back: only its additions are used, and a warning is logged.
-    F, after a reload    F             A reload soon after the warning confirms the answer. For a registry, five minutes do.
+    F                    B C D E F     The answer is deferred: only its additions are used, and a warning is logged.
+    F, after a reload    F             A reload soon after the warning confirms it. A registry's is accepted after 5 minutes.
 
-``discovered`` is the entry point. It has a ``service`` for each virtual server, which asks a ``guard`` before it lets servers go.
-``found_servers`` validates a listed server, and turns it into a real server.
+``discovered`` is the entry point. It has a ``service`` for each virtual server, which consults a ``Guard`` before it removes
+servers. ``found_servers`` validates a listed server and converts it to a real server.
 """

@@ -1,4 +1,4 @@
-"""The discovered servers of all virtual servers, and how they are carried over reloads and restarts.
+"""The discovered servers of all virtual servers, and how they are preserved across reloads and restarts.
 
     discovered.configure(configuration, now)
     discovered.take(source, answer, now)  # for every answer of DNS, Consul, etcd, …
@@ -68,7 +68,7 @@ class Discovered:
         return replace(configuration, virtual_servers=virtual_servers)
 
     def lacks(self) -> bool:
-        """Whether a service is without servers only because a source has not answered yet."""
+        """Whether a service has no servers only because a source has not responded yet."""
         for service in self._services.values():
             states = service.sources.values()
             is_waiting = any(state.changed_at is None for state in states) and not all(state.problem for state in states)
@@ -89,7 +89,7 @@ class Discovered:
     # -- reloads -----------------------------------------------------------------------------------------------
 
     def configure(self, configuration: Configuration, now: float, running: Configuration | None = None) -> list[Log]:
-        """Use a configuration in place of the ``running`` one. That confirms the answers that were held back just before."""
+        """Replace the ``running`` configuration. This confirms the answers that were deferred shortly before."""
         written = {declared.name: declared for declared in running.virtual_servers} if running else {}
         previous, self._services = self._services, {}
         log: list[Log] = []
@@ -119,7 +119,8 @@ class Discovered:
         sources = declared.discovery.sources
         removed = {source: state for source, state in before.sources.items() if source not in sources}
         remembered = self._known.get(declared.name, {}) if is_new else _by_text(removed)
-        heirs = {str(source): source for source in sources}  # of several commands with one text, the last inherits
+        # Of several commands with the same text, the last one inherits the servers.
+        heirs = {str(source): source for source in sources}
 
         service = Service(declared, leaving=before.leaving)
         for source in sources:
@@ -136,7 +137,9 @@ class Discovered:
         return service
 
     def _catch_up(self, service: Service, now: float) -> list[Log]:
-        """Confirm the held-back answers of a service, and give its new sources the answers that other services have had."""
+        """Confirm the deferred answers of a service, and pass to its new sources the answers already received for other
+        services.
+        """
         log: list[Log] = []
         for source, state in service.sources.items():
             if state.held_back is not None:
@@ -147,7 +150,7 @@ class Discovered:
 
 
 def _without_sources(declared: VirtualServer, previous: VirtualServer | None) -> Service:
-    """Return the state of a service before its first sources. The written servers that they replace await their answers."""
+    """Return the state of a service before its first sources are added. The static servers stay until those respond."""
     assert declared.discovery is not None
     service = Service(declared)
     kept = {server.endpoint for server in declared.real_servers}
@@ -171,7 +174,7 @@ def _by_text(sources: Mapping[Source, SourceState]) -> dict[str, tuple[FoundServ
 
 
 def _exact_text(source: Source) -> str:
-    """Return a text that tells the commands of one program apart, by a digest: their arguments may hold secrets."""
+    """Return a text that distinguishes the commands of one program. It uses a digest, because arguments may contain secrets."""
     if source.command is None:
         return str(source)
     return f"{source} {sha256(ascii(source.command.argv).encode()).hexdigest()[:8]}"

@@ -1,4 +1,4 @@
-"""Validates the servers that a source lists, and turns them into real servers as ``real_server *`` describes them::
+"""Validates the servers that a source lists, and converts them to real servers using the ``real_server *`` template::
 
     10.0.0.1 port 8081  +  real_server * 80 { weight 7 … }  =  real_server 10.0.0.1 8081 { weight 7 … }
 
@@ -20,7 +20,7 @@ from relevo.model.checks import Check, NetworkCheck
 from relevo.model.discovery import ANY, FoundServer
 
 MAX_FOUND: Final = 16_384
-"""The most servers that a source may list; the eBPF plane has room for 4096 in a service."""
+"""Maximum number of servers that a source may list; the eBPF data plane has room for 4096 per service."""
 MAX_PORT: Final = 65_535
 MAX_WEIGHT: Final = 65_535
 LONGEST_ADDRESS: Final = 45
@@ -34,7 +34,7 @@ Servers = dict[Key, FoundServer]
 def normal(server: FoundServer) -> FoundServer | None:
     """Return the server with its address in canonical form; ``None`` if its address, port or weight is invalid."""
     port, weight = server.port, 0 if server.weight is None else server.weight
-    # The values come from a foreign JSON document, and may have any type.
+    # The values come from an untrusted JSON document and may have any type.
     if not (isinstance(server.address, str) and type(port) is int and type(weight) is int):
         return None
     address = _address(server.address) if len(server.address) <= LONGEST_ADDRESS else ""
@@ -68,19 +68,19 @@ def validated(listed: Iterable[FoundServer]) -> tuple[Servers, FoundServer | Non
 
 def too_many(count: int) -> str:
     """Return the error text for an answer with more than ``MAX_FOUND`` servers."""
-    return f"it names {count} servers, and {MAX_FOUND} are possible"
+    return f"the source lists {count} servers, but the maximum is {MAX_FOUND}"
 
 
 def real_server(service: VirtualServer, listed: FoundServer) -> RealServer | None:
-    """Return the real server for a listed one; ``None`` if it has another IP version than the service, and no tunnel is used."""
+    """Return the real server for a listed one; ``None`` if its IP version differs from the service's and no tunnel is used."""
     template = service.discovered
     if template is None:
         return None
     if (":" in listed.address) != (":" in service.endpoint.address) and template.forwarding is not Forwarding.TUN:
         return None
-    service_port = 0 if service.group else service.endpoint.port  # members of a group have ports of their own
+    service_port = 0 if service.group else service.endpoint.port  # each member of a group has its own port
     server_port = listed.port or template.endpoint.port or service_port
-    # Packets by DR and TUN keep the port that clients send them to. The port that the source lists is then only for the checks.
+    # DR and TUN do not rewrite the destination port. The port that the source lists is then used only for the checks.
     keeps_port = template.forwarding in (Forwarding.DR, Forwarding.TUN)
     checked = Endpoint(listed.address, server_port or service.endpoint.port)
     return msgspec.structs.replace(
@@ -99,7 +99,7 @@ def _check_of(server: Endpoint, check: Check) -> Check:
 
 
 def useful(service: VirtualServer, servers: Iterable[FoundServer]) -> set[Endpoint]:
-    """Return the servers that can get connections."""
+    """Return the servers that can receive connections."""
     real_servers = (real_server(service, listed) for listed in servers)
     return {server.endpoint for server in real_servers if server is not None and server.weight > 0}
 
@@ -107,7 +107,7 @@ def useful(service: VirtualServer, servers: Iterable[FoundServer]) -> set[Endpoi
 def count_same(known: set[Endpoint], listed: set[Endpoint]) -> int:
     """Return how many of the ``known`` servers are still ``listed``.
 
-    A server that has only changed its port counts as the same: it is a container that was started again.
+    A server that has only changed its port is treated as the same server: it is a restarted container.
     """
     arrived = Counter(server.address for server in listed - known)
     departed = Counter(server.address for server in known - listed)

@@ -1,11 +1,11 @@
-"""The discovered servers of one virtual server, and what an answer of one of its sources does to them.
+"""The discovered servers of one virtual server, and how an answer from one of its sources changes them.
 
-    the answer is        its new servers    the servers that it lacks    the log
-    an error             -                  stay                         a warning
-    held back (guard)    are added          stay                         a warning, with the way to confirm the answer
-    accepted             are added          are drained                  the number of servers
+    the answer is        new servers    missing servers    log
+    an error             -              are kept           a warning
+    deferred (guard)     are added      are kept           a warning that explains how to confirm the answer
+    accepted             are added      are drained        the number of servers
 
-A drained server has weight 0 for ``LEAVING_S``, and is then removed. A warning is not repeated while its cause stays the same.
+A drained server has weight 0 for ``LEAVING_S`` and is then removed. A warning is not repeated while its cause stays the same.
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ from relevo.model.discovery import Answer, FoundServer, PartialAnswer, Source, S
 from relevo.model.problems import Kind
 from relevo.node.discovery.found_servers import MAX_FOUND, Key, Servers, count_same, real_server, too_many, useful, validated
 
-# Decides whether an answer of a discovery source would remove too many servers (``max_leaving``).
+# The guard defers an answer that would remove too many servers (``max_leaving``).
 #
 #     the answer lists                              it is accepted
-#     too few of the servers in use                 after a reload; that of a registry also when it has stood for ``PEAK_S``
+#     too few of the servers in use                 after a reload; from a registry also when it has persisted for ``PEAK_S``
 #     too few of the servers of a recent peak       when the peak is ``PEAK_S`` old: a series of answers must not empty a pool
-#     enough servers, but mostly different ones     when it has stood for ``PEAK_S``
+#     enough servers, but mostly different ones     when it has persisted for ``PEAK_S``
 #
-# The guard errs on the side of keeping servers. Trusting a wrong answer takes a service down, while holding back a right answer
+# The guard errs on the side of keeping servers. Trusting a wrong answer takes a service down, while deferring a correct answer
 # only keeps dead servers, which their health checks remove anyway.
 
 
@@ -48,7 +48,7 @@ class Comparison(NamedTuple):
 
 
 class Objection(NamedTuple):
-    """Why an answer is held back, and when it may be accepted; ``None`` if only a reload can confirm it."""
+    """Why an answer is deferred, and when it may be accepted; ``None`` if only a reload can confirm it."""
 
     text: str
     accept_at: float | None
@@ -60,7 +60,7 @@ class _Size(NamedTuple):
 
 
 class Guard:
-    """Judges the answers of one source for one virtual server, and remembers for how long it has objected."""
+    """Evaluates the answers of one source for one virtual server, and tracks how long they have been deferred."""
 
     def __init__(self) -> None:
         self._shrunk_at: float | None = None  # since when a registry lists too few servers
@@ -68,11 +68,11 @@ class Guard:
         self._sizes: deque[_Size] = deque()  # a sliding maximum over ``PEAK_S``, the largest first
 
     def judge(self, servers: Comparison, max_leaving: float, now: float, *, vouched: bool) -> Objection | None:
-        """Return the objection to an answer, if any. ``vouched``: a registry says that the answer is complete."""
+        """Return why an answer must be deferred, or ``None``. ``vouched``: a registry guarantees that the answer is complete."""
         in_use, listed, common = servers
         must_stay = (100 - max_leaving) / 100
         peak = self._peak(in_use, now)
-        text = f"it names {listed} servers instead of {peak.servers}"
+        text = f"the source lists {listed} servers instead of {peak.servers}"
 
         if listed < in_use * must_stay or (in_use and not listed):  # an empty answer is too short even with ``max_leaving 100``
             if not vouched:
@@ -81,7 +81,7 @@ class Guard:
             self._replaced_at = None
             if self._shrunk_at is None:
                 self._shrunk_at = now
-            return _object_until(self._shrunk_at + PEAK_S, f"{text}, which counts after {PEAK_S / 60:g} minutes", now)
+            return _object_until(self._shrunk_at + PEAK_S, f"{text}, which takes effect after {PEAK_S / 60:g} minutes", now)
 
         self._shrunk_at = None
         accept_at = peak.at + PEAK_S if in_use and listed < peak.servers * must_stay else now
@@ -91,15 +91,15 @@ class Guard:
 
         if self._replaced_at is None:
             self._replaced_at = now
-        text = f"it names others in place of {in_use - common} of {in_use} servers"
+        text = f"the source replaces {in_use - common} of {in_use} servers"
         return _object_until(max(accept_at, self._replaced_at + PEAK_S), text, now)
 
     def restart_waits(self) -> None:
-        """Let the next doubtful answer wait for the full ``PEAK_S``."""
+        """Make the next suspicious answer wait for the full ``PEAK_S``."""
         self._shrunk_at = self._replaced_at = None
 
     def forget_peak(self) -> None:
-        """Compare the next answer with the servers in use alone."""
+        """Compare the next answer only with the servers in use."""
         self._sizes.clear()
 
     def _peak(self, in_use: int, now: float) -> _Size:
@@ -119,13 +119,13 @@ def _object_until(accept_at: float, text: str, now: float) -> Objection | None:
 LEAVING_S: Final = 60.0
 """Seconds for which a server that is no longer listed keeps its connections."""
 REGISTRIES: Final = frozenset((SourceKind.KUBERNETES, SourceKind.CONSUL, SourceKind.ETCD))
-"""Sources that say when an answer is incomplete. A file, a command or a name server may lose most servers and not know it."""
+"""Sources that flag incomplete answers. A file, a command or a name server may lose most servers without an error."""
 MAX_QUOTED: Final = 60
 """Characters of an invalid address that a warning shows."""
 
 
 class HeldBack(NamedTuple):
-    """An answer to which the guard has objected. ``defect`` describes the part of the answer that was unusable, if any."""
+    """An answer that the guard has deferred. ``defect`` describes the part of the answer that was unusable, if any."""
 
     servers: Servers
     defect: str
@@ -141,13 +141,13 @@ class SourceState(msgspec.Struct):
     servers: Servers = {}
     """The servers in use. Until the first accepted answer they are those from before the restart or reload."""
     provisional: set[Key] = set()
-    """The ``servers`` that only held-back answers have listed. The guard does not count them."""
+    """The ``servers`` that only deferred answers have listed. The guard does not count them."""
     changed_at: float | None = None
     """When an accepted answer last changed ``servers``; ``None`` before the first."""
     held_back: HeldBack | None = None
     guard: Guard = msgspec.field(default_factory=Guard)
     problem: str = ""
-    """Why the last answer is not used as it is; empty if it is. It was logged at ``warned_at``."""
+    """Why the last answer was not applied in full; empty if it was. It was logged at ``warned_at``."""
     warned_at: float = 0.0
     remark: str = ""
     """The last remark of the source that was logged."""
@@ -163,7 +163,7 @@ class Service(msgspec.Struct):
     declared: VirtualServer
     sources: dict[Source, SourceState] = {}
     awaited: set[Source] = set()
-    """The sources that a reload has added, and that have not answered yet."""
+    """The sources that a reload has added and that have not responded yet."""
     former: Servers = {}
     """The servers that a reload has removed, with their source or from the file. They stay while a source is ``awaited``."""
     leaving: dict[Key, tuple[FoundServer, float]] = {}
@@ -181,15 +181,15 @@ class Service(msgspec.Struct):
         return servers
 
     def applied(self, declared: VirtualServer) -> VirtualServer:
-        """Return the virtual server with the discovered and the drained servers. A server written in the file has priority."""
+        """Return the virtual server with the discovered and the drained servers. A static server takes precedence."""
         origins = {key: str(source) for source, state in self.sources.items() for key in state.servers}
         real_servers = {server.endpoint: server for server in declared.real_servers}
         for key, listed in sorted(self.servers().items()):
             if (server := real_server(declared, listed)) is not None:
-                real_servers.setdefault(server.endpoint, replace(server, source=origins.get(key, "a former source")))
+                real_servers.setdefault(server.endpoint, replace(server, source=origins.get(key, "a previous source")))
         for _, (listed, _) in sorted(self.leaving.items()):
             if (server := real_server(declared, listed)) is not None:
-                real_servers.setdefault(server.endpoint, replace(server, weight=0, source="a source that no longer names it"))
+                real_servers.setdefault(server.endpoint, replace(server, weight=0, source="a source that no longer lists it"))
         return replace(declared, real_servers=tuple(real_servers.values()))
 
     def drain_missing(self, before: Servers, now: float) -> int:
@@ -204,7 +204,7 @@ class Service(msgspec.Struct):
     # -- time --------------------------------------------------------------------------------------------------
 
     def deadline(self) -> float | None:
-        """Return when the next drained server is removed, or the next held-back answer is judged again."""
+        """Return when the next drained server is removed, or the next deferred answer is re-evaluated."""
         times = [until for _, until in self.leaving.values()]
         for state in self.sources.values():
             if state.held_back is not None and state.held_back.accept_at is not None:
@@ -212,7 +212,7 @@ class Service(msgspec.Struct):
         return min(times, default=None)
 
     def expire(self, now: float) -> list[Log]:
-        """Remove the servers whose draining has ended, and judge the held-back answers that are due."""
+        """Remove the servers that have finished draining, and re-evaluate the deferred answers that are due."""
         self.leaving = {key: (server, until) for key, (server, until) in self.leaving.items() if until > now}
         log: list[Log] = []
         for source, state in self.sources.items():
@@ -224,7 +224,7 @@ class Service(msgspec.Struct):
     # -- answers -----------------------------------------------------------------------------------------------
 
     def consider(self, source: Source, answer: Answer, now: float) -> list[Log]:
-        """Reject an answer, hold it back, or accept it."""
+        """Reject, defer or accept an answer."""
         if isinstance(answer, str):
             return self._reject(source, answer, now)
         listed, defect = (answer.servers, answer.problem) if isinstance(answer, PartialAnswer) else (answer, "")
@@ -232,14 +232,16 @@ class Service(msgspec.Struct):
         if len(servers) > MAX_FOUND:
             return self._reject(source, too_many(len(servers)), now)
         if invalid is not None and not defect:
-            defect = f"'{invalid.address[:MAX_QUOTED]}' is no server: left out"
+            defect = f"ignoring invalid server '{invalid.address[:MAX_QUOTED]}'"
         objection = self._ask_guard(source, servers, defect, now)
         if objection is not None:
             return self._hold_back(source, servers, defect, objection, now)
         return self._accept(source, servers, defect, now)
 
     def confirm(self, source: Source, held_back: HeldBack, now: float) -> list[Log]:
-        """Accept a held-back answer at a reload. A reload long after the warning has other reasons, and only repeats it."""
+        """Accept a deferred answer on a reload. A reload long after the warning is unrelated to it, and only repeats the
+        warning.
+        """
         state = self.sources[source]
         if now < state.warned_at + PEAK_S:
             state.guard.forget_peak()
@@ -255,11 +257,11 @@ class Service(msgspec.Struct):
         if accepted:
             in_use = useful(self.declared, accepted)
             common = count_same(in_use, listed)
-        else:  # a new source must list enough servers to replace the former source's, but they may all be different
+        else:  # a new source must list enough servers to replace the previous source's, but they may all be different
             in_use = useful(self.declared, self.former.values() if source in self.awaited else ())
             common = len(listed)
         is_complete = not defect and source.kind in REGISTRIES
-        # Only Kubernetes may empty a pool: it gives the addresses of deleted pods to other pods, which may pass the checks.
+        # Only Kubernetes may empty a pool: it reassigns the addresses of deleted pods to other pods, which may pass the checks.
         vouched = is_complete and (bool(listed) or source.kind is SourceKind.KUBERNETES)
         return state.guard.judge(Comparison(len(in_use), len(listed), common), discovery.max_leaving, now, vouched=vouched)
 
@@ -279,16 +281,16 @@ class Service(msgspec.Struct):
         log: list[Log] = []
         if new := self.drain_missing(before, now):
             self.changes += 1
-            log.append(Log(f"VS {self.declared.name}: {new} new servers"))
-        remedy = f"within {PEAK_S / 60:g} minutes accepts that" if objection.accept_at is None else "accepts that at once"
-        problem = f"{objection.text}; relevo reload {remedy}"
+            log.append(Log(f"VS {self.declared.name}: discovered {new} new servers"))
+        remedy = f"within {PEAK_S / 60:g} minutes to accept this" if objection.accept_at is None else "to accept this now"
+        problem = f"{objection.text}; run relevo reload {remedy}"
         return log + self._warn(source, f"{defect}; {problem}" if defect else problem, now)
 
     def _accept(self, source: Source, servers: Servers, defect: str, now: float) -> list[Log]:
         state = self.sources[source]
         log: list[Log] = []
         if state.problem and not defect:
-            log.append(Log(f"VS {self.declared.name}: {source} answers again"))
+            log.append(Log(f"VS {self.declared.name}: {source} has recovered"))
         if state.problem != defect:
             state.problem = ""
         state.drop_held_back()
@@ -299,12 +301,12 @@ class Service(msgspec.Struct):
             self.awaited.discard(source)
             self.changes += 1
             new = self.drain_missing(before, now)
-            log.append(Log(f"VS {self.declared.name}: {source} names {len(servers)} servers, {new} of them new"))
+            log.append(Log(f"VS {self.declared.name}: {source} lists {len(servers)} servers, {new} of them new"))
         if defect:
             log += self._warn(source, defect, now, accepted=True)
         return log
 
-    # -- the log -----------------------------------------------------------------------------------------------
+    # -- logging -----------------------------------------------------------------------------------------------
 
     def log_remark(self, source: Source, answer: Answer) -> list[Log]:
         """Log the remark of an answer, unless it was the last one logged: a source may repeat it every second."""
@@ -321,9 +323,9 @@ class Service(msgspec.Struct):
             return []
         state.problem, state.warned_at = problem, now
         if not state.servers:
-            consequence = "it has no servers from there"
+            consequence = "no servers from this source are in use"
         elif accepted:
-            consequence = f"{len(state.servers)} servers are used"
+            consequence = f"using {len(state.servers)} servers"
         else:
-            consequence = f"its {len(state.servers)} servers stay"
+            consequence = f"keeping {len(state.servers)} servers"
         return [Symptom(f"VS {self.declared.name}: {source}: {problem}; {consequence}", kind=Kind.SOURCE_UNUSABLE)]

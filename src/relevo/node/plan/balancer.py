@@ -1,4 +1,4 @@
-"""Describes what a reload does to a balancer, as steps: its table, its checks, and the quorums of its services.
+"""Describes the effect of a reload on a balancer, as steps: its table, its checks, and the quorums of its services.
 
 ``relevo plan`` calls ``rehearse_balancer``. A real reload takes a ``BalancerBefore`` first, and calls ``balancer_steps`` after.
 """
@@ -20,7 +20,7 @@ from relevo.node.plan.table import table_steps
 
 
 class BalancerBefore:
-    """What a balancer was before a reload: its checks, and the services that waited for them."""
+    """A balancer's state before a reload: its checks, and the services that were waiting for their first results."""
 
     def __init__(self, balancer: Balancer) -> None:
         self.checks: Mapping[CheckKey, Check] = {key: runner.check for key, runner in balancer.services.checks.runners.items()}
@@ -30,13 +30,13 @@ class BalancerBefore:
 def rehearse_balancer(
     balancer: Balancer, configuration: Configuration, observed: Sequence[ServiceState], now: float, *, shared: bool
 ) -> list[Step]:
-    """Return the steps with which ``balancer`` would take a configuration, for a plane with the ``observed`` table.
+    """Return the steps that ``balancer`` would take to apply a configuration, given the ``observed`` table.
 
     The balancer itself is not changed. ``shared``: other programs may have services in the table.
     """
     copy = balancer.copy()
     before, effects = BalancerBefore(balancer), copy.receive(UseConfiguration(configuration), now)
-    # What is due anyway, as after a change by ``relevo ipvsadm``, is not the reload's doing.
+    # Operations that are due anyway, for example after a change with ``relevo ipvsadm``, are not caused by the reload.
     due = set(balancer.table.copy(balancer.services).operations(observed, shared=shared))
     operations = [operation for operation in copy.table.operations(observed, shared=shared) if operation not in due]
     return balancer_steps(before, effects, operations, observed, copy)
@@ -49,14 +49,14 @@ def balancer_steps(
     observed: Sequence[ServiceState],
     balancer: Balancer,
 ) -> list[Step]:
-    """Describe a reload: its ``effects``, and ``operations`` on the ``observed`` table; ``balancer`` is as it is afterwards."""
+    """Describe a reload: its ``effects``, and ``operations`` on the ``observed`` table; ``balancer`` is in its new state."""
     steps = table_steps(operations, observed)
     for name in sorted(balancer.services.first_round.awaited.keys() - before.awaited):
         steps += [Step(Do.ADD_SERVICE, str(key), "after the first checks") for key in balancer.pools[name].service.keys]
     steps += _check_steps(before.checks, BalancerBefore(balancer).checks)
     for effect in effects:
         if isinstance(effect, QuorumChanged):
-            change, breaks = ("gained", "") if effect.up else ("lost", "its servers get no clients any more")
+            change, breaks = ("gained", "") if effect.up else ("lost", "its servers no longer receive clients")
             steps.append(Step(Do.CHANGE_QUORUM, effect.service, f"{change} with weight {effect.weight}", breaks))
     return steps
 

@@ -19,7 +19,7 @@ def changed_settings(before: msgspec.Struct, after: msgspec.Struct) -> str:
 
 
 def _differences(before: Any, after: Any, name: str) -> Iterator[str]:
-    """Yield each setting that differs, however deep it lies. ``name`` is the path to these two values."""
+    """Yield each setting that differs, at any nesting depth. ``name`` is the path to these two values."""
     if before == after:
         return
     if _is_block(before) and type(before) is type(after):

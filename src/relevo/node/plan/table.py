@@ -1,4 +1,4 @@
-"""Describes operations on the data plane's table as steps, each with what it costs the clients.
+"""Describes operations on the data plane's table as steps, each with its impact on clients.
 
 A deleted server or service breaks its connections. With a hashing scheduler, a change of the servers also sends some clients of
 the remaining servers elsewhere; their share is computed from the tables before and after.
@@ -27,7 +27,7 @@ from relevo.node.plan.settings import changed_settings
 from relevo.schedulers.remap_estimate import HASHING, moved_share
 
 LEAST_MOVE: Final = 0.0005
-"""If a smaller share of a service's clients gets another server, the plan omits it: it would be shown as 0.0 %."""
+"""The plan omits a smaller share of remapped clients, because it would be shown as 0.0 %."""
 
 
 def table_steps(operations: Sequence[Operation], table: Iterable[ServiceState]) -> list[Step]:
@@ -65,7 +65,7 @@ def _breaks(connections: int) -> str:
 
 
 def _rehash_steps(operations: Sequence[Operation], observed: Mapping[ServiceKey, ServiceState]) -> Iterator[Step]:
-    """Yield a step for each service with a hashing scheduler of which clients get another server."""
+    """Yield a step for each service with a hashing scheduler in which some clients move to another server."""
     by_service: dict[ServiceKey, list[Operation]] = {}
     for operation in operations:
         if isinstance(operation, AddServer | EditServer | DeleteServer) and operation.key in observed:
@@ -76,7 +76,7 @@ def _rehash_steps(operations: Sequence[Operation], observed: Mapping[ServiceKey,
             before = [state.server for state in observed[key].servers]
             share = moved_share(scheduler, before, _servers_after(server_operations, before))
             if share >= LEAST_MOVE:
-                yield Step(Do.EDIT_SERVICE, str(key), "hash table", f"about {share:.1%} of its clients get another server")
+                yield Step(Do.EDIT_SERVICE, str(key), "hash table", f"about {share:.1%} of its clients move to another server")
 
 
 def _servers_after(operations: Iterable[Operation], before: Iterable[ServerEntry]) -> list[ServerEntry]:
@@ -91,4 +91,4 @@ def _servers_after(operations: Iterable[Operation], before: Iterable[ServerEntry
                 kept[server.endpoint] = server
             case DeleteServer(endpoint=endpoint):
                 kept.pop(endpoint, None)
-    return [*reversed(added), *kept.values()]  # an added one is at the head of the list, as in IPVS
+    return [*reversed(added), *kept.values()]  # an added server is at the head of the list, as in IPVS

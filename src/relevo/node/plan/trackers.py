@@ -1,4 +1,4 @@
-"""Describes what a reload does to the scripts, files and processes that are tracked, as steps."""
+"""Describes the effect of a reload on tracked scripts, files and processes, as steps."""
 
 from __future__ import annotations
 

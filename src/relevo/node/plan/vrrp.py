@@ -1,7 +1,7 @@
-"""Describes what a reload does to a director, as steps::
+"""Describes the effect of a reload on the VRRP engine, as steps::
 
     add address 10.0.0.10/24 dev eth0
-    remove address 10.0.0.9/24 dev eth0 (its clients lose it, unless another node takes it over)
+    remove address 10.0.0.9/24 dev eth0 (it becomes unreachable unless another node takes it over)
     change priority V: 100 → 90
 
 An effect appears in plans when it has a ``case`` here. Adverts and gratuitous ARP have none, as they follow from the states.
@@ -32,7 +32,7 @@ from relevo.node.vrrp.inputs import Configure, SetAddress, World
 
 
 class DirectorBefore:
-    """What a director was before a reload: who is master, and with which priorities."""
+    """The VRRP engine's state before a reload: the master instances, and the priorities."""
 
     def __init__(self, director: Director) -> None:
         self.masters = {name for name, router in director.routers.items() if router.machine.has_addresses}
@@ -41,7 +41,7 @@ class DirectorBefore:
 
 
 def rehearse_director(director: Director, reload: Configure, now: float) -> list[Step]:
-    """Return the steps with which ``director`` would take a configuration. The director itself is not changed."""
+    """Return the steps that ``director`` would take to apply a configuration, without modifying it."""
     shared = {id(value): value for value in (director.world, director.configuration)}  # large, and never changed
     copy = deepcopy(director, shared)
     effects = assume_success(copy, copy.receive(reload, now), now)
@@ -49,13 +49,13 @@ def rehearse_director(director: Director, reload: Configure, now: float) -> list
 
 
 def director_steps(before: DirectorBefore, effects: Sequence[Effect], director: Director) -> list[Step]:
-    """Describe the ``effects`` of a reload; ``director`` is as it is afterwards."""
+    """Describe the ``effects`` of a reload; ``director`` is in its new state."""
     added = {effect.address.address for effect in effects if isinstance(effect, AddAddress)}
     described = (_director_step(before, effect, added, director.world) for effect in effects)
     steps = [step for step in described if step is not None]
     for name, router in director.routers.items():
         former, present = before.priorities.get(name), router.machine.priority
-        if former not in (None, present):  # a new instance has no former one
+        if former not in (None, present):  # a new instance has no previous priority
             steps.append(Step(Do.CHANGE_PRIORITY, name, f"{former} → {present}"))
     return steps
 
@@ -74,8 +74,8 @@ def _director_step(before: DirectorBefore, effect: Effect, added: set[str], worl
         case AddAddress(address=address):
             return Step(Do.ADD_ADDRESS, _address_text(address, (world, before.world)))
         case RemoveAddress(address=address):
-            moves = address.address in added  # to another interface, or it gets another attribute
-            breaks = "" if moves else "its clients lose it, unless another node takes it over"
+            moves = address.address in added  # to another interface, or with different attributes
+            breaks = "" if moves else "it becomes unreachable unless another node takes it over"
             return Step(Do.REMOVE_ADDRESS, _address_text(address, (before.world, world)), "", breaks)
         case AddRoute(entry=entry):
             return Step(Do.ADD_ROUTE, str(entry))

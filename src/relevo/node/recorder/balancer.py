@@ -36,14 +36,14 @@ Decision = ServerChanged | QuorumChanged | RouteChanged | DirectorChanged | Oper
 
 
 class TableRead(msgspec.Struct, frozen=True, tag="TableRead"):
-    """A reconciliation has read the plane's table. Applying ``deviation`` to the desired table gives the observed one."""
+    """A reconciliation has read the data plane's table. Applying ``deviation`` to the desired table gives the observed one."""
 
     deviation: tuple[Operation, ...]
     shared: bool
 
 
 class Checked(msgspec.Struct, frozen=True):
-    """The state of a check in a snapshot. ``failures`` counts those in a row."""
+    """The state of a check in a snapshot. ``failures`` is the number of consecutive failures."""
 
     key: CheckKey
     state: check.State
@@ -52,10 +52,10 @@ class Checked(msgspec.Struct, frozen=True):
 
 
 class BalancerStart(msgspec.Struct, frozen=True, kw_only=True, tag="BalancerStart"):
-    """The snapshot at the beginning of a segment. For a balancer that has just started, only the first three fields count.
+    """The snapshot at the start of a segment. For a balancer that has just started, only the first three fields are used.
 
-    For one that has been running (``resumed``), the other fields bring a fresh balancer to the same verdicts: the last input of
-    each kind, the ``checks`` that are not simply up, the services without a quorum, and the state of its BGP ``routes``.
+    For a running balancer (``resumed``), the other fields bring a new one to the same state: the last input of each kind, the
+    ``checks`` that are not simply up, the services without quorum, and the state of its BGP ``routes``.
     """
 
     name: str
@@ -73,11 +73,11 @@ class BalancerStart(msgspec.Struct, frozen=True, kw_only=True, tag="BalancerStar
     drained: bool = False
     routes: dict[str, RouteState] = {}
     slow_starts_end_at: float = 0.0
-    """When the last of the running slow starts ends. A replay has the full weights from the beginning."""
+    """When the last running slow start ends. A replay uses the full weights from the beginning."""
 
 
 class BalancerRecorder(Recorder):
-    """Passes calls on to its ``balancer``, and records them."""
+    """Forwards calls to its ``balancer`` and records them."""
 
     DECISIONS = frozenset(get_args(Decision))
 
@@ -89,7 +89,7 @@ class BalancerRecorder(Recorder):
         if start.removed is not None:
             self.balancer.table.recall(start.removed)
         self._now = 0.0
-        self._draining = False  # while BGP routes are drained, the traffic counters decide, and must be recorded
+        self._draining = False  # while BGP routes are drained, decisions depend on the traffic counters, so they are recorded
         self._configuration: Configuration | None = None  # at the last recorded ``TableRead``
         self._operations: list[Operation] = []  # likewise
 
@@ -115,7 +115,7 @@ class BalancerRecorder(Recorder):
         """Return the operations from the observed to the desired table; record them if they differ from the last ones."""
         table, configuration = self.balancer.table, self.balancer.configuration
         operations = table.operations(observed, shared=shared)
-        # After a reload, record even an empty list: this call is what marks the new services as ours.
+        # After a reload, record even an empty list: this call marks the new services as owned.
         if configuration is not self._configuration or operations != self._operations:
             self._configuration, self._operations = configuration, operations
             deviation = _deviation(table.desired(), operations, observed) if operations else ()
@@ -134,7 +134,7 @@ class BalancerRecorder(Recorder):
                 return self._reduced_match(observed)
             case HelloHeard(said=msgspec.Struct() as hello):  # without its counters, it is the same every second
                 return replace(observed, said=replace(hello, number=0, connections=0, departures=()))
-            case Parting():  # it is only passed on to the other directors
+            case Parting():  # it is only forwarded to the peers
                 return None
             case Leave(back=back):
                 self._draining = not back
@@ -148,7 +148,7 @@ class BalancerRecorder(Recorder):
         return all(_repeats(affected.machine, finished.result) for affected in (runner, *(runner.followers or ())))
 
     def _reduced_match(self, matched: TableMatched) -> TableMatched:
-        """Return a reconciliation without counters, and without the servers unless the directors compare their tables."""
+        """Return a reconciliation without counters, and without the servers unless the nodes compare their tables."""
         configuration = self.balancer.configuration
         compares_tables = configuration.bgp is not None and bool(configuration.directors.addresses)
         observed = []
@@ -172,7 +172,7 @@ class BalancerRecorder(Recorder):
 
 
 def _repeats(machine: CheckMachine, result: Result) -> bool:
-    """Whether a result tells a check nothing new. During retries every result counts."""
+    """Whether a result leaves the state of a check unchanged. During retries every result is significant."""
     if machine.hindrance is not None:
         return machine.hindrance == result
     last = machine.last

@@ -1,8 +1,9 @@
-"""Turns the notes of a segment back into the calls of its node, with inputs and decisions as values of their types.
+"""Converts the records of a segment back into the calls of its node, with inputs and decisions as values of their types.
 
     input 3 …, called at 86400.1 with input 3, decided …   ─▶   Call(at=86400.1, inputs=(PacketReceived(…),), decisions=(…,))
 
-The notes may come from a stranger's file. So only the types in ``INPUTS`` are built, and every field is checked against its type.
+The records may come from an untrusted file, so only the types in ``INPUTS`` are built, and every field is checked against its
+type.
 """
 
 from __future__ import annotations
@@ -34,13 +35,13 @@ INPUTS: Final = {
 
 
 class Unreadable(ValueError):
-    """A note has a field of the wrong type, or refers to a value that no note has."""
+    """A record has a field of the wrong type, or refers to a value that no record defines."""
 
 
 class Call(msgspec.Struct, kw_only=True):
-    """A call of a node at the time ``at``: with inputs, or without any for its timers.
+    """A call of a node at time ``at``: with inputs, or without any to run its timers.
 
-    ``clock``, ``decisions`` and ``taken`` are those of ``Decided``. A call with a ``gap`` stands for all calls of that period.
+    ``clock``, ``decisions`` and ``taken`` come from ``Decided``. A call with a ``gap`` represents all calls of that period.
     """
 
     at: float
@@ -50,7 +51,7 @@ class Call(msgspec.Struct, kw_only=True):
     taken: tuple[float, ...] = ()
     gap: Gap | None = None
     meanwhile: list[Call] = []
-    """The calls within the ``gap`` that have decided something. Only their ``clock`` and ``decisions`` are known."""
+    """The calls within the ``gap`` that made decisions. Only their ``clock`` and ``decisions`` are known."""
 
 
 class Segment(msgspec.Struct, frozen=True):
@@ -62,7 +63,7 @@ class Segment(msgspec.Struct, frozen=True):
 
 
 def calls(notes: Iterable[Note]) -> list[Call]:
-    """Return the calls of a segment; ``Unreadable`` if its notes do not fit together."""
+    """Return the calls of a segment. Raise ``Unreadable`` if its records are inconsistent."""
     values: dict[int, Any] = {}
     made: list[Call] = []
     try:
@@ -77,7 +78,7 @@ def calls(notes: Iterable[Note]) -> list[Call]:
                 case Decided() if made:
                     _add_outcome(made[-1], note)
                 case Gap(since=since) if made and made[-1].gap is not None and made[-1].at == since:
-                    made[-1].gap = note  # its end, which says how many inputs there were
+                    made[-1].gap = note  # the closing record, which has the number of inputs
                 case Gap(since=since):
                     made.append(Call(at=since, gap=note))
     except (KeyError, msgspec.ValidationError) as error:

@@ -1,4 +1,4 @@
-"""Writes and reads the file of ``relevo record``: one JSON value a line, so that a person can look at it before sending it.
+"""Writes and reads the file of ``relevo record``: one JSON value per line, so that users can review it before sharing it.
 
     {"note":"recording","format":1,"release":"0.2.0","node":"lb1","since":"2026-10-04T21:07:12Z","until":"2026-10-05T07:00:00Z"}
     {"note":"segment","process":"director","number":1}
@@ -7,8 +7,8 @@
     …
     {"note":"end","notes":5121,"sha256":"…"}
 
-The reader gets the file from somebody else. So nothing in it is executed, every input is checked against its type, and the digest
-in the last line shows whether it has arrived whole and unchanged.
+The file is untrusted input. Nothing in it is executed, every input is checked against its type, and the digest in the last
+line shows whether the file is complete and unmodified.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ from relevo.node.vrrp.inputs import Configure, PacketReceived
 FORMAT: Final = 1
 """The version of the file format. A new field of an input needs a default, so that older recordings remain readable."""
 MAX_SIZE: Final = 64 << 20
-"""Bytes of a file. The memory of a recorder has room for a fifth of that."""
+"""Maximum file size in bytes. A recorder's memory has room for a fifth of that."""
 
 
 class Recording(Note, frozen=True, tag="recording"):
-    """The first line: what this is, of which node, and of which time."""
+    """The first line: the file format, the node and the recorded period."""
 
     format: int
     release: str
@@ -45,14 +45,14 @@ class Recording(Note, frozen=True, tag="recording"):
 
 
 class Begun(Note, frozen=True, tag="segment"):
-    """The next lines are those of a segment."""
+    """Marks the start of a segment."""
 
     process: str
     number: int
 
 
 class End(Note, frozen=True, tag="end"):
-    """The last line: how many there are before, and their digest."""
+    """The last line: the number of preceding lines, and their digest."""
 
     notes: int
     sha256: str
@@ -65,7 +65,7 @@ _decode: Final = msgspec.json.Decoder(Recording | Begun | Value | Input | Called
 
 
 def written(memories: Mapping[str, ring_buffer.Memory], release: str, node: str, now: float) -> bytes:
-    """Return what the recorders of some processes have in memory, without secrets. ``now`` is in seconds since 1970."""
+    """Return the contents of these processes' recorders as a file, without secrets. ``now`` is in Unix seconds."""
     stand_ins, since, lines = StandIns(), now, list[bytes]()
     for process, memory in memories.items():
         for note in _notes(process, memory, stand_ins):
@@ -92,7 +92,7 @@ def _notes(process: str, memory: ring_buffer.Memory, stand_ins: StandIns) -> Ite
 
 
 def _without_secrets(observed: Any, stand_ins: StandIns) -> Any:
-    """Return an input with stand-ins in its packet. A configuration gets them later, from ``StandIns.masked``."""
+    """Return an input with placeholders in its packet. A configuration is redacted later, by ``StandIns.masked``."""
     if isinstance(observed, DirectorStart | Configure):
         stand_ins.learn(observed.configuration)
     return stand_ins.packet(observed) if isinstance(observed, PacketReceived) else observed
@@ -112,12 +112,12 @@ def _date(clock: float) -> str:
 def header(content: bytes) -> Recording:
     """Return the first line of a recording. Raise ``RecordingError`` if it is invalid or has an unsupported format."""
     if not content:
-        raise RecordingError("it is empty", hint="relevo record writes one")
+        raise RecordingError("the file is empty", hint="create a recording with relevo record")
     head = _note(content.partition(b"\n")[0])
     if not isinstance(head, Recording):
-        raise RecordingError("it is no recording", hint="relevo record writes one")
+        raise RecordingError("the file is not a Relevo recording", hint="create a recording with relevo record")
     if head.format != FORMAT:
-        raise RecordingError("it has another format", hint=f"replay it with Relevo {head.release}")
+        raise RecordingError("unsupported recording format", hint=f"replay it with Relevo {head.release}")
     return head
 
 
@@ -127,9 +127,9 @@ def read(content: bytes) -> list[Segment]:
     *lines, last = content.splitlines(keepends=True)
     end = _note(last)
     if not isinstance(end, End):
-        raise RecordingError("its end is missing", hint="copy it once more")
+        raise RecordingError("the file is truncated", hint="copy the file again")
     if (end.notes, end.sha256) != (len(lines), hashlib.sha256(b"".join(lines)).hexdigest()):
-        raise RecordingError("it is not as it was written", hint="ask for the file itself, and not for a part or a corrected one")
+        raise RecordingError("checksum mismatch: the file was modified", hint="use the complete, unedited original file")
     return list(_segments(lines[1:]))
 
 
@@ -144,14 +144,14 @@ def _note(line: bytes) -> Note | None:
 def _segments(lines: Iterable[bytes]) -> Iterator[Segment]:
     begun: Begun | None = None
     notes: list[Note] = []
-    for number, line in enumerate(lines, 2):  # the first line of the file is its head
+    for number, line in enumerate(lines, 2):  # line 1 of the file is its header
         note = _note(line)
         if isinstance(note, Begun):
             if begun is not None:
                 yield _segment(begun, notes)
             begun, notes = note, []
         elif note is None or begun is None:
-            raise RecordingError(f"line {number} is no note", hint="ask for the file itself")
+            raise RecordingError(f"line {number} is not a valid record", hint="use the unedited original file")
         else:
             notes.append(note)
     if begun is not None:
@@ -162,4 +162,4 @@ def _segment(begun: Begun, notes: Iterable[Note]) -> Segment:
     try:
         return Segment(begun.process, begun.number, calls(notes))
     except Unreadable as error:
-        raise RecordingError(f"segment {begun.number} of the {begun.process} is unreadable: {error}") from error
+        raise RecordingError(f"cannot decode segment {begun.number} of process '{begun.process}': {error}") from error

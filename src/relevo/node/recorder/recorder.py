@@ -1,13 +1,13 @@
-"""The flight recorder: it sits between a worker and its node, and writes every call to a ``Tape``, so that it can be replayed.
+"""The flight recorder: it sits between a worker and its node, and writes every call to a ``Tape`` for later replay.
 
-A node is pure: the same calls give the same results. So a recording needs only these notes::
+A node is pure: the same calls give the same results. A recording therefore needs only these records::
 
     Called    the time and the inputs of a call; the first call of a segment has a snapshot of the node as its input
     Decided   the random numbers and clock readings that the call consumed, and its decisions, which a replay must match
     Gap       calls are missing here, because they came too fast or could not be encoded
 
-This is on the path of every advert, where a delay can cause a second master. So a repeated input is written as a small number,
-and under a flood the recorder pauses, and notes only decisions.
+This code runs for every advert, where a delay can cause split brain. A repeated input is therefore written as a small number, and
+during a flood the recorder pauses and records only decisions.
 """
 
 from __future__ import annotations
@@ -31,13 +31,13 @@ PAUSE_S: Final = 3.0
 LONG_PAUSE_S: Final = 3600.0
 """Seconds for which it pauses if the snapshot is too large or cannot be encoded: building one is expensive."""
 CALM_PER_S: Final = 2000
-"""Recording resumes at this rate of inputs or below: twenty routers with adverts every 10 ms."""
+"""Recording resumes at or below this input rate: twenty routers with adverts every 10 ms."""
 
 
 class Recorder:
-    """The base of the director's and the balancer's recorder. ``utc`` returns Unix seconds, for the times that people read.
+    """Base class of the VRRP and balancer recorders. ``utc`` returns Unix seconds, for displayed times.
 
-    No error in here may reach the node: a master must not crash because it is being recorded.
+    No error in the recorder may propagate to the node: a master must not crash because it is being recorded.
     """
 
     DECISIONS: ClassVar[frozenset[type]]
@@ -90,7 +90,7 @@ class Recorder:
         if decisions:
             self._tape.mark()
         if decisions or (self._consumed and self._pause is None):
-            with suppress(Exception):  # the worker fails to send such a decision too, and reports that
+            with suppress(Exception):  # the worker also fails to send such a decision, and reports the error
                 self._write(Decided(self._utc() if decisions else 0.0, decisions, self._consumed))
         return effects
 
@@ -108,7 +108,7 @@ class Recorder:
             snapshot = self._noter.note(self.state(now))  # this appends to ``notes``
             notes += [packed(Called(now, (snapshot,))), packed(Decided(self._utc()))]
             size = sum(map(len, notes))
-            problem = f"the state of the node alone takes {size >> 10} KB" if size > MAX_STATE else ""
+            problem = f"the node's state is too large ({size >> 10} KB)" if size > MAX_STATE else ""
         except Exception as error:
             problem = repr(error)
         self._noter.write = self._write
@@ -125,13 +125,13 @@ class Recorder:
         lasted_s = now - self._turned_at
         self._turned_at = now
         if lasted_s < PAGE_S:
-            self._start_pause("they came too fast", now, PAUSE_S, count)
+            self._start_pause("the input rate was too high", now, PAUSE_S, count)
             return False
         return not self._tape.is_long or self.begin(now)
 
     def _start_pause(self, reason: str, now: float, pause_s: float, count: int = 0) -> None:
         self._write(Gap(reason, now))
-        self._write(Decided(self._utc()))  # the time of day at which the gap begins
+        self._write(Decided(self._utc()))  # the wall-clock time at which the gap begins
         self._pause = _Pause(reason, since=now, window_start=now, ends_at=now + pause_s, inputs=count, recent_inputs=count)
 
     def _try_resume(self, pause: _Pause, count: int, now: float) -> bool:
@@ -150,7 +150,7 @@ class Recorder:
 
 
 class _Pause(msgspec.Struct):
-    """A period in which inputs are only counted: ``inputs`` in all, and ``recent_inputs`` since ``window_start``."""
+    """A period in which inputs are only counted: ``inputs`` in total, and ``recent_inputs`` since ``window_start``."""
 
     reason: str
     since: float

@@ -1,4 +1,4 @@
-"""The records of the flight recorder (*notes*), and their encoding on the tape. A file has the same notes as JSON.
+"""The records of the flight recorder and their encoding in the ring buffer. A file has the same records as JSON.
 
     input 3  PacketReceived, payload …, shared: routers 1, envelope 2
     called   at 86400.1 s with input 3
@@ -6,7 +6,7 @@
     called   at 86404.7 s                        without inputs: a call of the timers
     decided  InstanceChanged VI_1 MASTER …
 
-An input is written once, and calls refer to it by its number (``Noter``). A call is noted before it is made, so that the input
+An input is written once, and calls refer to it by its number (``Noter``). A call is recorded before it is made, so that the input
 that crashes a process is in the recording.
 """
 
@@ -21,19 +21,19 @@ import msgspec
 from relevo.model import Configuration
 
 MAX_KNOWN: Final = 4096
-"""Values whose numbers are remembered: enough for a thousand routers. Signed adverts never repeat, so there must be a limit."""
+"""Maximum number of interned values: enough for a thousand routers. Signed adverts never repeat, so a limit is needed."""
 LONG: Final = 0xFF
-"""A note's first byte is its length. A note of this many bytes or more has this byte, then its length, and is compressed."""
+"""A record starts with its length. From this length on, it starts with this byte and a longer length, and is compressed."""
 LENGTH_BYTES: Final = 4
-"""The size of a long note's length."""
+"""The size of a long record's length field."""
 
 
 class Note(msgspec.Struct, frozen=True, tag_field="note", omit_defaults=True):
-    """The base of all notes. In JSON, the field ``note`` has the tag of the class."""
+    """Base class of all records. In JSON, the field ``note`` contains the tag of the class."""
 
 
 class Value(Note, frozen=True, tag="value"):
-    """A part that several inputs have."""
+    """A value that several inputs share."""
 
     number: int
     value: Any
@@ -56,9 +56,9 @@ class Called(Note, frozen=True, tag="called"):
 
 
 class Decided(Note, frozen=True, tag="decided"):
-    """What became of the last call, at ``clock`` (seconds since 1970).
+    """The outcome of the last call, at ``clock`` (Unix seconds).
 
-    ``taken`` are the random numbers and times that the node asked for during the call, in their order.
+    ``taken`` lists the random numbers and clock readings that the node consumed during the call, in order.
     """
 
     clock: float = 0.0
@@ -67,7 +67,7 @@ class Decided(Note, frozen=True, tag="decided"):
 
 
 class Gap(Note, frozen=True, tag="gap"):
-    """A period whose inputs were only counted. It is noted at its beginning, with ``until`` 0, and again at its end."""
+    """A period whose inputs were only counted. It is recorded at its start, with ``until`` 0, and again at its end."""
 
     reason: str
     since: float
@@ -76,7 +76,7 @@ class Gap(Note, frozen=True, tag="gap"):
 
 
 KINDS: Final = (Value, Input, Called, Decided, Gap)
-"""On the tape a note is a MessagePack array: its index in here, then its fields."""
+"""In the ring buffer a record is a MessagePack array: its index in this tuple, then its fields."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _CALLED: Final = KINDS.index(Called)
@@ -84,7 +84,7 @@ _SHORT_LENGTHS: Final = tuple(bytes((length,)) for length in range(LONG))
 
 
 def packed(note: Note) -> bytes:
-    """Encode a note for the tape."""
+    """Encode a record for the ring buffer."""
     return _framed(_encode((KINDS.index(type(note)), *msgspec.structs.astuple(note))))
 
 
@@ -103,7 +103,7 @@ def _framed(data: bytes) -> bytes:
 
 
 def unpacked(data: bytes) -> Iterator[Note]:
-    """Decode the notes of a segment. The last one may be incomplete, as its writer may be in the middle of it."""
+    """Decode the records of a segment. The last one may be incomplete, because the writer may still be writing it."""
     at = 0
     while at < len(data):
         length, at = data[at], at + 1
@@ -119,7 +119,7 @@ def unpacked(data: bytes) -> Iterator[Note]:
 
 
 class Noter:
-    """Gives inputs their numbers. A new input is passed to ``write``, after those of its parts that are new too."""
+    """Assigns numbers to inputs. A new input is passed to ``write``, preceded by those of its shared values that are also new."""
 
     def __init__(self, write: Callable[[Note], None]) -> None:
         self.write = write
@@ -127,15 +127,15 @@ class Noter:
         self._last = 0
 
     def number(self, observed: Any) -> int:
-        """Return the number of an input, which is the former one if it has come before."""
+        """Return the number of an input; a repeated input keeps its number."""
         try:
             number = self._known.get(observed)
-        except TypeError:  # the state of the network has a dictionary in it, and so no hash
+        except TypeError:  # the network state contains a dictionary, so it is not hashable
             return self._number_by_content(observed)
         return self._remember(observed, self.note(observed)) if number is None else number
 
     def note(self, observed: Any) -> int:
-        """Write an input without remembering it, and return its number: a whole configuration does not come again."""
+        """Write an input without interning it, and return its number. This is for configurations, which do not repeat."""
         fields: dict[str, Any] = {}
         shared: dict[str, int] = {}
         for name in observed.__struct_fields__:
@@ -154,8 +154,8 @@ class Noter:
         return self._remember(content, self.note(observed)) if number is None else number
 
     def _share(self, part: Any) -> int:
-        """Return the number of a part; 0 if it stays in its input."""
-        if isinstance(part, Configuration):  # remembered, it would stay in memory after a reload
+        """Return the number of a shared value; 0 if it is stored inline in its input."""
+        if isinstance(part, Configuration):  # if it were interned, it would stay in memory after a reload
             return 0
         try:
             number = self._known.get(part)
@@ -169,6 +169,6 @@ class Noter:
 
     def _remember(self, value: Any, number: int) -> int:
         if len(self._known) >= MAX_KNOWN:
-            self._known.clear()  # what comes again gets another number
+            self._known.clear()  # a value that recurs gets a new number
         self._known[value] = number
         return number

@@ -1,10 +1,10 @@
-"""Replaces the secrets in a recording by stand-ins, so that it can be attached to a bug report.
+"""Replaces the secrets in a recording with placeholders, so that it can be attached to a bug report.
 
     auth_pass hunter2   →   auth_pass 1-secret        in the configuration, and in every advert that carries it
 
-A replay must accept and refuse the same adverts as the original node did. So equal secrets get equal stand-ins, a valid signature
-is made again with the stand-in, and an invalid one stays invalid. No original signature may remain: with its advert, it would
-allow a short password to be found by brute force.
+A replay must accept and reject the same adverts as the original node did. Equal secrets therefore get equal placeholders, a valid
+signature is recomputed with the placeholder, and an invalid one stays invalid. No original signature may remain: together with
+its advert, it would allow a short password to be found by brute force.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ KEY_BYTES: Final = 32
 """The length of a key of ``auth_hmac``."""
 _HEADER_BYTES: Final = 8
 _CHECKSUM: Final = slice(6, 8)
-"""The place of the checksum in an advert: the end of its header."""
+"""The position of the checksum in an advert: the end of its header."""
 _DIGEST_BYTES: Final = 16
 """The digest is the end of an ``auth_hmac`` trailer."""
 _WRONG_PASSWORD: Final = b"that of nobody here"
@@ -36,7 +36,7 @@ _MALFORMED: Final = (AdvertRefusal.TRUNCATED, AdvertRefusal.VERSION, AdvertRefus
 
 
 class StandIns:
-    """The secrets of one recording, with their stand-ins."""
+    """The secrets of one recording, with their placeholders."""
 
     def __init__(self) -> None:
         self._known: dict[bytes, bytes] = {}
@@ -44,7 +44,7 @@ class StandIns:
         self._keys: dict[bytes, None] = {}
 
     def of(self, secret: bytes, length: int) -> bytes:
-        """Return the stand-in of a secret, with this length. An empty secret stays as it is."""
+        """Return the placeholder for a secret, with this length. An empty secret is returned unchanged."""
         if not secret.strip(b"\0"):
             return secret
         if secret not in self._known:
@@ -61,7 +61,7 @@ class StandIns:
                 self._keys.update(dict.fromkeys(key.secret for key in instance.auth_hmac.keys))
 
     def masked(self, value: Any) -> Any:
-        """Return a tree of dicts and lists, such as a configuration, with stand-ins for the fields in ``SECRETS``."""
+        """Return a tree of dicts and lists, such as a configuration, with placeholders for the fields in ``SECRETS``."""
         if isinstance(value, list | tuple):
             return [self.masked(item) for item in value]
         if not isinstance(value, dict):
@@ -81,7 +81,7 @@ class StandIns:
     # -- adverts -----------------------------------------------------------------------------------------------
 
     def packet(self, packet: PacketReceived) -> PacketReceived:
-        """Return a packet with stand-ins. A malformed one keeps only its header and length, which decide why it is refused."""
+        """Return a redacted packet. A malformed one keeps only its header and length, which determine why it is rejected."""
         original, envelope = packet.payload, packet.envelope
         if envelope is None:
             return replace(packet, payload=_header_only(original))
@@ -89,7 +89,7 @@ class StandIns:
         return replace(packet, payload=payload, envelope=self._authenticate(original, payload, envelope))
 
     def _payload(self, payload: bytes, envelope: Envelope) -> bytes:
-        """Return an advert and its trailer with the stand-ins of their password and key."""
+        """Return an advert and its trailer with placeholders for their password and key."""
         original, trailer = wire.split(payload, envelope, auth_hmac.LENGTH)
         if wire.decode(original, replace(envelope, ttl=None)) in _MALFORMED:
             return _header_only(payload)

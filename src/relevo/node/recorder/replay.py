@@ -1,11 +1,11 @@
-"""Replays a recording through a fresh node, and compares its decisions with the recorded ones (``relevo replay``).
+"""Replays a recording through a new node, and compares its decisions with the recorded ones (``relevo replay``).
 
     outcome = replay(segments)
-    outcome.moments     # what happened, in the order of time
-    outcome.difference  # the first call that was decided differently, or None
+    outcome.moments     # the events, in chronological order
+    outcome.difference  # the first call with different decisions, or None
 
-A segment may begin with the snapshot of a node that had been running for a while. The fresh node then needs a moment to catch up,
-for example until its timers run as the original's did. Until then the recorded decisions are shown, and nothing is compared.
+A segment may begin with the snapshot of a node that had been running for a while. The new node then needs some time to catch up,
+for example until its timers match the original's. Until then the recorded decisions are shown, but not compared.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _DECISIONS: Final = frozenset(get_args(Decision))
 
 
 class Ended(msgspec.Struct, frozen=True):
-    """A call has raised this error, which would have ended the process."""
+    """A call raised this error, which would have crashed the process."""
 
     error: str
 
@@ -87,7 +87,7 @@ def _replay(process: str, calls: Sequence[Call], outcome: Outcome, ignore_wordin
             continue
         replayed = [Moment(process, clock, decision) for decision in decisions]
         outcome.moments += replayed
-        # The last call of a process may lack its decisions: it was still running, or the process died in it.
+        # The decisions of a process's last call may be missing: it was still running, or the process died during it.
         is_unfinished = not recorded and (following is None or _start(following) is not None)
         if replayed == recorded or (ignore_wording and _without_wording(replayed) == _without_wording(recorded)):
             outcome.compared += len(recorded)
@@ -129,7 +129,7 @@ def _start(call: Call) -> DirectorStart | BalancerStart | None:
 
 
 class _Player:
-    """Makes recorded calls on a node, which it creates at each snapshot and drops at each gap."""
+    """Replays recorded calls on a node, which it creates at each snapshot and discards at each gap."""
 
     def __init__(self) -> None:
         self._node: ReplayedDirector | ReplayedBalancer | None = None
@@ -143,7 +143,7 @@ class _Player:
         return call.at + self._offset
 
     def make(self, call: Call) -> tuple[What, ...] | None:
-        """Make a call and return its decisions; ``None`` if they cannot be compared."""
+        """Replay a call and return its decisions; ``None`` if they cannot be compared."""
         start = _start(call)
         if call.gap is not None:
             self._node = None
@@ -165,5 +165,5 @@ class _Player:
         return decisions if call.at >= self._node.settled_at else None
 
     def _next_consumed(self) -> float:
-        """Return the next recorded random number or time. A replay that has diverged may ask for more than were recorded."""
+        """Return the next recorded random number or time. A replay that has diverged may consume more than were recorded."""
         return self._consumed.popleft() if self._consumed else 0.5

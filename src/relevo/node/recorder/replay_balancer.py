@@ -1,7 +1,7 @@
 """Builds a balancer from a recorded snapshot, and repeats the recorded calls on it.
 
-A snapshot of a running balancer has the states of its checks, not their history. So the new one is configured long ago, and fed
-made-up results until each check is in its recorded state.
+A snapshot of a running balancer has the states of its checks, but not their history. The new balancer is therefore configured at
+a time far in the past, and is fed synthetic results until each check is in its recorded state.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class ReplayedBalancer:
         self._hellos = 0
 
     def begin(self, now: float) -> Sequence[Any]:
-        """Bring a resumed balancer to the verdicts of the recorded one."""
+        """Bring a resumed balancer to the state of the recorded one."""
         if self._start.resumed:
             self.settled_at = max(now, self._start.slow_starts_end_at) + SETTLED_S
             self._resume(now - LONG_AGO_S)
@@ -70,11 +70,11 @@ class ReplayedBalancer:
         known = {checked.key: checked for checked in start.checks}
         for key in balancer.services.checks.runners:
             self._lead(known.get(key) or Checked(key, CheckState.UP), now)
-        for name, pool in balancer.pools.items():  # between its two limits, a quorum depends on the past alone
+        for name, pool in balancer.pools.items():  # between its two thresholds, the quorum state depends only on history
             pool.state = PoolState.DOWN if name in start.without_quorum else PoolState.UP
 
     def _lead(self, checked: Checked, now: float) -> None:
-        """Give a check results until it is in its state."""
+        """Feed results to a check until it is in its recorded state."""
         last = checked.last or Result()
         passed, failed = (last, Result(Failure.LOCAL)) if last.passed else (Result(), last)
         failures = 0
@@ -87,7 +87,7 @@ class ReplayedBalancer:
             self._finish(ProbeFinished(checked.key, failed), now)
 
     def call(self, inputs: Sequence[Any], now: float) -> Sequence[Any]:
-        """Give the balancer an input, or without any call its timers; return effects, or operations on the table."""
+        """Pass an input to the balancer, or run its timers if there is none; return effects or table operations."""
         if not inputs:
             return self._balancer.expire(now)
         (observed,) = inputs
@@ -98,12 +98,12 @@ class ReplayedBalancer:
             case ProbeFinished():
                 return self._finish(observed, now)
             case HelloHeard(said=Hello() as hello):
-                self._hellos += 1  # a message counts if its number is above the last one, and the recording has none
+                self._hellos += 1  # a hello is accepted only if its number increases, and the recording has no numbers
                 observed = replace(observed, said=replace(hello, number=self._hellos))
         return self._balancer.receive(observed, now)
 
     def _finish(self, finished: ProbeFinished, now: float) -> Sequence[Any]:
-        """Give a result to the check that probes for all equal ones; in the replay that may be another one.
+        """Pass a result to the leader of the identical checks, which may be a different check in the replay.
 
         The probe is marked as running first: without the results that changed nothing, the replay may not have started it.
         """

@@ -1,7 +1,8 @@
-"""Builds a director from a recorded snapshot, and repeats the recorded calls on it.
+"""Builds a VRRP engine from a recorded snapshot, and repeats the recorded calls on it.
 
-A snapshot of a running director has its states but not its timers. So the new one opens sockets and retries at other moments than
-the original did, and the recording has no answers for that: until ``settled_at``, whatever it asks for is taken to succeed.
+A snapshot of a running engine has its states but not its timers. The new engine therefore opens sockets and retries at different
+times than the original did, and the recording has no results for these operations. Until ``settled_at``, every operation is
+assumed to succeed.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from relevo.node.vrrp.inputs import BfdReceived, Input, OperationFailed, PortFai
 from relevo.wire.bfd import ControlPacket, SessionState, encode
 
 SETTLED_S: Final = 75.0
-"""Seconds after which a resumed director has caught up with the original: the longest pause before a retry, and a takeover."""
+"""Seconds after which a resumed engine has caught up with the original: the longest retry delay plus a takeover."""
 _FAILURES: Final = (PortFailed, SendFailed, OperationFailed)
 
 
@@ -31,12 +32,12 @@ class ReplayedDirector:
     def __init__(self, start: DirectorStart, taken: Callable[[], float]) -> None:
         self.settled_at = -math.inf
         self._start = start
-        # A director's first random numbers become its BFD discriminators. These give the ones that the recorded packets name.
+        # An engine's first random numbers become its BFD discriminators. These values reproduce those in the recorded packets.
         numbers = iter([(session.discriminator - 0.5) / MAX_DISCRIMINATOR for session in start.sessions])
         self._director = start.director(lambda: next(numbers, None) or taken(), taken)
 
     def begin(self, now: float) -> Sequence[Effect]:
-        """Start the director. A resumed one gets its sockets, the other directors' beats and its BFD sessions at once."""
+        """Start the engine. A resumed one gets its sockets, the peers' heartbeats and its BFD sessions immediately."""
         effects = self._director.start(now)
         if not self._start.resumed:
             return effects
@@ -50,17 +51,17 @@ class ReplayedDirector:
         return ()
 
     def call(self, inputs: Sequence[Input], now: float) -> Sequence[Effect]:
-        """Give the director its inputs, or without any call its timers."""
+        """Pass inputs to the engine, or run its timers if there are none."""
         effects = self._director.receive_all(inputs, now) if inputs else self._director.expire(now)
         if now >= self.settled_at:
             return effects
-        if any(isinstance(observed, _FAILURES) for observed in inputs):  # the two directors retry at different times
+        if any(isinstance(observed, _FAILURES) for observed in inputs):  # the original and the replay retry at different times
             self.settled_at = max(self.settled_at, now + SETTLED_S)
         return assume_success(self._director, effects, now)
 
 
 def _handshake(session: BfdSession, neighbour: int) -> list[Input]:
-    """Return what a neighbour sends until both ends are up. One that has been up all the time sends no such packets."""
+    """Return the packets that a neighbour sends until both ends are up. An established session does not repeat them."""
     down = ControlPacket(SessionState.DOWN, session.multiplier, neighbour, 0, session.min_tx_s, session.min_rx_s)
     packets = down, replace(down, state=SessionState.UP)
     return [BfdReceived(session.neighbour, MAX_TTL, encode(packet), session.multihop) for packet in packets]

@@ -1,12 +1,13 @@
 """The storage of the flight recorder: a fixed block of shared memory, which a worker writes and the supervisor reads.
 
-The reader takes no lock and asks the writer nothing, so the last notes are readable even if the writer hangs or has crashed.
+The reader takes no lock and does not communicate with the writer, so the last records are readable even if the writer hangs or
+has crashed.
 
-    | header 0 | header 1 | … | page 0 | page 1 | …        a header: segment, place, decided, used (32 bits each)
+    | header 0 | header 1 | … | page 0 | page 1 | …        a header: segment, position, decided, used (32 bits each)
 
-A *segment* is the unit of replay: a snapshot of the node's state, followed by notes. It consists of any pages whose headers have
-its number, in the order of ``place``. When no page is free, a whole segment is evicted: the oldest in which nothing was decided,
-or else the oldest. So last week's takeover is kept, while the quiet hours since then are dropped.
+A *segment* is the unit of replay: a snapshot of the node's state, followed by records. It consists of all pages whose headers
+have its number, ordered by position. When no page is free, a whole segment is evicted: the oldest without decisions, or else the
+oldest. Last week's takeover is therefore kept, while the idle hours since then are dropped.
 """
 
 from __future__ import annotations
@@ -19,19 +20,19 @@ import msgspec
 Memory = bytearray | memoryview
 
 PAGE: Final = 16 << 10
-"""Bytes of a page. A small node's segment has only a few, so that there are many segments to choose from for eviction."""
+"""Page size in bytes. A small node's segment has only a few pages, so that there are many candidates for eviction."""
 PAGES: Final = 31
 SEGMENT: Final = 4
-"""The usual pages of a segment: an hour of one advert a second. A segment with a large snapshot gets more."""
+"""Default number of pages per segment: an hour at one advert per second. A segment with a large snapshot gets more."""
 _SEGMENT, _PLACE, _DECIDED, _USED, _WORDS = range(5)
 """The offsets of a header's words, and their number. Segment 0 marks a free page."""
 _HEADERS: Final = 4 * _WORDS * PAGES
-"""Bytes of all headers. They lie together, so that reading them touches no unused page, which would then take memory."""
+"""Size of all headers. They are contiguous, so that reading them touches no unused page, which would allocate memory."""
 SIZE: Final = _HEADERS + PAGES * PAGE
-"""Bytes for one process. Director and balancer together have just under a megabyte."""
+"""Size for one process. The VRRP and balancer processes together use just under a megabyte."""
 MAX_STATE: Final = SIZE * 3 // 4
 _TRIES: Final = 10
-"""Attempts to copy the memory while the writer starts no page."""
+"""Attempts to copy the memory without the writer starting a page during the copy."""
 
 
 class Tape:
@@ -63,12 +64,12 @@ class Tape:
         self.make_room()
 
     def make_room(self) -> None:
-        """After a large note, let the segment grow to thrice its size, but leave half of the pages for the next one."""
+        """After a large record, let the segment grow to three times its size, but leave half of the pages for the next one."""
         self._max_pages = max(self._max_pages, min(3 * self._place, PAGES // 2))
-        self.turned = self.is_long  # the pages of this note are no flood, but may have filled the segment
+        self.turned = self.is_long  # this record's pages do not indicate a flood, but may have filled the segment
 
     def write(self, data: bytes) -> None:
-        """Append a note."""
+        """Append a record."""
         end = self._at + len(data)
         if end > self._end:
             self._write_over_pages(data)
@@ -78,7 +79,7 @@ class Tape:
         self._headers[self._header + _USED] = end - self._begins  # last, so that a reader never sees bytes that are not written
 
     def mark(self) -> None:
-        """Record that something was decided in this segment, so that it is evicted late."""
+        """Mark this segment as containing decisions, so that it is evicted late."""
         self._headers[self._header + _DECIDED] = 1
 
     def _write_over_pages(self, data: bytes) -> None:
@@ -107,11 +108,11 @@ class Tape:
         numbers, decided = self._headers[_SEGMENT::_WORDS].tolist(), self._headers[_DECIDED::_WORDS].tolist()
         candidates = sorted(set(numbers) - {self._segment})
         if not candidates:
-            # The current segment has filled all pages. Its rest gets a new number, and readers skip it, as it has no snapshot.
+            # The current segment has filled all pages. Its remainder gets a new number; readers skip it, as it has no snapshot.
             candidates = [self._segment]
             self._segment += 1
         if len(candidates) > 1:
-            candidates.pop()  # spare the newest: it shows how the present situation came about
+            candidates.pop()  # keep the newest: it shows how the current state came about
         eventful = {number for number, is_decided in zip(numbers, decided, strict=True) if is_decided}
         evicted = min(candidates, key=lambda number: (number in eventful, number))
         pages = [page for page, number in enumerate(numbers) if number == evicted]
@@ -121,7 +122,7 @@ class Tape:
 
 
 class Segment(msgspec.Struct, frozen=True):
-    """The notes of a segment, joined. A gap in the numbers means that a segment was evicted."""
+    """The concatenated records of a segment. A gap in the numbers means that a segment was evicted."""
 
     number: int
     notes: bytes

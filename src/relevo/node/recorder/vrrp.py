@@ -1,6 +1,6 @@
-"""The flight recorder of the director, and the snapshot from which a replay continues.
+"""The flight recorder of the VRRP engine, and the snapshot from which a replay continues.
 
-It records every input. Only the virtual servers of a configuration are left out: a director does not look at them.
+It records every input. Only the virtual servers of a configuration are omitted, because the engine does not use them.
 """
 
 from __future__ import annotations
@@ -35,11 +35,11 @@ class Session(msgspec.Struct, frozen=True):
 
 
 class DirectorStart(msgspec.Struct, frozen=True, kw_only=True, tag="DirectorStart"):
-    """The snapshot at the beginning of a segment: the arguments of a ``Director``.
+    """The snapshot at the start of a segment: the arguments of a ``Director``.
 
-    For a running director (``resumed``) they are those with which a worker would replace it after a crash. BFD needs its
-    ``sessions`` too, because the recorded neighbour does not repeat its handshake. With ``fails`` the system was refusing an
-    operation just then: a replay would retry it at other times, so its decisions are not compared.
+    For a running engine (``resumed``) they are those with which a worker would replace it after a crash. BFD also needs its
+    ``sessions``, because the recorded neighbour does not repeat its handshake. ``fails`` means that a system operation was
+    failing at that time: a replay would retry it at different times, so its decisions are not compared.
     """
 
     configuration: Configuration
@@ -57,7 +57,7 @@ class DirectorStart(msgspec.Struct, frozen=True, kw_only=True, tag="DirectorStar
     directors: tuple[Heard, ...] = ()
 
     def director(self, draw: Callable[[], float], utc: Callable[[], float]) -> Director:
-        """Create a director from this snapshot."""
+        """Create a VRRP engine from this snapshot."""
         return Director(
             self.configuration,
             self.world,
@@ -74,7 +74,7 @@ class DirectorStart(msgspec.Struct, frozen=True, kw_only=True, tag="DirectorStar
 
 
 class DirectorRecorder(Recorder):
-    """Passes calls on to its ``director``, and notes them."""
+    """Forwards calls to its ``director`` and records them."""
 
     DECISIONS = frozenset(get_args(Decision))
 
@@ -88,7 +88,7 @@ class DirectorRecorder(Recorder):
     ) -> None:
         super().__init__(memory, utc)
         self._start: DirectorStart | None = start
-        self._links = start.world.links  # as they were seen last: the director may wait before a change counts for it
+        self._links = start.world.links  # as last observed: the engine may apply a link change after a delay
         self.director = start.director(self.noting(draw), self.noting(utc))
 
     def start(self, now: float) -> list[Effect]:
@@ -109,8 +109,8 @@ class DirectorRecorder(Recorder):
         return self._note_outcome(self.director.receive(observed, now))
 
     def receive_all(self, inputs: Sequence[Input], now: float) -> list[Effect]:
-        """Process inputs that came together: packets, or answers to effects."""
-        if not inputs:  # a replay would take a call without inputs for one of the timers
+        """Process inputs that arrived together: packets, or the results of effects."""
+        if not inputs:  # a replay would treat a call without inputs as a timer call
             return []
         self._note_call(inputs, now)
         return self._note_outcome(self.director.receive_all(inputs, now))
@@ -129,12 +129,12 @@ class DirectorRecorder(Recorder):
 
 
 def _without_services(configuration: Configuration) -> Configuration:
-    """Return what a director looks at: there may be ten thousand servers in the rest."""
+    """Return the configuration without virtual servers, which VRRP does not use and which may have ten thousand servers."""
     return replace(configuration, virtual_servers=())
 
 
 def snapshot(director: Director, world: World, now: float) -> DirectorStart:
-    """Return the snapshot of a running director."""
+    """Return the snapshot of a running VRRP engine."""
     routers, situation = director.routers.values(), director.situation
     value = situation.sources.observed(situation.world)
     sources = sorted(declared_sources(situation.configuration))

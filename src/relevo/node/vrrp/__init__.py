@@ -1,1 +1,1 @@
-"""The decisions about virtual routers: who is master, and what this node has on its interfaces."""
+"""Decision logic for virtual routers: the master election, and the addresses, routes and links of this node."""

@@ -1,13 +1,13 @@
-"""What a virtual router does when the kernel refuses one of its addresses: it lets another node try, and else serves without it.
+"""Handles an address that the kernel rejects: the virtual router lets another node take over, or else serves without it.
 
 ::
 
-    refused ─▶ FAULT ── an advert of another master ──▶ FAULT: that one has the addresses
-                 │
-                 └──── silence, longer than a backup waits ──▶ master without them, of the lowest priority
+    rejected ─▶ FAULT ── an advert from another master ──▶ FAULT: that node has the addresses
+                  │
+                  └──── no advert for longer than a backup waits ──▶ master without them, at the lowest priority
 
-If no other node takes over, such a master is better than none: it has the other addresses. Every ten seconds a *trial* finds out
-whether the kernel accepts the refused ones by now.
+If no other node takes over, such a master is better than none, because it has the other addresses. Every ten seconds a trial
+checks whether the kernel now accepts the rejected ones.
 """
 
 from __future__ import annotations
@@ -22,19 +22,19 @@ from relevo.model.vrrp import PRIORITY_LAST_RESORT
 from relevo.node.vrrp.inputs import SetAddress, World
 
 TRY_S: Final = 10.0
-"""Seconds between trials whether the kernel would take the addresses by now."""
+"""Seconds between trials of the rejected addresses."""
 
 
 class Placing:
-    """What was refused to one virtual router, and whether it is master all the same."""
+    """The rejected addresses of one virtual router, and whether it may be master without them."""
 
     def __init__(self) -> None:
         self.refused: dict[SetAddress, str] = {}
         self.tries = False
-        """Whether a trial is under way."""
+        """Whether a trial is in progress."""
         self._try_at: float | None = None
-        self._alone_at: float | None = None  # nobody else is master then, unless an advert comes before
-        self._tolerated = False  # whether it may be master without the refused addresses
+        self._alone_at: float | None = None  # without an advert by this time, no other node is master
+        self._tolerated = False  # whether it may be master without the rejected addresses
 
     @property
     def fault(self) -> Fault | None:
@@ -46,7 +46,7 @@ class Placing:
         return min(wanted, PRIORITY_LAST_RESORT) if self.refused and self._tolerated else wanted
 
     def refuse(self, address: SetAddress, reason: str, instance: VrrpInstance, now: float) -> None:
-        """Record a refusal."""
+        """Record that the kernel rejected an address."""
         self.refused[address] = reason
         self.tries, self._try_at = False, now + TRY_S
         if not self._tolerated and self._alone_at is None:
@@ -63,7 +63,7 @@ class Placing:
         return earliest((self._try_at, self._alone_at))
 
     def expire(self, now: float) -> bool:
-        """Begin a trial, or be master without the addresses, when it is time; return whether the latter has changed."""
+        """Start a trial, or allow MASTER state without the addresses, when due; return whether the latter has happened."""
         if self._alone_at is not None and self._alone_at <= now:
             self._alone_at, self._tolerated = None, True
             return True
@@ -72,12 +72,12 @@ class Placing:
         return False
 
     def confirm(self) -> None:
-        """End the fault after a successful trial. A failed one has called ``refuse`` before, which clears ``tries``."""
+        """Clear the fault after a successful trial. After a failed one, ``refuse`` has already cleared ``tries``."""
         if self.tries:
             self.forget()
 
     def observe(self, world: World) -> None:
-        """Forget what is there now, and what was for an interface that is gone."""
+        """Forget the rejected addresses that now exist, and those whose interface is gone."""
         if not self.refused:
             return
         present, links = {observed.set for observed in world.addresses}, {link.index for link in world.links.values()}
@@ -88,17 +88,17 @@ class Placing:
             self.forget()
 
     def hasten(self, now: float) -> None:
-        """Try at once, because the network has changed."""
+        """Retry immediately, because the network has changed."""
         if self._try_at is not None:
             self._try_at = now
 
     def forget(self) -> None:
-        """Forget everything that was refused."""
+        """Forget all rejected addresses."""
         self.refused.clear()
         self.tries = self._tolerated = False
         self._try_at = self._alone_at = None
 
     def _wait(self, instance: VrrpInstance, now: float) -> None:
-        """Wait for as long as a backup does, and a second more: the others may find the same out first."""
+        """Wait for the master-down interval plus one second, because the other nodes may hit the same failure first."""
         down = master_down_s(instance.version, instance.priority, instance.advert_interval_s, instance.down_timer_adverts)
         self._alone_at = now + down + 1.0

@@ -1,10 +1,10 @@
-"""The adverts of one virtual router as packets: how ours are made, and which ones of others are believed.
+"""Encodes the adverts of one virtual router, and decodes and validates the adverts that it receives.
 
 ::
 
     advert                                          VRRP 2 with PASS, VRRP 3
-    advert + signature                              ``auth_hmac``: a number that grows, and a digest
-    IP header + authentication header + advert      AH: the same, in a header of its own
+    advert + signature                              ``auth_hmac``: a sequence number and a digest
+    IP header + authentication header + advert      AH: a sequence number and a digest, in a separate header
 """
 
 from __future__ import annotations
@@ -22,21 +22,21 @@ from relevo.wire.vrrp import Advert, AdvertRefusal, Envelope
 
 
 class Adverts:
-    """Encodes and decodes for ``machine``, by its declaration and address. ``utc`` returns the seconds since 1970."""
+    """Encodes and decodes adverts using the configuration and address of ``machine``. ``utc`` returns Unix seconds."""
 
     def __init__(self, machine: VrrpMachine, utc: Callable[[], float]) -> None:
         self.signatures = Signatures(utc)
         self.borrows_source = False
-        """Whether the source of adverts is not on this machine, so that another node may send from it too."""
+        """Whether the source address of adverts is not on this host, so that another node may send from it too."""
         self._machine = machine
-        self._encoded: dict[tuple[int, str], bytes] = {}  # by priority and destination: a master says the same again and again
-        self._last: tuple[bytes, Envelope, Advert, State] | None = None  # the last that was accepted, and in which state
-        self._sequence = 0  # the last number of AH that was sent or received: a new master goes on where its predecessor ended
+        self._encoded: dict[tuple[int, str], bytes] = {}  # by priority and destination: a master repeats the same advert
+        self._last: tuple[bytes, Envelope, Advert, State] | None = None  # the last accepted advert, and the state at that time
+        self._sequence = 0  # the last AH sequence number sent or received: a new master continues from its predecessor's
         self._identification = 0  # in the IP header of the last packet with AH
         self._trailer = b""  # the signature of the advert that is being sent
 
     def forget(self) -> None:
-        """Discard encoded and decoded adverts, after a change of the declaration or the source address."""
+        """Discard encoded and decoded adverts, after a change of the configuration or the source address."""
         self._encoded.clear()
         self._last = None
 
@@ -49,7 +49,7 @@ class Adverts:
     # -- sending -----------------------------------------------------------------------------------------------
 
     def packet(self, priority: int, destination: str) -> bytes:
-        """Return the next advert to a destination. Those of one advert are asked for in the order of ``destinations``."""
+        """Return the next advert for a destination. For each advert, call this in the order of ``destinations``."""
         instance = self._machine.instance
         advert = self._encoded.get((priority, destination))
         if advert is None:
@@ -65,7 +65,7 @@ class Adverts:
             virtual_router_id=instance.virtual_router_id,
             priority=priority,
             interval_s=instance.advert_interval_s,
-            # With `dual_stack` an instance has addresses of both IP versions, and an advert has room for one.
+            # With `dual_stack` an instance has addresses of both IP versions, but an advert can carry only one version.
             addresses=tuple(virtual.address for virtual in instance.addresses if (":" in virtual.address) is instance.is_ipv6),
             secret=b"" if instance.has_ah else wire.secret_of(instance),
             auth_type=wire.auth_type(instance),
@@ -94,11 +94,11 @@ class Adverts:
     # -- receiving ---------------------------------------------------------------------------------------------
 
     def decode(self, payload: bytes, envelope: Envelope | None) -> Advert | AdvertRefusal:
-        """Decode and check a packet from this router's socket; return the advert or why it is refused."""
+        """Decode and check a packet from this router's socket; return the advert or why it is rejected."""
         if envelope is None:
             return AdvertRefusal.TRUNCATED
         if self._last is not None:
-            # A master sends the same bytes again and again. The state counts too, because ``_own_source`` depends on it.
+            # A master repeats the same bytes. The state is compared too, because ``_own_source`` depends on it.
             last_payload, last_envelope, last_advert, last_state = self._last
             if payload == last_payload and envelope == last_envelope and self._machine.state is last_state:
                 return last_advert
@@ -106,7 +106,7 @@ class Adverts:
 
     def _decode_anew(self, payload: bytes, envelope: Envelope) -> Advert | AdvertRefusal:
         instance = self._machine.instance
-        # Without AH there is no number: the next one passes the test below.
+        # Without AH there is no sequence number: use the next one, which passes the test below.
         number = ah.verify(payload, envelope, wire.secret_of(instance)) if instance.has_ah else self._sequence + 1
         if isinstance(number, AdvertRefusal):
             return number
@@ -115,11 +115,12 @@ class Adverts:
             payload, trailer = wire.split(payload, envelope, auth_hmac.LENGTH)
         covered = self._covered(envelope)
         advert = wire.decode(payload, covered, pseudo_header=self._has_pseudo_header, trailer=trailer)
-        if advert is AdvertRefusal.CHECKSUM and not instance.is_ipv6:  # either kind, so that nodes can change one by one
+        # Accept both checksum variants, so that nodes can be switched one by one.
+        if advert is AdvertRefusal.CHECKSUM and not instance.is_ipv6:
             advert = wire.decode(payload, covered, pseudo_header=not self._has_pseudo_header, trailer=trailer)
         if isinstance(advert, AdvertRefusal):
             return advert
-        # The numbers come last: an advert that is refused for another reason must not use one up.
+        # Sequence numbers are checked last: an advert that is rejected for another reason must not consume one.
         refusal = wire.admit(advert, envelope, instance, self._own_source(advert), self._machine.master_address)
         if refusal is None and signing is not None:
             refusal = self.signatures.refusal(trailer, payload, envelope.source, signing)
@@ -134,21 +135,21 @@ class Adverts:
         return advert
 
     def _own_source(self, advert: Advert) -> str:
-        """Return the source by which ``advert`` is one of this router's that the network has brought back; empty for none."""
+        """Return the source that identifies ``advert`` as this router's own, looped back by the network; empty for none."""
         machine = self._machine
         could_be_ours = machine.has_addresses and advert.priority in (machine.priority, wire.PRIORITY_STOP)
         return machine.own_address if could_be_ours or not self.borrows_source else ""
 
-    # -- what checksums cover ----------------------------------------------------------------------------------
+    # -- checksum coverage -------------------------------------------------------------------------------------
 
     @property
     def _has_pseudo_header(self) -> bool:
-        """Whether checksums cover addresses: not in UDP, where they may be translated on the way."""
+        """Whether checksums cover the IP addresses. They do not with UDP, where NAT may change the addresses."""
         instance = self._machine.instance
         return (instance.checksum_with_pseudo_header or instance.is_ipv6) and not instance.transport.udp_port
 
     def _covered_destination(self, destination: str) -> str:
-        """Return the destination that checksums cover: keepalived before 1.3.7 has the group's in unicast adverts too."""
+        """Return the destination that checksums cover. keepalived before 1.3.7 uses the multicast group for unicast too."""
         instance = self._machine.instance
         return instance.multicast_group if instance.old_unicast_checksum else destination
 

@@ -1,7 +1,7 @@
-"""The BFD sessions of a node: which packet is for which, and what the node makes of their ends.
+"""The BFD sessions of a node: demultiplexes packets to sessions, and reports their state changes.
 
-The protocol itself is ``fsm.bfd``. To virtual routers a session is a tracker like any other: its verdict goes into
-``situation.sources``, and they learn of it when the director settles.
+The protocol itself is in ``fsm.bfd``. For virtual routers a session is an ordinary tracker: its status is stored in
+``situation.sources``, and takes effect when the VRRP engine next reconciles.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from relevo.wire import bfd as wire
 from relevo.wire.bfd import BfdRefusal
 
 MAX_TTL: Final = 255
-"""What neighbours send with (RFC 5881 §5): each hop takes one away, and nobody can put it back."""
+"""The TTL with which neighbours send (RFC 5881 §5). Each hop decrements it, and no sender can compensate for that."""
 
 MAX_DISCRIMINATOR: Final = 2**32 - 1
 
@@ -41,12 +41,12 @@ class Sessions:
         self.machines: dict[str, BfdMachine] = {}
         self.refused: Counter[str] = Counter()  # packets, by reason
         self._draw = draw
-        self._suspended: dict[str, str] = {}  # the conditions that are held, by subject
-        self._ends: tuple[BfdEnd, ...] = ()  # what the driver was last asked for
+        self._suspended: dict[str, str] = {}  # the raised problems, by subject
+        self._ends: tuple[BfdEnd, ...] = ()  # as last requested from the driver
         self._sockets: Refusals[tuple[BfdEnd, ...]] = Refusals()
 
     def configure(self, sessions: tuple[BfdSession, ...], now: float) -> list[Effect]:
-        """Use these sessions. One whose ends stay goes on; one that is gone ends."""
+        """Apply these sessions. A session with unchanged endpoints continues; a removed one is stopped."""
         former, self.machines = self.machines, {}
         effects: list[Effect] = []
         for session in sessions:
@@ -59,7 +59,7 @@ class Sessions:
         for session in sessions:
             if session.name not in self.machines:
                 self.machines[session.name] = BfdMachine(session, self._discriminator(), self._draw, now)
-        self.machines = {session.name: self.machines[session.name] for session in sessions}  # in the order of the file
+        self.machines = {session.name: self.machines[session.name] for session in sessions}  # in configuration order
         return [*effects, *self._match_ports(), *self._tell_of_suspended()]
 
     def _match_ports(self) -> list[Effect]:
@@ -70,21 +70,21 @@ class Sessions:
         return [UseBfd(ends)]
 
     def _discriminator(self) -> int:
-        """Return a number that no session has; a random one, so that nobody else can end a session by a packet."""
+        """Return an unused discriminator. It is random, so that a third party cannot end a session with a forged packet."""
         taken = {machine.discriminator for machine in self.machines.values()}
-        number = 1 + int(self._draw() * MAX_DISCRIMINATOR)  # never 0: that is for "not known yet" (RFC 5880 §4.1)
-        while number in taken:  # not another draw: a test's may always be the same
+        number = 1 + int(self._draw() * MAX_DISCRIMINATOR)  # never 0, which means "not known yet" (RFC 5880 §4.1)
+        while number in taken:  # do not draw again: a test's generator may be constant
             number = number % MAX_DISCRIMINATOR + 1
         return number
 
     def stop(self, now: float) -> list[Effect]:
-        """End every session."""
+        """Stop every session."""
         return [effect for machine in self.machines.values() for effect in self._carry(machine, machine.stop(now))]
 
     # -- inputs ------------------------------------------------------------------------------------------------
 
     def receive(self, observed: BfdReceived | BfdFailed, now: float) -> list[Effect]:
-        """Process a packet, or that the sockets cannot be used, which is tried again."""
+        """Process a packet, or a socket failure, which is retried later."""
         if isinstance(observed, BfdReceived):
             return self._take_packet(observed, now)
         self._sockets.add(self._ends, observed.reason, now)
@@ -102,7 +102,7 @@ class Sessions:
         return self._carry(machine, machine.receive(packet, now))
 
     def _addressed(self, discriminator: int, received: BfdReceived) -> BfdMachine | BfdRefusal:
-        """Return the session that a packet is for (RFC 5880 §6.8.6): by its discriminator, in the first packets by its sender."""
+        """Return the session for a packet (RFC 5880 §6.8.6): by its discriminator, or by its sender for the first packets."""
         refusal = BfdRefusal.UNKNOWN
         for machine in self.machines.values():
             session = machine.session
@@ -110,7 +110,7 @@ class Sessions:
                 continue
             if discriminator not in (0, machine.discriminator):
                 refusal = BfdRefusal.DISCRIMINATOR
-            elif 0 <= session.max_hops < MAX_TTL - received.ttl:  # a negative limit is none
+            elif 0 <= session.max_hops < MAX_TTL - received.ttl:  # a negative value means no limit
                 refusal = BfdRefusal.HOPS
             else:
                 return machine
@@ -134,7 +134,7 @@ class Sessions:
     # -- effects -----------------------------------------------------------------------------------------------
 
     def _carry(self, machine: BfdMachine, effects: list[MachineEffect]) -> list[Effect]:
-        """Pass on what a session wants. One that comes up or goes down is a tracker with another value."""
+        """Translate a session's effects. A session that goes up or down updates its tracker value."""
         name, carried = machine.session.name, list[Effect]()
         for effect in effects:
             if isinstance(effect, Verdict):
@@ -144,15 +144,17 @@ class Sessions:
                 self._situation.unsettled = True
             else:
                 carried.append(SendBfd(name, wire.encode(effect.packet)))
-        if machine.suspended is not (_subject(machine) in self._suspended):  # only then: this runs for every packet
+        if machine.suspended is not (_subject(machine) in self._suspended):  # only on a change: this runs for every packet
             carried += self._tell_of_suspended()
         return carried
 
     def _tell_of_suspended(self) -> list[Effect]:
-        """Hold a condition for each session that its neighbour has shut down: a failure would go unnoticed."""
+        """Raise a problem for each session that its neighbour has shut down, because a failure would go undetected."""
         former = self._suspended
         self._suspended = {
-            _subject(machine): f"by {machine.session.neighbour}" for machine in self.machines.values() if machine.suspended
+            _subject(machine): f"shut down by {machine.session.neighbour}"
+            for machine in self.machines.values()
+            if machine.suspended
         }
         return [] if former == self._suspended else [*hold_these(Kind.BFD_SHUT_DOWN, self._suspended)]
 
@@ -162,5 +164,5 @@ def _subject(machine: BfdMachine) -> str:
 
 
 def end_of(session: BfdSession) -> BfdEnd:
-    """Return what makes a session another one when it changes."""
+    """Return the endpoint parameters of a session. If they change, it is a different session."""
     return BfdEnd(session.name, session.neighbour, session.source, session.ttl, session.multihop)

@@ -1,4 +1,4 @@
-"""The state that the parts of a director share, and the limits on how often they repeat a warning."""
+"""The state that the components of the VRRP engine share, and rate limits for their warnings."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ from relevo.node.vrrp.router import Router
 from relevo.node.vrrp.tracker_values import Sources
 
 MAX_WARNED: Final = 4096
-"""Keys of warnings that are remembered; with more there are no new ones, because packets can make keys without end."""
+"""Maximum number of warning keys. Beyond it, new warnings are dropped, because packets can create unlimited keys."""
 
 
 class Situation:
-    """The configuration, the network, the routers, the values of trackers, and what this node has set on interfaces.
+    """The configuration, the network, the routers, the tracker values, and the addresses and links that this node has set.
 
-    ``world`` is the network as it was seen last, with everything that has been ordered since taken for done: the next decision
-    must not wait for the kernel. What the kernel refuses is put right when its answer comes.
+    ``world`` is the last observed network state, with all operations requested since then assumed to have succeeded, because the
+    next decision must not wait for the kernel. If the kernel rejects an operation, the state is corrected when the error arrives.
     """
 
     def __init__(self, world: World, sources: Sources, placed: Iterable[AddressKey]) -> None:
@@ -36,19 +36,19 @@ class Situation:
         self.addresses = Addresses(placed)
         self.links = Links()
         self.faults: tuple[Fault, ...] = ()
-        """Those of the node as a whole, which every router has."""
+        """The node-wide faults, which apply to every router."""
         self.stopping = False
         self.unsettled = False
-        """Whether something has changed that faults, sockets or addresses follow from.
+        """Whether something has changed on which faults, sockets or addresses depend.
 
-        An advert usually changes nothing of that, and a node with a thousand routers hears thousands a second: after those nobody
-        looks at every router.
+        An advert usually changes none of that, and a node with a thousand routers receives thousands per second. This flag avoids
+        re-evaluating every router after each one.
         """
         self._warned: dict[tuple[str, str], str] = {}
-        self._held_until: dict[tuple[Kind, str], float] = {}  # until when a condition need not be said again
+        self._held_until: dict[tuple[Kind, str], float] = {}  # until when a problem need not be raised again
 
     def virtual(self) -> frozenset[str]:
-        """Return every declared virtual address."""
+        """Return every configured VIP."""
         return addresses_of(self.routers.values())
 
     def warn_once(self, key: tuple[str, str], text: str, kind: Mishap) -> list[Effect]:
@@ -59,7 +59,7 @@ class Situation:
         return [Incident(text, kind=kind)]
 
     def hold(self, condition: Hold, now: float) -> list[Effect]:
-        """Return a condition that lasts for a time, unless it has just been said: each of a thousand packets may show it."""
+        """Return a problem with a lifetime, unless it was raised recently: each of a thousand packets may trigger it."""
         assert condition.lasts_s is not None
         key = condition.kind, condition.subject
         if now < self._held_until.get(key, now):
@@ -71,12 +71,12 @@ class Situation:
 
 
 def addresses_of(routers: Iterable[Router]) -> frozenset[str]:
-    """Return the virtual addresses of these routers, with those that adverts do not list."""
+    """Return the VIPs of these routers, including those that adverts do not list."""
     instances = (router.instance for router in routers)
     return frozenset(virtual.address for instance in instances for virtual in (*instance.addresses, *instance.excluded_addresses))
 
 
-# Which addresses on interfaces this node has set, and the operations that are due.
+# Address ownership: the addresses that this node has set on interfaces, and the operations that are due.
 
 
 class Addresses:
@@ -95,13 +95,13 @@ class Addresses:
         self.refused.retry()
 
     def operations(self, world: World, active: list[VrrpInstance], instances: list[VrrpInstance]) -> list[Operation]:
-        """Return the operations that set the addresses of ``active`` instances and remove the other ones of ``instances``.
+        """Return the operations that add the addresses of ``active`` instances and remove those of the other ``instances``.
 
-        Both are compared with the world as it is, and not with what was ordered: another program may have changed it.
+        They are computed from the observed network, not from earlier requests, because another program may have changed it.
         """
         wanted = wanted_addresses(active, world)
         declared = left_over(instances, world)
-        # An address that is wanted and exists already belongs to this node from now on, also after a reload.
+        # A desired address that already exists is owned by this node from now on, also after a reload.
         existing = {observed.set.key for observed in world.addresses}
         self.placed |= {key for key in existing & wanted.keys() if key[:2] in declared} | set_for_owners(instances, world)
         operations = reconcile(wanted, world, self.placed, declared)
@@ -115,7 +115,7 @@ class Addresses:
             self.placed.discard(operation.address.key)
 
     def refuse(self, refusal: OperationFailed, now: float) -> None:
-        """Record that the kernel refused an operation, for a retry."""
+        """Record that the kernel rejected an operation, for a retry."""
         if refusal.adding:
             self.placed.discard(refusal.address.key)
         else:

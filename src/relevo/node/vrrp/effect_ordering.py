@@ -1,9 +1,9 @@
-"""Collects the effects of one step of the director, and sorts them into the order in which they must be executed.
+"""Collects the effects of one step of the VRRP engine, and sorts them into execution order.
 
-The parts of a director add effects in any order; only ``_ORDER`` knows their dependencies. As in RFC 9568 §6.4, the advert comes
+Components add effects in any order; their dependencies are defined only in ``_ORDER``. As in RFC 9568 §6.4, the advert comes
 before the addresses. Log lines and events come last, so that a notify script finds the addresses of the new state.
 
-A change to MASTER is reported only when it has really worked, which takes a round trip to the worker::
+A change to MASTER is reported only after it has succeeded, which takes a round trip to the worker::
 
     SendPacket, AddAddress, Log, Confirm ─▶ the worker executes them
     Confirmed                            ◀─ after it has reported any failures
@@ -43,19 +43,19 @@ Change = InstanceChanged | GroupChanged
 
 _ORDER: Final[tuple[tuple[type[Effect], ...], ...]] = (
     (Announce,),  # for addresses that an earlier step has set
-    (AddLink, RaiseLink),  # adverts leave by these links
+    (AddLink, RaiseLink),  # adverts are sent through these links
     (),  # sockets and packets: every effect that is not listed here
-    # Before its addresses go: the kernel reports that it leaves their multicast groups, from the virtual hardware address, and
-    # switches would send the new master's packets here until its next advert.
+    # Before its addresses are removed: the kernel would send multicast leave reports from the virtual MAC address, and switches
+    # would then forward the new master's packets to this node until the next advert.
     (LowerLink,),
     (TryAddress,),  # a trial must see the addresses before they change
-    (RemoveRoute,),  # before its source address, whose removal would take the route along
+    (RemoveRoute,),  # before its source address, whose removal would also delete the route
     (AddAddress, RemoveAddress),
     (AddRoute,),  # after its source address
     (LocalAddresses,),
     (RemoveLink,),  # after its addresses are gone
     (*get_args(Said), InstanceChanged, InstanceNoticed, InstanceContested, SessionChanged, DirectorChanged),
-    (GroupChanged,),  # pipes and scripts hear of a group after its members, as from keepalived
+    (GroupChanged,),  # FIFOs and scripts are notified of a group after its members, as in keepalived
 )
 _PACKETS: Final = _ORDER.index(())
 _RANKS: Final = {kind: rank for rank, kinds in enumerate(_ORDER) for kind in kinds}
@@ -66,18 +66,18 @@ class EffectBuffer:
 
     def __init__(self) -> None:
         self.confirmed = False
-        """Set by the director when ``Confirmed`` has arrived."""
+        """Set by the engine when ``Confirmed`` has arrived."""
         self._effects: list[Effect] = []
         # Both by the type of the change and the name of the instance or group:
         self._held: dict[tuple[type, str], Change] = {}
         self._reported: dict[tuple[type, str], str] = {}  # the last state reported
 
     def add(self, effects: Iterable[Effect]) -> None:
-        """Add the effects of a part of the director."""
+        """Add the effects of a component."""
         self._effects += effects
 
     def flush(self, is_master: Callable[[Change], bool]) -> list[Effect]:
-        """Remove and return all effects in order. ``is_master`` tells whether a held change to MASTER still stands."""
+        """Remove and return all effects in order. ``is_master`` returns whether a pending change to MASTER is still valid."""
         new_masters = self._release(is_master) if self.confirmed else []
         self.confirmed = False
         added, self._effects = self._effects, []
@@ -105,14 +105,14 @@ class EffectBuffer:
         self._held[key] = change
 
     def _release(self, is_master: Callable[[Change], bool]) -> list[Change]:
-        """Return the held changes whose routers are still master, and drop the others."""
+        """Return the pending changes whose routers are still master, and drop the others."""
         masters = [change for change in self._held.values() if is_master(change)]
         self._reported.update({(type(change), change.name): change.state for change in masters})
         self._held.clear()
         return masters
 
     def _is_new(self, change: Change) -> bool:
-        """Whether a state differs from the last one reported. After a takeover that failed unreported, it may not."""
+        """Whether a state differs from the last reported one. After an unreported, failed takeover it may be the same."""
         key = (type(change), change.name)
         self._held.pop(key, None)
         previous, self._reported[key] = self._reported.get(key), change.state

@@ -1,6 +1,6 @@
-"""Effects of the director. A driver executes them in order.
+"""Effects of the VRRP engine. A driver executes them in order.
 
-Those that say what has happened are the messages by which the other processes hear of it: msgspec encodes them as they are.
+Those that report an event are also the messages that are sent to the other processes: msgspec encodes them directly.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ from relevo.wire.heartbeat import Stance
 class PortSpec(msgspec.Struct, frozen=True):
     """The socket that a router needs: raw on ``link`` (protocol 112), or UDP when ``udp_port`` is not 0.
 
-    With a multicast ``group`` the socket joins it; without, adverts are unicast, with the time to live or hop limit ``ttl``.
-    With ``ah`` it sends and receives whole IP packets with an authentication header (protocol 51). ``sender`` is the link that
-    adverts leave by, if that is another one than they come in by. A ``borrowed`` source is not on this machine.
+    With a multicast ``group`` the socket joins it; otherwise adverts are unicast, with the TTL or hop limit ``ttl``. With ``ah``
+    it sends and receives whole IP packets with an authentication header (protocol 51). ``sender`` is the link on which adverts
+    are sent, if it differs from the receiving one. A ``borrowed`` source address is not on this host.
     """
 
     source: str
@@ -36,7 +36,7 @@ class PortSpec(msgspec.Struct, frozen=True):
 
 
 class OpenPort(msgspec.Struct, frozen=True):
-    """Open the socket of ``router``; the answer is ``PortOpened`` or ``PortFailed``."""
+    """Open the socket of ``router``; the result is ``PortOpened`` or ``PortFailed``."""
 
     router: str
     spec: PortSpec
@@ -49,22 +49,22 @@ class ClosePort(msgspec.Struct, frozen=True):
 
 
 class LimitSenders(msgspec.Struct, frozen=True):
-    """Have the socket of ``router`` receive from ``senders`` and one in so many packets of others; ``None``: from everybody."""
+    """Filter the socket of ``router``: accept ``senders`` and a sample of all other packets. ``None`` removes the filter."""
 
     router: str
     senders: tuple[str, ...] | None
 
 
 class HearClaims(msgspec.Struct, frozen=True):
-    """Report from now on who else announces or uses one of ``addresses``, as ``AddressClaimed``."""
+    """From now on, report each other host that announces or uses one of ``addresses`` as ``AddressClaimed``."""
 
     addresses: frozenset[str]
     borrowed: frozenset[str] = frozenset()
-    """Those that are here and may be a router's own. The kernel keeps its adverts from the usual socket; report them too."""
+    """Local addresses that another router may own. The kernel drops its adverts before the usual socket; report them too."""
 
 
 class SendPacket(msgspec.Struct, frozen=True):
-    """Send an advert on the socket of ``router``; the answer to a failure is ``SendFailed``."""
+    """Send an advert on the socket of ``router``; a failure is reported as ``SendFailed``."""
 
     router: str
     payload: bytes
@@ -72,7 +72,7 @@ class SendPacket(msgspec.Struct, frozen=True):
 
 
 class AddLink(msgspec.Struct, frozen=True):
-    """Make a macvlan or ipvlan on the link with the index ``base``, down."""
+    """Create a macvlan or ipvlan, in the down state, on the link with the index ``base``."""
 
     link: VirtualLink
     base: int
@@ -93,20 +93,20 @@ class LowerLink(msgspec.Struct, frozen=True):
 
 
 class RemoveLink(msgspec.Struct, frozen=True):
-    """Remove a link that this node or its predecessor made."""
+    """Remove a link that this node or its predecessor created."""
 
     name: str
     index: int
 
 
 class AddAddress(msgspec.Struct, frozen=True):
-    """Add an address. IPv6 ones skip duplicate address detection, because the former master had the address until now."""
+    """Add an address. IPv6 skips duplicate address detection, because the previous master had the address until now."""
 
     address: SetAddress
 
 
 class TryAddress(msgspec.Struct, frozen=True):
-    """Add an address and remove it at once, to see whether the kernel takes it; the answer to a failure is that of adding."""
+    """Add an address and remove it immediately, to test whether the kernel accepts it. A failure is reported as for adding."""
 
     address: SetAddress
 
@@ -138,35 +138,35 @@ class Announce(msgspec.Struct, frozen=True):
 
 
 class AskWhoHas(msgspec.Struct, frozen=True):
-    """Ask on ``link`` who else has ``address``, in a way that changes no neighbour's cache; an answer is ``AddressClaimed``."""
+    """Probe for ``address`` on ``link`` without changing any neighbour's cache. A reply is reported as ``AddressClaimed``."""
 
     link: Link
     address: str
     source: str = ""
-    """An IPv4 address of the link's own, if the question is for a host that may be booting (``wire.arp.probe``)."""
+    """One of the link's own IPv4 addresses, if the probed host may be booting (``wire.arp.probe``)."""
 
 
 class ListNeighbours(msgspec.Struct, frozen=True):
-    """Look whom the kernel knows on ``link``; the answer is ``NeighboursListed``."""
+    """Read the kernel's neighbour table for ``link``; the result is ``NeighboursListed``."""
 
     link: Link
     ipv6: bool
 
 
 class SayStances(msgspec.Struct, frozen=True):
-    """Have the beats to the other directors say this from now on."""
+    """Send this instance status in all further heartbeats."""
 
     stances: tuple[Stance, ...]
 
 
 class Fence(msgspec.Struct, frozen=True, tag=True):
-    """Run ``fence_script`` for the director at ``address``; the answer is ``Fenced``."""
+    """Run ``fence_script`` for the peer at ``address``; the result is ``Fenced``."""
 
     address: str
 
 
 class Confirm(msgspec.Struct, frozen=True):
-    """The answer is ``Confirmed``, after those of the effects before."""
+    """A barrier: the driver responds with ``Confirmed`` after the results of all earlier effects."""
 
 
 class InstanceChanged(msgspec.Struct, frozen=True, tag="InstanceChanged"):
@@ -179,7 +179,7 @@ class InstanceChanged(msgspec.Struct, frozen=True, tag="InstanceChanged"):
 
 
 class InstanceNoticed(msgspec.Struct, frozen=True, tag=True):
-    """Something that is no transition; ``what`` is MASTER_RX_LOWER_PRI, MASTER_PRIORITY or BACKUP_PRIORITY."""
+    """An event that is not a state transition; ``what`` is MASTER_RX_LOWER_PRI, MASTER_PRIORITY or BACKUP_PRIORITY."""
 
     name: str
     what: str
@@ -187,14 +187,14 @@ class InstanceNoticed(msgspec.Struct, frozen=True, tag=True):
 
 
 class InstanceContested(msgspec.Struct, frozen=True, tag=True):
-    """Another host takes the addresses of an instance; ``reason`` names it."""
+    """Another host is using the addresses of an instance; ``reason`` identifies it."""
 
     name: str
     reason: str
 
 
 class BfdEnd(msgspec.Struct, frozen=True):
-    """What the packets of a BFD session are sent with. An empty ``source`` leaves that to the route."""
+    """The parameters for sending the packets of a BFD session. With an empty ``source``, the route selects it."""
 
     session: str
     neighbour: str
@@ -204,14 +204,14 @@ class BfdEnd(msgspec.Struct, frozen=True):
 
 
 class ProbePeer(msgspec.Struct, frozen=True):
-    """Have the kernel look whether a peer is still there, if he is on the ``link`` with this index."""
+    """Make the kernel verify that a peer is still reachable, if it is on the ``link`` with this index."""
 
     address: str
     link: int
 
 
 class DirectorChanged(msgspec.Struct, frozen=True, tag="DirectorChanged"):
-    """Another director is missing, or is there (again). ``name`` is empty for one that never said it."""
+    """A peer went down or came up. ``name`` is empty if the peer has never sent it."""
 
     address: str
     name: str
@@ -220,7 +220,7 @@ class DirectorChanged(msgspec.Struct, frozen=True, tag="DirectorChanged"):
 
 
 class UseBfd(msgspec.Struct, frozen=True):
-    """Send and receive the packets of these sessions from now on, and of no others."""
+    """From now on, send and receive the packets of exactly these sessions."""
 
     ends: tuple[BfdEnd, ...]
 
@@ -247,7 +247,7 @@ class GroupChanged(msgspec.Struct, frozen=True, tag="GroupChanged"):
 
 
 class LocalAddresses(msgspec.Struct, frozen=True, tag="LocalAddresses"):
-    """The virtual addresses on this node changed to ``addresses``.
+    """The VIPs on this node changed to ``addresses``.
 
     ``placed`` are the keys (index, address, prefix length) of those that it has set on interfaces.
     """
@@ -292,5 +292,5 @@ Effect = (
 
 
 def state_name(state: State) -> str:
-    """Return the name of a state in scripts and mails."""
+    """Return the name of a state in scripts and emails."""
     return "STOP" if state is State.INIT else state.value

@@ -1,13 +1,13 @@
-"""The VRRP side of a node: every virtual router of a configuration, with its sync groups and addresses.
+"""The VRRP engine: every virtual router of a configuration, with its sync groups and addresses.
 
 ::
 
-    cable out ─▶ NetworkObserved ─▶ interfaces: the link is down
-                                    settling:   a fault of VI_1, which gives up ─▶ priority 0; the address goes ─▶ RemoveAddress
-                                    buffer:     the effects in the order in which the driver must execute them
+    cable unplugged ─▶ NetworkObserved ─▶ interfaces: the link is down
+                                          reconcile:  VI_1 has a fault and steps down ─▶ priority 0, RemoveAddress
+                                          buffer:     the effects in the order in which the driver must execute them
 
-Each concern is a part of its own, with inputs and timers. The director hands out the inputs, and after those that change more
-than one router it settles: it compares what the routers need with what there is.
+Each concern is a separate component with its own inputs and timers. The engine dispatches the inputs. After an input that can
+affect more than one router, it reconciles: it compares what the routers need with the current state.
 """
 
 from __future__ import annotations
@@ -44,16 +44,16 @@ _FREQUENT = (
     observation.PeersMissed,
     observation.StoodStill,
 )
-"""After these inputs the director settles only if a part has set ``situation.unsettled``: they come by the thousand."""
+"""These inputs arrive by the thousand, so the engine reconciles only if a component has set ``situation.unsettled``."""
 
 
 class Director:
-    """All virtual routers. These arguments say what has happened before this director began:
+    """All virtual routers. These arguments describe the state from before this engine started:
 
     resume, placed        the instances that were master, and the addresses that were set
-    handed_over           the instances that ``relevo failover`` has given away: they do not preempt
-    plane_ready, synced   no router preempts before the plane has its services, nor with ``preempt_when_synced`` its connections
-    sources               the values of trackers that are known already
+    handed_over           the instances that ``relevo failover`` has moved to another node: they do not preempt
+    plane_ready, synced   no router preempts until the data plane has its services and (``preempt_when_synced``) connections
+    sources               the tracker values that are already known
 
     No router takes over in the first ``hold_s`` seconds. ``draw`` returns random numbers in [0, 1), ``utc`` Unix seconds.
     """
@@ -73,7 +73,7 @@ class Director:
         draw: Callable[[], float] = lambda: 0.5,
         utc: Callable[[], float] = lambda: 0.0,
     ) -> None:
-        self._first = configuration  # ``start`` applies it as a reload would, to an empty one
+        self._first = configuration  # ``start`` applies it like a reload of an empty configuration
         self._hold_s = hold_s
         self.situation = Situation(world, Sources(sources or {}), placed)
         self._announcements = Announcements(self.situation)
@@ -92,7 +92,7 @@ class Director:
         self.peers = Peers(self.virtual_routers.advertised_to)
         self.hearing = Hearing(self.situation, self.virtual_routers, self.peers)
         self.second_way = SecondWay(self.situation, self.virtual_routers, self._announcements)
-        # Announcements first: those that the others queue below must leave in a later step than the order to set their address.
+        # Announcements first: those that other components queue must be sent in a later step than the one that adds the address.
         self._parts: tuple[Part[Effect], ...] = (
             self._announcements,
             self.virtual_routers,
@@ -109,17 +109,17 @@ class Director:
 
     @property
     def configuration(self) -> Configuration:
-        """The configuration that counts now."""
+        """The active configuration."""
         return self.situation.configuration
 
     @property
     def world(self) -> World:
-        """The network, as it will be when everything is done that was ordered."""
+        """The network state as it will be when all requested operations have completed."""
         return self.situation.world
 
     @property
     def routers(self) -> dict[str, Router]:
-        """The virtual routers by name, in the order of the file."""
+        """The virtual routers by name, in configuration order."""
         return self.situation.routers
 
     @property
@@ -129,7 +129,7 @@ class Director:
 
     @property
     def promoting_links(self) -> frozenset[int]:
-        """The indexes of the links on which the kernel is to promote secondary addresses while this node runs."""
+        """The indexes of the links on which the kernel must promote secondary addresses while this node runs."""
         if self.finished:
             return frozenset()
         names = {instance.interface for instance in self.configuration.vrrp_instances if instance.promote_secondaries}
@@ -137,13 +137,13 @@ class Director:
 
     @property
     def lifetimes(self) -> dict[SetAddress, int]:
-        """The addresses that are to lapse unless they are renewed, with their seconds."""
+        """The addresses that expire unless they are renewed, with their lifetimes in seconds."""
         return lifetimes(self.situation) if self.second_way.proof.yields and not self.finished else {}
 
-    # -- interface of every machine ----------------------------------------------------------------------------
+    # -- state machine interface -------------------------------------------------------------------------------
 
     def start(self, now: float) -> list[Effect]:
-        """Begin with the first configuration."""
+        """Start with the first configuration."""
         self.virtual_routers.hold_until = now + self._hold_s if self._hold_s else 0.0
         self._configure(self._first, now)
         return self._finish(now)
@@ -153,7 +153,7 @@ class Director:
         return self.receive_all((observed,), now)
 
     def receive_all(self, inputs: Iterable[Input], now: float) -> list[Effect]:
-        """Process inputs that came together, and look once at what follows: a thousand sockets open at a start."""
+        """Process inputs that arrived together, and reconcile only once: at startup a thousand sockets may open."""
         self._announcements.begin()
         for observed in inputs:
             match observed:
@@ -182,7 +182,7 @@ class Director:
             self._out.add(part.expire(now))
         return self._finish(now)
 
-    # -- inputs that concern every part ------------------------------------------------------------------------
+    # -- inputs that affect every component --------------------------------------------------------------------
 
     def _hand_out(self, observed: Input, now: float) -> None:
         for part in self._parts:
@@ -190,7 +190,7 @@ class Director:
                 self._out.add(part.receive(observed, now))
 
     def _configure(self, configuration: Configuration, now: float) -> None:
-        """Use a configuration. Trackers and sessions come first: the routers that track them look at their values."""
+        """Apply a configuration. Trackers and BFD sessions come first, because the routers that track them read their values."""
         former, self.situation.configuration = self.situation.configuration, configuration
         self.situation.sources.configure(configuration)
         self._interfaces.link_delays.configure(configuration.link_delays)
@@ -206,16 +206,16 @@ class Director:
         self._out.add(self.virtual_routers.stop(now))
         self.situation.unsettled = True
 
-    # -- settling ----------------------------------------------------------------------------------------------
+    # -- reconciliation ----------------------------------------------------------------------------------------
 
     def _finish(self, now: float) -> list[Effect]:
-        """End a step: settle if something has changed on which masters, sockets or addresses depend; return all effects."""
+        """End a step: reconcile if something has changed on which masters, sockets or addresses depend; return all effects."""
         if self.situation.unsettled:
-            # The order matters: each line reads what those above it have decided.
+            # The order matters: each line depends on the results of those above it.
             self._out.add(self._standings.match_ports())
             self._out.add(self.second_way.proof.match())  # may give all routers a fault
-            self._out.add(self._standings.judge(now))  # decides who is master
-            self._out.add(self.second_way.match(now))  # may have a master give way, and decides whom to ask by ARP
+            self._out.add(self._standings.judge(now))  # decides which routers are master
+            self._out.add(self.second_way.match(now))  # may make a master step down, and selects the hosts to probe by ARP
             self._out.add(self.hearing.match_claims(self.second_way.roll_call.addresses))
             self._out.add(self.hearing.rivals.match_masters())
             self._out.add(self._interfaces.match_links())  # addresses are set on them
@@ -226,34 +226,34 @@ class Director:
 
 
 def assume_success(director: Director, effects: list[Effect], now: float) -> list[Effect]:
-    """Return ``effects`` and all that follow from them if every socket opens and the kernel refuses nothing."""
+    """Return ``effects`` and all that follow from them if every socket opens and the kernel rejects nothing."""
     answers: list[Input] = [observation.PortOpened(effect.router) for effect in effects if isinstance(effect, OpenPort)]
     answers += [observation.Confirmed() for effect in effects if isinstance(effect, Confirm)]
     return effects + assume_success(director, director.receive_all(answers, now), now) if answers else effects
 
 
 def startup_hold_s(configuration: Configuration, uptime_s: float) -> float:
-    """Return the seconds that a starting daemon waits before it takes over; ``uptime_s`` is the machine's age."""
+    """Return the seconds that a starting daemon waits before it takes over; ``uptime_s`` is the host's uptime."""
     settings = configuration.global_defs
     return max(settings.vrrp_startup_delay_s, settings.vrrp_delay_after_boot_s - uptime_s, 0.0)
 
 
-# Which virtual addresses lapse unless the director renews them: how a master yields whose daemon stands still.
+# VIP lifetimes: how a master releases its VIPs when its daemon is stalled.
 #
-# Swapped out or under a debugger it can prove nothing and remove nothing, while its kernel goes on answering for the addresses.
-# So with ``without_proof yield`` they have a lifetime (``valid_lft``, ip-address(8)), and the kernel removes them before a backup
-# takes over. It is not the default: a late director loses its service, and each renewal wakes every program that watches
-# addresses.
+# A daemon that is swapped out or stopped in a debugger can neither check quorum nor remove addresses, while its kernel keeps
+# responding for them. With ``no_quorum_policy yield`` the VIPs therefore have a lifetime (``valid_lft``, ip-address(8)), and the
+# kernel removes them before a backup takes over. This is not the default: a delayed VRRP process loses its VIPs, and each renewal
+# wakes every program that monitors addresses.
 
 
 INTERVALS: Final = 2
-"""Advert intervals of a lifetime. A backup waits for three from the last advert, which may be one before the last renewal."""
+"""Lifetime in advert intervals. A backup waits three from the last advert, which may be one before the last renewal."""
 SHORTEST_S: Final = 2
-"""The kernel counts whole seconds, and looks once a second at most (``check_lifetime`` in net/ipv4/devinet.c)."""
+"""The kernel counts whole seconds, and checks at most once per second (``check_lifetime`` in net/ipv4/devinet.c)."""
 
 
 def lifetimes(situation: Situation) -> dict[SetAddress, int]:
-    """Return the seconds of the virtual addresses that this node has set, but for those that would take others with them."""
+    """Return the lifetimes of the VIPs that this node has set, except those whose expiry would remove other entries."""
     world, seconds = situation.world, {}
     for instance in situation.configuration.vrrp_instances:
         for key in wanted_addresses((instance,), world).keys() & situation.addresses.placed:
@@ -269,6 +269,6 @@ def lifetimes(situation: Situation) -> dict[SetAddress, int]:
 def _lapses_alone(observed: ObservedAddress, lasting: list[ObservedAddress]) -> bool:
     address = observed.set
     if ":" in address.address:
-        # The route of its prefix would get the lifetime too (``modify_prefix_route``), though it is the host's as well.
+        # The prefix route would get the lifetime too (``modify_prefix_route``), although the host also uses it.
         return address.prefix_length == 128 or bool(address.flags & rtnetlink.NO_PREFIX_ROUTE)
     return not removal(observed, lasting).survivors

@@ -1,6 +1,6 @@
 """Schedules gratuitous ARP and unsolicited neighbour advertisements: at takeovers, and when an address or its link changes.
 
-An announcement is never in the same list of effects as the operation that sets its address. It is due at once, and ``expire``
+An announcement is never in the same list of effects as the operation that sets its address. It is due immediately, and ``expire``
 returns it after the driver has executed the operation, so that a router that fails in between announces nothing.
 """
 
@@ -20,7 +20,7 @@ from relevo.node.vrrp.reconcile_addresses import virtual_addresses
 from relevo.node.vrrp.router import Router
 
 MAX_QUEUED: Final = 100_000
-"""Longest queue: a burst of five for each of 20 000 addresses. Further announcements are dropped; the next burst repeats them."""
+"""Maximum queue length: five for each of 20 000 addresses. Further announcements are dropped; the next burst repeats them."""
 
 
 class Queued(msgspec.Struct, frozen=True, order=True):
@@ -59,14 +59,14 @@ class Announcements:
         self._queue(router, [address.address for address in virtual_addresses(router.instance)], count, now)
 
     def elsewhere(self, router: Router, now: float) -> None:
-        """Announce the addresses on interfaces that a router's adverts do not leave by."""
+        """Announce the addresses that are on interfaces other than the one on which the router sends adverts."""
         instance = router.instance
-        advert_link = instance.advert_link or instance.interface  # there the adverts themselves tell the switches
+        advert_link = instance.advert_link or instance.interface  # on this link the adverts themselves update the switches
         apart = (virtual for virtual in virtual_addresses(instance) if (virtual.device or instance.interface) != advert_link)
         self._queue(router, [virtual.address for virtual in apart], 1, now)
 
     def link_changed(self, router: Router, former: World, world: World, now: float) -> None:
-        """Announce the addresses of links that got another hardware address, or their carrier back."""
+        """Announce the addresses of links whose MAC address has changed or whose carrier has returned."""
         if not router.machine.has_addresses:
             return
         for address in virtual_addresses(router.instance):
@@ -74,7 +74,8 @@ class Announcements:
             before, link = former.links.get(name), world.links.get(name)
             if before is None or link is None or not link.up or before == link:
                 continue
-            if before.raised or before.index != link.index:  # else this node has set it up, for a takeover that announces all
+            # Otherwise this node has set it up for a takeover, which announces all.
+            if before.raised or before.index != link.index:
                 self._queue(router, [address.address], router.instance.garp.repeat, now)
 
     def added(self, address: SetAddress, active: Iterable[Router], now: float) -> list[Router]:
@@ -91,7 +92,7 @@ class Announcements:
         return holders
 
     def begin(self) -> None:
-        """Begin a step of the director: one call of ``receive`` or ``expire``."""
+        """Begin a step of the engine: one call of ``receive`` or ``expire``."""
         self._announced.clear()
 
     def settle(self) -> None:
@@ -101,7 +102,7 @@ class Announcements:
         active = {name for name, router in self._situation.routers.items() if router.machine.has_addresses}
         kept = [queued for queued in self._queued if queued.router in active]
         if len(kept) < len(self._queued):
-            heapify(kept)  # a heap without some of its entries is none
+            heapify(kept)  # removing entries breaks the heap invariant
             self._queued = kept
 
     def expire(self, now: float) -> list[Effect]:
@@ -123,5 +124,5 @@ class Announcements:
             listed = [address for address in addresses if (":" in address) is ipv6]
             for turn in range(min(count * len(listed), MAX_QUEUED - len(self._queued))):
                 self._number += 1
-                address = listed[turn % len(listed)]  # every address once, and then all again: each is reached soon
+                address = listed[turn % len(listed)]  # round robin, so that every address is announced early
                 heappush(self._queued, Queued(at + turn * interval_s, self._number, router.instance.name, address))

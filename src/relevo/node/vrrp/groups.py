@@ -1,7 +1,8 @@
-"""The sync groups of a node (``vrrp_sync_group``): which routers belong together, and what a member must know of the others.
+"""The sync groups of a node (``vrrp_sync_group``): their members, and the state that members share.
 
-The members of a group change state together. So a fault of one member is a fault of all, and all wait for a tracker that one of
-them waits for. ``fsm.sync_group`` decides the state of a group, and ``virtual_routers`` passes its orders to the members.
+The members of a group change state together. A fault of one member is therefore a fault of all, and all wait for a tracker that
+one of them waits for. ``fsm.sync_group`` decides the state of a group, and ``virtual_routers`` passes its commands to the
+members.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ class Groups:
         self.of: dict[str, SyncGroupMachine] = {}
 
     def configure(self, declared: tuple[SyncGroup, ...], routers: Collection[str]) -> list[SyncGroupMachine]:
-        """Use the declared groups, with those members that are among ``routers``; return the groups that are removed."""
+        """Apply the configured groups, with those members that are among ``routers``; return the removed groups."""
         former, self.machines, self.of = self.machines, {}, {}
         for group in declared:
             members = tuple(name for name in group.members if name in routers)
@@ -46,13 +47,13 @@ class Groups:
         return group is not None and bool(failed[group.name] - {member})
 
     def is_failing(self, member: str, standings: Mapping[str, Standing]) -> bool:
-        """Whether a tracker with a weight fails in a router or its group: a backup takes all members of a group, or none."""
+        """Whether a weighted tracker fails in a router or its group: a backup takes over all members of a group, or none."""
         return any(standings[name].failing for name in self.together_with(member))
 
     def awaited(self, member: str, trackers: Mapping[str, str]) -> str:
         """Return the tracker that a router or its group waits for, given the ``trackers`` by router; empty if there is none.
 
-        A member that did not wait would make its group master, and lose that with the first fault of another member.
+        A member that did not wait would make its group master, and the group would step down at another member's first fault.
         """
         return next((trackers[name] for name in (member, *self.together_with(member)) if trackers.get(name)), "")
 

@@ -1,4 +1,4 @@
-"""The inputs of a director: everything that it learns about the outside world, as immutable values.
+"""The inputs of the VRRP engine: all external events and state, as immutable values.
 
 The worker process turns each event into one of these values, and executes the effects that come back (``effects.py``)::
 
@@ -43,7 +43,7 @@ class SetAddress(msgspec.Struct, frozen=True):
 
     @property
     def key(self) -> AddressKey:
-        """The fields by which the kernel tells addresses apart."""
+        """The fields by which the kernel distinguishes addresses."""
         return (self.index, self.address, self.prefix_length)
 
 
@@ -56,7 +56,7 @@ class ObservedAddress(msgspec.Struct, frozen=True):
     tentative: bool = False
     """Whether IPv6 duplicate address detection is still running or has failed. Such an address cannot be used."""
     marked: bool = False
-    """Whether the kernel says that a Relevo has set it."""
+    """Whether the kernel has it marked as set by Relevo."""
 
 
 class World(msgspec.Struct, frozen=True):
@@ -100,18 +100,18 @@ def is_local_everywhere(address: str) -> bool:
     return address.startswith("127.") or (":" in address and ip_address(address).is_loopback)
 
 
-# -- orders, and news from the other processes -------------------------------------------------------------------------
+# -- commands, and updates from the other processes --------------------------------------------------------------------
 
 
 class Configure(msgspec.Struct, frozen=True, tag="Configure"):
-    """Use this configuration, at the start or after a reload. ``world`` contains the interfaces that it names."""
+    """Apply this configuration, at startup or after a reload. ``world`` contains the interfaces that it names."""
 
     configuration: Configuration
     world: World
 
 
 class HandOverRequested(msgspec.Struct, frozen=True, tag="HandOverRequested"):
-    """``relevo failover``: hand ``instance`` over to another node; with ``back``, allow preemption by priority again."""
+    """``relevo failover``: move ``instance`` to another node; with ``back``, allow preemption by priority again."""
 
     instance: str
     back: bool = False
@@ -122,7 +122,7 @@ class StopRequested(msgspec.Struct, frozen=True, tag="StopRequested"):
 
 
 class Observation(msgspec.Struct, frozen=True, tag="Observation"):
-    """The present value of a tracker: a script, file, process or the like. Repeating a value has no effect."""
+    """The current value of a tracker, such as a script, file or process. Repeating a value has no effect."""
 
     kind: TrackerKind
     value: int | None
@@ -131,24 +131,24 @@ class Observation(msgspec.Struct, frozen=True, tag="Observation"):
 
 
 class PlaneReady(msgspec.Struct, frozen=True, tag="PlaneReady"):
-    """Whether the data plane has received its first complete table, and so can serve the virtual addresses."""
+    """Whether the data plane has received its first complete table, and so can serve the VIPs."""
 
     ready: bool = True
 
 
 class Synced(msgspec.Struct, frozen=True, tag="Synced"):
-    """Whether this node has every connection of the masters on other directors."""
+    """Whether connection sync has delivered every connection of the masters on other nodes."""
 
     synced: bool
 
 
 class StoodStill(msgspec.Struct, frozen=True, tag="StoodStill"):
-    """The driver woke up much later than it had asked for: it may have missed what came in the last ``seconds``."""
+    """The driver woke up much later than scheduled: it may have missed packets in the last ``seconds``."""
 
     seconds: float
 
 
-# -- events of the network ---------------------------------------------------------------------------------------------
+# -- network events ----------------------------------------------------------------------------------------------------
 
 
 class NetworkObserved(msgspec.Struct, frozen=True, tag="NetworkObserved"):
@@ -176,7 +176,7 @@ class AddressClaimed(msgspec.Struct, frozen=True, tag="AddressClaimed"):
     announced: bool = True
     """Whether the host has announced the address, rather than merely used it."""
     asks: bool = False
-    """Whether it has used it to ask for another one, rather than to answer."""
+    """Whether it was the sender address of a request, rather than of a reply."""
 
 
 class BfdReceived(msgspec.Struct, frozen=True, tag="BfdReceived"):
@@ -188,17 +188,17 @@ class BfdReceived(msgspec.Struct, frozen=True, tag="BfdReceived"):
     multihop: bool = False
 
 
-# -- results of the director's effects ---------------------------------------------------------------------------------
+# -- results of the engine's effects -----------------------------------------------------------------------------------
 
 
 class PortOpened(msgspec.Struct, frozen=True, tag="PortOpened"):
-    """The socket that ``OpenPort`` asked for is open."""
+    """The socket that ``OpenPort`` requested is open."""
 
     router: str
 
 
 class PortFailed(msgspec.Struct, frozen=True, tag="PortFailed"):
-    """The socket that ``OpenPort`` asked for cannot be opened."""
+    """The socket that ``OpenPort`` requested cannot be opened."""
 
     router: str
     reason: str

@@ -1,10 +1,10 @@
-"""Keeps the links, addresses, routes and rules on this host in line with the routers that are master, and with the static ones.
+"""Reconciles this host's links, addresses, routes and rules with the master routers and the static configuration.
 
-``links``, ``addresses`` and ``routes`` each compute their operations. This module returns them as effects, and updates
-``situation.world`` as if each had succeeded, because the next decision cannot wait for the kernel. A refusal undoes the update::
+``links``, ``reconcile_addresses`` and ``routes`` each compute their operations. This module returns them as effects, and updates
+``situation.world`` as if each had succeeded, because the next decision cannot wait for the kernel. A failure reverts the update::
 
-    AddAddress      ─▶ kernel    ``situation.world`` has the address from now on
-    OperationFailed ◀─           it has the address no more; the operation is retried after a pause, or when the network changes
+    AddAddress      ─▶ kernel    the address is added to ``situation.world``
+    OperationFailed ◀─           it is removed again; the operation is retried after a pause, or when the network changes
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from relevo.node.vrrp.virtual_routers import VirtualRouters
 
 
 class Interfaces:
-    """The part of the director that changes the network. The director calls ``match_links``, then ``match_network``."""
+    """The component that changes the network. The engine calls ``match_links``, then ``match_network``."""
 
     INPUTS: ClassVar[tuple[type, ...]] = (
         inputs.NetworkObserved,
@@ -54,7 +54,7 @@ class Interfaces:
     # -- inputs ------------------------------------------------------------------------------------------------
 
     def receive(self, observed: inputs.Input, now: float) -> list[Effect]:
-        """Process a new state of the network, or the kernel's refusal to change it."""
+        """Process a new network state, or a failure to change it."""
         match observed:
             case inputs.NetworkObserved(world=world):
                 self._use_world(self.link_delays.seen(self._situation.world, world, now), now)
@@ -68,14 +68,14 @@ class Interfaces:
         raise AssertionError(observed)
 
     def _use_world(self, world: World, now: float) -> None:
-        """Use a new state of the network, and retry what has failed: it may work now."""
+        """Apply a new network state, and retry the failed operations, which may succeed now."""
         situation = self._situation
         former, situation.world = situation.world, world
         situation.addresses.observe(world)
         situation.links.observe()
         self._routes.refused.retry()
         virtual = situation.virtual()
-        # Our own addresses change with each takeover, and say nothing about a socket that could not be opened.
+        # VIPs change with each takeover, and are irrelevant to a socket that could not be opened.
         if former.links != world.links or own_addresses(former, virtual) != own_addresses(world, virtual):
             for router in situation.routers.values():
                 router.retry_at_once(now)
@@ -112,7 +112,7 @@ class Interfaces:
         return self._situation.hold(Hold(Kind.KERNEL_REFUSES, subject, reason, lasts_s=REFUSED_S), now)
 
     def _tell_routers(self, refused: SetAddress, reason: str, now: float) -> None:
-        """Tell the routers that have asked for an address that they cannot have it."""
+        """Pass the failure to the routers that requested the address."""
         for router in self._situation.routers.values():
             tracked = [address for address in virtual_addresses(router.instance) if address.tracked]
             resolved = (resolve(address, router.instance, self._situation.world) for address in tracked)
@@ -140,12 +140,12 @@ class Interfaces:
     # -- reconciliation ----------------------------------------------------------------------------------------
 
     def match_links(self) -> list[Effect]:
-        """Make and remove the links of instances, and set them up and down: up before an advert, down after the last one."""
+        """Create and remove the links of instances, and set them up before the first advert and down after the last one."""
         situation = self._situation
         routers = list(situation.routers.values())
         if situation.stopping:
             routers = [router for router in routers if router.machine.state is not State.INIT]
-        # A link is also up while its router ``probes``: the trial advert leaves by that link.
+        # A link is also up while its router ``probes``: the trial advert is sent through that link.
         wanted = wanted_links((router.instance, router.probes or self._routers.has_addresses(router)) for router in routers)
         effects: list[Effect] = []
         for operation in situation.links.operations(situation.world, wanted):
@@ -158,10 +158,10 @@ class Interfaces:
         situation = self._situation
         active = [router for router in situation.routers.values() if self._routers.has_addresses(router)]
         static = static_network(situation.configuration)
-        # The addresses of ``holders`` must be here now. Those of the other ``instances`` must not.
+        # The addresses of ``holders`` must be present now. Those of the other ``instances`` must be absent.
         instances = [static, *(router.instance for router in situation.routers.values())]
         holders = [router.instance for router in active]
-        if not finished:  # static addresses and routes go last, when every router has stopped
+        if not finished:  # static addresses and routes are removed last, when every router has stopped
             holders.insert(0, static)
         effects: list[Effect] = []
         for operation in situation.addresses.operations(situation.world, holders, instances):
@@ -170,7 +170,7 @@ class Interfaces:
             if isinstance(operation, AddAddress):
                 effects += self._announce_added(operation.address, active, now)
             elif operation.address.key not in situation.addresses.placed:
-                text = f"removing address {operation.address.address}, which this node has not set: it belongs to the master"
+                text = f"Removing address {operation.address.address}: this node did not add it, and it belongs to the master"
                 effects.append(Incident(text, kind=Mishap.SET_RIGHT))
             situation.addresses.done(operation)
         for change in self._routes.operations(situation.world, holders, instances):
@@ -185,12 +185,12 @@ class Interfaces:
         if address.key not in self._situation.addresses.lost:
             return []
         may_lapse = self._situation.configuration.directors.yields_without_proof
-        cause = "has lapsed, or was removed by another program" if may_lapse else "was removed by another program"
-        text = f"address {address.address} {cause}: putting it back"
+        cause = "expired or was removed by another program" if may_lapse else "was removed by another program"
+        text = f"Address {address.address} {cause}; adding it again"
         return [Incident(f"({router.instance.name}) {text}", kind=Mishap.SET_RIGHT) for router in routers]
 
     def _local_addresses(self, active: list[Router]) -> list[Effect]:
-        """Report the virtual addresses on this node if they have changed: the checks and the plane follow them."""
+        """Report the VIPs on this node if they have changed: the checks and the data plane depend on them."""
         local = LocalAddresses(addresses_of(active), frozenset(self._situation.addresses.placed))
         if local == self._local:
             return []
@@ -198,36 +198,34 @@ class Interfaces:
         return [local]
 
 
-# Delays before a change of a link counts (keepalived.conf(5), "interface_up_down_delays").
-#
-# ::
+# Link debouncing (keepalived.conf(5), "interface_up_down_delays").
 #
 #     eth0 2         the cable        in   out  in   out ·············
 #                    seconds          0    10   11   20   22
 #                    seen as          up   up   up   up   down
 #
-# A link that bounces back within its delay was never away: no instance has entered FAULT by it. That holds for a lost carrier; an
-# interface that is set down also loses its IPv6 addresses, which counts at once.
+# A link that recovers within its delay is treated as never having been down, so no instance enters FAULT. This applies to a lost
+# carrier. An interface that is set down also loses its IPv6 addresses, which takes effect immediately.
 
 
 class LinkDelays:
-    """The links whose last change does not count yet: ``deadline`` is when the next one does."""
+    """The links whose last change has not taken effect yet. ``deadline`` is when the next one does."""
 
     def __init__(self) -> None:
         self._delays: dict[str, LinkDelay] = {}
-        self._pending: dict[str, tuple[float, Link]] = {}  # when the change counts, and what the link is then
+        self._pending: dict[str, tuple[float, Link]] = {}  # when the change takes effect, and the link's new state
 
     def configure(self, delays: Iterable[LinkDelay]) -> None:
-        """Use these delays for the changes that come."""
+        """Use these delays for future changes."""
         self._delays = {delay.interface: delay for delay in delays}
 
     @property
     def deadline(self) -> float | None:
-        """Return when the next change counts."""
+        """Return when the next change takes effect."""
         return min((at for at, _ in self._pending.values()), default=None)
 
     def seen(self, former: World, world: World, now: float) -> World:
-        """Return an observation with links as they were in ``former`` as long as their change does not count."""
+        """Return the observed network state, with links as they were in ``former`` while their change is delayed."""
         if not self._delays:
             self._pending.clear()
             return world
@@ -241,18 +239,18 @@ class LinkDelays:
             if delay is None or before is None or before.up is link.up:
                 continue
             if before.index != link.index:
-                continue  # it was made anew: whatever was on the former one is gone
+                continue  # it was recreated: everything on the previous interface is gone
             if link.kind and before.raised is not link.raised:
                 continue  # this node has set it up or down
             delay_s = delay.up_s if link.up else delay.down_s
-            at = pending[name][0] if name in pending else now + delay_s  # a second look does not begin the delay anew
+            at = pending[name][0] if name in pending else now + delay_s  # a repeated observation does not restart the delay
             if at > now:
                 self._pending[name] = (at, link)
                 links[name] = before
         return replace(world, links=links)
 
     def expire(self, world: World, now: float) -> World:
-        """Return the world with the changes that count since now."""
+        """Return the network state with the changes that are now due."""
         due = {name: link for name, (at, link) in self._pending.items() if at <= now}
         for name in due:
             del self._pending[name]

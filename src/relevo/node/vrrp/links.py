@@ -1,4 +1,4 @@
-"""Creates, raises, lowers and removes the macvlans and ipvlans of VRRP instances (``use_vmac``, ``use_ipvlan``).
+"""Creates, sets up or down, and removes the macvlans and ipvlans of VRRP instances (``use_vmac``, ``use_ipvlan``).
 
 A link exists as long as its instance does, but is up only while the instance holds its addresses. So a backup never sends a frame
 with the virtual MAC address, which would make switches send it the master's packets. That includes the kernel's own multicast
@@ -39,12 +39,12 @@ class Links:
         self._pending: set[str] = set()  # the links with an operation whose result has not been observed yet
 
     def observe(self) -> None:
-        """The network has been read again: pending operations have their results, and refused ones may be retried."""
+        """Process a new network state: pending operations have completed, and failed ones may be retried."""
         self._pending.clear()
         self.refused.retry()
 
     def refuse(self, refusal: LinkFailed, now: float) -> None:
-        """Record that the kernel refused an operation, for a retry."""
+        """Record that the kernel rejected an operation, for a retry."""
         self._pending.discard(refusal.name)
         if refusal.raising:
             self._not_raised.add(refusal.name)
@@ -59,14 +59,14 @@ class Links:
                 self.made.add(name)
         for name in sorted(self.made - wanted.keys()):
             present = world.links.get(name)
-            if present is not None and present.kind in _KINDS:  # otherwise a foreign interface has taken its name
+            if present is not None and present.kind in _KINDS:  # otherwise an unrelated interface has taken its name
                 operations.append(RemoveLink(name, present.index))
             self.made.discard(name)
             self._forget(name)
         return operations
 
     def _forget(self, name: str) -> None:
-        """Forget what the kernel has refused for a link."""
+        """Forget the failed operations of a link."""
         self.refused.reasons.pop(name, None)
         self._not_raised.discard(name)
 
@@ -79,7 +79,7 @@ class Links:
                 return []
             operation = AddLink(link, base.index)
         elif present.kind not in _KINDS:
-            return []  # a foreign interface has this name: ``faults`` reports it
+            return []  # an unrelated interface has this name: ``faults`` reports it
         elif base is None or not is_same(link, present, base):  # its base has another name, or it is not as configured
             operation = RemoveLink(name, present.index)
         elif not present.raised and name in self._not_raised:
@@ -93,7 +93,7 @@ class Links:
         return [operation]
 
     def faults(self, instance: VrrpInstance, world: World) -> list[Fault]:
-        """Return the faults of an instance's links. A link that is still being created is no fault."""
+        """Return the faults of an instance's links. A link that is still being created is not a fault."""
         faults = []
         for link in instance.virtual_links:
             present, base = world.links.get(link.name), world.links.get(link.base)
@@ -102,7 +102,7 @@ class Links:
             if link.name in self.refused.reasons:
                 faults.append(Fault(FaultKind.LINK, self.refused.reasons[link.name]))
             elif present is not None and not is_same(link, present, base) and present.kind not in _KINDS:
-                text = f"interface {link.name} is there already, and is no {link.kind} of ours"
+                text = f"interface {link.name} already exists and is not a {link.kind} created by Relevo"
                 faults.append(Fault(FaultKind.LINK, text))
         return faults
 
@@ -124,7 +124,7 @@ def wanted_links(instances: Iterable[tuple[VrrpInstance, bool]]) -> dict[str, tu
 def links_to_observe(configuration: Configuration, world: World) -> dict[str, bool]:
     """Return the interfaces that the worker must observe, each with whether it is one of our macvlans or ipvlans.
 
-    Those that ``world`` has stay in the result, so that a reload can remove the ones that the configuration no longer has.
+    Virtual links in ``world`` stay in the result, so that a reload can remove those that are no longer configured.
     """
     ours = {name for name, link in world.links.items() if link.kind}
     used: set[str] = set()
@@ -139,7 +139,7 @@ def links_to_observe(configuration: Configuration, world: World) -> dict[str, bo
 
 
 def expected_after(world: World, operation: Operation) -> World:
-    """Return the network as it will be if the operation succeeds. A new link is left out: its index is not known yet."""
+    """Return the network as it will be if the operation succeeds. A new link is omitted: its index is not known yet."""
     match operation:
         case RaiseLink(name=name) | LowerLink(name=name):
             raised, present = isinstance(operation, RaiseLink), world.links[name]

@@ -1,4 +1,4 @@
-"""Operations that the kernel refused: when they are tried again, and why they were refused."""
+"""Tracks the operations that the kernel rejected: their errors, and when they are retried."""
 
 from __future__ import annotations
 
@@ -7,36 +7,36 @@ from typing import Final, Generic, TypeVar
 Key = TypeVar("Key")
 
 RETRY_S: Final = 5.0
-"""Seconds before refused operations are tried again, unless the network changes before."""
+"""Seconds before failed operations are retried, unless the network changes earlier."""
 REFUSED_S: Final = 2.5 * RETRY_S
-"""Seconds for which a refusal is a condition: by then it has worked, or is not wanted any more, unless it was refused again."""
+"""Lifetime of the problem for a failure: by then the operation has succeeded, is obsolete, or has failed again."""
 
 
 class Refusals(Generic[Key]):
-    """What was refused, by the address, route, link or socket that it was for; ``reasons`` are the last ones."""
+    """The failed operations, by address, route, link or socket. ``reasons`` has the last error of each."""
 
     def __init__(self) -> None:
-        self.reasons: dict[Key, str] = {}  # they stay when the operation is tried again
+        self.reasons: dict[Key, str] = {}  # kept when the operation is retried
         self.retry_at: float | None = None
         self._waiting: set[Key] = set()
 
     def __contains__(self, key: Key) -> bool:
-        """Whether an operation waits for its next try."""
+        """Whether an operation is waiting for its retry."""
         return key in self._waiting
 
     def add(self, key: Key, reason: str, now: float) -> None:
-        """Note a refusal."""
+        """Record a failure."""
         self._waiting.add(key)
         self.retry_at = now + RETRY_S
         self.reasons[key] = reason
 
     def retry(self) -> None:
-        """Let everything be tried again."""
+        """Allow all operations to be retried."""
         self._waiting.clear()
         self.retry_at = None
 
     def expire(self, now: float) -> bool:
-        """Do so if it is time; return whether it was."""
+        """Call ``retry`` if it is due; return whether it was."""
         due = self.retry_at is not None and self.retry_at <= now
         if due:
             self.retry()

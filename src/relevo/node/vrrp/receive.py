@@ -1,11 +1,11 @@
-"""Passes what arrives from the LAN to the virtual routers: VRRP adverts, and *claims*, the ARP and NDP packets of other hosts.
+"""Passes packets from the LAN to the virtual routers: VRRP adverts, and *claims* (ARP and NDP packets of other hosts).
 
-    advert ─▶ the routers with its virtual router id ─┬─ refused  ─▶ counted, and logged once for each reason
+    advert ─▶ the routers with its virtual router ID ─┬─ rejected ─▶ counted, and logged once for each reason
                                                       └─ accepted ─▶ the router's state machine
     claim  ─▶ the routers that have its address       ─────────────▶ the router's state machine
 
-Two objects watch this traffic. ``floods`` counts the adverts that are of no use, and filters a socket that gets too many.
-``rivals`` is told of every advert or claim after which a router is still master: two hosts may then have the same address.
+Two objects monitor this traffic. ``floods`` counts useless adverts, and filters a socket that receives too many. ``rivals`` gets
+every advert or claim after which a router is still master, because two hosts may then have the same address.
 """
 
 from __future__ import annotations
@@ -34,11 +34,11 @@ from relevo.wire import vrrp as wire
 from relevo.wire.vrrp import AdvertRefusal
 
 OTHER_CLUSTER_S: Final = 30.0
-"""Another cluster counts as gone so long after its last advert: its interval may be longer than ours."""
+"""Seconds after its last advert until another cluster is considered gone: its interval may be longer than this one's."""
 
 
 class Hearing:
-    """The part of the director that receives. ``unknown`` counts the adverts that are for no router here, by reason."""
+    """The component that receives packets. ``unknown`` counts the adverts that match no local router, by reason."""
 
     INPUTS: ClassVar[tuple[type, ...]] = (inputs.PacketReceived, inputs.AddressClaimed, inputs.PortOpened)
 
@@ -49,10 +49,10 @@ class Hearing:
         self._situation = situation
         self._routers = virtual_routers
         self._peers = peers
-        self._heard = HearClaims(frozenset())  # what the driver was last asked for
+        self._heard = HearClaims(frozenset())  # as last requested from the driver
 
     def receive(self, heard: inputs.Input, now: float) -> list[Effect]:
-        """Process an advert, or the claim of another host to an address. A new socket has had no flood yet."""
+        """Process an advert, or another host's claim to an address. A newly opened socket resets the flood state."""
         match heard:
             case inputs.PacketReceived():
                 return self._take_packet(heard, now)
@@ -70,7 +70,7 @@ class Hearing:
         if router_id is not None and router_id not in self._routers.by_number:
             self.unknown[AdvertRefusal.UNKNOWN_ROUTER] += 1
             return [*self._report_unknown(router_id, packet), *self.floods.take(packet, routers, now, useful=False)]
-        # A packet that is too short to have an id is refused by all routers of its socket.
+        # A packet that is too short to have an id is rejected by all routers of its socket.
         names = packet.routers if router_id is None else self._routers.by_number[router_id]
         # One id may be in use on several interfaces: only the routers whose socket has received the packet get it.
         receivers = [routers[name] for name in names if name in packet.routers and name in routers and not routers[name].is_deaf]
@@ -86,12 +86,12 @@ class Hearing:
                 effects += self._refuse(router, advert, source, now)
                 continue
             effects += self._accept(router, advert, source, now)
-            # An advert of a lower priority than ours is of use only from the master that a backup follows.
+            # An advert with a lower priority than this router's is useful only if it comes from the master that a backup follows.
             useful |= advert.priority >= router.machine.priority or source == router.machine.master_address
         return [*effects, *self.floods.take(packet, routers, now, useful=useful)]
 
     def _accept(self, router: Router, advert: wire.Advert, source: str, now: float) -> list[Effect]:
-        """Give a valid advert to a router."""
+        """Pass a valid advert to a router."""
         sender_is_master = advert.priority != wire.PRIORITY_STOP
         router.highest_heard = max(router.highest_heard, advert.priority)
         if sender_is_master:
@@ -100,32 +100,36 @@ class Hearing:
         effects += self._peers.hear(source)
         if router.instance.unicast_peers and source not in router.instance.unicast_peers and not router.had_stranger:
             router.had_stranger = True
-            text = f"adverts of {source} count, though it is no unicast_peer: check_unicast_src would drop them"
+            text = f"Accepting adverts from {source}, which is not a unicast_peer; set check_unicast_src to drop them"
             effects.append(Incident(f"({router.instance.name}) {text}", kind=Mishap.ADVICE))
-        if sender_is_master and router.machine.state is State.MASTER:  # the machine has had the advert, and has not given way
+        # The state machine has processed the advert and has not stepped down.
+        if sender_is_master and router.machine.state is State.MASTER:
             effects += self.rivals.hear_advert(router, source, advert.interval_s, now)
         elif sender_is_master:
             router.placing.heard(router.instance, now)
         return effects + self._check_clock(router, source, now)
 
     def _refuse(self, router: Router, refusal: AdvertRefusal, source: str, now: float) -> list[Effect]:
-        """Count a refused advert, and log only the first: anybody on the LAN could fill the log with them."""
+        """Count a rejected advert, and log only the first: any host on the LAN could fill the log with them."""
         name, is_news = router.instance.name, router.refuse(refusal, source, now)
-        if refusal is AdvertRefusal.OTHER_CLUSTER:  # a condition: it lasts until somebody changes a number
-            why = f"{source} advertises other addresses with it, and is ignored"
+        if refusal is AdvertRefusal.OTHER_CLUSTER:  # a problem: it lasts until an operator changes a virtual router ID
+            why = f"{source} advertises different addresses with this ID, and its adverts are ignored"
             return self._situation.hold(Hold(Kind.ROUTER_ID_SHARED, name, why, lasts_s=OTHER_CLUSTER_S), now)
         if not is_news or refusal is AdvertRefusal.OWN:
             return []
-        text = f"({name}) advert from {source} dropped: {refusal.value.replace('_', ' ')}; further ones are only counted"
+        text = (
+            f"({name}) Dropped an advert from {source}: {refusal.value.replace('_', ' ')}; further ones are counted but not "
+            "logged"
+        )
         return [Incident(text, kind=Mishap.LEFT_OUT)]
 
     def _check_clock(self, router: Router, source: str, now: float) -> list[Effect]:
-        """Warn before a clock differs by so much that signed adverts are dropped: each node would then be master."""
+        """Warn before the clock skew is so large that signed adverts are dropped, which would cause split brain."""
         signing, name = router.instance.auth_hmac, router.instance.name
         if signing is None or abs(router.adverts.signatures.skew_s) <= signing.time_window_s / 2:
             return []
         window_s = signing.time_window_s
-        text = f"the clock of {source} differs by more than {window_s / 2:g} s; from {window_s} s on its adverts are dropped"
+        text = f"the clock of {source} differs by more than {window_s / 2:g} s; its adverts are dropped at {window_s} s"
         lasts_s = 3 + 3 * router.machine.master_interval_s  # adverts renew it, and a few may be lost
         return self._situation.hold(Hold(Kind.CLOCKS_DIFFER, name, text, lasts_s=lasts_s), now)
 
@@ -133,18 +137,18 @@ class Hearing:
         if not self._situation.configuration.global_defs.log_unknown_vrids or packet.envelope is None:
             return []
         source = packet.envelope.source
-        text = f"advert of unknown virtual router {router_id} from {source}"
+        text = f"Received an advert for unknown virtual router ID {router_id} from {source}"
         return self._situation.warn_once((source, str(router_id)), text, Mishap.LEFT_OUT)
 
     # -- claims ------------------------------------------------------------------------------------------------
 
     def _take_claim(self, claim: inputs.AddressClaimed, now: float) -> list[Effect]:
-        """Tell the routers of an address that another host uses it."""
+        """Notify the routers that have an address that another host is using it."""
         situation = self._situation
         if any(link.hardware_address == claim.hardware_address for link in situation.world.links.values()):
-            return []  # a loop of the network brings back what this node sends
+            return []  # a network loop has returned this node's own packet
         effects: list[Effect] = []
-        # Without virtual addresses: an address owner sends from one, and a router that stands in for the owner is no clone.
+        # Exclude VIPs: an address owner sends from one, and an interim master for the owner is not a clone.
         own_addresses = {router.local_source for router in situation.routers.values()} - situation.virtual()
         if claim.address in own_addresses:
             effects += self.rivals.hear_claim(Kind.ADDRESS_TAKEN, claim.address, claim, now)
@@ -158,7 +162,7 @@ class Hearing:
         return effects
 
     def match_claims(self, asked: frozenset[str]) -> list[Effect]:
-        """Have the driver report claims to the virtual addresses, to the sources of adverts, and to the ``asked`` addresses."""
+        """Make the driver report claims to the VIPs, to the source addresses of adverts, and to the ``asked`` addresses."""
         routers = self._situation.routers.values()
         on_lan = [router.instance for router in routers if not router.instance.transport.udp_port]
         addresses = frozenset(virtual.address for instance in on_lan for virtual in virtual_addresses(instance))
@@ -176,13 +180,13 @@ class Hearing:
         return earliest((self.floods.deadline(), self.rivals.deadline()))
 
     def expire(self, now: float) -> list[Effect]:
-        """Listen to everybody again where a flood has ended, and probe for rivals."""
+        """Remove the filter of each socket whose flood has ended, and probe for address conflicts."""
         return [*self.floods.expire(self._situation.routers, now), *self.rivals.expire(now)]
 
 
-# Gives each socket of adverts a ``FloodGuard``, and turns its findings into a socket filter and a condition.
+# Advert floods. Each advert socket has a ``FloodGuard``, whose state is turned into a socket filter and a problem.
 #
-# Routers may share a socket, so a socket is known by the set of their names. Effects need a single name, and use the first::
+# Routers may share a socket, so a socket is identified by the set of their names. Effects need one name, and use the first::
 #
 #     a flood begins          LimitSenders("VI_1", the senders that are still read), Hold(ADVERTS_FLOOD, "VI_1")
 #     the senders change      LimitSenders("VI_1", …)
@@ -194,13 +198,13 @@ Socket = frozenset[str]
 
 
 class Floods:
-    """The guards of a director's sockets."""
+    """The flood guards of all advert sockets."""
 
     def __init__(self) -> None:
         self.guards: dict[Socket, FloodGuard] = {}
 
     def take(self, packet: PacketReceived, routers: Mapping[str, Router], now: float, *, useful: bool) -> list[Effect]:
-        """Count a packet, and limit the senders of its socket if it is one too many."""
+        """Count a packet, and filter the senders of its socket if a threshold is exceeded."""
         if packet.envelope is None or not packet.routers:
             return []
         socket, source = packet.routers, packet.envelope.source
@@ -215,8 +219,8 @@ class Floods:
         assert guard.limited_to is not None
         effects: list[Effect] = [LimitSenders(min(socket), guard.limited_to)]
         if not was_flooded:
-            senders = ", ".join(guard.limited_to) or "nobody"
-            why = f"the last from {source}: listening to {senders} and one in {SAMPLE} packets of others"
+            senders = ", ".join(guard.limited_to) or "none"
+            why = f"last sender {source}; reading only known senders ({senders}) and 1 in {SAMPLE} other packets"
             effects.append(Hold(Kind.ADVERTS_FLOOD, min(socket), why))
         return effects
 
@@ -225,7 +229,7 @@ class Floods:
         return earliest(guard.deadline for guard in self.guards.values())
 
     def expire(self, routers: Mapping[str, Router], now: float) -> list[Effect]:
-        """Listen to everybody again where a flood has ended, and drop the guards of sockets whose routers are all gone."""
+        """Remove the filter where a flood has ended, and drop the guards of sockets whose routers have all been removed."""
         effects: list[Effect] = []
         for socket, guard in list(self.guards.items()):
             remaining = [name for name in socket if name in routers]
@@ -236,7 +240,7 @@ class Floods:
         return effects
 
     def forget(self, router: str) -> list[Effect]:
-        """Count anew when a router has opened its socket. A shared socket may still have a filter, which is removed."""
+        """Reset the counters when a router has opened its socket. A shared socket may still have a filter, which is removed."""
         releases: list[Effect] = []
         for socket in list(self.guards):
             if router in socket:
@@ -244,7 +248,7 @@ class Floods:
         return [LimitSenders(router, None), *releases] if releases else []
 
     def _drop(self, socket: Socket) -> list[Effect]:
-        """Drop the guard of a socket, and end its condition if it was in a flood."""
+        """Drop the guard of a socket, and clear its problem if it was flooded."""
         guard = self.guards.pop(socket)
         return [] if guard.limited_to is None else [Release(Kind.ADVERTS_FLOOD, min(socket))]
 

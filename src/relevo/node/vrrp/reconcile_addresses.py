@@ -1,4 +1,4 @@
-"""Reconciles the IP addresses on the interfaces with the virtual addresses that this node must have.
+"""Reconciles the IP addresses on the interfaces with the VIPs that this node must have.
 
     desired = wanted_addresses(masters, world)
     for operation in reconcile(desired, world, ours, left_over(instances, world)):  # AddAddress, RemoveAddress
@@ -49,7 +49,7 @@ def wanted_addresses(instances: Iterable[VrrpInstance], world: World) -> dict[Ad
 
 
 def left_over(instances: Iterable[VrrpInstance], world: World) -> frozenset[tuple[int, str]]:
-    """Return (interface index, address) of every configured virtual address: a previous run may have left it there.
+    """Return (interface index, address) of every configured VIP: a previous run may have left it there.
 
     An address owner (priority 255) is skipped, because its addresses may be the interface's own.
     """
@@ -65,7 +65,7 @@ def left_over(instances: Iterable[VrrpInstance], world: World) -> frozenset[tupl
 
 
 def set_for_owners(instances: Iterable[VrrpInstance], world: World) -> set[AddressKey]:
-    """Return the keys of those addresses of owners that are not the interface's own: this run or a previous one has set them."""
+    """Return the keys of the address owners' VIPs that Relevo has set, in this run or a previous one."""
     owned = wanted_addresses((instance for instance in instances if instance.priority == PRIORITY_OWNER), world)
     return {observed.set.key for observed in world.addresses if observed.marked and observed.set.key in owned} if owned else set()
 
@@ -127,7 +127,7 @@ def expected_after(world: World, operation: Operation) -> World:
 
 
 def virtual_addresses(instance: VrrpInstance) -> tuple[VirtualAddress, ...]:
-    """Return all virtual addresses of an instance, without loopback ones."""
+    """Return all VIPs of an instance, except loopback addresses."""
     addresses = (*instance.addresses, *instance.excluded_addresses)
     return tuple(address for address in addresses if not is_local_everywhere(address.address))
 

@@ -1,7 +1,7 @@
 """Re-evaluates every virtual router after a change: the socket that it needs, its faults and priority, and whether it may start.
 
-No dependencies are tracked. After any change everything is computed again from the present situation, and a machine gets an input
-only if its result differs. Sync groups are judged before their members, because a fault of one member is a fault of all.
+No dependencies are tracked. After any change everything is recomputed from the current context, and a state machine gets an input
+only if its result differs. Sync groups are evaluated before their members, because a fault of one member is a fault of all.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from relevo.node.vrrp.virtual_routers import VirtualRouters
 
 
 class Standings:
-    """Brings each router's machine in line with its present ``Standing``."""
+    """Updates each router's state machine with its current ``Standing``."""
 
     def __init__(self, situation: Situation, virtual_routers: VirtualRouters) -> None:
         self._situation = situation
@@ -39,7 +39,8 @@ class Standings:
         world, virtual = with_static_last(situation.world, situation.configuration.static), situation.virtual()
         effects: list[Effect] = []
         for router in situation.routers.values():
-            backing_off = router.port.fault is not None and router.port.retry_at is not None  # it has failed: not again at once
+            # It has failed: do not retry immediately.
+            backing_off = router.port.fault is not None and router.port.retry_at is not None
             too_late = situation.stopping and router.spec is None  # a stopping node opens no new socket
             effects += router.match_port(None if backing_off or too_late else router.wanted_spec(world, virtual))
         return effects
@@ -61,7 +62,7 @@ class Standings:
             if self._routers.groups.others_failed(name, failed):
                 faults += (GROUP_FAULT,)
             effects += self._match_machine(router, faults, self._priority(router.instance, standings), now)
-        # Last: a machine must have its faults before it starts, or it would be BACKUP for a moment.
+        # Last: a state machine must have its faults before it starts, or it would be BACKUP for a moment.
         effects += self._stop_groups(now) if situation.stopping else self._start(now)
         return effects
 
@@ -84,25 +85,25 @@ class Standings:
         return starting and any(self._situation.sources.awaited(router.instance) for router in routers)
 
     def _priority(self, instance: VrrpInstance, standings: Mapping[str, Standing]) -> int:
-        """Return the priority to advertise. An advert has no other place to say that its sender fails."""
+        """Return the priority to advertise. The priority is the only field in which an advert can signal a failure."""
         may_yield = instance.preempt_failing_master and instance.priority != PRIORITY_OWNER
         if may_yield and self._routers.groups.is_failing(instance.name, standings):
             return PRIORITY_LAST_RESORT
         return standings[instance.name].priority
 
     def _match_machine(self, router: Router, faults: tuple[Fault, ...], priority: int, now: float) -> list[Effect]:
-        """Give a machine its priority and faults if they have changed, and log the change."""
+        """Pass the priority and faults to a state machine if they have changed, and log the change."""
         machine, name = router.machine, router.instance.name
         effects: list[Effect] = []
         if machine.priority != priority:
-            if machine.state is not State.INIT:  # the priority that it starts with is no change
+            if machine.state is not State.INIT:  # the initial priority is not a change
                 if router.instance.notify_priority_changes and machine.state in (State.MASTER, State.BACKUP):
                     effects.append(InstanceNoticed(name, f"{machine.state}_PRIORITY", priority))
                 effects.append(Log(f"({name}) Changing effective priority from {machine.priority} to {priority}"))
             effects += self._routers.feed(router, vrrp.SetPriority(priority), now)
         if machine.faults != faults:
             effects += (Symptom(f"({name}) {fault}", kind=Kind.INSTANCE_FAULT) for fault in faults if fault not in machine.faults)
-            effects += [Log(f"({name}) no longer: {fault}") for fault in machine.faults if fault not in faults]
+            effects += [Log(f"({name}) Fault cleared: {fault}") for fault in machine.faults if fault not in faults]
             effects += self._routers.feed(router, vrrp.SetFaults(faults), now)
         return effects
 

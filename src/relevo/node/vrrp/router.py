@@ -1,11 +1,11 @@
 """One virtual router of a node: its VRRP state machine, its socket, and the faults that keep it from being master.
 
-``standing`` collects the faults: missing or dead interfaces, trackers, no source address, and three kinds of failed operations,
+``standing`` collects the faults: missing or down interfaces, trackers, no source address, and three kinds of failed operations,
 each of which is retried::
 
-    the socket cannot be opened      ``port``      a fault at once; retried after 1, 2, 4 … 60 s
+    the socket cannot be opened      ``port``      an immediate fault; retried after 1, 2, 4 … 60 s
     adverts cannot be sent           ``sending``   a fault after three in a row; retried with an advert of priority 0
-    the kernel refuses an address    ``placing``   a fault, unless no other node can take the address either
+    the kernel rejects an address    ``placing``   a fault, unless no other node can take the address either
 """
 
 from __future__ import annotations
@@ -36,11 +36,11 @@ from relevo.node.vrrp.tracker_values import Sources
 from relevo.wire.vrrp import AdvertRefusal
 
 SLOWEST_PACE_S: Final = 60.0
-"""Refused adverts that are farther apart than so many seconds are strays, and not those of one master."""
+"""Rejected adverts that are more than this many seconds apart are stray packets, not the adverts of one master."""
 MAX_FAILED_ADVERTS: Final = 3
-"""Adverts in a row that may fail before sending counts as a fault: backups take over after three intervals."""
+"""Consecutive failed adverts after which sending is a fault: backups take over after three intervals."""
 RETRY_S: Final = (1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 60.0)
-"""The back-off of a failed socket or destination, in seconds. A change of the network cuts it short."""
+"""The backoff delays for a failed socket or destination, in seconds. A network change triggers an immediate retry."""
 
 
 class Backoff:
@@ -69,13 +69,13 @@ class Backoff:
 
 
 class Dropped(msgspec.Struct, frozen=True):
-    """The last advert that was refused, for the status."""
+    """The last rejected advert, for the status output."""
 
     source: str
     reason: str
     at: float
     pace_s: float
-    """Seconds since the refused advert before it; 0 if there was none within ``SLOWEST_PACE_S``."""
+    """Seconds since the previous rejected advert; 0 if there was none within ``SLOWEST_PACE_S``."""
 
 
 class Router:
@@ -86,7 +86,7 @@ class Router:
         self.machine = VrrpMachine(instance, "", grouped=grouped)
         self.adverts = Adverts(self.machine, utc)
         self.placing = Placing()
-        self.awaited = ""  # the tracker for whose first value the start waits
+        self.awaited = ""  # the tracker whose first value is needed before the router starts
         # The socket:
         self.spec: PortSpec | None = None  # as requested from the worker
         self.opened = False  # whether the worker has confirmed it
@@ -95,11 +95,11 @@ class Router:
         self.send_errors: dict[str, str] = {}  # of the last advert, by destination
         self._failed_adverts = 0  # in a row
         self.sending = Backoff(FaultKind.SENDING)
-        self.probes = False  # whether a trial advert is under way, to see if sending works again
+        self.probes = False  # whether a trial advert is in flight, to test whether sending works again
         # Receiving:
         self.advert_source, self.advert_at = "", -math.inf  # of the last advert of a master
         self.highest_heard = 0  # the highest priority in the adverts of other routers
-        self.had_stranger = False  # whether an advert was accepted from a source that is no ``unicast_peer``
+        self.had_stranger = False  # whether an advert was accepted from a source that is not a ``unicast_peer``
         self.dropped: Dropped | None = None
 
     @property
@@ -109,9 +109,9 @@ class Router:
 
     @property
     def may_stand_in(self) -> bool:
-        """Whether it has IPv4 addresses whose owner may be away. To hear that one return costs time for every packet.
+        """Whether it holds IPv4 addresses whose owner may be absent. Detecting the owner's return costs time for every packet.
 
-        Beside an owner no router starts as master, and the highest priority that it hears is 255.
+        If there is an owner, no other router starts as master, and the highest priority that it receives is 255.
         """
         instance = self.instance
         if not self.machine.has_addresses or instance.is_ipv6 or instance.starts_as_master:
@@ -120,7 +120,7 @@ class Router:
 
     @property
     def local_source(self) -> str:
-        """The source of adverts if it is an address of this machine; else empty."""
+        """The source address of adverts if it is on this host; otherwise empty."""
         return "" if self.adverts.borrows_source else self.machine.own_address
 
     # -- faults and socket --------------------------------------------------------------------------------------
@@ -128,7 +128,7 @@ class Router:
     def standing(
         self, world: World, virtual: frozenset[str], sources: Sources, links: Links, shared: tuple[Fault, ...]
     ) -> Standing:
-        """Return the faults and the effective priority. ``virtual`` are the node's virtual addresses, which are no sources."""
+        """Return the faults and the effective priority. ``virtual`` are the node's VIPs, which cannot be source addresses."""
         instance = self.instance
         tracked = evaluate(instance.priority, instance.tracked, sources.observed(world))
         faults = [*self._interface_faults(world), *links.faults(instance, world), *tracked.faults, *shared]
@@ -162,7 +162,7 @@ class Router:
     def _no_source(self) -> Fault:
         instance = self.instance
         if instance.source_address:
-            return Fault(FaultKind.NO_SOURCE_ADDRESS, f"the source address {instance.source_address} is not on this machine")
+            return Fault(FaultKind.NO_SOURCE_ADDRESS, f"the source address {instance.source_address} is not on this host")
         kind = "IPv6 link-local" if instance.is_ipv6 and not instance.unicast_peers else f"IPv{6 if instance.is_ipv6 else 4}"
         return Fault(FaultKind.NO_SOURCE_ADDRESS, f"interface {instance.interface} has no {kind} address of its own")
 
@@ -170,20 +170,20 @@ class Router:
         """Return the source address of adverts, empty if there is none now."""
         instance = self.instance
         if instance.source_address:
-            # keepalived writes the header of such adverts itself, and looks for their source with track_src_ip alone.
+            # keepalived builds the header of such adverts itself, and checks that their source exists only with track_src_ip.
             may_borrow = not (instance.track_src_ip or instance.unicast_peers or instance.is_ipv6)
             return instance.source_address if may_borrow or not self._lacks_source(world) else ""
         link = world.links.get(instance.interface)
         if link is None:
             return ""
-        excluded = frozenset() if instance.priority == PRIORITY_OWNER else virtual  # an owner's virtual address is its own
+        excluded = frozenset() if instance.priority == PRIORITY_OWNER else virtual  # an owner's VIP is its own
         candidates = [ip for ip in world.usable(link.index) if (":" in ip) is instance.is_ipv6 and ip not in excluded]
         if instance.is_ipv6:  # multicast adverts must have a link-local source (RFC 9568 §5.1.2.1)
             candidates = [*filter(self._reaches_peers, candidates), *filter(is_link_local, candidates)]
         return candidates[0] if candidates else ""
 
     def _lacks_source(self, world: World) -> bool:
-        """Whether the declared source of adverts is not on this machine."""
+        """Whether the configured source address of adverts is missing from this host."""
         source = self.instance.source_address
         return bool(source) and not is_local_everywhere(source) and source not in world.usable()
 
@@ -208,13 +208,13 @@ class Router:
         sender = world.links.get(instance.advert_link) if instance.advert_link else link
         if sender is None:
             return None  # the macvlan is still being created
-        # The macvlan goes up and down with each takeover. Leave that out of the spec, or the socket would be reopened.
+        # The macvlan goes up and down with each takeover. Exclude that from the spec, or the socket would be reopened.
         sender = None if sender is link else replace(sender, up=True, raised=True)
         borrowed = self._lacks_source(world)
         return PortSpec(source, link, instance.multicast_group, ah=instance.has_ah, sender=sender, borrowed=borrowed)
 
     def match_port(self, spec: PortSpec | None) -> list[Effect]:
-        """Return the effects that replace the present socket by that of ``spec``; none if they are the same."""
+        """Return the effects that replace the current socket with that of ``spec``; none if they are the same."""
         if spec == self.spec:
             return []
         name = self.instance.name
@@ -225,14 +225,17 @@ class Router:
                 self.machine.own_address = spec.source
                 self.adverts.forget()
             if spec.borrowed and not self.adverts.borrows_source:
-                text = f"({name}) adverts are sent from {spec.source}, which is not on this machine: its owner cannot hear them"
+                text = (
+                    f"({name}) Sending adverts from {spec.source}, which is not on this host: the host that has it cannot "
+                    "receive them"
+                )
                 effects.append(Incident(text, kind=Mishap.ADVICE))
             self.adverts.borrows_source = spec.borrowed
             effects.append(OpenPort(name, spec))
         return effects
 
     def deadline(self) -> float | None:
-        """Return when the machine's next timer or the next retry is due."""
+        """Return when the state machine's next timer or the next retry is due."""
         return earliest((self.machine.deadline(), self.port.retry_at, self.sending.retry_at, self.placing.deadline()))
 
     def retry(self, now: float) -> bool:
@@ -255,7 +258,7 @@ class Router:
             self.sending.suspend()
 
     def retry_at_once(self, now: float) -> None:
-        """Retry without a pause, after a change of the network."""
+        """Retry immediately, after a network change."""
         if self.port.fault is not None:
             self.port.retry_at = None
         if self.sending.fault is not None:
@@ -280,7 +283,7 @@ class Router:
 
     def failed(self, destination: str, reason: str, now: float) -> None:
         """Record a packet that could not be sent, which may make sending a fault."""
-        if not self.instance.track_primary:  # dont_track_primary: failures on the interface do not count
+        if not self.instance.track_primary:  # dont_track_primary: failures on the interface are ignored
             return
         self.send_errors[destination] = reason
         if self._reached_any():  # that peer stays backup, so this router must stay master
@@ -299,8 +302,8 @@ class Router:
         return self.send_errors.keys() < set(self.adverts.destinations)
 
     def refuse(self, refusal: AdvertRefusal, source: str, now: float) -> bool:
-        """Count a refused packet; return whether it is the first with this reason."""
-        if refusal not in (AdvertRefusal.OWN, AdvertRefusal.OTHER_CLUSTER):  # neither is a second master of our addresses
+        """Count a rejected packet; return whether it is the first with this reason."""
+        if refusal not in (AdvertRefusal.OWN, AdvertRefusal.OTHER_CLUSTER):  # neither indicates a second master for these VIPs
             pace_s = now - self.dropped.at if self.dropped is not None and now - self.dropped.at <= SLOWEST_PACE_S else 0.0
             self.dropped = Dropped(source, refusal.value.replace("_", " "), now, pace_s)
         counted = self.machine.counters.refused
@@ -314,5 +317,5 @@ def identity_change(former: VrrpInstance, new: VrrpInstance) -> Reason | None:
         if getattr(former, name) != getattr(new, name):
             return Reason(Why.RECONFIGURED, (name,))
     if former.advert_link != new.advert_link:
-        return Reason(Why.RECONFIGURED, ("the hardware address of its adverts",))
+        return Reason(Why.RECONFIGURED, ("the MAC address of its adverts",))
     return None

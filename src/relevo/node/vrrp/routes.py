@@ -45,7 +45,7 @@ class Routes:
         present: list[Entry] = [*world.routes, *world.rules]
         if not desired and not self._placed and not present:
             return []
-        # The entries of all configured instances count as ours: a former process may have left them behind.
+        # The entries of all configured instances are treated as owned: a previous process may have left them behind.
         managed = _Index([*self._placed, *entries_of(instances)])
         in_kernel, to_keep = _Index(present), _Index(desired)
 
@@ -57,7 +57,7 @@ class Routes:
         # An entry stays in ``_placed`` until the kernel no longer lists it, so that a failed removal is repeated.
         self._placed = dict.fromkeys([*desired, *(entry for entry in self._placed if entry in in_kernel)])
 
-        # Reversed, so that a rule goes before the routes of its table: else it would pass packets on to the next rule.
+        # Reversed, so that a rule is removed before the routes of its table; otherwise it would pass packets on to the next rule.
         operations: list[Operation] = [*map(RemoveRoute, reversed(surplus)), *map(AddRoute, missing)]
         return [operation for operation in operations if operation.entry not in self.refused]
 
@@ -131,7 +131,9 @@ class _Index:
         return any(is_same(entry, member) for member in self._group(entry))
 
     def has_lost_source(self, route: Entry) -> bool:
-        """Whether ``route`` is a member but for its source address: when an IPv6 address goes, Linux only clears that field."""
+        """Whether ``route`` matches a member except for its source: when an IPv6 address is removed, Linux only clears that
+        field.
+        """
         if not isinstance(route, Route) or not route.is_ipv6 or route.source:
             return False
         return any(isinstance(member, Route) and is_same(route, replace(member, source="")) for member in self._group(route))

@@ -1,8 +1,8 @@
-"""The present values of trackers, as the director knows them.
+"""The current tracker values in the VRRP engine.
 
-A source is something that instances can track: a script, a file, a process, a BFD session or a virtual server. Its value comes
-as an ``Observation``: 0 or 1 for down and up, or the number in a file. Interfaces are tracked too, but read from the ``World``.
-What a value does to a priority is decided in ``fsm.tracker``.
+A source is something that instances can track: a script, a file, a process, a BFD session or a virtual server. Its value arrives
+as an ``Observation``: 0 or 1 for down and up, or the number in a file. Interfaces are tracked too, but are read from the
+``World``. ``fsm.tracker`` computes the effect of a value on the priority.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from relevo.node.vrrp.inputs import Observation, World
 SourceKey = tuple[TrackerKind, str]
 
 _AWAITED: Final = frozenset((TrackerKind.SCRIPT, TrackerKind.FILE, TrackerKind.PROCESS, TrackerKind.BFD))
-"""Kinds whose first value comes soon, so that an instance can wait for it. That of a virtual server may take too long."""
+"""Kinds whose first value arrives soon, so that an instance can wait for it. That of a virtual server may take too long."""
 _NAMES: Final = {
     TrackerKind.SCRIPT: "vrrp_script",
     TrackerKind.FILE: "track_file",
@@ -26,7 +26,7 @@ _NAMES: Final = {
 
 
 class Sources:
-    """Values by kind and name. A source that is missing here has no value yet; ``None`` stands for one that never has."""
+    """Values by kind and name. A missing source has no value yet; ``None`` means that it will never have one."""
 
     def __init__(self, values: Mapping[SourceKey, int | None]) -> None:
         self._values: dict[SourceKey, int | None] = dict(values)
@@ -40,7 +40,7 @@ class Sources:
     def take(self, observation: Observation) -> None:
         """Process an observation; one of a source that a reload removed is ignored."""
         key = (observation.kind, observation.name)
-        if key in self._declared:  # a result may be on its way while a reload removes its source
+        if key in self._declared:  # a result may be in flight while a reload removes its source
             self._values[key] = observation.value
 
     def observed(self, world: World) -> Callable[[Tracked], int | None]:
@@ -56,11 +56,12 @@ class Sources:
     def awaited(self, instance: VrrpInstance) -> str:
         """Return the source whose first value decides whether the instance has a fault; empty if all of those are known.
 
-        Until then the instance does not start: it must not become master and leave again at once (keepalived waits for scripts).
+        Until then the instance does not start: it must not become master and step down immediately (keepalived waits for
+        scripts).
         """
         for tracked in instance.tracked:
             key = (tracked.kind, tracked.name)
-            # A tracker without a weight is a fault when it is down. One with a weight may forbid to preempt a failing master.
+            # A tracker without a weight is a fault when it is down. A weighted one may prevent preemption of a failing master.
             decides = tracked.weight == 0 or instance.preempt_failing_master
             if decides and tracked.kind in _AWAITED and key not in self._values:
                 return f"{_NAMES[tracked.kind]} {tracked.name}"

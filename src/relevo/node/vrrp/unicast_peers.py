@@ -1,8 +1,8 @@
-"""Notices unicast peers that receive no adverts, and so could not take over.
+"""Detects unicast peers that receive no adverts and therefore could not take over.
 
-A backup sends nothing, so a master can learn of its absence only from the network. A host without a VRRP daemon answers adverts
-with an ICMP error (RFC 1122 §3.2.2.1, RFC 4443 §3.4), and a host that is gone does not answer ARP. A firewall may drop such
-errors, so their absence proves nothing.
+A backup sends nothing, so a master can detect its absence only from network errors. A host without a VRRP daemon responds to
+adverts with an ICMP error (RFC 1122 §3.2.2.1, RFC 4443 §3.4), and a host that is down does not reply to ARP. A firewall may drop
+such errors, so their absence proves nothing.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ from relevo.node.vrrp.inputs import PeersMissed
 PATIENCE_S: Final = 5.0
 """Seconds for which errors must continue before a peer is reported: a restart of its daemon takes less."""
 QUIET_S: Final = 10.0
-"""Seconds of adverts without an error after which a peer counts as back. ARP failures come every 4 s."""
+"""Seconds of adverts without an error after which a peer is considered up again. ARP failures occur every 4 s."""
 PROBE_S: Final = 10.0
-"""Seconds between two probes of each peer: by itself the kernel trusts a neighbour entry for 45."""
+"""Seconds between two probes of each peer. Without probes, the kernel trusts a neighbour entry for 45 s."""
 
 
 class Missing(msgspec.Struct):
@@ -45,7 +45,7 @@ class Peers:
         self._advertised_to = advertised_to
         self._errors: dict[str, Missing] = {}
         self._quiet_s = QUIET_S
-        self._directors: frozenset[str] = frozenset()  # these send hellos, which tell more than errors do
+        self._directors: frozenset[str] = frozenset()  # these send hellos, which are more informative than errors
         self._probe_at: float | None = None
 
     @property
@@ -54,7 +54,7 @@ class Peers:
         return {address: peer for address, peer in self._errors.items() if peer.told}
 
     def configure(self, configuration: Configuration, now: float) -> None:
-        """Use this configuration."""
+        """Apply a configuration."""
         unicast = any(instance.unicast_peers for instance in configuration.vrrp_instances)
         self._probe_at = (self._probe_at or now) if unicast else None
         self._directors = frozenset(configuration.directors.addresses)
@@ -76,7 +76,9 @@ class Peers:
         return [DirectorChanged(address, "", heard=False, reason=reason)]
 
     def hear(self, address: str) -> list[DirectorChanged]:
-        """Take it that a peer has sent an advert: it runs. That a firewall refuses those of this node stays true."""
+        """Record that a peer has sent an advert, so it is running. A firewall's rejection of this node's adverts still
+        applies.
+        """
         peer = self._errors.get(address)
         if peer is None or peer.reason.kind == Why.PROHIBITED:
             return []
@@ -90,7 +92,7 @@ class Peers:
     def expire(self, now: float) -> list[DirectorChanged | ProbePeer]:
         """Probe the peers, and forget errors that have ended.
 
-        A peer is reported as back only if it still gets adverts: otherwise the lack of errors means nothing.
+        A peer is reported as up only if adverts are still sent to it: otherwise the absence of errors means nothing.
         """
         if (due := self.deadline()) is None or due > now:
             return []

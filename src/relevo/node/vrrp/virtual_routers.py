@@ -1,11 +1,11 @@
-"""All virtual routers and sync groups of a node: gives inputs to their state machines, and turns the results into effects.
+"""All virtual routers and sync groups of a node: passes inputs to their state machines, and turns the results into effects.
 
-A router's transition is reported to its sync group, whose orders may change the state of other members in the same step. So
-everything that follows from one input has happened when ``feed`` returns::
+A router's transition is reported to its sync group, whose commands may change the state of other members in the same step. All
+consequences of an input have therefore been processed when ``feed`` returns::
 
     feed(outside, an advert of a higher priority)
         outside: MASTER → BACKUP
-        its group: MASTER → BACKUP, and orders the others to follow
+        its group: MASTER → BACKUP, and the other members must follow
             feed(inside, Order(BACKUP))
                 inside: MASTER → BACKUP
 """
@@ -48,7 +48,7 @@ from relevo.wire.vrrp import PRIORITY_STOP
 
 
 class VirtualRouters:
-    """The part of the director that owns the VRRP machines.
+    """The component that owns the VRRP state machines.
 
     After a crash of the worker, ``resume`` names the instances that were master, and ``handed_over`` those that must not preempt.
     """
@@ -77,7 +77,7 @@ class VirtualRouters:
     ) -> None:
         self.groups = Groups()
         self.by_number: dict[int, tuple[str, ...]] = {}
-        """The names of the routers for each virtual router id, by which an advert finds them."""
+        """The names of the routers for each virtual router ID, used to dispatch adverts."""
         self.hold_until = 0.0
         """No router becomes master before this time."""
         self._situation = situation
@@ -114,7 +114,7 @@ class VirtualRouters:
     # -- inputs ------------------------------------------------------------------------------------------------
 
     def receive(self, observed: inputs.Input, now: float) -> list[Effect]:
-        """Process the result of a socket operation, a hand-over, or news of a tracker, the plane or the synchronisation."""
+        """Process a socket result, a planned failover, or an update from a tracker, the data plane or connection sync."""
         match observed:
             case inputs.Observation():
                 self._situation.sources.take(observed)
@@ -150,16 +150,17 @@ class VirtualRouters:
                 router.port.begin(f"{reason} ({hint})" if hint else reason, now)
             case inputs.SendFailed(destination=destination, reason=reason):
                 router.failed(destination, reason, now)
-                # Reported as a condition, because a failure to one of several peers, or with dont_track_primary, is no FAULT.
+                # Reported as a problem, because a failure to one of several peers, or with dont_track_primary, does not cause
+                # FAULT.
                 why = f"cannot send adverts to {destination}: {reason}"
                 lasts_s = 3 + 3 * router.instance.advert_interval_s
-                if router.machine.state is State.MASTER:  # not for a backup's last word: its virtual link is down on purpose
+                if router.machine.state is State.MASTER:  # not for a backup's final advert: its virtual link is down on purpose
                     effects = self._situation.hold(Hold(Kind.CANNOT_SEND, router.instance.name, why, lasts_s=lasts_s), now)
         self.arm(router)
         return effects
 
     def _hand_over(self, request: inputs.HandOverRequested, now: float) -> list[Effect]:
-        """Hand an instance over, or allow preemption again; the members of a sync group stay together."""
+        """Start a planned failover of an instance, or allow preemption again. The members of a sync group stay together."""
         members = self.groups.together_with(request.instance)
         order = vrrp.Restore() if request.back else vrrp.HandOver()
         routers = [self._situation.routers[name] for name in members if name in self._situation.routers]
@@ -173,15 +174,15 @@ class VirtualRouters:
         return bool(tried)
 
     def stop(self, now: float) -> list[Effect]:
-        """Stop every router: the first time gracefully, the second time at once."""
-        self.resume = frozenset()  # their machines have not started, so only their addresses have to go
+        """Stop every router: the first time gracefully, the second time immediately."""
+        self.resume = frozenset()  # their state machines have not started, so only their addresses must be removed
         running = [router for router in self._situation.routers.values() if router.machine.state is not State.INIT]
         return [effect for router in running for effect in self.feed(router, vrrp.Stop(), now)]
 
     # -- time --------------------------------------------------------------------------------------------------
 
     def arm(self, router: Router) -> None:
-        """Put a router's next deadline into the schedule, which saves asking each of a thousand routers."""
+        """Put a router's next deadline into the timer queue, which avoids polling each of a thousand routers."""
         self._schedule.set(router.instance.name, router.deadline())
 
     def deadline(self) -> float | None:
@@ -199,7 +200,7 @@ class VirtualRouters:
                 self._situation.unsettled = True
                 effects.append(Confirm())
             if router.probes:
-                effects += router.send(PRIORITY_STOP)  # harmless as a trial: a master answers priority 0, and stays master
+                effects += router.send(PRIORITY_STOP)  # harmless as a trial: a master responds to priority 0 and stays master
             if router.placing.tries:  # a trial ends by removing the address, so skip those that are in place
                 effects += (TryAddress(address) for address in router.placing.refused if address.key not in placed)
             effects += self._execute(router, router.machine.expire(now), now)
@@ -237,7 +238,7 @@ class VirtualRouters:
         return effects
 
     def _has_leftover_address(self, instance: VrrpInstance) -> bool:
-        """Whether a previous daemon has left one of the virtual addresses on its configured interface."""
+        """Whether a previous daemon has left one of the VIPs on its configured interface."""
         world = self._situation.world
         for address in virtual_addresses(instance):
             link = world.links.get(address.device or instance.interface)
@@ -252,10 +253,10 @@ class VirtualRouters:
         self.by_number = {router_id: tuple(sharing) for router_id, sharing in names.items()}
 
     def _delete(self, name: str, now: float) -> list[Effect]:
-        """Stop a router that the new configuration does not have, and remove its addresses at once."""
+        """Stop a router that the new configuration does not have, and remove its addresses immediately."""
         router = self._situation.routers[name]
         effects: list[Effect] = []
-        for _ in range(2):  # the first stop waits for a successor, the second does not
+        for _ in range(2):  # the first stop waits for a new master, the second does not
             if router.machine.state is not State.INIT:
                 effects += self.feed(router, vrrp.Stop(), now)
         self.resume -= {name}
@@ -280,14 +281,14 @@ class VirtualRouters:
         masters = [name for name in group.members if self._situation.routers[name].machine.state is State.MASTER]
         return self.carry_orders(group, group.unite(masters), now)
 
-    # -- effects of machines -----------------------------------------------------------------------------------
+    # -- state machine effects ---------------------------------------------------------------------------------
 
     def feed(self, router: Router, event: vrrp.Input, now: float) -> list[Effect]:
-        """Give a router's machine an input; return all effects, including those in its sync group."""
+        """Pass an input to a router's state machine; return all effects, including those in its sync group."""
         return self._execute(router, router.machine.receive(event, now), now)
 
     def _execute(self, router: Router, machine_effects: Iterable[vrrp.Effect], now: float) -> list[Effect]:
-        """Translate a machine's effects into the director's."""
+        """Translate a state machine's effects into the engine's."""
         name = router.instance.name
         effects: list[Effect] = []
         self.arm(router)
@@ -315,7 +316,7 @@ class VirtualRouters:
         return effects
 
     def _report_transition(self, router: Router, transition: vrrp.Transition, now: float) -> list[Effect]:
-        """Report a change of state, and tell the sync group, whose other members then follow."""
+        """Report a change of state, and notify the sync group, whose other members then follow."""
         name, after = router.instance.name, transition.after
         group = self.groups.of.get(name)
         self._situation.unsettled = True
@@ -329,13 +330,13 @@ class VirtualRouters:
         return [change]
 
     def report(self, group: SyncGroupMachine | None, symbol: sync_group.Symbol, member: str, now: float) -> list[Effect]:
-        """Tell a group what has happened to a member, and carry out its orders."""
+        """Report a member's event to its group, and execute the group's commands."""
         if group is None:
             return []
         return self.carry_orders(group, group.receive(sync_group.Report(symbol, member), now), now)
 
     def carry_orders(self, group: SyncGroupMachine, orders: Iterable[sync_group.Effect], now: float) -> list[Effect]:
-        """Pass a group's orders to its members."""
+        """Pass a group's commands to its members."""
         effects: list[Effect] = []
         for order in orders:
             match order:
@@ -355,15 +356,15 @@ def _as_deletion(effect: Effect, name: str) -> Effect:
     return effect
 
 
-# When each of many things is due: a node looks at those that are, and at no others.
+# Timer queue: only the routers whose deadlines are due are visited.
 
 
 class Schedule:
-    """Deadlines by name. Each name has one at the most."""
+    """Deadlines by name, at most one per name."""
 
     def __init__(self) -> None:
         self._at: dict[str, float] = {}
-        self._heap: list[tuple[float, str]] = []  # also deadlines that are no longer valid
+        self._heap: list[tuple[float, str]] = []  # includes stale deadlines
 
     def set(self, name: str, at: float | None) -> None:
         """Set the deadline of a name; ``None`` removes it."""
@@ -374,8 +375,8 @@ class Schedule:
             return
         self._at[name] = at
         heappush(self._heap, (at, name))
-        # An entry in the middle of a heap cannot be removed cheaply. A backup sets its timer anew with each advert, so that the
-        # former entries would pile up until they are due.
+        # An entry in the middle of a heap cannot be removed cheaply. A backup restarts its timer with each advert, so stale
+        # entries would pile up until they are due.
         if len(self._heap) > 2 * len(self._at) + 64:
             self._heap = [(due, name) for name, due in self._at.items()]
             heapify(self._heap)

@@ -1,21 +1,21 @@
-"""Steers the virtual routers by *beats*, which directors send each other beside their VRRP adverts (``fsm.heartbeat``).
+"""Controls the virtual routers using the heartbeats that nodes exchange in addition to VRRP adverts (``fsm.heartbeat``).
 
-With adverts alone, a backup cannot tell a dead master from adverts that are filtered. Beats are a second way to find out:
+With adverts alone, a backup cannot distinguish a dead master from filtered adverts. Heartbeats are a second channel:
 
-    adverts   beats     the master's host, by ARP    a backup
-    come      any       any                          follows VRRP
-    none      come      any                          stays or takes over, as ``fsm.split_brain_arbitration`` tells both sides
-    none      none      is silent                    takes over at once
-    none      none      answers                      waits as VRRP does: the daemon may stand still while its kernel serves
+    adverts   heartbeats   master's host (ARP)   a backup
+    arrive    any          any                   follows VRRP
+    none      arrive       any                   stays or takes over, as ``fsm.split_brain_arbitration`` decides on both sides
+    none      none         no reply              takes over immediately
+    none      none         replies               waits as in VRRP: the daemon may be stalled while its kernel forwards
 
-This module decides the second row, and asks ``succession`` about the last two. Inputs only change what is known. ``match``
-derives every decision from that anew, and gives a router's state machine one of three inputs:
+This module decides the second row, and ``fast_takeover`` the last two. Inputs only update the known state. ``match`` derives
+every decision from that state again, and passes one of three inputs to a router's state machine:
 
-    SetVouched    this master is alive: wait for it, even without adverts (the machine then *defers*)
-    Released      wait no longer
-    Outranked     give way to another master
+    SetVouched    this master is alive: wait for it, even without adverts (the state machine then *defers*)
+    Released      stop waiting
+    Outranked     step down in favour of another master
 
-A machine that gets none of them follows VRRP, so whatever is not known yet leaves things as they would be without beats.
+A state machine that gets none of them follows VRRP, so missing information gives the same behaviour as without heartbeats.
 """
 
 from __future__ import annotations
@@ -44,13 +44,13 @@ from relevo.node.vrrp.virtual_routers import VirtualRouters
 from relevo.wire.heartbeat import MAX_STANCES
 
 GRACE_S: Final = LATE_S + 0.05
-"""Two masters are left to their adverts for so long: in each takeover the former master's last beat may still be on its way."""
+"""Time for adverts to resolve two masters: in each takeover the previous master's last heartbeat may still be in flight."""
 TURN_S: Final = 0.1
-"""A backup leaves so much time to each better one. The skew time would not order them: each loses the master at its own time."""
+"""Delay per preferred backup. The skew time would not order the backups, as each loses the master at a different time."""
 
 
 class SecondWay:
-    """The part of the director that acts on beats. A router's *rival* is the best other director that says it is its master."""
+    """The component that acts on heartbeats. A router's competing master is the best peer that reports itself as its master."""
 
     INPUTS: ClassVar[tuple[type, ...]] = (Heard,)
 
@@ -58,19 +58,19 @@ class SecondWay:
         self._situation = situation
         self._routers = routers
         self._announcements = announcements
-        self._grace_ends_at: dict[str, float] = {}  # by master that has a rival
-        self._wake_at: set[float] = set()  # when a grace or a wait ends, and ``match`` must run again
+        self._grace_ends_at: dict[str, float] = {}  # by master that has a competing master
+        self._wake_at: set[float] = set()  # when a grace period or a wait ends, and ``match`` must run again
 
-        self.others = Others()  # what the other directors say
-        self.roll_call = RollCall(situation)  # who answers ARP
-        self.proof = Proof(situation, self.roll_call, self.others.directors)  # what a node does that has lost the others
-        self.signs = Signs(situation, routers, announcements, self.others)  # how a master without beats shows that it is alive
-        self._stances = Stances(situation, self.others, self.roll_call, self.proof)  # what this node says
+        self.others = Others()  # the state that the peers report
+        self.roll_call = RollCall(situation)  # which hosts reply to ARP
+        self.proof = Proof(situation, self.roll_call, self.others.directors)  # behaviour after losing the peers
+        self.signs = Signs(situation, routers, announcements, self.others)  # liveness packets when heartbeats fail
+        self._stances = Stances(situation, self.others, self.roll_call, self.proof)  # the state that this node reports
         self._succession = Succession(situation, self.others, self.roll_call, self.proof, self._wake_at)
         self._group_hand_over = GroupHandOver(situation, routers, self.others, self._stances)
 
     def configure(self, now: float) -> list[Effect]:
-        """Use the configuration of the situation, and warn of the routers that beats do not cover."""
+        """Apply the current configuration, and warn about the routers that heartbeats do not cover."""
         configuration = self._situation.configuration
         self.others.configure(configuration)
         self.proof.configure(now)
@@ -88,15 +88,15 @@ class SecondWay:
 
     def _warn_of_uncovered(self, routers: list[str]) -> list[Effect]:
         names = f"{routers[0]} and {len(routers) - 1} more" if len(routers) > 1 else routers[0]
-        limits = f"{MAX_STANCES} instances that differ in number or address, and of signed adverts only with directors_key"
-        text = f"adverts alone decide on {names}: beats tell of {limits}"
+        limits = f"at most {MAX_STANCES} instances with a unique VRID and address, and signed instances only with directors_key"
+        text = f"The master of {names} is elected by VRRP adverts only: heartbeats cover {limits}"
         return self._situation.warn_once(("beats", ""), text, Mishap.ADVICE)
 
     def receive(self, heard: Heard, now: float) -> list[Effect]:
-        """Record news of a director. The next ``match`` decides what follows from it."""
+        """Record an update about a peer. The next ``match`` acts on it."""
         former = self.others.hear(heard)
         if former is not None and former.is_mutual and not heard.is_mutual:
-            self.signs.hurry(now)  # the other director is about to lose this node
+            self.signs.hurry(now)  # the peer is about to lose this node
             self.roll_call.doubt(now)
         return []
 
@@ -105,14 +105,14 @@ class SecondWay:
         return min(self._wake_at, default=None)
 
     def expire(self, now: float) -> list[Effect]:
-        """Have the director call ``match`` if a grace or a wait is over."""
+        """Make the engine call ``match`` if a grace period or a wait is over."""
         if over := {at for at in self._wake_at if at <= now}:
             self._wake_at -= over
             self._situation.unsettled = True
         return []
 
     def match(self, now: float) -> list[Effect]:
-        """Decide for every router by what is known now; then ask for what is not known, and tell the other directors."""
+        """Evaluate every router against the current state; then probe for missing information, and update the heartbeats."""
         if not self.others.numbers and not self._stances.has_published:
             return []
         routers = [self._situation.routers[name] for name in self.others.numbers]
@@ -122,7 +122,7 @@ class SecondWay:
             effects += self._group_hand_over.finish(router, now)
             if router.machine.has_addresses:
                 effects += self._judge_master(router, now)
-            if not router.machine.has_addresses:  # no ``else``: it may have given way just now
+            if not router.machine.has_addresses:  # no ``else``: it may have just stepped down
                 self._grace_ends_at.pop(router.instance.name, None)
             effects += self._judge_backup(router, now)
         effects += self._group_hand_over.begin(now)
@@ -130,14 +130,14 @@ class SecondWay:
         self.signs.match(now)
         return effects + self._stances.publish(routers)
 
-    # -- a master: must it give way? ---------------------------------------------------------------------------
+    # -- master: decide whether to step down -------------------------------------------------------------------
 
     def _judge_master(self, router: Router, now: float) -> list[Effect]:
-        """Judge a master against its rival, if their adverts have not settled the matter within ``GRACE_S``."""
+        """Compare a master with its competing master, if their adverts have not resolved the conflict within ``GRACE_S``."""
         name, rival = router.instance.name, self.others.rival(router)
         if rival is None:
             had_two_masters = self._grace_ends_at.pop(name, math.inf) <= now
-            if had_two_masters:  # the neighbours may have heard the other master last
+            if had_two_masters:  # the neighbours may have received the other master's announcement last
                 self._announcements.all(router, router.instance.garp.repeat, now)
             return []
         if name not in self._grace_ends_at:
@@ -149,7 +149,7 @@ class SecondWay:
 
     def _give_way_if_outranked(self, router: Router, rival: Other, now: float) -> list[Effect]:
         serves, source = self._stances.who_serves(router, rival), rival.stance.source
-        if router.machine.state is not State.MASTER:  # it has given up, and waits for its successor's advert
+        if router.machine.state is not State.MASTER:  # it has stepped down, and is waiting for the new master's advert
             why = Reason(Why.HANDED_OVER, (source,))
         elif serves is Precedence.THEIRS:
             why = Reason(Why.REACHES_MORE if rival.director.hears_us else Why.DEAF_MASTER, (source,))
@@ -161,17 +161,17 @@ class SecondWay:
             self._stances.outreached.add(router.instance.name)
         return self._routers.feed(router, vrrp.Outranked(source, rival.stance.priority, why), now)
 
-    # -- a backup: must it wait, or take over? -----------------------------------------------------------------
+    # -- backup: decide whether to wait or to take over --------------------------------------------------------
 
     def _judge_backup(self, router: Router, now: float) -> list[Effect]:
-        """Tell a router which master is alive. This runs in every state: the router may become backup before the next news."""
+        """Pass the live master to a router. This runs in every state: the router may become backup before the next update."""
         name, machine, rival = router.instance.name, router.machine, self.others.rival(router)
         master, why_take_over = self._master_to_wait_for(router, rival)
         if master is None or not master.firm or machine.state is not State.BACKUP:
             self._stances.outreached.discard(name)
         needs_beats = machine.defers or name in self._stances.outreached or self.proof.fences
         if router.instance.advert_interval_s < BEAT_S and not needs_beats:
-            master = None  # such adverts show a crash sooner than beats, and the takeover must not wait for the beats
+            master = None  # such adverts reveal a crash sooner than heartbeats, and the takeover must not wait for those
         has_no_master = master is None and rival is None
         if has_no_master and name in self.others.lost:
             return self._succeed(router, now)
@@ -182,31 +182,33 @@ class SecondWay:
             effects += self._release(router, why_take_over, now)
         elif has_no_master and self._master_has_given_up(router):
             why = Reason(Why.MASTER_GAVE_UP, (machine.master_address, Reason(Why.GAVE_UP_UNTOLD)))
-            # A turn later: if the master's advert with priority 0 arrives after all, that advert decides.
+            # Delay by one step: if the master's advert with priority 0 still arrives, that advert decides.
             effects += self._release(router, why, now, delay_s=TURN_S)
         return effects
 
     def _master_to_wait_for(self, router: Router, rival: Other | None) -> tuple[vrrp.Vouched | None, Reason | None]:
-        """Return the living master to wait for, or else the reason to take over although a master is alive."""
+        """Return the live master to wait for, or else the reason to take over although a master is alive."""
         if rival is None:
-            followed = self.others.followed(router)  # a third director names the source of its master, but not the priority
+            followed = self.others.followed(router)  # a third node reports its master's source, but not the priority
             return (vrrp.Vouched(followed, 0, firm=router.machine.defers) if followed else None), None
         serves, source = self._stances.who_serves(router, rival), rival.stance.source
         if serves is Precedence.OURS:
             return None, Reason(Why.REACHES_LESS, (source,))
         if serves is Precedence.BOTH:
             return None, Reason(Why.NO_SIDE_KNOWN, (source,))
-        # Firm also while it is OPEN: a higher priority must not preempt before it is known who reaches the clients.
+        # Firm also while it is OPEN: a higher priority must not preempt until it is known which node reaches the clients.
         return vrrp.Vouched(source, rival.stance.priority, firm=serves is not Precedence.BY_PRIORITY), None
 
     def _master_has_given_up(self, router: Router) -> bool:
-        """Whether the beats of a router's last master say that it has given up, which its adverts may have failed to say."""
+        """Whether the heartbeats of a router's last master report that it has stepped down; its final advert may have been
+        lost.
+        """
         machine = router.machine
         stances = (other.stance for other in self.others.of(router) if other.stance.source == machine.master_address)
         return any(machine.defers or not stance.priority for stance in stances)
 
     def _succeed(self, router: Router, now: float) -> list[Effect]:
-        """Have a router whose master is lost wait, or take over."""
+        """Make a router whose master is lost wait or take over."""
         verdict = self._succession.judge(router, now)
         effects = [*verdict.fence, *self._vouch(router, verdict.wait_for, now)]
         if verdict.take_over is not None:
@@ -217,7 +219,7 @@ class SecondWay:
         return [] if master == router.machine.vouched else self._routers.feed(router, vrrp.SetVouched(master), now)
 
     def _release(self, router: Router, why: Reason, now: float, delay_s: float = 0.0) -> list[Effect]:
-        """Let a backup take over, after each better backup has had its turn."""
+        """Let a backup take over, after a delay for each preferred backup."""
         ours = self._stances.of(router)
         better_backups = sum(not other.stance.master and outranks(other.stance, ours) for other in self.others.of(router))
         return self._routers.feed(router, vrrp.Released(TURN_S * better_backups + delay_s, why), now)

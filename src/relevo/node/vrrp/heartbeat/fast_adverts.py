@@ -1,10 +1,10 @@
-"""Signs of life that a master sends on the link when its beats (``fsm.heartbeat``) fail, so that no backup takes over.
+"""Extra packets that a master sends when its heartbeats (``fsm.heartbeat``) fail, so that no backup takes over.
 
-A backup that misses beats, and gets no advert either, may conclude within half a second that its master is dead.
+A backup that receives neither heartbeats nor adverts may conclude within half a second that its master is dead.
 
-    when                       the master sends     because
-    beats fail                 adverts in a hurry   the next regular advert would come after the backup has taken over
-    a backup hears no beats    announcements        its firewall may keep out adverts too, but not ARP
+    when                               the master sends     because
+    heartbeats fail                    fast adverts         the next regular advert would arrive after the takeover
+    a backup receives no heartbeats    gratuitous ARP       its firewall may block adverts too, but not ARP
 
 Both are ordinary packets, which keepalived and the neighbours treat like any other.
 """
@@ -26,15 +26,15 @@ from relevo.node.vrrp.router import Router
 from relevo.node.vrrp.virtual_routers import VirtualRouters
 
 HURRY_S: Final = 0.5
-"""How long a master hurries: until a backup that noticed the failure one beat later has decided too."""
+"""Duration of fast adverts: until a backup that detected the failure one heartbeat later has also decided."""
 HURRIED_S: Final = 0.025
-"""Between adverts in a hurry. One that arrives is enough."""
+"""Seconds between fast adverts. One that arrives is enough."""
 MISSING: Final = 1.5
 """Advert intervals after which an advert is missing."""
 
 
 class Signs:
-    """Sends the signs for the routers that are master, and lets those that are backup react to an announcement."""
+    """Sends fast adverts and announcements for master routers, and lets backup routers react to an announcement."""
 
     INPUTS: ClassVar[tuple[type, ...]] = (AddressClaimed,)
 
@@ -43,22 +43,23 @@ class Signs:
         self._routers = routers
         self._announcements = announcements
         self._others = others
-        self._hurried: tuple[str, ...] = ()  # the routers that hurry; a copy, as they go on if a reload ends the beats
+        # The routers that send fast adverts; a copy, as they continue if a reload disables heartbeats.
+        self._hurried: tuple[str, ...] = ()
         self._hurry_at: float | None = None  # when they send next
         self._hurry_until = 0.0
         self._announce_at: float | None = None
 
     def hurry(self, now: float) -> None:
-        """Have the masters send adverts in a hurry."""
+        """Start sending fast adverts for the masters."""
         self._hurried, self._hurry_at, self._hurry_until = tuple(self._others.numbers), now, now + HURRY_S
 
     def match(self, now: float) -> None:
-        """Plan the next announcement, if a master needs one."""
+        """Schedule the next announcement, if a master needs one."""
         if self._announce_at is None:
             self._announce_at = earliest(now + router.instance.advert_interval_s for router in self._unheard_masters())
 
     def receive(self, claim: AddressClaimed, now: float) -> list[Effect]:
-        """Restart the timer of a backup that gets neither beats nor adverts of its master, but an announcement."""
+        """Restart the timer of a backup that receives an announcement from its master, but neither heartbeats nor adverts."""
         if not claim.announced:  # the kernel of a master whose daemon is dead still answers ARP, but announces nothing
             return []
         effects: list[Effect] = []
@@ -77,7 +78,7 @@ class Signs:
         return earliest((self._hurry_at, self._announce_at))
 
     def expire(self, now: float) -> list[Effect]:
-        """Send the signs that are due."""
+        """Send the adverts and announcements that are due."""
         if self._announce_at is not None and self._announce_at <= now:
             self._announce_at = None
             for router in self._unheard_masters():
@@ -96,7 +97,7 @@ class Signs:
         return [router for router in routers if router is not None and router.machine.state is State.MASTER]
 
     def _unheard_masters(self) -> list[Router]:
-        """Return the masters that have a living backup which hears no beats of this node."""
+        """Return the masters with a live backup that does not receive this node's heartbeats."""
         return [
             router
             for router in self._masters(self._others.numbers)

@@ -1,13 +1,14 @@
-"""Whether a backup may succeed a master whose beats have ended, and whether it must have that master fenced first.
+"""Decides whether a backup may take over from a master whose heartbeats have stopped, and whether to fence it first.
 
-A master *seems gone* if it heard this node to the end, has sent no advert since, and its host either answers no ARP or says that
-the daemon's ports are closed. A node that does not reach its witness believes none of that: it may be the one that is cut off.
+A master *seems gone* if it received this node's heartbeats to the end, has sent no advert since, and its host either does not
+reply to ARP or reports that the daemon's ports are closed. A node that cannot reach its witness trusts none of that, because it
+may be the isolated one.
 
-    the lost master     without ``fence_script``                    with it
-    seems gone          is succeeded at once                        is fenced, and succeeded when the script has succeeded
-    may live            is left to the master-down time of VRRP     is fenced when adverts and beats are missing for that time
+    the lost master     without ``fence_script``             with it
+    seems gone          immediate takeover                   fencing, then takeover when the script has succeeded
+    may be alive        VRRP's master-down time applies      fencing when adverts and heartbeats are missing for that time
 
-``second_way`` asks for a ``Verdict`` and passes it to the router's machine. ``proof`` runs the script, and remembers its result.
+``failover`` passes the ``Verdict`` to the router's state machine. ``quorum_and_fencing`` runs the script and stores its result.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ class Verdict(NamedTuple):
 
 
 class Succession:
-    """Judges the masters in ``others.lost``. It adds to ``wake_at`` the times at which it must be asked again."""
+    """Evaluates the masters in ``others.lost``. It adds to ``wake_at`` the times at which it must be called again."""
 
     def __init__(self, situation: Situation, others: Others, roll_call: RollCall, proof: Proof, wake_at: set[float]) -> None:
         self._situation = situation
@@ -44,36 +45,37 @@ class Succession:
         self._wake_at = wake_at
 
     def update_lost(self, router: Router, now: float) -> None:
-        """Forget a lost master that this router will not succeed. With fencing, list one again whose adverts are back."""
+        """Forget a lost master that this router will not replace. With fencing, list one again whose adverts have returned."""
         name, machine = router.instance.name, router.machine
         if (lost := self._others.lost.get(name)) is not None:
             follows_another = lost.is_outlived_by_adverts(router) and router.advert_source != lost.stance.source
-            # A node in FAULT succeeds nobody now. But when it has recovered, it must not take over without the script.
+            # A node in FAULT cannot take over now. After it has recovered, it must not take over without the script.
             may_succeed = not machine.has_addresses if self._proof.fences else machine.state is State.BACKUP
             if follows_another or not may_succeed:
                 del self._others.lost[name]
         elif self._proof.fences and (master := self._others.unheard_master(router, now)):
             self._others.lost[name] = master
-            self._proof.forget(master.director.address)  # if it was switched off, it is back
+            self._proof.forget(master.director.address)  # if it was powered off, it is back
 
     def judge(self, router: Router, now: float) -> Verdict:
-        """Decide for a router whose master is lost, and that knows of no other."""
+        """Decide for a router whose master is lost and that has no other known master."""
         lost = self._others.lost[router.instance.name]
-        if router.machine.state is not State.BACKUP:  # whoever cannot serve switches nobody off
+        if router.machine.state is not State.BACKUP:  # a node that cannot serve does not fence
             return Verdict(wait_for=_firmly(lost))
         if self._proof.fences:
             return self._judge_with_fencing(router, lost, now)
         if lost.is_deaf:
-            # Its beats have ended with its ARP entry for this node, but its adverts may go on: it still could not be preempted.
+            # Its heartbeats stopped when its ARP entry for this node expired. Its adverts may continue: it cannot be preempted.
             return self._succeed(router, lost, now) if router.machine.defers else Verdict(wait_for=_firmly(lost))
         return self._succeed(router, lost, now) if self._seems_gone(router, lost) else Verdict()
 
     def _judge_with_fencing(self, router: Router, lost: Other, now: float) -> Verdict:
         director = lost.director
         if lost.still_advertises(router) and not lost.is_deaf:
-            # Only the beats are cut. Adverts tell its priority, and may have it preempted; when they end, this router defers.
+            # Only heartbeats are blocked. Adverts carry its priority and allow preemption; when they stop, this router defers.
             return Verdict(wait_for=Vouched(lost.stance.source, 0))
-        has_listened = router.machine.since <= director.silent_since  # else this node may have been the deaf one, and still be
+        # Otherwise this node may have been dropping incoming packets, and may still be.
+        has_listened = router.machine.since <= director.silent_since
         is_due = (has_listened and self._seems_gone(router, lost)) or self._is_overdue(router, lost, now)
         if self._proof.is_fenced(director.address):
             return self._succeed(router, lost, now)
@@ -82,7 +84,7 @@ class Succession:
         return Verdict(wait_for=_firmly(lost))
 
     def _seems_gone(self, router: Router, lost: Other) -> bool:
-        # A master that did not hear this node has sent its hurried adverts long ago, so their absence now proves nothing.
+        # A master that stopped receiving this node's heartbeats sent its fast adverts long ago, so their absence means nothing.
         if not lost.director.hears_us or lost.is_outlived_by_adverts(router):
             return False
         witnesses = self._roll_call.witnesses((router.instance.interface,))
@@ -91,7 +93,7 @@ class Succession:
         return lost.director.refused or self._roll_call.answers(self._roll_call.hosts_of(router.instance, lost.stance)) is False
 
     def _is_overdue(self, router: Router, lost: Other, now: float) -> bool:
-        """Whether both ways have been silent for the master-down time. Adverts may have been dropped long before the beats."""
+        """Whether both channels have been silent for the master-down time. Adverts may have stopped long before heartbeats."""
         due = lost.director.silent_since + router.machine.master_down_s()
         if router.machine.defers and now < due:
             self._wake_at.add(due)
@@ -104,5 +106,5 @@ class Succession:
 
 
 def _firmly(master: Other) -> Vouched:
-    """Return the order to wait for a master, whatever its priority is."""
+    """Return the instruction to wait for a master regardless of its priority."""
     return Vouched(master.stance.source, master.stance.priority, firm=True)

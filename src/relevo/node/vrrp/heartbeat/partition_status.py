@@ -1,14 +1,14 @@
-"""What this node finds out and reports about a *cut*: adverts or beats between two living directors do not arrive.
+"""Detects and reports a network partition: adverts or heartbeats between two live nodes do not arrive.
 
-A beat (``fsm.heartbeat``) has one ``Stance`` for each virtual router. While all is well, a stance tells the router's state
-and priority. In a cut each side finds out more by ARP (``roll_call``), and adds it to its stance::
+A heartbeat (``fsm.heartbeat``) has one ``Stance`` for each virtual router. Normally it contains the router's state and priority.
+During a partition each side probes by ARP (``reachability_probe``) and adds the results::
 
-    counterpart    the other director's router, to which the cut lies
-    together       whether the host of the counterpart answers on this network
+    counterpart    the peer's router on the other side of the partition
+    together       whether the counterpart's host replies on this network
     reach          whether this node reaches the clients
 
-Both directors compute who must serve from the same two stances (``fsm.split_brain_arbitration``), and so get the same result.
-Nothing in this module changes the state of a router: ``second_way`` does.
+Both nodes compute the master from the same two values (``fsm.split_brain_arbitration``), and so get the same result. This module
+does not change the state of a router: ``failover`` does.
 """
 
 from __future__ import annotations
@@ -33,11 +33,13 @@ from relevo.wire.heartbeat import Reach, Stance
 
 
 class Stances:
-    """Derives the stances of this node's routers. A *rival* is the best other director that says it is master of a router."""
+    """Derives the instance status that heartbeats carry for each of this node's routers."""
 
     def __init__(self, situation: Situation, others: Others, roll_call: RollCall, proof: Proof) -> None:
         self.outreached: set[str] = set()
-        """The backups that have given way to a master with a better reach. They must not preempt it, though they hear it."""
+        """The backups that stepped down for a master with better reachability. They must not preempt it, even with its
+        adverts.
+        """
         self._situation = situation
         self._others = others
         self._roll_call = roll_call
@@ -46,7 +48,7 @@ class Stances:
         self._reported_cuts: dict[str, Reason] = {}  # by router
 
     def of(self, router: Router) -> Stance:
-        """Return what beats say of a router."""
+        """Return the status that heartbeats carry for a router."""
         machine, rival = router.machine, self._others.rival(router)
         stance = Stance(
             self._others.numbers[router.instance.name],
@@ -61,23 +63,23 @@ class Stances:
             return stance
         if hosts := self._roll_call.hosts_of(router.instance, counterpart):
             reach = self._roll_call.reach(router.instance.interface)
-            # False if the host cannot be asked: with ``None`` both directors would wait for ever. False claims nothing.
+            # False if the host cannot be probed: with ``None`` both nodes would wait for ever. False asserts nothing.
             together = self._roll_call.can_ask(hosts) and self._roll_call.answers(hosts)
-        else:  # without a LAN, directors that hear each other are together
+        else:  # without a LAN, nodes that receive each other's heartbeats are together
             reach, together = Reach.NOT_ASKED, bool(self._others.of(router))
         return replace(stance, counterpart=counterpart.source, reach=reach, together=together)
 
     def who_serves(self, router: Router, rival: Other) -> Precedence:
-        """Return whether a router or its rival must be master."""
+        """Return whether a router or its competing master must be master."""
         if self._counterpart(router) is None:
             return Precedence.BY_PRIORITY
         serves = precedence(self.of(router), rival.stance, hears_us=rival.director.hears_us)
         if serves is Precedence.BOTH and rival.director.hears_us and self._situation.configuration.directors.yields_without_proof:
-            return Precedence.BY_PRIORITY  # ``without_proof yield`` prefers the wrong master to two masters
+            return Precedence.BY_PRIORITY  # ``no_quorum_policy yield`` prefers the wrong master to two masters
         return serves
 
     def _counterpart(self, router: Router) -> Stance | None:
-        """Return the stance of the director on the other side of a cut; ``None`` if no cut affects this router."""
+        """Return the status of the peer on the other side of a partition; ``None`` if no partition affects this router."""
         name, machine, rival = router.instance.name, router.machine, self._others.rival(router)
         if machine.state is State.BACKUP:
             if rival is not None and (machine.defers or name in self.outreached or not rival.director.hears_us):
@@ -88,12 +90,12 @@ class Stances:
             return None
         if rival is not None:
             return rival.stance
-        # A lost director may be alive and hear this node. It then needs this node's reach to decide whether to yield.
+        # A lost peer may be alive and receive this node's heartbeats. It then needs this node's reach to decide whether to yield.
         troubled = (other.stance for other in self._others.of(router, lost_too=True) if other.is_troubled)
         return next(troubled, None)
 
     def call_roll(self, routers: list[Router], now: float) -> None:
-        """Have the counterparts and the witnesses asked by ARP. Without a cut, no director is asked."""
+        """Probe the counterparts and the witnesses by ARP. Without a partition, no peer is probed."""
         hosts = []
         for router in routers:
             if counterpart := self._counterpart(router):
@@ -104,15 +106,15 @@ class Stances:
         directors = chain(self._situation.configuration.directors.addresses, sources)
         self._roll_call.call([*hosts, *witnesses], interfaces, directors, now)
 
-    # -- reports to the other directors and to the operator ----------------------------------------------------
+    # -- reports to the peers and to the operator --------------------------------------------------------------
 
     @property
     def has_published(self) -> bool:
-        """Whether a stance or a reported cut is in force, which only ``publish`` can withdraw."""
+        """Whether a published status or a reported partition is active, which only ``publish`` can withdraw."""
         return bool(self._published or self._reported_cuts)
 
     def publish(self, routers: list[Router]) -> list[Effect]:
-        """Update the stances in the beats, and hold a condition for each cut: clients notice none, so nothing else shows it."""
+        """Update the status in the heartbeats, and raise a problem for each partition, which is otherwise invisible."""
         effects: list[Effect] = []
         stances = tuple(self.of(router) for router in routers if router.machine.own_address)
         if stances != self._published:
@@ -125,7 +127,7 @@ class Stances:
         return effects
 
     def _why_cut(self, router: Router) -> Reason | None:
-        """Return what the operator must repair, if anything."""
+        """Return the cause of the partition that affects a router, if any."""
         machine, rival = router.machine, self._others.rival(router)
         heard = [other.stance for other in self._others.of(router) if other.director.hearing is Hearing.HEARD]
         if machine.state is State.MASTER:

@@ -1,12 +1,12 @@
-"""What a node does that has lost other directors, and cannot tell whether they are dead or it is cut off itself.
+"""Quorum and fencing: the behaviour of a node that has lost its peers and cannot determine whether it is the isolated one.
 
-The configuration chooses:
+The configuration selects it:
 
-    without_proof serve   The node serves, as in VRRP: two masters are better than none.
-    without_proof yield   The node is in FAULT unless it has *proof*: it hears most directors, or a witness answers ARP.
-    fence_script          The node takes over from a lost master only after the script has switched that master off.
+    no_quorum_policy serve   The node serves, as in VRRP: two masters are better than none.
+    no_quorum_policy yield   The node is in FAULT without quorum: heartbeats from most nodes, or an ARP reply from a witness.
+    fence_script             The node takes over from a lost master only after the script has powered that master off.
 
-For each lost director the script goes through these states; any of them ends when the director is heard again::
+For each lost peer the script goes through these states; each of them ends when the peer is up again::
 
     fence() ─▶ running ── success ─▶ fenced
                   └────── failure ─▶ pausing ── FENCE_AGAIN_S ─▶ ``fence`` may run the script again
@@ -28,7 +28,7 @@ from relevo.node.vrrp.heartbeat.reachability_probe import Host, RollCall
 from relevo.node.vrrp.inputs import Fenced
 
 MEETING_S: Final = 0.5
-"""Seconds that directors get to hear each other after a start or a reload."""
+"""Seconds that nodes get to exchange heartbeats after a start or a reload."""
 FENCE_AGAIN_S: Final = 5.0
 """Seconds after which a fence script that has failed may run again."""
 
@@ -41,7 +41,7 @@ class _Fencing(NamedTuple):
 
 
 class Proof:
-    """Puts a node without proof into FAULT, and runs the fence script. ``directors`` is what is known of the others."""
+    """Puts a node without quorum into FAULT, and runs the fence script. ``directors`` is the known state of the peers."""
 
     INPUTS: ClassVar[tuple[type, ...]] = (Fenced, Heard)
 
@@ -50,7 +50,7 @@ class Proof:
         self._roll_call = roll_call
         self._directors = directors
         self._meeting_ends_at: float | None = None  # ``None`` when ``MEETING_S`` is over
-        self._fencings: dict[str, _Fencing] = {}  # by the address of the director
+        self._fencings: dict[str, _Fencing] = {}  # by peer address
         self._unusable_witnesses = ""  # as last reported
 
     @property
@@ -60,36 +60,38 @@ class Proof:
 
     @property
     def yields(self) -> bool:
-        """Whether this node gives up without proof. A pair without a witness never does: the loss of one would stop both."""
+        """Whether this node steps down without quorum. A pair without a witness never does: the loss of one would stop both."""
         declared = self._situation.configuration.directors
         return declared.yields_without_proof and (len(declared.addresses) > 2 or bool(self._witnesses()))
 
-    # -- without_proof yield -----------------------------------------------------------------------------------
+    # -- no_quorum_policy yield --------------------------------------------------------------------------------
 
     def configure(self, now: float) -> None:
-        """Give the directors time to meet. A node that is in FAULT for lack of proof stays there: a reload proves nothing."""
+        """Start the grace period. A node that is in FAULT without quorum stays there, because a reload does not restore
+        quorum.
+        """
         if self._situation.configuration.directors.yields_without_proof and not self._situation.faults:
             self._meeting_ends_at = now + MEETING_S
 
     def witnesses_to_ask(self, *, has_lost: bool) -> list[Host]:
-        """Return the witnesses if their answer may soon be the only proof, or be needed before a lost master is fenced."""
+        """Return the witnesses if quorum may soon depend on their reply, or if it is needed before a lost master is fenced."""
         return self._witnesses() if self._lacks_majority(Hearing.HEARD) or (has_lost and self.fences) else []
 
     def match(self) -> list[Effect]:
-        """Give all routers a fault if this node must yield, and report the witnesses that cannot be asked."""
+        """Give all routers a fault if this node must yield, and report the witnesses that cannot be probed."""
         witnesses = self._witnesses() if self._situation.configuration.directors.witnesses else []
         is_alone = self.yields and self._meeting_ends_at is None and self._lacks_majority(Hearing.HEARD, Hearing.DOUBTED)
-        must_yield = is_alone and self._roll_call.answers(witnesses) is False  # ``None``: the answers are not in yet
+        must_yield = is_alone and self._roll_call.answers(witnesses) is False  # ``None``: the replies are still pending
         self._situation.faults = (Fault(FaultKind.NO_PROOF),) if must_yield else ()
         return self._report_unusable(witnesses)
 
     def _witnesses(self) -> list[Host]:
-        """Return the witnesses that can be asked on the interface of any instance."""
+        """Return the witnesses that can be probed on the interface of any instance."""
         interfaces = dict.fromkeys(instance.interface for instance in self._situation.configuration.vrrp_instances)
         return self._roll_call.witnesses(interfaces)
 
     def _lacks_majority(self, *counted: Hearing) -> bool:
-        """Whether a majority is required, and this node with the directors in the ``counted`` states is at most half of all."""
+        """Whether a majority is required, and this node plus the peers in the ``counted`` states is at most half of all."""
         declared = self._situation.configuration.directors
         others = sum(self._directors[address].hearing in counted for address in declared.addresses if address in self._directors)
         return declared.yields_without_proof and 2 * (1 + others) <= len(declared.addresses)
@@ -100,29 +102,33 @@ class Proof:
         if unusable == self._unusable_witnesses:
             return []
         self._unusable_witnesses = unusable
-        why = f"{unusable} is no other host in the subnet of an own address of an instance's interface" if unusable else ""
+        why = (
+            f"{unusable} must be another host in the subnet of a non-virtual address on an instance's interface"
+            if unusable
+            else ""
+        )
         return [hold_if(Kind.NOT_IN_FORCE, "witness", why)]
 
     # -- fence_script ------------------------------------------------------------------------------------------
 
     def fence(self, address: str) -> list[Effect]:
-        """Have the script run for a director, unless it has just run. A node that reaches no witness switches nobody off."""
-        witnesses = self._witnesses()  # of all interfaces: the script is for the whole machine, whichever instance wants it
+        """Run the script for a peer, unless it has just run. A node that reaches no witness does not fence."""
+        witnesses = self._witnesses()  # of all interfaces: the script affects the whole host, whichever instance triggers it
         if address in self._fencings or (witnesses and not self._roll_call.answers(witnesses)):
             return []
         self._fencings[address] = _Fencing()
         return [Fence(address)]
 
     def is_fenced(self, address: str) -> bool:
-        """Whether the script has succeeded since the director was last heard."""
+        """Whether the script has succeeded since the peer was last up."""
         return address in self._fencings and self._fencings[address].succeeded
 
     def forget(self, address: str) -> None:
-        """Discard the run of the script for a director, so that it can be fenced again."""
+        """Discard the run of the script for a peer, so that it can be fenced again."""
         self._fencings.pop(address, None)
 
     def receive(self, observed: Fenced | Heard, now: float) -> list[Effect]:
-        """Process the result of the script, or news of a director for which it has run."""
+        """Process the result of the script, or an update about a peer for which it has run."""
         address, subject = observed.address, f"director {observed.address}"
         fencing = self._fencings.get(address)
         if fencing is None:
@@ -136,7 +142,7 @@ class Proof:
                 return [Release(Kind.NOT_FENCED, subject)]
             case Fenced(failure=failure):
                 self._fencings[address] = fencing._replace(again_at=now + FENCE_AGAIN_S)
-                # The condition lasts until the next result is due, and so ends by itself if the script is no longer needed.
+                # The problem lasts until the next result is due, so it expires if the script is no longer needed.
                 lasts_s = 2 * FENCE_AGAIN_S + self._situation.configuration.global_defs.script_timeout_s
                 return [Hold(Kind.NOT_FENCED, subject, failure, Level.CRITICAL, lasts_s=lasts_s)]
         return []
@@ -150,7 +156,7 @@ class Proof:
         return earliest((self._meeting_ends_at, *(fencing.again_at for fencing in self._fencings.values())))
 
     def expire(self, now: float) -> list[Effect]:
-        """End the time to meet, and the pauses after failures of the script."""
+        """End the grace period, and the pauses after failures of the script."""
         if self._meeting_ends_at is not None and self._meeting_ends_at <= now:
             self._meeting_ends_at = None
             self._situation.unsettled = True

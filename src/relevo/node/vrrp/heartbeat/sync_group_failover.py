@@ -1,10 +1,11 @@
-"""Hands a sync group over to a backup that reaches more clients on one of the group's networks, and fewer on none.
+"""Fails a sync group over to a backup that reaches more clients on one of the group's networks, and fewer on none.
 
-Such a backup gets no adverts on the network that is cut. But it cannot take over by itself: it hears the master on the other
-networks, and the members of a group change state together. So the master gives way, as for ``relevo failover``::
+Such a backup receives no adverts on the partitioned network. It cannot take over by itself, because it receives the master's
+adverts on the other networks, and the members of a group change state together. The master therefore steps down, as for ``relevo
+failover``::
 
-    begin     every member gets ``HandOver``, and does not preempt its successor
-    finish    when beats name the successor, the member gets ``Restore``; from then on its lesser reach keeps it backup
+    begin     every member gets ``HandOver``, and does not preempt the new master
+    finish    when heartbeats name the new master, the member gets ``Restore``; its lower reach then keeps it backup
 """
 
 from __future__ import annotations
@@ -24,11 +25,11 @@ from relevo.node.vrrp.router import Router
 from relevo.node.vrrp.virtual_routers import VirtualRouters
 
 HAND_OVER_AGAIN_S: Final = 600.0
-"""Between two hand-overs of a sync group. With cuts at several nodes the group may come back, and would go round for ever."""
+"""Minimum time between two failovers of a sync group. With partitions at several nodes it could circulate for ever."""
 
 
 class GroupHandOver:
-    """The hand-overs that this node has begun by itself."""
+    """The planned failovers that this node has started automatically."""
 
     def __init__(self, situation: Situation, routers: VirtualRouters, others: Others, stances: Stances) -> None:
         self._situation = situation
@@ -39,7 +40,7 @@ class GroupHandOver:
         self._begun_at: dict[str, float] = {}  # by group
 
     def begin(self, now: float) -> list[Effect]:
-        """Hand over every group for which a backup is better placed."""
+        """Fail over every group for which a backup has better reachability."""
         effects: list[Effect] = []
         for group in self._routers.groups.machines.values():
             members = [self._situation.routers[name] for name in group.members]
@@ -56,25 +57,25 @@ class GroupHandOver:
         return effects
 
     def finish(self, router: Router, now: float) -> list[Effect]:
-        """Let a member preempt again. Without beats of its successor it stays backup: it could not learn that the cut is over."""
+        """Let a member preempt again. Without the new master's heartbeats it stays backup: it could not detect the recovery."""
         name, state = router.instance.name, router.machine.state
         if name not in self._unfinished or state is State.HANDING_OVER:
             return []
         if state is State.BACKUP and self._others.rival(router) is None:
             return []
         self._unfinished.remove(name)
-        self._stances.outreached.add(name)  # its successor's adverts may still come
+        self._stances.outreached.add(name)  # the new master's adverts may still arrive
         return self._routers.feed(router, vrrp.Restore(), now)
 
     def _against_backups(self, master: Router) -> Iterator[Precedence]:
-        """Yield who should serve, for each backup that has found a cut on the network of this master."""
+        """Yield the arbitration result for each backup that has detected a partition on this master's network."""
         if master.instance.name not in self._others.numbers:
-            yield Precedence.OPEN  # beats do not cover this router
+            yield Precedence.OPEN  # heartbeats do not cover this router
             return
         for director, stance in self._others.of(master):
             has_found_cut = stance.misses_adverts or stance.reach is not None
             if director.is_mutual and stance.priority and has_found_cut:
                 serves = precedence(self._stances.of(master), stance, hears_us=True)
-                # A backup that gets the adverts is no reason to hand over, but its lesser reach is a reason against it.
+                # A backup that receives the adverts never triggers a failover, but its lower reach can prevent one.
                 if stance.misses_adverts or serves is not Precedence.THEIRS:
                     yield serves
