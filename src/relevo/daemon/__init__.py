@@ -1,6 +1,6 @@
-"""The daemon: a supervisor that owns files, alerts and the control socket, and the workers that it forks.
+"""The daemon: a supervisor that owns files, alerts and the control socket, and the worker processes that it forks.
 
-``supervisor`` starts, reloads and ends parts, and ``parts`` lists them. A worker is a folder: ``part`` is its side in the
-supervisor, ``worker`` its process, ``messages`` what the two say, and its ``__init__`` when it is needed and what it may do.
-``child`` forks a worker, ``processes`` keeps it running, ``channel`` transports messages.
+``supervisor`` starts, reloads and stops the components that ``components`` lists. Each worker has a package: ``component`` is its
+side in the supervisor, ``worker`` its process, ``messages`` their protocol, and ``__init__`` its privileges and when it is
+needed. ``child`` forks a worker, ``worker_component`` keeps it running, and ``channel`` carries the messages.
 """

@@ -1,9 +1,9 @@
-"""Messages between the supervisor and a worker, over a socket pair: MessagePack with its length before it (``wire.framing``).
+"""Messages between the supervisor and a worker over a socket pair, as length-prefixed MessagePack (``wire.framing``).
 
     supervisor ── {"type": "TakeSnapshot", "number": 7} ──▶ worker
-    supervisor ◀── {"type": "Report", "number": 7, "snapshot": …} ── worker
+    supervisor ◀── {"type": "SnapshotResponse", "number": 7, "snapshot": …} ── worker
 
-The director has no event loop and must never block, so it uses ``DirectorChannel``. All other ends are an ``AsyncChannel``.
+The VRRP process has no asyncio loop and must never block, so it uses ``DirectorChannel``. All others use ``AsyncChannel``.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from relevo.fsm.reporting import own_fault
 from relevo.wire.framing import Deframer, Unreadable, decoder, frame
 
 MAX_UNSENT: Final = 16 << 20
-"""Bytes that the director buffers for a supervisor that does not read. Further messages are dropped; adverts go on."""
+"""Bytes that the VRRP process buffers while the supervisor is not reading. Further messages are dropped; adverts continue."""
 
 _CHUNK: Final = 1 << 16
 """Bytes that are read at once."""
@@ -40,7 +40,7 @@ def pack(message: Any) -> bytes:
 class Unpacker(Generic[M]):
     """Splits a stream into messages of the msgspec type ``kind``.
 
-    An invalid message raises ``Unreadable``. A worker passes ``refuse`` instead, by which it reports the fault and carries on.
+    An invalid message raises ``Unreadable``. A worker passes ``refuse`` instead, which reports the error so that it can continue.
     """
 
     def __init__(self, kind: Any, refuse: Callable[[Log], None] | None = None) -> None:
@@ -58,13 +58,13 @@ class Unpacker(Generic[M]):
         except Unreadable as error:
             if self._refuse is None:
                 raise
-            self._refuse(own_fault("a message that is not for this worker", str(error)))
+            self._refuse(own_fault("the worker received an invalid message", str(error)))
             return None
         return message
 
 
 class AsyncChannel(Generic[M]):
-    """An end for asyncio that receives messages of ``kind``. A ``worker`` reports invalid ones instead of raising."""
+    """An asyncio endpoint that receives messages of ``kind``. A ``worker`` reports invalid messages instead of raising."""
 
     def __init__(self, sock: socket.socket, kind: Any, *, worker: bool = False) -> None:
         self._socket = sock
@@ -82,7 +82,7 @@ class AsyncChannel(Generic[M]):
 
     @property
     def closed(self) -> bool:
-        """Whether an end is known to be closed."""
+        """Whether either end is known to be closed."""
         return self._writer is not None and self._writer.is_closing()
 
     def send(self, message: Any) -> None:
@@ -131,7 +131,7 @@ class AsyncChannel(Generic[M]):
 
 
 class DirectorChannel(Generic[M]):
-    """The director's end. It never waits for the supervisor: data that the socket does not take is buffered and sent later."""
+    """The VRRP process's endpoint. It never blocks: data that does not fit into the socket is buffered and sent later."""
 
     def __init__(self, sock: socket.socket, kind: Any) -> None:
         self.socket = sock
@@ -151,7 +151,7 @@ class DirectorChannel(Generic[M]):
         return bool(self._unsent)
 
     def flush(self) -> None:
-        """Send buffered data, as far as the socket takes it."""
+        """Send as much buffered data as the socket accepts."""
         while self._unsent:
             try:
                 sent = self.socket.send(self._unsent)
@@ -178,14 +178,14 @@ class DirectorChannel(Generic[M]):
 
 
 class Questions(Generic[M]):
-    """Matches the other side's answers to our questions, by number."""
+    """Matches responses to requests by number."""
 
     def __init__(self) -> None:
         self._number = 0
         self._waiting: dict[int, asyncio.Future[M]] = {}
 
     def ask(self) -> tuple[int, asyncio.Future[M]]:
-        """Return the number for a new question, and the future of its answer."""
+        """Return the number for a new request, and a future for its response."""
         self._number += 1
         answer: asyncio.Future[M] = asyncio.get_running_loop().create_future()
         self._waiting[self._number] = answer
@@ -196,12 +196,12 @@ class Questions(Generic[M]):
         del self._waiting[number]
 
     def answer(self, number: int, answer: M) -> None:
-        """Deliver an answer, unless its question was cancelled."""
+        """Deliver a response, unless its request was cancelled."""
         waiting = self._waiting.get(number)
         if waiting is not None and not waiting.done():
             waiting.set_result(answer)
 
     def answer_all(self, answer: M) -> None:
-        """Give every open question this answer, because the other side has ended."""
+        """Resolve every pending request with this response, because the other side has exited."""
         for number in list(self._waiting):
             self.answer(number, answer)

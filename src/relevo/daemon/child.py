@@ -1,4 +1,4 @@
-"""A forked child of the supervisor, and the channel to it. When to start or replace a child is up to its owner.
+"""A forked child of the supervisor, and the channel to it. The owner decides when to start or replace it.
 
 The child is forked without exec: it shares the imported modules, and is ready within milliseconds.
 """
@@ -19,9 +19,9 @@ from relevo.wire.framing import Unreadable
 
 
 class Process:
-    """Forks a child that runs ``body`` with its end of the channel; ``OSError`` if the fork fails.
+    """Forks a child that runs ``body`` with its end of the channel. Raises ``OSError`` if the fork fails.
 
-    ``says`` is the type of the messages that the child may send, ``inherits`` the descriptors that it keeps besides the channel.
+    ``says`` is the type of the messages that the child may send. ``inherits`` lists the other descriptors that it keeps.
     """
 
     def __init__(self, body: Callable[[socket.socket], None], title: str, says: Any, inherits: Iterable[int] = ()) -> None:
@@ -29,10 +29,10 @@ class Process:
         self.channel: AsyncChannel[Any] = AsyncChannel(ours, says)
         self.questions: Questions[Any] = Questions()
         self.started = time.monotonic()
-        self.ended = asyncio.Event()  # set by the owner, who waits by ``end_of``
+        self.ended = asyncio.Event()  # set by the owner, which waits with ``end_of``
 
     async def listen(self, take: Callable[[Any], None], complain: Callable[[str], None]) -> None:
-        """Deliver answers to ``questions`` and other messages to ``take`` until the child ends. An invalid message kills it."""
+        """Deliver responses to ``questions`` and other messages to ``take`` until the child exits. An invalid one kills it."""
         await self.channel.open()
         try:
             async for message in self.channel.messages():
@@ -41,7 +41,7 @@ class Process:
                 else:
                     take(message)
         except Unreadable as error:
-            complain(f"a message that is none ({error}): killed")
+            complain(f"killed after sending an invalid message ({error})")
             self.kill()
         self.channel.close()
         self.questions.answer_all(None)
@@ -52,10 +52,10 @@ class Process:
 
 
 async def end_of(pid: int) -> int:
-    """Wait for the end of a child; return its exit status, negative for a signal.
+    """Wait for a child to exit. Return its exit status, or the negated signal number.
 
-    The end of the channel is no proof: a thread of the child may still wait for a name server or a disk. Nor is SIGCHLD used: it
-    comes for every script too, and a burst would fill the socket by which Python passes signals on, so that SIGTERM is lost.
+    A closed channel is not enough: a thread of the child may still be waiting for a name server or a disk. SIGCHLD is not used
+    either: every script raises it too, and a burst would fill Python's signal wakeup socket, so that SIGTERM would be lost.
     """
     descriptor = os.pidfd_open(pid)
     loop = asyncio.get_running_loop()

@@ -1,4 +1,4 @@
-"""Time in the daemon: it works by the monotonic clock, and converts to Unix time for people."""
+"""The daemon uses the monotonic clock, and converts to Unix time for display."""
 
 from __future__ import annotations
 
@@ -7,18 +7,18 @@ import time
 from typing import Final
 
 STEP_S: Final = 1.0
-"""A smaller change is the clock being steered; the same moment then keeps the same time."""
+"""Smaller changes are treated as clock slewing and ignored, so that a given moment keeps the same timestamp."""
 
 
 class Clock:
-    """Follows the machine's clock when it is set: what has run for a minute at that moment has still run for a minute."""
+    """Follows steps of the system clock, so that durations such as uptime are the same after a step."""
 
     def __init__(self) -> None:
         self._offset = time.time() - time.monotonic()
 
     @property
     def offset(self) -> float:
-        """What makes a monotonic time one in seconds since 1970."""
+        """The value to add to a monotonic time to get Unix time."""
         present = time.time() - time.monotonic()
         if abs(present - self._offset) > STEP_S:
             self._offset = present
@@ -26,7 +26,7 @@ class Clock:
 
 
 async def is_set_within(event: asyncio.Event, limit_s: float) -> bool:
-    """Wait for an event for at most ``limit_s``; return whether it came."""
+    """Wait up to ``limit_s`` for an event, and return whether it was set."""
     try:
         async with asyncio.timeout(limit_s):
             return await event.wait()

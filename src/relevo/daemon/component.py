@@ -1,12 +1,12 @@
-"""The base class of the daemon's parts. The supervisor knows a part only as a ``Part``; the module ``parts`` lists them all.
+"""The base class of the daemon's components. The supervisor uses only this interface; ``components`` lists them all.
 
-A part lives in the supervisor's process, and may have a worker: a process of its own. Parts pass news to each other by
-``Daemon.tell``. Every part hears all news, and picks out what it needs. The effects of ``relevo.node`` travel unchanged:
+A component lives in the supervisor process and may have a worker process. Components broadcast events with ``Daemon.tell``. Every
+component receives every event and picks the ones that it needs. The effects of ``relevo.node`` are passed unchanged:
 
-    balancer's process         supervisor                                        director's process
-    Synced(True)  ──────────▶  BalancerPart.take ─▶ Daemon.tell ─┬▶ DirectorPart.hear  ──────────▶  Synced(True)
-                                                                 ├▶ AlertsPart.hear
-                                                                 └▶ …
+    balancer process     supervisor                                                       VRRP process
+    Synced(True)  ────▶  BalancerComponent ─▶ Daemon.broadcast ─┬▶ VrrpComponent  ──────▶  Synced(True)
+                                                                ├▶ AlertsComponent
+                                                                └▶ …
 """
 
 from __future__ import annotations
@@ -38,92 +38,95 @@ from relevo.planes.registry import Choice
 from relevo.severity import Severity
 
 Steps = asyncio.Future[StepsTaken | None] | None
-"""A worker's coming report of what a configuration did, or would do. ``None`` if there is no worker, or if it dies first."""
+"""A future for the steps that a reload took or would take. ``None`` if there is no worker, or if it dies first."""
 
 LOG_AGAIN_S: Final = 1.0
-"""Seconds until log lines that nobody took are tried again."""
+"""Seconds before queued log lines are retried."""
 
 P = TypeVar("P", bound="Part")
 T = TypeVar("T")
 
 
 class Part:
-    """A part of the daemon. A subclass overrides the hooks that it needs; the others do nothing.
+    """A component of the daemon. A subclass overrides the hooks that it needs; the others do nothing.
 
-    The supervisor calls one hook on all parts, in the order of ``parts.PARTS``, before it calls the next hook:
+    The supervisor calls one hook on all components, in the order of ``PARTS``, before it calls the next hook:
 
-        start     open, complete, match, start
-        reload    complete, match, start; then the workers report what they did; reloaded
-        plan      complete, rehearse
-        stop      leave, end; both in reverse order, the last part first
+        start     ``open``, ``complete``, ``match``, ``start``
+        reload    ``complete``, ``match``, ``start``; then the workers report their steps; ``reloaded``
+        plan      ``complete``, ``rehearse``
+        stop      ``leave``, ``end``; both in reverse order
     """
 
     def __init__(self, daemon: Daemon) -> None:
         self.daemon = daemon
 
     def say(self, report: Said) -> None:
-        """Call ``Daemon.say`` in the name of this part, so that no other part can end a condition that this part holds."""
+        """Call ``Daemon.say`` on behalf of this component, so that no other component can clear its problems."""
         self.daemon.say(report, type(self).__name__)
 
     async def open(self) -> None:
-        """Prepare, once, before any worker starts. Only the parts that every daemon has are opened (see ``Entry``)."""
+        """Prepare once, before any worker starts. Only components that every daemon has are opened (see ``Entry``)."""
 
     def complete(self, configuration: Configuration, *, rehearsed: bool = False) -> Configuration:
-        """Return the configuration with what this part adds to the file's contents, such as discovered servers.
+        """Return the configuration with this component's additions, such as discovered servers.
 
-        ``rehearsed`` is true for a plan of a reload: the part must then change nothing.
+        ``rehearsed`` is true in a dry run, during which the component must not change anything.
         """
         return configuration
 
     def match(self, configuration: Configuration) -> Steps:
-        """Adopt a configuration, at the start or at a reload. Return the worker's coming report of what that changed."""
+        """Adopt a configuration at the start or at a reload. Return a future for the steps that the worker takes."""
 
     def rehearse(self, configuration: Configuration) -> Steps:
-        """Ask the worker what adopting a configuration would change, and return the coming report. Change nothing."""
+        """Return a future for the steps that the worker would take for a configuration, without changing anything."""
 
     def start(self) -> None:
-        """Start what the adopted configuration needs and is not running; end what the configuration no longer needs."""
+        """Start whatever the adopted configuration needs, and stop whatever it no longer needs."""
 
     def reloaded(self) -> None:
         """Finish a reload after the workers have reported, for example by replacing a worker."""
 
     def hear(self, news: object) -> None:
-        """Receive news from ``Daemon.tell``, at any time. Ignore news that does not concern this part."""
+        """Receive an event from ``Daemon.tell``, at any time. Ignore events that do not concern this component."""
 
     async def leave(self) -> None:
-        """Prepare for the stop while all parts still run, for example by moving traffic to other nodes."""
+        """Prepare for the stop while all components are still running, for example by moving traffic to other nodes."""
 
     def hurry(self) -> None:
-        """Cut a running stop short: somebody has asked for the stop a second time."""
+        """Cut a graceful stop short, because a second stop request has arrived."""
 
     async def end(self) -> None:
-        """End what this part started. If this hook raises, the other parts are still ended."""
+        """Stop whatever this component started. If this hook raises, the other components are still stopped."""
 
     async def snapshot(self) -> Mapping[str, Any]:
-        """Return this part's fields of ``Snapshot``. The supervisor joins the field ``workers`` of all parts."""
+        """Return this component's fields of ``Snapshot``. The supervisor concatenates the ``workers`` of all components."""
         return {}
 
 
 class Entry(msgspec.Struct, frozen=True):
-    """A line in the list of parts: what the supervisor knows of a part before the part is made."""
+    """Describes a component before it is created."""
 
     name: str
-    """The name of the part in messages."""
+    """The name of the component in messages."""
     make: Callable[[Daemon], Part]
-    """Creates the part."""
+    """Creates the component."""
     needed: Callable[[Configuration, str], bool] | None = None
-    """Whether a configuration, on the named data plane, needs the part's worker. The part is made when this is first true.
-    If ``needed`` is ``None``, every daemon makes the part at its start."""
+    """Whether a configuration, on the named data plane, needs the worker. The component is created when this is first true. If
+    ``needed`` is ``None``, every daemon creates the component at its start.
+    """
     roles: tuple[Role, ...] = ()
-    """The users and privileges of the part's processes."""
+    """The users and privileges of the component's processes."""
     always: bool = False
-    """Make the part at the start even if its worker is not needed yet, so that the part can keep news for a later worker."""
+    """Create the component at the start even if its worker is not needed yet, so that it can keep state for a later worker."""
     completes: bool = False
-    """The part has ``complete``. A plan that would need it first makes one and drops it, so making it must open nothing."""
+    """The component overrides ``complete``. A dry run may create and discard an instance, so its constructor must open
+    nothing.
+    """
 
 
 def later(name: str) -> Callable[[Daemon], Part]:
-    """Return an ``Entry.make`` for ``module:class`` that imports the module only when the part is made, to save memory."""
+    """Return an ``Entry.make`` for ``module:class`` that imports the module only when called, to save memory."""
 
     def make(daemon: Daemon) -> Part:
         module, _, kind = name.partition(":")
@@ -134,10 +137,10 @@ def later(name: str) -> Callable[[Daemon], Part]:
 
 
 class Daemon:
-    """What the parts have in common, and ask of the supervisor.
+    """The state that the components share, and their interface to the supervisor.
 
-    There are three ways to report. ``log`` only writes a line. ``tell`` only passes news to all parts. ``say`` is for what an
-    operator must know: it keeps track of conditions, logs them, and tells the parts.
+    There are three ways to report. ``log`` only writes a line. ``tell`` only passes an event to all components. ``say`` is for
+    anything that an operator must know: it tracks problems, logs them, and broadcasts them.
 
     ``connector`` is a socket to the process connector, for a daemon that has entered another network namespace.
     """
@@ -165,7 +168,7 @@ class Daemon:
         self._tasks: set[asyncio.Task[Any]] = set()
 
     def log(self, text: str, severity: int = Severity.INFO, process: str = "") -> None:
-        """Write a line to the log; the line is queued while the log takes none. For a warning, use ``say``."""
+        """Write a line to the log, or queue it while the log is blocked. For a warning, use ``say``."""
         former = self._journal.file_error
         if not self._journal.write(text, severity, process) and self._log_timer is None:
             self._log_later()
@@ -173,7 +176,7 @@ class Daemon:
             self.say(hold_if(Kind.NOT_IN_FORCE, f"log file {self.options.log_file}", self._journal.file_error))
 
     def say(self, report: Said, holder: str = "", process: str = "") -> None:
-        """Record and log a report (``fsm.reporting``) in the name of ``holder``; unless it is a ``Log``, tell all parts too."""
+        """Record and log a report (``fsm.reporting``) on behalf of ``holder``. Unless it is a plain ``Log``, broadcast it."""
         lines = [report] if isinstance(report, Log) else self.ledger.receive(holder, report, time.monotonic())
         for line in lines:
             self.log(line.text, line.severity, process)
@@ -184,41 +187,41 @@ class Daemon:
         waits = not self._journal.flush()
         self._log_timer = asyncio.get_running_loop().call_later(LOG_AGAIN_S, self._log_later) if waits else None
         if self._journal.loses_lines:
-            self.say(Hold(Kind.PIPE_FAILS, "the log", "nobody takes its lines: further ones are lost", lasts_s=3 * LOG_AGAIN_S))
+            self.say(Hold(Kind.PIPE_FAILS, "the log", "its reader is blocked, so new lines are dropped", lasts_s=3 * LOG_AGAIN_S))
 
     def tell(self, news: object) -> None:
-        """Call ``hear`` of every part. An exception in one part does not keep the news from the other parts."""
+        """Call ``hear`` on every component. An exception in one component does not affect the others."""
         for entry, part in self.parts.items():
             try:
                 part.hear(news)
             except Exception as error:
-                fault = own_fault(f"{entry.name}: {type(news).__name__} was not processed", error)
-                if isinstance(news, Incident):  # to tell of that would fail again
+                fault = own_fault(f"component {entry.name} failed to process {type(news).__name__}", error)
+                if isinstance(news, Incident):  # broadcasting another incident would fail again
                     self.log(fault.text, fault.severity)
                 else:
                     self.say(fault)
 
     def find(self, kind: type[P]) -> P:
-        """Return the part of a class that every daemon has."""
+        """Return the component of this class, which must be one that every daemon has."""
         return next(part for part in self.parts.values() if isinstance(part, kind))
 
     def begin(self, work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
         """Run a coroutine as a background task."""
         task = asyncio.create_task(work, name=name)
-        self._tasks.add(task)  # the event loop alone does not keep a task from the garbage collector (asyncio.create_task)
+        self._tasks.add(task)  # the event loop keeps only a weak reference (see asyncio.create_task)
         task.add_done_callback(self._tasks.discard)
         return task
 
     async def snapshot(self, age_s: float = 0.0) -> Snapshot:
-        """Return everything that the daemon knows, or knew ``age_s`` ago; those who ask at the same time get the same."""
+        """Return the daemon's state, at most ``age_s`` old. Concurrent callers get the same snapshot."""
         raise NotImplementedError
 
     async def reload(self, *, former: bool = False) -> Reloaded | str:
-        """Read the configuration again, or use the ``former`` one; return what that did, or why nothing was changed."""
+        """Reload the configuration file, or roll back if ``former`` is set. Return the result, or why it was rejected."""
         raise NotImplementedError
 
     async def plan(self, request: Plan) -> ReloadPlan:
-        """Return what a reload would do."""
+        """Return the result of a dry run of a reload."""
         raise NotImplementedError
 
     def stop(self, at_stop: PlaneAtStop | None = None) -> None:

@@ -1,29 +1,29 @@
-"""What the daemon consists of: the parts, in the order in which they start. They end in reverse.
+"""The daemon's components, in the order in which they start. They stop in reverse order.
 
-Every part lives in the supervisor. Some have a worker: a process of its own, which runs while the configuration needs it.
+Every component lives in the supervisor. Some have a worker process, which runs while the configuration needs it.
 
-    worker      what it does                                  when it dies, until the next one is ready
-    web         dashboard, API, metrics                       its clients are cut off, new ones wait
+    worker      function                                      between its death and the next worker
+    web         dashboard, API, metrics                       clients are disconnected, new ones wait
     proxy       relays connections (``data_plane proxy``)     its connections are lost
-    balancer    checks servers, fills the table of the plane  traffic flows; a server that fails stays in service
-    director    VRRP, BFD, virtual addresses                  the addresses stay; the next one resumes as master
-    discovery   asks DNS, files and APIs for real servers     the servers that it found stay
-    bgp         has BIRD, FRR or ExaBGP announce routes       the routes stay, but for ExaBGP's
-    mail        sends alerts, and ends when none waits        the alerts wait
+    balancer    health checks, programs the data plane        traffic flows; a failed server stays in service
+    director    the VRRP process: VRRP, BFD, VIPs             the VIPs stay; the next worker resumes as master
+    discovery   queries DNS, files and APIs for servers       the discovered servers stay
+    bgp         announces routes through BIRD, FRR or ExaBGP  the routes stay, except with ExaBGP
+    mail        sends alerts, and exits when idle             the alerts wait
 
-``processes`` starts the next one. What a worker may do is the ``Role`` in its folder, in the words of ``confinement``.
+``worker_component`` restarts a worker. Its privileges are the ``Role`` (see ``sandbox``) in its package.
 
-To add a worker, write its folder, and a line below. ``discovery`` and ``bgp`` are whole examples:
+To add a worker, write its package and add a line below. ``discovery`` and ``bgp`` are complete examples:
 
-    __init__.py   ``ROLE``: its user and rights; ``ENTRY``: which configurations need it. The others load this file alone
-    messages.py   ``FromWorker`` and ``ToWorker``: what the worker and its part say to each other
-    part.py       a ``WorkerPart``: what a worker begins with, and what becomes of its messages
-    worker.py     ``serve``: the life of the process. It opens what it needs, calls ``confine``, and says ``Ready``
+    __init__.py    ``ROLE``: its user and privileges; ``ENTRY``: when it is needed. Other configurations load only this file
+    messages.py    ``FromWorker`` and ``ToWorker``: the messages between the worker and its component
+    component.py   a ``WorkerPart``: supplies the worker's initial state, and handles its messages
+    worker.py      ``serve``: the entry point. It opens what it needs, calls ``confine``, and sends ``Ready``
 
-The daemon then starts, watches and ends it, and ``relevo status`` lists it. Outside of the daemon there is what it is for: a
-keyword that asks for it, and a field of ``Snapshot`` if it has a state to show. ``make docs`` writes its rights into
-``docs/reference/privileges.md``. Its user has a line in ``packaging/sysusers.d/relevo.conf``; where that account is missing, the
-number of the role stands in.
+The daemon then starts, monitors and stops the worker, and ``relevo status`` lists it. Outside the daemon, add a keyword that
+enables it, and a field of ``Snapshot`` if it has state to show. ``make docs`` writes its privileges to
+``docs/reference/privileges.md``. Add its user to ``packaging/sysusers.d/relevo.conf``; if that account is missing, the role's
+number is used as UID and GID.
 """
 
 from __future__ import annotations
@@ -45,25 +45,25 @@ from relevo.daemon.trackers.component import TrackersPart
 
 PARTS: Final = (
     Entry("PID files", PidFiles),
-    Entry("control socket", ControlPart),  # refuses a second daemon before it does anything; answers while the others end
-    Entry("scripts", Scripts),  # startup_script runs before all the others start, shutdown_script after they have ended
-    Entry("events", KeptEvents),  # the director begins with what former daemons have kept
+    Entry("control socket", ControlPart),  # rejects a second daemon early; keeps responding while the others stop
+    Entry("scripts", Scripts),  # startup_script runs before the others start, shutdown_script after they stop
+    Entry("events", KeptEvents),  # the VRRP component needs the events that previous daemons stored
     Entry("dumps", Dumps),
-    Entry("alerts", AlertsPart, roles=(mail.ROLE,)),  # what the others say at their end is sent too
+    Entry("alerts", AlertsPart, roles=(mail.ROLE,)),  # also sends the alerts that the others raise while stopping
     Entry("scheduled reload", ScheduledReload),
     Entry("membership reports", LocalReports),
-    Entry("firewall", Firewall),  # its rules outlast the addresses that they are for
-    Entry("trackers", TrackersPart),  # balancer and director begin with its values
+    Entry("firewall", Firewall),  # its rules must stay until their VIPs are removed
+    Entry("trackers", TrackersPart),  # the balancer and VRRP processes start with its values
     web.ENTRY,
-    proxy.ENTRY,  # the balancer fills its table, and empties it at the end
-    balancer.ENTRY,  # the services outlast the addresses: until a peer has those, clients still come here
+    proxy.ENTRY,  # the balancer fills the proxy's table, and empties it at the stop
+    balancer.ENTRY,  # services stop after the VIPs are released: until a peer has them, clients still come here
     vrrp.ENTRY,
     discovery.ENTRY,
-    bgp.ENTRY,  # a route is withdrawn before anything ends that it leads to
-    Entry("conditions", ConditionsPart),  # its snapshot has what the others find out when they are asked for theirs
+    bgp.ENTRY,  # routes are withdrawn before their services stop
+    Entry("conditions", ConditionsPart),  # last: its snapshot includes problems that the others raise during theirs
 )
 
-# The compiler is no part's: it runs while a file is read.
+# The compiler belongs to no component: it runs only while a configuration is read.
 ROLES: Final[tuple[Role, ...]] = tuple(
     sorted((COMPILER, *(role for part in PARTS for role in part.roles)), key=lambda role: role.number)
 )

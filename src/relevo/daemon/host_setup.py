@@ -1,7 +1,7 @@
-"""Small parts of the supervisor that have no process: PID files, startup and shutdown scripts, IGMP reports, ``no_accept``.
+"""Small components without a worker: PID files, startup and shutdown scripts, IGMP reports, and ``no_accept``.
 
-The classes are independent of each other. A failure of one is a condition while it lasts, or an incident at the stop, and the
-daemon runs on. Only ``enter``, which sets up the process before there are any parts, can refuse the start.
+The classes are independent of each other. A failure is reported as a problem, or as an incident during the stop, and the daemon
+keeps running. Only ``enter``, which sets up the process before any component exists, can abort the start.
 """
 
 from __future__ import annotations
@@ -32,22 +32,22 @@ from relevo.node.vrrp.effects import LocalAddresses
 from relevo.wire import nftables
 
 NETWORK_NAMESPACES: Final = "/run/netns"
-"""Where ip-netns(8) keeps namespaces by name."""
+"""The directory in which ip-netns(8) keeps named namespaces."""
 IGMP_REPORTS: Final = Path("/proc/sys/net/ipv4/igmp_link_local_mcast_reports")
 LOOK_S: Final = 0.5
-"""Seconds from a change of nftables to the check of our rules. It runs ``nft``, and some hosts change theirs all the time."""
+"""Delay between an nftables change and the check of Relevo's rules. The check runs ``nft``, and some hosts change often."""
 
 
 def enter(configuration: Configuration, name: str) -> socket.socket | None:
-    """Enter the network namespace, set the mask and the name of this process; ``HostError`` if the namespace is not there.
+    """Enter the network namespace, and set the umask and process name. Raise ``HostError`` if the namespace does not exist.
 
-    ``name`` is that of a process to which the configuration gives none. Return the process connector of the former namespace,
-    ``None`` if the daemon stays in it.
+    ``name`` is the default process name. Return the process connector socket of the original namespace, or ``None`` if the daemon
+    stays in that namespace.
     """
     processes = configuration.global_defs.processes
     connector = None
     if processes.net_namespace:
-        connector = track_processes.connector()  # before: the kernel reports processes in its first namespace alone
+        connector = track_processes.connector()  # open it first: the kernel reports processes only in the initial namespace
         path = os.path.join(NETWORK_NAMESPACES, processes.net_namespace)
         try:
             descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
@@ -65,7 +65,7 @@ def enter(configuration: Configuration, name: str) -> socket.socket | None:
 
 
 class PidFiles(Part):
-    """Names each process in a file, where the command line asks for that."""
+    """Writes the PID files that the command line requests."""
 
     def hear(self, news: object) -> None:
         if isinstance(news, Started) and (file := self.daemon.options.pid_files.get(news.name)) is not None:
@@ -80,7 +80,7 @@ class PidFiles(Part):
             try:
                 remove_pid_file(file)
             except OSError as error:
-                self.say(Incident(f"the PID file {file} cannot be removed: {error.strerror}", kind=Mishap.AT_STOP))
+                self.say(Incident(f"cannot remove PID file {file}: {error.strerror}", kind=Mishap.AT_STOP))
 
 
 class Scripts(Part):
@@ -89,7 +89,7 @@ class Scripts(Part):
     async def open(self) -> None:
         processes = self.daemon.configuration.global_defs.processes
         if failure := await self._run(processes.startup_script, processes.startup_script_timeout_s):
-            self.say(Hold(Kind.NOT_IN_FORCE, "startup_script", f"{failure}; only a restart runs it again"))
+            self.say(Hold(Kind.NOT_IN_FORCE, "startup_script", f"{failure}; it runs again only after a restart"))
 
     def match(self, configuration: Configuration) -> None:
         if configuration.global_defs.processes.startup_script is None:
@@ -101,7 +101,7 @@ class Scripts(Part):
             self.say(Incident(failure, kind=Mishap.AT_STOP))
 
     async def _run(self, script: Script | None, limit_s: float) -> str:
-        """Run a script; return why it failed, or nothing."""
+        """Run a script. Return its error, or an empty string."""
         if script is None:
             return ""
         try:
@@ -120,7 +120,7 @@ class LocalReports(Part):
         self._setting = KernelSetting(IGMP_REPORTS)
 
     def match(self, configuration: Configuration) -> None:
-        """Follow ``disable_local_igmp``."""
+        """Apply ``disable_local_igmp``."""
         problem = ""
         try:
             if configuration.global_defs.disable_local_igmp:
@@ -142,7 +142,7 @@ class Firewall(Part):
         super().__init__(daemon)
         self._local: frozenset[str] = frozenset()
         self._dropped: frozenset[str] = frozenset()
-        self._settings = FirewallSettings()  # with which those are dropped
+        self._settings = FirewallSettings()  # the settings of the installed rules
         self._failed = False
         self._changing = asyncio.Lock()
         self._changes = Changes(NETFILTER, nftables.CHANGES, self._verify_soon)
@@ -157,7 +157,7 @@ class Firewall(Part):
             self.daemon.begin(self._match(), "firewall")
 
     async def end(self) -> None:
-        """Drop nothing any more."""
+        """Remove the rules."""
         self._local = frozenset()
         await self._match()
 
@@ -167,30 +167,32 @@ class Firewall(Part):
             self.daemon.begin(self._verify(), "firewall")
 
     async def _verify(self) -> None:
-        """Put the rules back if a new firewall of the host has taken them."""
+        """Restore the rules if a reload of the host's firewall has removed them."""
         await asyncio.sleep(LOOK_S)
         async with self._changing:
             self._verify_pending = False
             if not self._dropped or self._failed or await firewall.is_in_force(self._settings):
                 return
-            self.say(Incident("the rules of no_accept were removed by another program: putting them back", kind=Mishap.SET_RIGHT))
+            self.say(
+                Incident("the no_accept firewall rules were removed by another program: restoring them", kind=Mishap.SET_RIGHT)
+            )
             self._failed = True
         await self._match()
 
     async def _match(self) -> None:
-        """Make the rules drop the addresses that are here now."""
-        async with self._changing:  # what to drop is read under the lock: a call that has waited applies the latest
+        """Update the rules to match the VIPs that are currently on this node."""
+        async with self._changing:  # read the addresses under the lock, so that a delayed call applies the latest
             addresses = self._to_drop()
             settings, former = self.daemon.configuration.global_defs.firewall, self._settings
             is_unchanged = addresses == self._dropped and (settings == former or not addresses)
             if is_unchanged and not self._failed:
                 return
             problems = [await firewall.apply(settings, addresses)]
-            if self._dropped and settings.table != former.table:  # the old table goes afterwards: no packet passes in between
+            if self._dropped and settings.table != former.table:  # remove the old table last, so that no packet slips through
                 problems.append(await firewall.apply(former, frozenset()))
             problem = "; ".join(filter(None, problems))
             self._dropped, self._settings = addresses, settings
-            self._failed = bool(problem and addresses)  # a reload tries it again
+            self._failed = bool(problem and addresses)  # retried at the next reload
             if addresses:
                 self._changes.follow()
             else:

@@ -1,11 +1,11 @@
-"""Starting the daemon: a child reads the command line and the file, and the process that becomes the daemon reads neither.
+"""Starts the daemon. A child parses the command line and the configuration, so that the daemon's process parses neither.
 
-    relevo run ─┬──────▶ imports the supervisor ───────┬─▶ runs the daemon, or ends with the child's status
-                └ fork ─▶ command line, file, findings ┘ Start
+    relevo run ─┬──────▶ imports the supervisor ──────────┬─▶ runs the daemon, or exits with the child's status
+                └ fork ─▶ command line, file, diagnostics ┘ Start
 
-``split`` forks, and returns in the child alone. The child runs the command as usual, and calls ``hand_over`` in place of starting
-a daemon. So the daemon keeps the process ID that a service manager knows, and has neither the command line's library nor the
-compiler in memory.
+``split`` forks, and returns only in the child. The child runs the command as usual, but calls ``hand_over`` instead of starting a
+daemon. The daemon thus keeps the PID that the service manager started, and has neither the command-line library nor the compiler
+in memory.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from relevo.model import Configuration
 
 
 class Start(msgspec.Struct, frozen=True):
-    """The child's only message: what the daemon is to run, and how its process is set up."""
+    """The child's only message: the daemon's configuration and process settings."""
 
     options: Options
     configuration: Configuration
@@ -40,7 +40,7 @@ class Start(msgspec.Struct, frozen=True):
     texts: Texts = msgspec.field(default_factory=Texts)
 
 
-def _encode_path(value: Any) -> str:  # msgspec knows no paths
+def _encode_path(value: Any) -> str:  # msgspec does not support paths
     if isinstance(value, Path):
         return os.fspath(value)
     raise NotImplementedError(type(value))
@@ -55,11 +55,11 @@ _daemon: socket.socket | None = None
 
 
 def split(program: str) -> None:
-    """Return in a child that reads the command line; this process becomes the daemon or ends as the child does.
+    """Return in a child that parses the command line. This process becomes the daemon, or exits as the child does.
 
-    ``program`` precedes messages.
+    ``program`` is the prefix of error messages.
     """
-    global _daemon  # noqa: PLW0603 - the one place where the two processes part
+    global _daemon  # noqa: PLW0603 - the only place where the two processes diverge
     pid1.guard(program)
     parent_end, child_end = socket.socketpair()
     pid = os.fork()
@@ -71,8 +71,8 @@ def split(program: str) -> None:
 
 
 def hand_over(start: Start) -> NoReturn:
-    """Send the parent what it is to run, and end this child."""
-    assert _daemon is not None, "split() comes first"
+    """Send the start message to the parent, and exit this child."""
+    assert _daemon is not None, "split() must be called first"
     with contextlib.suppress(BrokenPipeError):  # the parent was killed meanwhile
         _daemon.sendall(msgspec.msgpack.encode(start, enc_hook=_encode_path))
     sys.stdout.flush()
@@ -90,7 +90,7 @@ def _become_daemon(program: str, child: int, sock: socket.socket) -> NoReturn:
     if not data:
         _end_like(os.waitstatus_to_exitcode(status))
     start = msgspec.msgpack.decode(data, type=Start, dec_hook=_decode_path)
-    del data  # this function lasts as long as the daemon
+    del data  # free it, because this function runs as long as the daemon
     if start.core_dumps:
         _, hard = resource.getrlimit(resource.RLIMIT_CORE)
         resource.setrlimit(resource.RLIMIT_CORE, (hard, hard))
@@ -105,7 +105,7 @@ def _become_daemon(program: str, child: int, sock: socket.socket) -> NoReturn:
 
 
 def _end_like(status: int) -> NoReturn:
-    """End with the exit status of the child, or by its signal."""
+    """Exit with the child's exit status, or by the same signal."""
     if status < 0:
         signal.signal(-status, signal.SIG_DFL)
         os.kill(os.getpid(), -status)
@@ -117,9 +117,9 @@ def _report_in_foreground(text: str, _status: int) -> None:
 
 
 def _go_into_background() -> Callable[[str, int], None]:
-    """Go into the background in a session of its own, as keepalived does without ``-n``.
+    """Daemonise into a new session, as keepalived does without ``-n``.
 
-    The original process waits until the daemon calls the returned function, with a text for standard error and an exit status.
+    The original process waits until the daemon calls the returned function with a text for standard error and an exit status.
     """
     read_end, write_end = os.pipe()
     if os.fork():
@@ -132,12 +132,12 @@ def _go_into_background() -> Callable[[str, int], None]:
         os._exit(0)
     os.chdir("/")
     stderr, nothing = os.dup(2), os.open(os.devnull, os.O_RDWR)
-    for descriptor in (0, 1, 2):  # else a pipe from this command would stay open as long as the daemon runs
+    for descriptor in (0, 1, 2):  # otherwise a pipe from this command would stay open as long as the daemon runs
         os.dup2(nothing, descriptor)
     os.close(nothing)
 
     def report_start(text: str, status: int) -> None:
-        with contextlib.suppress(OSError):  # nobody reads it, or waits any more
+        with contextlib.suppress(OSError):  # the original process or its reader may be gone
             os.write(stderr, text.encode())
             os.write(write_end, bytes((status,)))
         os.close(stderr)

@@ -1,6 +1,6 @@
-"""What several workers and the supervisor say to each other. What only one of them says or hears is in its folder.
+"""Messages that several workers exchange with the supervisor. Messages specific to one worker are in its package.
 
-The effects of ``relevo.node`` that tell others what has happened are messages themselves.
+The effects of ``relevo.node`` that report events are used as messages directly.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ class Ready(msgspec.Struct, frozen=True, tag=True):
 
 
 class Answer(msgspec.Struct, frozen=True):
-    """Answers the question of this number."""
+    """Base class of the response to the request with this number."""
 
     number: int
 
 
 class StepsTaken(Answer, frozen=True, tag=True):
-    """What a reload did, or would do; ``error`` says why that is not known, or not done."""
+    """The steps that a reload took or would take. ``error`` explains why they are unknown or incomplete."""
 
     steps: tuple[Step, ...] = ()
     error: str = ""
@@ -42,16 +42,16 @@ class Stop(msgspec.Struct, frozen=True, tag=True):
 
 
 class TakeSnapshot(msgspec.Struct, frozen=True, tag=True):
-    """Send a snapshot; the answer is a ``Report``."""
+    """Request a snapshot. The response is a ``Report``."""
 
     number: int
 
 
 class Reload(msgspec.Struct, frozen=True, tag=True):
-    """Use this configuration from now on. The answer is ``StepsTaken``.
+    """Use this configuration from now on. The response is ``StepsTaken``.
 
-    ``keys`` are those in the files that it names, which only the supervisor can read: the balancer gets those of synchronisation,
-    the director those that adverts are signed with.
+    ``keys`` holds the contents of the key files, which only the supervisor can read. The balancer process gets the connection
+    sync keys, and the VRRP process gets the keys that sign adverts.
     """
 
     number: int
@@ -60,7 +60,7 @@ class Reload(msgspec.Struct, frozen=True, tag=True):
 
 
 class Rehearse(msgspec.Struct, frozen=True, tag=True):
-    """Say what using this configuration would do. The answer is ``StepsTaken``."""
+    """Report the steps that using this configuration would take. The response is ``StepsTaken``."""
 
     number: int
     configuration: Configuration

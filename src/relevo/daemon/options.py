@@ -1,4 +1,4 @@
-"""Settings of the command line, and the part of a configuration that they ask for."""
+"""Command-line settings, and their effect on a configuration."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from relevo.model.configuration import StaticNetwork
 from relevo.model.process import PlaneAtStop
 
 EXIT_FAILED: Final = 1
-"""Exit status of a daemon that cannot start: keepalived's, and that of every command of ``relevo``."""
+"""Exit status of a daemon that cannot start. keepalived and every ``relevo`` command use the same."""
 
 
 class Scope(enum.Enum):
@@ -30,49 +30,49 @@ class Scope(enum.Enum):
 
 
 class Options(msgspec.Struct, frozen=True):
-    """Settings of the command line, of ``relevo run`` or of keepalived's."""
+    """Settings from the command line of ``relevo run`` or of keepalived."""
 
     file: str
     runtime: Path
-    """The folder of sockets."""
+    """The run directory, which holds the sockets."""
     state: Path
-    """The folder of what survives a restart."""
+    """The state directory, which holds the files that survive a restart."""
     console: bool = True
-    """Whether the log goes to standard error, also where there is a journal or syslog."""
+    """Whether the log goes to standard error, even if a journal or syslog is available."""
     echo: bool = False
-    """Whether standard error gets the lines that syslog gets."""
+    """Whether lines sent to syslog are copied to standard error."""
     strict: bool = False
-    """Whether a file with findings is refused."""
+    """Whether a file with any diagnostic is rejected."""
     left_out: str = ""
-    """The errors that have cost a part of the file at the start."""
+    """The errors that caused parts of the file to be ignored at startup."""
     config_id: str | None = None
-    """Which lines with ``@id`` count; ``None``: those with the name of this machine."""
+    """Selects the lines with ``@id``. ``None`` uses the host name."""
     scope: Scope = Scope.ALL
     pid_files: Mapping[str, Path] = {}
     """The PID file of each process that has one: main, director, balancer."""
     at_stop: PlaneAtStop = PlaneAtStop.KEEP_CONNECTIONS
-    """What stays of the data plane after SIGTERM: a service manager sends it for a restart too."""
+    """Which data plane state is kept after SIGTERM, which a service manager also sends for a restart."""
     respawn: bool = True
-    """Whether a worker that died is started again. Else its death is a stop."""
+    """Whether a dead worker is restarted. Otherwise its death stops the daemon."""
     net_namespace: str = ""
     """Overrides the setting of the file."""
     umask: int | None = None
     """Overrides the setting of the file."""
     facility: str = ""
-    """The facility of syslog; empty for ``daemon``."""
+    """The syslog facility; empty for ``daemon``."""
     log_file: str = ""
     """A file that gets a copy of the log."""
     apart: str = ""
-    """If another daemon has locked ``runtime`` or ``state``, this one uses folders with this name added."""
+    """If another daemon has locked ``runtime`` or ``state``, this daemon uses directories with this suffix."""
     in_place_of_keepalived: bool = False
     notes: tuple[str, ...] = ()
-    """Why the daemon cannot keep its state in the folder that it was given."""
+    """Reasons why the daemon cannot use the given state directory."""
 
 
 def with_own_folders(options: Options) -> Options:
-    """Lock the folders, and return the options with those that the daemon will use.
+    """Lock the run and state directories, and return the options with the directories that the daemon will use.
 
-    A locked folder is replaced if ``apart`` allows it. A state folder that a later release has written is replaced too.
+    A locked directory is replaced if ``apart`` is set. A state directory written by a later release is replaced too.
     """
     runtime, state = options.runtime, options.state
     if not take(runtime) and options.apart:
@@ -84,16 +84,18 @@ def with_own_folders(options: Options) -> Options:
     mark = state_format.mark_of(state)
     notes = options.notes
     if mark is not None and mark.format > state_format.FORMAT:
-        notes += (f"{state} is left as it is: a later release has written it. What this one keeps is gone after a restart",)
+        notes += (
+            f"{state} was written by a later release and is left unchanged; this daemon's state will not survive a restart",
+        )
         state = private_directory(runtime / "state")
     else:
-        with contextlib.suppress(OSError):  # every snapshot says so, as long as the folder takes nothing
+        with contextlib.suppress(OSError):  # every snapshot reports an unwritable directory
             state_format.mark(state, options.apart)
     return replace(options, runtime=runtime, state=state, notes=notes)
 
 
 def part_of(configuration: Configuration, options: Options) -> Configuration:
-    """Return the part of a configuration that the command line asks for."""
+    """Return the configuration with the command line's overrides and scope applied."""
     if options.net_namespace or options.umask is not None:
         processes = configuration.global_defs.processes
         umask = processes.umask if options.umask is None else options.umask

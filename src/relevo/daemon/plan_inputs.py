@@ -1,6 +1,6 @@
-"""Collects what a plan is judged by (``observe.reload_impact``): the state of the node, and answers of changed checks.
+"""Collects the inputs for predicting a reload's impact (``observe.reload_impact``): node state and results of changed checks.
 
-Imported with the first plan: a daemon that nobody asks has none of the rules in memory.
+The module is imported at the first ``relevo plan``, so that other daemons do not keep the rules in memory.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from relevo.observe.reload_impact.checks import answered, changed_checks, to_ask
 async def foresee(
     daemon: Daemon, former: Configuration, new: Configuration, files: Sequence[ChangedFile], steps: Sequence[Step], *, ask: bool
 ) -> list[Consequence]:
-    """Return what a reload means that changes ``files`` too, and takes ``steps``. Without ``ask`` no packet leaves for it."""
+    """Predict the impact of a reload that changes ``files`` and takes ``steps``. Checks are run only if ``ask`` is true."""
     changed = changed_checks(former, new, other_tls_files=any(named.purpose == "SSL" for named in files))
     answers, snapshot = await asyncio.gather(_answers(daemon, new, to_ask(changed) if ask else ()), daemon.snapshot())
     instances = {instance.name: instance for instance in snapshot.director.instances}
@@ -46,7 +46,7 @@ async def foresee(
 
 
 async def _answers(daemon: Daemon, new: Configuration, checks: tuple[AskedCheck, ...]) -> Mapping[Check, Result | None]:
-    """Have the balancer ask: root talks to no server. Without a balancer that answers, nothing was asked."""
+    """Run the checks in the balancer, so that root contacts no server. Return no results if the balancer does not respond."""
     asking = daemon.find(BalancerPart).ask(lambda number: AskOnce(number, checks, read_tls_files(new))) if checks else None
     if asking is not None:
         with contextlib.suppress(TimeoutError):

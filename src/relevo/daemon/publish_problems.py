@@ -1,11 +1,11 @@
-"""Publishes the node's conditions: as events of the history, as alerts, and in the hellos to other directors.
+"""Publishes the node's problems as events, as alerts, and in the hellos to peers.
 
-    Hold, Release ─────────────────────▶ ledger ─▶ a line at once ─▶ events, one for each cause ─▶ alerts
-    snapshot ─▶ verdict ─▶ what lasts ──┘   └─▶ snapshot ─▶ status, health, metrics, dashboard
-                   └─▶ Standing ─▶ the balancer's hello
+    raise, clear ─────────────────────────▶ registry ─▶ immediate log line ─▶ one event per cause ─▶ alerts
+    snapshot ─▶ health ─▶ lasting problems ──┘   └─▶ snapshot ─▶ status, health, metrics, dashboard
+                  └─▶ health summary ─▶ the balancer's hello
 
-No process reports that a certificate expires, or that a worker hangs. So this part also polls the snapshot: every ``SOON_S``
-after any news and while something is wrong, else every ``RARELY_S``.
+No process reports an expiring certificate or a hung worker, so this component also polls the snapshot: every ``SOON_S`` after any
+event and while a problem exists, otherwise every ``RARELY_S``.
 """
 
 from __future__ import annotations
@@ -42,28 +42,28 @@ SOON_S: Final = 3.0
 RARELY_S: Final = 30.0
 """Seconds between two polls of the snapshot."""
 SHARE: Final = 0.003
-"""Share of a processor that polling may take in this process; the workers need twice as much for their parts of a snapshot."""
+"""Fraction of a CPU that polling may use in this process. The workers need twice as much for their part of a snapshot."""
 PASSING_S: Final = 8.0
-"""A condition of the snapshot that is over sooner is not published: a sync under way, directors that reload in turn."""
+"""Snapshot problems shorter than this are not published, such as a sync in progress or nodes that reload in turn."""
 GATHER_S: Final = 0.2
-"""Seconds in which conditions that begin are gathered: those of one cause make one event, and one alert."""
+"""Seconds for which new problems are batched, so that problems with one cause produce one event and one alert."""
 MAX_PUBLISHED: Final = 20
-"""Rate limit: of the events of one ``GATHER_S``, and of the alerts or incidents of one kind in ``WINDOW_S``. The log has all."""
+"""Rate limit for events per ``GATHER_S``, and for alerts or incidents of one kind per ``WINDOW_S``. The log is not limited."""
 WINDOW_S: Final = 10.0
 MAX_CHANGES: Final = 8
-"""What changes its state so often within a window is flapping, whichever state it has when somebody asks."""
+"""A subject with this many state changes within a window is flapping, whatever its current state."""
 SHOWN: Final = "snapshot"
-"""The holder of the conditions that the snapshot shows."""
+"""The owner of the problems that are derived from the snapshot."""
 
 
 class ConditionsPart(Part):
-    """Runs the ledger's timer, and publishes the conditions that begin and end in it."""
+    """Runs the problem registry's timer, and publishes the problems that are raised and cleared."""
 
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)
         self._alarms = Alarms()
-        self._first_seen: dict[Key, float] = {}  # of what the snapshot shows
-        self._counts: Counter[str] = Counter()  # of the present window: changes by subject, the rest by kind
+        self._first_seen: dict[Key, float] = {}  # for the problems derived from the snapshot
+        self._counts: Counter[str] = Counter()  # in the current window: changes by subject, the rest by kind
         self._window_ends = 0.0
         self._news = asyncio.Event()
         self._timer: asyncio.TimerHandle | None = None
@@ -76,14 +76,14 @@ class ConditionsPart(Part):
             self._publish_at(time.monotonic() + GATHER_S)
 
     async def leave(self) -> None:
-        """Stop publishing: the conditions of a daemon that is stopping go to its log alone."""
+        """Stop publishing. A stopping daemon only logs its problems."""
         for waiting in (self._polling, self._timer):
             if waiting is not None:
                 waiting.cancel()
         self._polling = None
 
     async def snapshot(self) -> Mapping[str, Any]:
-        """Return what is held, and since when the rest has been seen."""
+        """Return the raised problems, and the time at which each derived problem was first seen."""
         offset = self.daemon.clock.offset
         held = self.daemon.ledger.present(but=SHOWN)
         return {
@@ -91,12 +91,12 @@ class ConditionsPart(Part):
             "noticed_at": {f"{kind} {subject}": at + offset for (kind, subject), at in self._first_seen.items()},
         }
 
-    # -- what others say ---------------------------------------------------------------------------------------
+    # -- reported problems -------------------------------------------------------------------------------------
 
     def hear(self, news: object) -> None:
         match news:
             case Standing():
-                return  # of this part itself
+                return  # sent by this component itself
             case Hold() | Release():
                 self._publish_at(time.monotonic() + GATHER_S)
             case Incident(kind=kind, text=text) if self._count(kind) <= MAX_PUBLISHED:
@@ -104,7 +104,7 @@ class ConditionsPart(Part):
             case InstanceChanged(name=name):
                 self._note_change(name, name)
             case ServerChanged(service=service, server=server, transition=True):
-                # Counted for each service: a server that leaves five hundred of them has changed once.
+                # Counted per service, so that a server that leaves five hundred services has changed once.
                 self._note_change(f"{service} {server}", spelled(server, server=True))
         self._news.set()
 
@@ -114,14 +114,14 @@ class ConditionsPart(Part):
             self.say(Hold(Kind.FLAPPING, subject, why, ask=f"relevo events {subject}", lasts_s=1.5 * WINDOW_S))
 
     def _count(self, key: str) -> int:
-        """Count something that happens now; return how often it has in this window."""
+        """Count an occurrence, and return the total in the current window."""
         if (now := time.monotonic()) >= self._window_ends:
             self._window_ends = now + WINDOW_S
             self._counts.clear()
         self._counts[key] += 1
         return self._counts[key]
 
-    # -- what the snapshot shows -------------------------------------------------------------------------------
+    # -- problems derived from the snapshot --------------------------------------------------------------------
 
     async def _keep_polling(self) -> None:
         pause_s = SOON_S
@@ -133,16 +133,16 @@ class ConditionsPart(Part):
             begun = time.process_time()
             try:
                 self._judge(await self.daemon.snapshot())
-            except Exception as error:  # the task that looks for faults must not end in silence
-                self.say(own_fault("the state of the node was not judged", error))
-            # By the processor's time, which grows with the servers. That of the clock grows on a busy machine too.
+            except Exception as error:  # the monitoring task must not die silently
+                self.say(own_fault("cannot evaluate the node's health", error))
+            # Use CPU time, which grows with the number of servers. Wall-clock time also grows on a busy host.
             pause_s = min(max(SOON_S, (time.process_time() - begun) / SHARE), RARELY_S)
 
     def _judge(self, snapshot: Snapshot) -> None:
         now = time.monotonic()
         derived = (condition for condition in shown(snapshot) if condition.kind not in TOLD_AS_CHANGES)
         present = {(condition.kind, condition.subject): condition for condition in derived}
-        # The part of a silent worker is missing in the snapshot: what it showed is not known to be over.
+        # An unresponsive worker's section is missing from the snapshot, so its problems cannot be cleared.
         complete = all(worker.answered for worker in snapshot.workers)
         for kind, subject in self._first_seen.keys() - present.keys():
             if complete or kind is Kind.PROCESS_SILENT:
@@ -181,7 +181,7 @@ class ConditionsPart(Part):
 
     def _alert(self, condition: Condition, *, begun: bool) -> None:
         configuration = self.daemon.configuration
-        # A file that asks for no mail gets none, as in keepalived. That mails do not arrive is news for the webhook alone.
+        # As in keepalived, no email is sent without smtp_alert. An email delivery problem goes only to the webhook.
         blocks = configuration.vrrp_instances + configuration.sync_groups + configuration.virtual_servers
         by_mail = any(block.smtp_alert for block in blocks) and condition.subject != MAILS
         if by_mail or condition.subject != WEBHOOK_ALERTS:
@@ -189,7 +189,7 @@ class ConditionsPart(Part):
 
 
 def _grouped(changes: list[Change]) -> list[Change]:
-    """Return one change for each cause, and not too many: beginnings, then the ends of those that have not begun again."""
+    """Return one change per cause, up to a limit: raised problems first, then cleared ones that were not raised again."""
     begun: dict[Key, Condition] = {}
     ended: dict[Key, Condition] = {}
     for condition, has_begun in changes:

@@ -1,11 +1,11 @@
 """Drops the privileges of the daemon's processes: user, capabilities, system calls (seccomp), sockets, and files (Landlock).
 
-Each part of the daemon declares what its process keeps as a ``Role``; nothing else in the program decides that:
+Each component declares its process's privileges as a ``Role``, and nothing else in the program determines them:
 
-    ROLE = Role("web", "relevo-web", 64846, "answers browsers", calls=RUN | DESCRIPTORS | SERVE, families=(socket.AF_UNIX,))
+    ROLE = Role("web", "relevo-web", 64846, "serves HTTP", calls=RUN | DESCRIPTORS | SERVE, families=(socket.AF_UNIX,))
 
-``confine`` is the last step of a process's start: what needs more has been opened by then, and what is imported later may not be
-readable. ``docs/reference/privileges.md`` is the table of all roles.
+``confine`` is the last step of a process's startup. Anything that needs more privileges must be opened before it, and later
+imports may fail. ``docs/reference/privileges.md`` lists all roles.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ from relevo.host.processes import landlock, privileges, seccomp
 from relevo.host.processes.landlock import READ, Access
 
 # -- system calls, in groups -------------------------------------------------------------------------------------------
-# They are those of all architectures (``_llseek``, ``futex_time64``): ``seccomp`` leaves out what this one does not have.
-# Before you remove one that nothing seems to need: another release of Python or glibc may make it, and then gets EPERM.
+# The lists cover all architectures (``_llseek``, ``futex_time64``); ``seccomp`` skips calls that this one does not have.
+# Be careful when removing an apparently unused call: another release of Python or glibc may use it, and would get EPERM.
 
 
 def _words(text: str) -> frozenset[str]:
@@ -58,9 +58,9 @@ LOOK: Final = _words("""
     open openat openat2 access faccessat faccessat2 stat stat64 lstat lstat64 newfstatat fstatat64 statx readlink readlinkat
     getdents getdents64 statfs statfs64 fstatfs fstatfs64 getcwd fadvise64
 """)
-"""Files, as far as the rules of the role allow them."""
+"""Opening and inspecting files, within the role's Landlock rules."""
 CHANGE: Final = _words("unlink unlinkat rename renameat renameat2 mkdir mkdirat rmdir fsync fdatasync ftruncate fchmod umask")
-"""Files that may be written: making and removing them."""
+"""Creating, renaming and removing files in writable locations."""
 IOCTLS: Final = {
     "TCGETS": 0x5401,
     "TIOCGWINSZ": 0x5413,
@@ -75,19 +75,19 @@ IOCTLS: Final = {
     "SIOCGIFHWADDR": 0x8927,
     "SIOCGIFINDEX": 0x8933,
 }
-"""Requests of ioctl(2) that every process has: questions, and whether a descriptor waits."""
+"""The ioctl(2) requests that every process may use: queries, and the non-blocking and close-on-exec flags."""
 
 
 # -- roles -------------------------------------------------------------------------------------------------------------
 
 
 class Role(msgspec.Struct, frozen=True):
-    """A process, and what it keeps. ``why`` is a sentence for the page of privileges."""
+    """The privileges that a process keeps. ``why`` describes its purpose in the privileges reference."""
 
     name: str
     user: str
     number: int
-    """User and group where there is no such account."""
+    """The UID and GID to use if the account does not exist."""
     why: str
     capabilities: frozenset[int] = frozenset()
     calls: frozenset[str] = RUN | DESCRIPTORS
@@ -96,7 +96,7 @@ class Role(msgspec.Struct, frozen=True):
     files: tuple[tuple[Path, Access], ...] = ()
     threads: bool = False
     ends_with_parent: bool = False
-    """For a process that does not watch its channel, and so does not notice that nobody waits for it."""
+    """Set for a process that does not watch its channel, and so would not notice that its parent has exited."""
     modules: tuple[str, ...] = ()
     """Modules that are imported lazily. ``confine`` loads them first, as a confined process may not read their files."""
 
@@ -128,10 +128,10 @@ NAMES: Final = tuple(
 
 
 def names_elsewhere() -> list[tuple[Path, Access]]:
-    """Return what this host has beside ``NAMES``: the authorities that OpenSSL's variables name, and where resolv.conf leads."""
+    """Return the paths needed in addition to ``NAMES``: the CAs in OpenSSL's variables, and the target of resolv.conf."""
     paths = [os.environ.get("SSL_CERT_FILE", ""), *os.environ.get("SSL_CERT_DIR", "").split(":")]
     resolv_conf = Path(os.path.realpath("/etc/resolv.conf"))
-    # Its folder, because network managers replace the file; but not one as wide as /run.
+    # Allow its directory, because network managers replace the file, unless that is a top-level directory such as /run.
     paths.append(str(resolv_conf.parent if len(resolv_conf.parent.parts) > 2 else resolv_conf))
     return [(Path(path), READ) for path in paths if path]
 
@@ -161,13 +161,13 @@ _TO_CHANGE: Final = {
     "CAP_SETUID": privileges.CAP_SETUID,
     "CAP_SETPCAP": privileges.CAP_SETPCAP,
 }
-"""What it takes to start a process as another user, with files of its own, and to end it."""
+"""The capabilities needed to start a process as another user, give it files, and kill it."""
 
 
 def identity(role: Role) -> tuple[int, int]:
-    """Return user and group of a role: its account's, else a number that no account has.
+    """Return a role's UID and GID: those of its account, or its reserved number if the account does not exist.
 
-    They are those of this process if it cannot change users, or if its user namespace lacks the role's number.
+    Return the IDs of this process if it cannot change users, or if its user namespace does not map the role's number.
     """
     if os.geteuid() != 0 or _lacking() or not _is_mapped(role):
         return os.geteuid(), os.getegid()
@@ -176,7 +176,7 @@ def identity(role: Role) -> tuple[int, int]:
 
 @cache
 def _lacking() -> tuple[str, ...]:
-    """Return the capabilities of ``_TO_CHANGE`` that this process lacked at its start."""
+    """Return the capabilities of ``_TO_CHANGE`` that this process did not have at its start."""
     held = libc.effective_capabilities()
     return tuple(name for name, number in _TO_CHANGE.items() if not held >> number & 1)
 
@@ -192,7 +192,7 @@ def _account(user: str) -> tuple[int, int] | None:
 
 @cache
 def _is_mapped(role: Role) -> bool:
-    """Whether this user namespace has the number of a role (user_namespaces(7), "uid_map")."""
+    """Whether this user namespace maps a role's number (user_namespaces(7), "uid_map")."""
     try:
         ranges = [tuple(map(int, line.split())) for line in Path("/proc/self/uid_map").read_text(encoding="ascii").splitlines()]
     except (OSError, ValueError):
@@ -203,26 +203,26 @@ def _is_mapped(role: Role) -> bool:
 def give(role: Role, *paths: Path) -> None:
     """Make a role the owner of these paths, if they exist and this process is root. Symbolic links are not followed."""
     owner = identity(role)
-    if os.geteuid() == 0 and "CAP_CHOWN" not in _lacking():  # also to root: a former daemon may have given them away
+    if os.geteuid() == 0 and "CAP_CHOWN" not in _lacking():  # also for root: a previous daemon may have changed the owner
         for path in paths:
             with contextlib.suppress(FileNotFoundError):
                 os.chown(path, *owner, follow_symlinks=False)
 
 
 def shortcomings(roles: Collection[Role]) -> list[str]:
-    """Return what this system lacks for these roles, as text; empty when all of it can be had."""
+    """Describe the sandbox features that are unavailable on this system for these roles."""
     lines = []
     if os.geteuid() != 0:
-        lines.append("workers keep this user, which is not root")
+        lines.append("worker processes run as the daemon's user, because it is not root")
     elif _lacking():
-        lines.append(f"workers keep this user: the daemon lacks {', '.join(_lacking())}")
+        lines.append(f"worker processes run as the daemon's user: missing capabilities {', '.join(_lacking())}")
     elif not all(map(_is_mapped, roles)):
-        lines.append("workers keep this user: /proc/self/uid_map has no others")
+        lines.append("worker processes run as the daemon's user: /proc/self/uid_map does not map their UIDs")
     elif missing := sorted({role.user for role in roles if _account(role.user) is None}):
         numbers = [role.number for role in roles]
-        lines.append(f"no account {', '.join(missing)}: workers use the numbers {min(numbers)} to {max(numbers)}")
+        lines.append(f"missing accounts {', '.join(missing)}: worker processes use UIDs {min(numbers)} to {max(numbers)}")
     if not landlock.version():
-        lines.append("the kernel has no Landlock: files are guarded by their owners alone")
+        lines.append("the kernel does not support Landlock: files are protected only by their permissions")
     if not seccomp.available():
         lines.append("libseccomp.so.2 is not installed: system calls are not filtered")
     return lines
@@ -232,60 +232,60 @@ def shortcomings(roles: Collection[Role]) -> list[str]:
 
 
 def settle(kept: frozenset[int]) -> None:
-    """Drop the capabilities that the supervisor needs only to start (mounts, namespaces, modules); ``OSError`` if refused.
+    """Drop the capabilities that the supervisor needs only at startup (mounts, namespaces, modules), or raise ``OSError``.
 
-    Its scripts lose nothing: the kernel gives every program that root executes all capabilities. A supervisor that is not root
-    keeps those of its service manager, and its scripts inherit them.
+    Its scripts lose nothing, because the kernel gives all capabilities to every program that root executes. A supervisor that is
+    not root keeps the capabilities from its service manager, and its scripts inherit them.
     """
     if os.geteuid() == 0:
-        libc.keep_capabilities(kept)  # no ``no_new_privileges``: a script could not use sudo
+        libc.keep_capabilities(kept)  # without ``no_new_privileges``, which would break sudo in scripts
 
 
 def confine(role: Role, files: Iterable[tuple[Path, Access]] = (), *, group: int | None = None) -> list[str]:
-    """Drop all privileges for good but those of ``role``, and ``files``; return what the system refused to drop, as text.
+    """Permanently drop all privileges except those of ``role`` and access to ``files``. Return the errors of failed steps.
 
-    ``group`` replaces the role's own group. Without root the user stays, and the rest is dropped all the same.
+    ``group`` replaces the role's own group. Without root, the user is unchanged but everything else is still dropped.
     """
     load(role)
     refused = []
-    # Both need what this process is about to lose: Landlock opens the paths now, and libseccomp is a file.
+    # Both need access that is about to be dropped: Landlock opens the paths now, and libseccomp is loaded from a file.
     try:
         ruleset = landlock.prepare((*role.files, *files))
         calls = seccomp.prepare(role.calls, role.families, IOCTLS.values(), threads=role.threads)
     except OSError as error:
         ruleset = calls = None
-        refused.append(f"{role.name}: it keeps its files and system calls: {error.strerror}")
+        refused.append(f"{role.name}: cannot restrict file access and system calls: {error.strerror}")
     user, own_group = identity(role)
     if (user, own_group) != (os.geteuid(), os.getegid()):
         try:
             privileges.change_user(user, own_group if group is None else group, role.capabilities)
         except OSError as error:
-            refused.append(f"{role.name}: it keeps root: {error.strerror}")
+            refused.append(f"{role.name}: cannot drop root privileges: {error.strerror}")
     try:
         if role.ends_with_parent:
-            libc.die_with_parent()  # after the change of the user, which would clear it
-        libc.no_new_privileges()  # without it, Landlock and seccomp refuse everybody but CAP_SYS_ADMIN
+            libc.die_with_parent()  # after changing the user, which would clear it
+        libc.no_new_privileges()  # without it, Landlock and seccomp require CAP_SYS_ADMIN
         libc.keep_capabilities(role.capabilities)
         if ruleset is not None:
             landlock.restrict(ruleset)
         if calls is not None:
-            calls.load()  # last: no role keeps the system calls of the steps before
+            calls.load()  # last, because no role allows the system calls of the previous steps
     except OSError as error:
-        refused.append(f"{role.name}: it is not confined: {error.strerror}")
+        refused.append(f"{role.name}: cannot enter the sandbox: {error.strerror}")
     return refused
 
 
 def drop_capabilities(role: Role) -> list[str]:
-    """Keep the capabilities of ``role`` alone, for a process that cannot give up the rest; return what was refused, as text."""
+    """Keep only the capabilities of ``role``, for a process that cannot be fully confined. Return any errors."""
     try:
         libc.no_new_privileges()
         libc.keep_capabilities(role.capabilities)
     except OSError as error:
-        return [f"{role.name}: it keeps its capabilities: {error.strerror}"]
+        return [f"{role.name}: cannot drop capabilities: {error.strerror}"]
     return []
 
 
 def load(role: Role) -> None:
-    """Import what a confined process may need. Before the fork, it is in memory once."""
+    """Import the modules that a confined process may need. If this is done before the fork, they share memory."""
     for module in (*CODECS, *role.modules):
         importlib.import_module(module)

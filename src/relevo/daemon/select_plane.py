@@ -1,4 +1,4 @@
-"""Which data plane the daemon has. Programs for the kernel are loaded first: if it refuses them, another plane serves."""
+"""Selects the daemon's data plane. Kernel programs are loaded first, so that another one can be used if they are rejected."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ from relevo.planes.interface import Plane
 from relevo.severity import Severity
 
 TRIAL_S: Final = 30.0
-"""Seconds that loading may take; a second is usual."""
+"""Timeout for loading the programs, which usually takes a second."""
 _DONE: Final = "\0"
-"""Ends the answer of the process that tries: without it, it has died on the way."""
+"""Terminates the test process's reply. If it is missing, the process has died."""
 
 
 class PlaneChooser:
-    """Chooses. ``refused`` are the planes that the system did not accept when the present one was chosen, and why."""
+    """Selects a data plane. ``refused`` holds those that the system rejected at the last selection, with the reasons."""
 
     def __init__(self, runtime: Path, say: Say) -> None:
         self._runtime = runtime
@@ -35,13 +35,13 @@ class PlaneChooser:
         self.refused: dict[str, str] = {}
 
     async def choose(self, configuration: Configuration) -> registry.Choice:
-        """Return the plane for a configuration, and log why, and what it lacks, if anything is served.
+        """Return the data plane for a configuration. If it has services, log the reason and any unsupported features.
 
-        ``PlaneError`` when the system refuses the plane that the configuration names.
+        Raise ``PlaneError`` if the system rejects the data plane that the configuration specifies.
         """
         choice = registry.choose(configuration)
-        if not configuration.virtual_servers:  # the balancer may still have directors to talk to
-            return registry.Choice("memory", "nothing is served") if configuration.directors.addresses else choice
+        if not configuration.virtual_servers:  # the balancer may still have to exchange hellos with peers
+            return registry.Choice("memory", "no virtual server is configured") if configuration.directors.addresses else choice
         refused = {}
         if registry.is_loaded(choice.name):
             plane = registry.make(choice.name, self._runtime, configuration)
@@ -51,18 +51,18 @@ class PlaneChooser:
         self.refused = refused
         self._say(Log(f"data plane: {choice.name} ({choice.reason})", Severity.NOTICE))
         self._say(hold_if(Kind.PLANE_LIMITED, f"data plane {choice.name}", choice.reason if refused else "", ask="relevo doctor"))
-        # What this plane never does is no change and no fault: check, doctor and status name it as long as it is so.
+        # Unsupported features are not raised as problems: check, doctor and status keep showing them.
         for message in registry.lacking(choice.name, configuration):
             self._say(Incident(message, kind=Mishap.ADVICE))
         return choice
 
 
 async def refusal(plane: Plane, owner: tuple[int, int]) -> str:
-    """Have another process prepare a plane for ``owner``, who adopts it; return why the system refuses it, or an empty string."""
+    """Prepare a data plane in a child process, for ``owner`` to adopt. Return why the system rejects it, or an empty string."""
     try:
         pid, sock = fork_connected(partial(_prepare, plane, owner), "relevo-trial")
     except OSError as error:
-        return f"it cannot be tried: {error.strerror}"
+        return f"cannot start the process that loads it: {error.strerror}"
     sock.setblocking(False)
     reply = bytearray()
     try:
@@ -70,11 +70,11 @@ async def refusal(plane: Plane, owner: tuple[int, int]) -> str:
             while chunk := await asyncio.get_running_loop().sock_recv(sock, 1 << 16):
                 reply += chunk
     except TimeoutError:
-        return f"it was not ready within {TRIAL_S:g} s"
+        return f"loading it timed out after {TRIAL_S:g} s"
     finally:
         end(pid, sock)
     text = reply.decode(errors="replace")
-    return text.removesuffix(_DONE) if text.endswith(_DONE) else "the process that loaded it has died"
+    return text.removesuffix(_DONE) if text.endswith(_DONE) else "the process that was loading it died"
 
 
 def _prepare(plane: Plane, owner: tuple[int, int], asker: socket.socket) -> None:
@@ -83,5 +83,5 @@ def _prepare(plane: Plane, owner: tuple[int, int], asker: socket.socket) -> None
         reason = ""
     except PlaneError as error:
         lines = [line.strip() for line in str(error).splitlines()]
-        reason = "; ".join(dict.fromkeys((lines[0], lines[-1])))  # the verifier's last word says why
+        reason = "; ".join(dict.fromkeys((lines[0], lines[-1])))  # the last line of the verifier's log has the cause
     asker.sendall((reason + _DONE).encode())

@@ -1,12 +1,12 @@
-"""``WorkerPart``: the base class of the parts that keep a worker process running while the configuration needs it.
+"""``WorkerPart``: the base class of components that keep a worker process running while the configuration needs it.
 
-    the worker                               its part
-    dies                                     forks a successor at once, which gets the part's state by ``body``
-    fails to start three times in a row      gives up until the next reload, or for ``SLOW_RESTART_S``
-    has other ``depends_on`` after a reload  renews it: sends ``Stop``, and forks a successor when it has ended
-    is no longer needed                      sends ``Stop``, and releases its conditions when it has ended
+    when the worker                         its component
+    dies                                    forks a replacement immediately, which gets its state from ``body``
+    fails to start three times in a row     gives up until the next reload, or for ``SLOW_RESTART_S``
+    has changed ``depends_on`` at a reload  sends ``Stop``, and forks a replacement after it has exited
+    is no longer needed                     sends ``Stop``, and clears its problems after it has exited
 
-Every end of a worker arrives in ``_await_end``, which chooses among these. A subclass sets the class attributes and overrides
+``_await_end`` handles every exit of a worker and chooses among these. A subclass sets the class attributes and overrides
 ``body``; the other hooks are optional.
 """
 
@@ -40,12 +40,12 @@ from relevo.wire.framing import decoder
 QUICK_DEATH_S: Final = 0.2
 """A worker that ends sooner than this, in seconds, or before it is ready, has failed to start."""
 MAX_DEATHS: Final = 3
-"""So many failed starts in a row give a worker up. So many deaths within ``FLAPPING_S`` seconds are reported as flapping."""
+"""Consecutive failed starts after which restarts are suspended. As many deaths within ``FLAPPING_S`` count as flapping."""
 FLAPPING_S: Final = 20.0
 SLOW_RESTART_S: Final = 5.0
-"""Seconds until a worker that was given up is started again."""
+"""Seconds before a worker that repeatedly failed to start is tried again."""
 SNAPSHOT_S: Final = 4.0
-"""Seconds that a snapshot of a worker may take: one for 10 000 servers on a busy machine. Less than a client's time limit."""
+"""Timeout for a worker's snapshot; 10 000 servers take 1 s on a busy host. It is shorter than a client's timeout."""
 LAST_MESSAGES_S: Final = 1.0
 """Seconds to wait for the messages that an ended worker has left in its channel."""
 
@@ -54,20 +54,25 @@ To = TypeVar("To")
 
 
 class Started(msgspec.Struct, frozen=True):
-    """A process of the daemon has started: ``main`` or the worker of this name."""
+    """A process of the daemon has started: ``main`` or the worker with this name."""
 
     name: str
     pid: int
 
 
 class GivenUp(msgspec.Struct, frozen=True):
-    """The worker of this name is not started again for a while, or had to be killed."""
+    """The worker with this name will not be restarted for a while, or had to be killed."""
 
     name: str
 
 
+def process_label(name: str) -> str:
+    """Return the name of a worker in messages. The role "director" is the VRRP process."""
+    return "VRRP process" if name == "director" else f"{name} process"
+
+
 class WorkerPart(Part, Generic[To]):
-    """A part with a worker. ``process`` is the running worker, or the dead one while its successor is awaited."""
+    """A component with a worker. ``process`` is the running worker, or the dead one until it is replaced."""
 
     entry: ClassVar[Entry]
     says: ClassVar[Any] = None
@@ -75,9 +80,9 @@ class WorkerPart(Part, Generic[To]):
     hears: ClassVar[Any] = None
     """The union of the message types that the worker receives."""
     section: ClassVar[str] = ""
-    """The field of ``Snapshot`` for which the worker is asked."""
+    """The field of ``Snapshot`` that the worker supplies."""
     missed: ClassVar[Level] = Level.CRITICAL
-    """The level of the condition when the worker cannot be started."""
+    """The level of the problem that is raised when the worker cannot be started."""
 
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)
@@ -86,19 +91,19 @@ class WorkerPart(Part, Generic[To]):
             decoder(kind)  # cached before the fork, so that all processes share its memory
         self.process: Process | None = None
 
-        # Of the present worker; ``_spawn`` sets them anew.
+        # State of the current worker, reset by ``_spawn``.
         self._listening: asyncio.Task[None] | None = None
         self._depends_on: object = None
         self._ready = False
-        self._renewing = False  # it was told to end, to make room for a successor with other settings
+        self._renewing = False  # it was stopped so that a replacement with new settings can start
         self._given_up = False  # it is dead, and ``_try_again`` is scheduled
 
-        # Of its predecessors.
+        # State of previous workers.
         self._restarts = 0
         self._failed_starts = 0  # in a row
-        self._deaths: deque[float] = deque(maxlen=MAX_DEATHS)  # the times of the latest
+        self._deaths: deque[float] = deque(maxlen=MAX_DEATHS)  # the times of the most recent deaths
 
-        self._report: asyncio.Future[Any] | None = None  # the answer to the last ``TakeSnapshot``
+        self._report: asyncio.Future[Any] | None = None  # the response to the last ``TakeSnapshot``
 
     # -- hooks that subclasses override ------------------------------------------------------------------------
 
@@ -109,7 +114,7 @@ class WorkerPart(Part, Generic[To]):
     def title(self) -> str:
         """Return the name of the process."""
         if self.daemon.options.in_place_of_keepalived and self.name in ("director", "balancer"):
-            return "keepalived"  # as its two children are called: monitoring systems count the processes of that name
+            return "keepalived"  # the name of keepalived's two children: monitoring systems count these processes
         return f"relevo-{self.name}"
 
     def inherits(self) -> list[int]:
@@ -121,14 +126,14 @@ class WorkerPart(Part, Generic[To]):
         return None
 
     def take(self, message: Any) -> None:
-        """Process a message that is specific to this worker. By default all parts are told it."""
+        """Process a message that is specific to this worker. By default it is broadcast to all components."""
         self.daemon.tell(message)
 
     def lost(self) -> None:
-        """The worker has died: stop waiting for its answers."""
+        """Called when the worker has died, to cancel work that depends on it."""
 
     def given_up(self) -> None:
-        """The worker stays away for a while, or had to be killed: clean up after it."""
+        """Called when the worker will not be restarted for a while, or had to be killed, to clean up after it."""
         self.daemon.tell(GivenUp(self.name))
 
     # -- common to all workers ---------------------------------------------------------------------------------
@@ -141,7 +146,7 @@ class WorkerPart(Part, Generic[To]):
 
     @property
     def has_ended(self) -> bool:
-        """Whether there was a worker, and no successor has taken its place."""
+        """Whether a worker has exited and has not been replaced."""
         return self.process is not None and self.process.channel.closed
 
     def send(self, message: To) -> None:
@@ -150,7 +155,7 @@ class WorkerPart(Part, Generic[To]):
             self.process.channel.send(message)
 
     def ask(self, question: Callable[[int], To | TakeSnapshot]) -> asyncio.Future[Any] | None:
-        """Send the message that ``question`` makes of a new number; return the answer to come, ``None`` without a worker."""
+        """Send the request that ``question`` builds from a new number. Return a future response, or ``None`` without a worker."""
         if self.process is None or self.has_ended:
             return None
         number, answer = self.process.questions.ask()
@@ -158,15 +163,15 @@ class WorkerPart(Part, Generic[To]):
         return answer
 
     def start(self) -> None:
-        """Start the worker if it is missing, end it if nobody needs it."""
+        """Start the worker if it is missing, or stop it if it is no longer needed."""
         if not self.needed:
             if self.process is not None:
                 self.daemon.begin(self.stop(Stop(PlaneAtStop.REMOVE)), f"end {self.name}")
-        elif self.process is None or self._given_up:  # a reload may have mended what kept it from starting
+        elif self.process is None or self._given_up:  # a reload may have fixed the cause of the failed starts
             self._spawn()
 
     def reloaded(self) -> None:
-        """Replace a worker that cannot be told what has changed."""
+        """Replace the worker if a setting that it cannot change at run time has changed."""
         if self.process is not None and self.needed and self._depends_on != self.depends_on():
             self._renewing = True
             self.daemon.begin(self.stop(Stop()), f"renew {self.name}")
@@ -187,10 +192,10 @@ class WorkerPart(Part, Generic[To]):
             return
         process.channel.send(message)
         if not await is_set_within(process.ended, self.daemon.configuration.global_defs.processes.child_wait_time_s):
-            self.say(Incident(f"{self.name} worker does not end: killed", kind=Mishap.GONE_ON))
+            self.say(Incident(f"{process_label(self.name)} did not exit in time and was killed", kind=Mishap.GONE_ON))
             process.kill()
             self.given_up()
-        if listening is not None:  # its last messages may be for a part that ends after this one
+        if listening is not None:  # its last messages may be for a component that stops after this one
             await asyncio.wait({listening}, timeout=LAST_MESSAGES_S)
 
     # -- start and death ---------------------------------------------------------------------------------------
@@ -201,7 +206,7 @@ class WorkerPart(Part, Generic[To]):
         try:
             process = Process(self.body(), self.title(), self.says, self.inherits())
         except OSError as error:
-            self._give_up(f"{self.name} worker cannot be started: {error.strerror}")
+            self._give_up(f"{process_label(self.name)} failed to start ({error.strerror})")
             return
         if self.process is None:
             self._restarts = self._failed_starts = 0
@@ -218,10 +223,10 @@ class WorkerPart(Part, Generic[To]):
         self.daemon.begin(self._await_end(process, self._listening), f"{self.name} process")
 
     async def _await_end(self, process: Process, listening: asyncio.Task[None]) -> None:
-        """Wait for the end of a worker, process its last messages, then its end."""
+        """Wait for a worker to exit, process its last messages, and then handle the exit."""
         status = await end_of(process.pid)
         process.ended.set()
-        await asyncio.wait({listening}, timeout=LAST_MESSAGES_S)  # they update the state that the successor starts from
+        await asyncio.wait({listening}, timeout=LAST_MESSAGES_S)  # they update the state that the replacement starts from
         if self.daemon.stopping:
             return
         if self._renewing and self.needed:
@@ -236,7 +241,7 @@ class WorkerPart(Part, Generic[To]):
             self._dismiss()
 
     def _dismiss(self) -> None:
-        """Forget a worker that is no longer needed, and release its conditions."""
+        """Forget a worker that is no longer needed, and clear its problems."""
         self.process = None
         for kind in Kind:
             self.say(Release(kind))
@@ -245,7 +250,7 @@ class WorkerPart(Part, Generic[To]):
     def _replace(self, process: Process, how: str) -> None:
         """Start another worker in place of one that died."""
         if not self.daemon.options.respawn:
-            text = f"{self.name} worker {how}: stopping, because dead workers are not started again"
+            text = f"{process_label(self.name)} {how}: stopping the daemon, because respawning is disabled"
             self.say(Incident(text, severity=Severity.ERROR, kind=Mishap.AT_STOP))
             self.process = None
             self.daemon.stop()
@@ -253,24 +258,24 @@ class WorkerPart(Part, Generic[To]):
         failed_to_start = not self._ready or time.monotonic() - process.started < QUICK_DEATH_S
         self._failed_starts = self._failed_starts + 1 if failed_to_start else 0
         if self._failed_starts >= MAX_DEATHS:
-            self._give_up(f"{self.name} worker {how}, {self._failed_starts} times in a row")
+            self._give_up(f"{process_label(self.name)} {how}, {self._failed_starts} times in a row")
             return
-        self.say(Incident(f"{self.name} worker {how}: restarting it", severity=Severity.ERROR, kind=Mishap.WORKER_DIED))
+        self.say(Incident(f"{process_label(self.name)} {how}: restarting it", severity=Severity.ERROR, kind=Mishap.WORKER_DIED))
         self._note_death()
         self._spawn()
-        if not self._given_up:  # else the fork has failed
+        if not self._given_up:  # otherwise the fork failed
             self.daemon.record.add(EventKind.WORKER, self.name, "restarted")
 
     def _note_death(self) -> None:
-        """Report a worker that dies again and again, though each successor starts."""
+        """Report a worker that dies repeatedly even though each replacement starts."""
         self._deaths.append(time.monotonic())
         if len(self._deaths) == MAX_DEATHS and self._deaths[-1] - self._deaths[0] < FLAPPING_S:
             why = Reason(Why.DIES_OFTEN, (str(MAX_DEATHS), f"{FLAPPING_S:g} s"))
             self.say(Hold(Kind.FLAPPING, f"process {self.name}", why, ask="relevo events --kind problem", lasts_s=FLAPPING_S))
 
     def _give_up(self, why: str) -> None:
-        """Do without a worker for ``SLOW_RESTART_S``, or until a reload."""
-        self.say(Hold(Kind.PROCESS_SILENT, f"process {self.name}", f"{why}: next try in {SLOW_RESTART_S:g} s", self.missed))
+        """Suspend restarts for ``SLOW_RESTART_S``, or until a reload."""
+        self.say(Hold(Kind.PROCESS_SILENT, f"process {self.name}", f"{why}: retrying in {SLOW_RESTART_S:g} s", self.missed))
         self._given_up = True
         self.given_up()
         asyncio.get_running_loop().call_later(SLOW_RESTART_S, self._try_again, self.process)
@@ -286,15 +291,15 @@ class WorkerPart(Part, Generic[To]):
     # -- messages ----------------------------------------------------------------------------------------------
 
     def _complain(self, text: str) -> None:
-        self.say(own_fault(f"{self.name} worker", text))
+        self.say(own_fault(process_label(self.name), text))
 
     def _note_ready(self) -> None:
-        """Let the conditions of the predecessor expire, unless the new worker holds them too."""
+        """Let the previous worker's problems expire, unless the new worker raises them too."""
         self.daemon.ledger.orphan(self.name, self.process.started if self.process else 0.0, time.monotonic())
         self.say(Release(Kind.PROCESS_SILENT))
 
     def _handle(self, message: Any) -> None:
-        """Process a message; an exception is reported, so that the next messages are still heard."""
+        """Process a message. An exception is reported, so that subsequent messages are still processed."""
         try:
             match message:
                 case Log() | Hold() | Release():
@@ -306,7 +311,7 @@ class WorkerPart(Part, Generic[To]):
                 case _:
                     self.take(message)
         except Exception as error:
-            self._complain(f"its {type(message).__name__} was not processed: {type(error).__name__}: {error}")
+            self._complain(f"failed to process its {type(message).__name__} message: {type(error).__name__}: {error}")
 
     # -- status ------------------------------------------------------------------------------------------------
 
@@ -326,13 +331,15 @@ class WorkerPart(Part, Generic[To]):
         return {"workers": (worker,)} if report is None else {"workers": (worker,), self.section: report.snapshot}
 
     async def _ask_for_report(self) -> Any:
-        """Return the worker's ``Report``, ``None`` if it is dead or late. A late worker is not asked again until it answers."""
+        """Return the worker's ``Report``, or ``None`` if it is dead or late. A late worker gets no new request until it
+        responds.
+        """
         if self._report is None or self._report.done():
             self._report = self.ask(TakeSnapshot)
         if self._report is None:
             return None
         try:
             async with asyncio.timeout(SNAPSHOT_S):
-                return await asyncio.shield(self._report)  # the time limit must not cancel the open question
+                return await asyncio.shield(self._report)  # the timeout must not cancel the pending request
         except TimeoutError:
             return None

@@ -1,4 +1,4 @@
-"""The balancer: checks of real servers, and the table of the data plane."""
+"""The balancer process: health checks of real servers, and the service table of the data plane."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _ROLE: Final = Role(
     name="balancer",
     user="relevo-check",
     number=64842,
-    why="checks servers, from ports below 1024 too, and fills the table of the plane",
+    why="runs health checks, also from source ports below 1024, and programs the data plane",
     capabilities=frozenset((privileges.CAP_NET_BIND_SERVICE,)),
     calls=RUN | DESCRIPTORS | CONNECT | LOOK,
     families=(*INET, socket.AF_UNIX, socket.AF_NETLINK),
@@ -25,11 +25,11 @@ _ROLE: Final = Role(
     modules=TLS,
 )
 _NETWORK: Final = ((Path("/proc/sys/net"), WRITE), (Path("/proc/self"), READ))
-"""Switches and tables of the network; those of the table are below ``net`` of each process."""
+"""Network sysctls and tables. /proc/net is a link into /proc/self, so the tables need that directory too."""
 
 
 def _with(why: str, *capabilities: int, calls: frozenset[str] = frozenset(), files: tuple[tuple[Path, Access], ...] = ()) -> Role:
-    """Return the role with what a plane in the kernel needs."""
+    """Return the role with the additional privileges that a kernel data plane needs."""
     return replace(
         _ROLE,
         why=f"{_ROLE.why}: {why}",
@@ -42,9 +42,9 @@ def _with(why: str, *capabilities: int, calls: frozenset[str] = frozenset(), fil
 ROLES: Final = {
     "memory": _ROLE,
     "proxy": _ROLE,
-    "ipvs": _with("IPVS by netlink", privileges.CAP_NET_ADMIN),
+    "ipvs": _with("IPVS through netlink", privileges.CAP_NET_ADMIN),
     "ebpf": _with(
-        "maps and hooks by bpf(2)",
+        "maps and hooks through bpf(2)",
         privileges.CAP_NET_ADMIN,
         privileges.CAP_PERFMON,
         privileges.CAP_BPF,
@@ -52,7 +52,7 @@ ROLES: Final = {
         files=((Path("/sys/fs/bpf/relevo"), OWN), (Path("/sys/devices/system/cpu"), READ)),
     ),
 }
-"""By data plane."""
+"""The role of the balancer process for each data plane."""
 
 ENTRY: Final = Entry(
     "balancer",

@@ -1,9 +1,9 @@
-"""The supervisor's side of the balancer. It has three tasks:
+"""The supervisor's side of the balancer process. It has three tasks:
 
-- It keeps the state that must outlive a worker, and starts each new worker from it (``body``).
-- It does what the confined worker may not: it runs the commands of checks (``misc_commands``), and reads keys, certificates and
-  lists of prefixes (``access_files``).
-- It asks the worker on behalf of other parts: calls of the data plane, and moving traffic away before a hand-over or a stop.
+- It keeps the state that must survive a worker restart, and starts each new worker from it (``body``).
+- It does the work that the sandbox forbids: it runs MISC_CHECK commands (``misc_commands``), and reads keys, certificates and
+  prefix lists.
+- It sends requests for other components: data plane calls, and moving traffic away before a planned failover or a stop.
 """
 
 from __future__ import annotations
@@ -56,17 +56,17 @@ from relevo.planes import registry
 from relevo.severity import Severity
 
 COMPLETE_SYNC_S: Final = 20.0
-"""Seconds that a complete sync may delay a hand-over: a million connections take sixteen, with a key hardly one."""
+"""Maximum delay of a planned failover by a full sync. A million connections take 16 s, or about 1 s with a sync key."""
 READ_ACCESS_S: Final = 60.0
-"""Seconds that the balancer may take for a part of a file of prefixes, or to forget a million of them."""
+"""Timeout for loading one chunk of a prefix list, or for removing a million prefixes."""
 STOP_S: Final = 40.0
-"""Seconds for a stop after its routes are withdrawn, as the units of the package allow."""
+"""Seconds that a stop may take after the routes are withdrawn, as in the packaged systemd units."""
 PATIENCE_S: Final = 3.0
-"""Seconds that the balancer may take longer than its routes need to be withdrawn."""
+"""Seconds added to the drain time when waiting for the balancer to withdraw its routes."""
 
 
 class _Lacks(NamedTuple):
-    """What a plane cannot do for a configuration on any host. It is cached: with ten thousand services it takes a while."""
+    """Configured features that a data plane supports on no host. Cached because it is slow with ten thousand services."""
 
     configuration: Configuration
     plane: str
@@ -78,7 +78,7 @@ def _later(delay_s: float, work: Callable[[], None]) -> None:
 
 
 class BalancerPart(WorkerPart[messages.ToWorker]):
-    """Keeps what a new worker must know, runs the commands of its checks, and calls the data plane for others."""
+    """Keeps the state for the next worker, runs MISC_CHECK commands, and calls the data plane for other components."""
 
     entry = ENTRY
     says = messages.FromWorker
@@ -87,20 +87,20 @@ class BalancerPart(WorkerPart[messages.ToWorker]):
 
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)
-        self.recording = memoryview(mmap(-1, SIZE))  # shared memory: each worker writes to it, and it outlives them
+        self.recording = memoryview(mmap(-1, SIZE))  # shared memory: each worker writes to it, and it survives restarts
         self.orders = ServerOrders(daemon.options.state / "orders.json", self._pass_orders, self.say, _later)
-        self.awaits_servers = False  # set by discovery, which holds the first worker back until it has found servers
+        self.awaits_servers = False  # set by discovery to delay the first worker until real servers are found
         self._commands = MiscCommands(self.send, self.say)
         self._echo_range = EchoRange()
         self._access_files = asyncio.Lock()
         self._lacks: _Lacks | None = None
 
-        # What the next worker starts from.
-        self._local: frozenset[str] | None = None  # the virtual addresses on this node; ``None`` without VRRP
+        # Initial state of the next worker.
+        self._local: frozenset[str] | None = None  # the VIPs on this node; ``None`` without VRRP
         self._services: set[ServiceKey] = set()
-        self._removed: set[ServiceKey] = set()  # by reloads, which a dead worker has missed
-        self._first = True  # no worker has started, and no reload has come
-        self._had_worker = False  # whether the next two are from a worker
+        self._removed: set[ServiceKey] = set()  # services removed by reloads, which a dead worker has missed
+        self._first = True  # true until the first worker starts or the first reload arrives
+        self._had_worker = False  # whether a worker has supplied the next two attributes
         self._results: dict[CheckKey, Result] = {}
         self._with_quorum: set[str] = set()
         self._parting = Parting()
@@ -128,19 +128,19 @@ class BalancerPart(WorkerPart[messages.ToWorker]):
             recalled=Recalled(tuple(self._results.items()), frozenset(self._with_quorum)) if self._had_worker else None,
         )
         self._first, self._had_worker = False, True
-        # Made before the fork: a worker that imported the plane during an upgrade would get modules of another release.
+        # Create the data plane before the fork: importing it in the worker during an upgrade would mix two releases.
         data_plane = registry.make(plane.name, self.daemon.options.runtime, configuration)
         return partial(worker.serve, start, data_plane, self.recording)
 
     # -- configuration -----------------------------------------------------------------------------------------
 
     def match(self, configuration: Configuration) -> Steps:
-        """Pass a configuration on, with the keys and certificates that it names."""
+        """Send a configuration to the worker, with the keys and certificates that it references."""
         self._commands.configure(configuration)
         self._allow_echo(configuration)
         services = {key for service in configuration.virtual_servers for key in service.keys}
         self._removed, self._services = (self._removed | self._services) - services, services
-        if self._local is None and configuration.vrrp_instances:  # none is here until the director says so
+        if self._local is None and configuration.vrrp_instances:  # no VIP is local until VRRP reports one
             self.hear(LocalAddresses(frozenset(), frozenset()))
         if self.daemon.starting:
             if self.needed:
@@ -149,9 +149,9 @@ class BalancerPart(WorkerPart[messages.ToWorker]):
             return None
         self._first = False
         keys = keys_in(configuration.key_files())
-        self.send(read_tls_files(configuration))  # before the checks begin that use them
+        self.send(read_tls_files(configuration))  # before the checks that use them start
         answer = self.ask(lambda number: Reload(number, configuration, keys))
-        self.orders.configure(configuration)  # after that: a server under maintenance is not to serve before it is removed
+        self.orders.configure(configuration)  # after the reload, so that a removed server in maint gets no traffic meanwhile
         self._read_access_files()
         return answer
 
@@ -159,16 +159,16 @@ class BalancerPart(WorkerPart[messages.ToWorker]):
         return self.ask(lambda number: Rehearse(number, configuration))
 
     def start(self) -> None:
-        """Start the worker when it has servers: without them a service would refuse its first clients."""
+        """Start the worker unless discovery is pending: a service without real servers would refuse its first clients."""
         if not self.awaits_servers:
             super().start()
 
     def depends_on(self) -> object:
-        """Return the plane, which changes with the reload that brings the first virtual server."""
+        """Return the data plane's name, which changes with the reload that adds the first virtual server."""
         return self.daemon.plane.name
 
     def _allow_echo(self, configuration: Configuration) -> None:
-        """Let the balancer send echo requests if a check needs them."""
+        """Allow the balancer to send ICMP echo requests if a PING_CHECK is configured."""
         servers = configuration.possible_servers()
         problem = ""
         try:
@@ -182,10 +182,10 @@ class BalancerPart(WorkerPart[messages.ToWorker]):
             problem = str(error)
         self.say(hold_if(Kind.CHECK_NOT_RUN, "PING_CHECK", problem))
 
-    # -- what happens ------------------------------------------------------------------------------------------
+    # -- events ------------------------------------------------------------------------------------------------
 
     def hear(self, news: object) -> None:
-        """Pass on what checks and services depend on."""
+        """Forward the events that checks and services depend on."""
         match news:
             case LocalAddresses(addresses=addresses):
                 self._local = addresses
@@ -210,7 +210,7 @@ class BalancerPart(WorkerPart[messages.ToWorker]):
                 self.orders.configure(configuration)
 
     def take(self, message: Any) -> None:
-        """Answer the worker, and tell the others what it says of the services."""
+        """Handle the worker's requests, and broadcast its service events."""
         match message:
             case messages.RunCheck() | messages.CancelCheck():
                 self._commands.handle(message)
@@ -245,7 +245,7 @@ class BalancerPart(WorkerPart[messages.ToWorker]):
         self.daemon.tell(change)
 
     def lost(self) -> None:
-        """Wait for nothing from a worker that died; without it a node's connections are not in sync."""
+        """Cancel the dead worker's commands. Without a worker, this node's connections are not in sync."""
         self._commands.cancel_all()
         self.daemon.tell(Synced(False))
 
@@ -254,7 +254,7 @@ class BalancerPart(WorkerPart[messages.ToWorker]):
             self.daemon.begin(self._pass_access_files(), "access files")
 
     async def _pass_access_files(self) -> None:
-        """Have the balancer read the files of prefixes anew; one reading follows the other."""
+        """Reload the prefix lists into the data plane. Concurrent reloads run one after the other."""
         async with self._access_files:
             settings = self.daemon.configuration.global_defs
             await pass_on(settings, lambda request: self.call(request, READ_ACCESS_S), self.say)
@@ -263,7 +263,7 @@ class BalancerPart(WorkerPart[messages.ToWorker]):
         self.send(Orders(orders))
 
     async def snapshot(self) -> Mapping[str, Any]:
-        """Return the worker's report, and add what the plane lacks: a confined worker cannot read the host's firewall."""
+        """Return the worker's snapshot plus the unsupported features: the sandboxed worker cannot read the host's firewall."""
         plane, configuration = self.daemon.plane, self.daemon.configuration
         fields = {"balancer": BalancerSnapshot(plane=plane.name, plane_reason=plane.reason), **await super().snapshot()}
         if configuration.virtual_servers:
@@ -274,39 +274,39 @@ class BalancerPart(WorkerPart[messages.ToWorker]):
             fields["balancer"] = replace(fields["balancer"], plane_lacks=tuple(lacking))
         return fields
 
-    # -- the plane ---------------------------------------------------------------------------------------------
+    # -- data plane calls --------------------------------------------------------------------------------------
 
     async def call(self, request: messages.PlaneRequest, limit_s: float) -> messages.PlaneAnswer:
-        """Send a call to the balancer; ``ControlError`` if it fails or does not answer."""
+        """Send a data plane request to the balancer. Raise ``ControlError`` if it fails or times out."""
         if self.process is None:
             raise ControlError("the configuration has no virtual server")
         answered = self.ask(lambda number: messages.PlaneCall(number, request))
         if answered is None:
-            raise NoAnswer("the balancer is not running: the log says why")
+            raise NoAnswer("the balancer process is not running: see the log for the cause")
         try:
             async with asyncio.timeout(limit_s):
                 answer: messages.PlaneAnswer | None = await answered
         except TimeoutError:
-            raise NoAnswer(f"the balancer did not answer within {limit_s:g} s") from None
+            raise NoAnswer(f"the balancer process did not respond within {limit_s:g} s") from None
         if answer is None:
-            raise NoAnswer("the balancer died")
+            raise NoAnswer("the balancer process died")
         if answer.error:
             raise ControlError(answer.error)
         return answer
 
-    # -- leaving -----------------------------------------------------------------------------------------------
+    # -- moving traffic away -----------------------------------------------------------------------------------
 
     async def leave(self) -> None:
-        """Have routes and connections go to other nodes."""
+        """Withdraw the routes, and sync the connections to the peers."""
         try:
             await self.withdraw()
         finally:
             await self.complete_sync()
 
     async def withdraw(self, *, back: bool = False) -> str:
-        """Withdraw the routes that lead here, and wait until traffic has moved. With ``back``, announce them again.
+        """Withdraw this node's BGP routes, and wait until traffic has moved. With ``back``, announce them again.
 
-        Return why the routes may still be there; empty if they are not.
+        Return the error if the routes may still be announced, otherwise an empty string.
         """
         declared = self.daemon.configuration.bgp
         if declared is None or self.process is None:
@@ -320,66 +320,71 @@ class BalancerPart(WorkerPart[messages.ToWorker]):
         if self.daemon.stopping:
             systemd.notify(f"EXTEND_TIMEOUT_USEC={round((longest_s + STOP_S) * 1e6)}")
         if not await is_set_within(self._drained, longest_s):
-            self.say(Incident("the balancer does not say whether traffic has moved: going on", kind=Mishap.GONE_ON))
+            self.say(
+                Incident(
+                    "timed out waiting for the balancer process to confirm that traffic has moved: continuing",
+                    kind=Mishap.GONE_ON,
+                )
+            )
         return self._speaker_error
 
     async def complete_sync(self) -> None:
-        """Sync every connection to the peers before a hand-over or stop, and log how that went."""
+        """Sync every connection to the peers before a planned failover or a stop, and log the result."""
         synchronises = self.daemon.configuration.global_defs.lvs_sync_daemon is not None
         if not synchronises or not self.daemon.find(DirectorPart).masters or self.process is None:
             return
         try:
             total = (await self.call(messages.CompleteSync(), COMPLETE_SYNC_S)).total
         except ControlError as error:
-            self.say(Incident(f"connection synchronisation is not complete: {error}", kind=Mishap.GONE_ON))
+            self.say(Incident(f"connection sync is incomplete: {error}", kind=Mishap.GONE_ON))
         else:
             if total:
                 self.daemon.log(f"synced {total} connections to the peers")
 
     def hurry(self) -> None:
-        """Kill the worker, and wait for no traffic."""
+        """Kill the worker, and stop waiting for traffic to drain."""
         super().hurry()
         self._drained.set()
 
     async def end(self) -> None:
-        """Stop the worker, end the commands of its checks, restore the kernel's setting, and save the orders."""
-        # The stack runs from the last line to the first, and goes on after a step that raises.
+        """Stop the worker and its check commands, restore ``ping_group_range``, and save the overrides."""
+        # The callbacks run in reverse order, and continue after one raises.
         async with contextlib.AsyncExitStack() as ending:
-            ending.callback(self.orders.save)  # the last try, for what the disk has refused so far
+            ending.callback(self.orders.save)  # last attempt, in case earlier writes failed
             ending.callback(self._echo_range.restore)
             ending.push_async_callback(self._commands.stop)
             ending.push_async_callback(super().end)
 
 
-# Files of prefixes that are denied or always allowed: the supervisor, who can read them, gives the balancer their lines.
+# ``deny_file`` and ``allow_file``: only the supervisor can read them, so it sends their lines to the balancer.
 
 
 Call = Callable[[ReadAccess], Awaitable[PlaneAnswer]]
 
 
 async def pass_on(settings: GlobalDefs, call: Call, say: Say) -> None:
-    """Have the balancer read each file anew, and forget what it has of a former one. What goes wrong is a condition."""
-    # Exceptions first: whoever a new list denies loses his connections at once.
+    """Send each prefix list to the balancer, replacing the previous one. Report failures as problems."""
+    # The allow list goes first, because a new deny list drops the connections of denied clients immediately.
     for access, path in ((Access.ALLOW, settings.allow_file), (Access.DENY, settings.deny_file)):
         failure = mistakes = ""
         try:
             mistakes = await _pass_file(access, path, call)
         except OSError as error:
-            failure = f"{path} cannot be read: {error.strerror or error}: what it had before counts"
+            failure = f"cannot read {path}: {error.strerror or error}; the previous list stays in effect"
         except ControlError as error:
-            failure = f"the prefixes of {path or 'a former file'} are not in the data plane: {error}"
+            failure = f"cannot update the data plane with the prefixes of {path or 'a previous file'}: {error}"
         say(hold_if(Kind.NOT_IN_FORCE, f"{access}_file", failure))
         say(hold_if(Kind.LIST_FAULTY, f"{access}_file", mistakes and f"{path}: {mistakes}"))
 
 
 async def _pass_file(access: Access, path: str, call: Call) -> str:
-    """Return what is wrong with its lines."""
+    """Send one file in chunks, and return a description of its invalid lines."""
     if not path:
         return (await call(ReadAccess(AccessPart(access=access, file="")))).mistakes
-    from relevo.host.files.prefix_lists import parts_of  # few daemons have a list
+    from relevo.host.files.prefix_lists import parts_of  # imported lazily: few configurations have a list
 
     parts = parts_of(path)
-    first, lines = True, next(parts, b"")  # an empty file has a message too: what was listed before goes
+    first, lines = True, next(parts, b"")  # an empty file is sent too, to clear the previous list
     while True:
         following = next(parts, b"")
         answer = await call(ReadAccess(AccessPart(access=access, file=path, lines=lines, first=first, last=not following)))

@@ -1,4 +1,4 @@
-"""Asks checks once for a plan, from the process and with the rights that would run them. No server's state changes by that."""
+"""Runs health checks once for ``relevo plan``, in the balancer process and with its privileges. No server changes state."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from relevo.probes import Engine
 from relevo.probes.tls import TlsContexts
 
 TRIAL_S: Final = 6.0
-"""Seconds for all of them: a little more than the default of ``connect_timeout``, so that a silent server has a result."""
+"""Timeout for all checks together. It exceeds the default ``connect_timeout``, so that an unresponsive server gets a result."""
 
 
 async def ask_once(checks: Sequence[NetworkCheck], tls_files: TlsFiles) -> tuple[Result | None, ...]:
-    """Return the result of each check; ``None`` of one that has none in time."""
+    """Return the result of each check, or ``None`` for a check that did not finish in time."""
     results: dict[int, Result] = {}
     more = asyncio.Event()
 

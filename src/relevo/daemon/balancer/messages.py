@@ -1,4 +1,4 @@
-"""What the balancer and the supervisor say to each other."""
+"""Messages between the balancer process and the supervisor."""
 
 from __future__ import annotations
 
@@ -29,11 +29,11 @@ from relevo.observe.snapshot import BalancerSnapshot
 
 
 class Start(msgspec.Struct, frozen=True):
-    """What a balancer begins with.
+    """The initial state of a balancer process.
 
-    ``local`` are the virtual addresses on this node, ``None`` without VRRP; ``masters`` are the instances that are master,
-    ``observed`` the values of trackers that checks look at, ``orders`` what an administrator says of servers. ``left``: the node
-    announces no routes, because somebody said so. ``removed`` are services that this daemon had, and ``None`` at its start.
+    ``local`` holds the VIPs on this node (``None`` without VRRP), ``masters`` the instances in MASTER state, ``observed`` the
+    tracker values that checks use, and ``orders`` the overrides. ``left`` is true if the routes were withdrawn on request.
+    ``removed`` holds the services that reloads have removed, and is ``None`` when the daemon starts.
     """
 
     configuration: Configuration
@@ -45,11 +45,11 @@ class Start(msgspec.Struct, frozen=True):
     left: bool = False
     removed: frozenset[ServiceKey] | None = None
     parting: Parting = Parting()
-    """For the first hello already: it may be the one for which a successor waits."""
+    """Needed in the very first hello, because the new master may be waiting for it."""
     recalled: Recalled | None = None
 
     def inputs(self) -> Iterator[Input]:
-        """Yield what a balancer must hear before its first configuration, to go on where the former one was."""
+        """Yield the inputs that restore the previous worker's state. They must precede the first configuration."""
         yield Masters(self.masters)
         yield from self.observed
         yield Orders(self.orders)
@@ -66,26 +66,26 @@ class Start(msgspec.Struct, frozen=True):
 
 
 class ShutdownNotice(msgspec.Struct, frozen=True, tag=True):
-    """The balancer is stopping; ``services`` are those with ``omega``, whose down-notifiers must run, with their live servers."""
+    """The balancer is stopping. ``services`` maps each ``omega`` service to its live servers, whose down notifiers must run."""
 
     services: dict[str, tuple[str, ...]]
 
 
 class ResultsChanged(msgspec.Struct, frozen=True, tag=True):
-    """How ``Services.results`` differs from what the supervisor keeps for the next balancer."""
+    """Changes to ``Services.results``. The supervisor keeps a copy for the next worker."""
 
     changed: tuple[tuple[CheckKey, Result], ...]
     gone: tuple[CheckKey, ...]
 
 
 class Report(Answer, frozen=True, tag=True):
-    """Answer to ``TakeSnapshot``."""
+    """Response to ``TakeSnapshot``."""
 
     snapshot: BalancerSnapshot
 
 
 class PlaneAnswer(Answer, frozen=True, tag=True):
-    """Answer to ``PlaneCall``: a result or the ``error``. ``total`` counts synced connections, ``mistakes`` are of a list."""
+    """Response to ``PlaneCall``. ``total`` counts synced connections; ``mistakes`` describes invalid lines of a prefix list."""
 
     total: int = 0
     mistakes: str = ""
@@ -98,13 +98,13 @@ class PlaneAnswer(Answer, frozen=True, tag=True):
 
 
 class AskedOnce(Answer, frozen=True, tag=True):
-    """Answer to ``AskOnce``: the result of each check, ``None`` of one that has none in time."""
+    """Response to ``AskOnce``: the result of each check, or ``None`` for a check that did not finish in time."""
 
     results: tuple[Result | None, ...]
 
 
 class RunCheck(msgspec.Struct, frozen=True, tag=True):
-    """Run the command of MISC_CHECK ``check`` of a real server, counted from 0; the answer is ``CheckEnded``."""
+    """Run the command of a real server's MISC_CHECK with index ``check``. The response is ``CheckEnded``."""
 
     number: int
     service: str
@@ -113,7 +113,7 @@ class RunCheck(msgspec.Struct, frozen=True, tag=True):
 
 
 class CancelCheck(msgspec.Struct, frozen=True, tag=True):
-    """Nobody needs the result of this ``RunCheck`` any more."""
+    """Cancel the ``RunCheck`` with this number."""
 
     number: int
 
@@ -146,25 +146,25 @@ FromWorker = (
 
 
 class PlaneRestarted(msgspec.Struct, frozen=True, tag=True):
-    """The plane's process was restarted, and its table is empty."""
+    """The data plane's process was restarted, and its table is empty."""
 
 
 class CompleteSync(msgspec.Struct, frozen=True, tag_field="command", tag="completesync"):
-    """Sync every connection to the other directors now."""
+    """Sync every connection to the peers now."""
 
 
 class CheckEnded(msgspec.Struct, frozen=True, tag=True):
-    """Answer to ``RunCheck``: the exit status, -1 of a command that was killed, ``None`` of one that cannot run; and why."""
+    """Response to ``RunCheck``. ``status`` is the exit status, -1 if the command was killed, or ``None`` if it cannot run."""
 
     number: int
     status: int | None
     reason: str = ""
     asked: bool = True
-    """False if this node had no room for the command just now."""
+    """False if the command was not run because this node is temporarily out of resources."""
 
 
 class AskOnce(msgspec.Struct, frozen=True, tag=True):
-    """Ask the checks of a planned file once, with its certificates."""
+    """Run the checks of a planned configuration once, with its certificates."""
 
     number: int
     checks: tuple[AskedCheck, ...]
@@ -172,7 +172,7 @@ class AskOnce(msgspec.Struct, frozen=True, tag=True):
 
 
 class ReadAccess(msgspec.Struct, frozen=True, tag_field="command", tag="readaccess"):
-    """Some lines of a file of prefixes."""
+    """One chunk of a prefix list."""
 
     part: AccessPart
 
@@ -181,7 +181,7 @@ PlaneRequest = Connections | Access | Trace | Table | Sync | CompleteSync | Read
 
 
 class PlaneCall(msgspec.Struct, frozen=True, tag=True):
-    """Call the plane for a client of the control socket or a hand-over. The answer is ``PlaneAnswer``."""
+    """A data plane request from a control socket client or a planned failover. The response is ``PlaneAnswer``."""
 
     number: int
     request: PlaneRequest

@@ -1,9 +1,9 @@
-"""MISC_CHECK in the balancer, which may start nothing: the supervisor runs the commands (``misc_commands``) and reports.
+"""MISC_CHECK in the balancer, which cannot start programs: the supervisor runs the commands (``misc_commands``).
 
     balancer ── RunCheck(7, "[192.0.2.1]:tcp:80", "10.0.0.1:80", 0) ──▶ supervisor
     balancer ◀── CheckEnded(7, status=1, "exited with status 1") ────── supervisor
 
-The message names a check and no command: whoever has taken the balancer over can run nothing but what the file says.
+The message identifies a check, not a command, so a compromised balancer can run only the configured commands.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ FIRST_WEIGHT: Final = 2
 
 
 class MiscChecks:
-    """The checks whose commands run now; ``send`` passes wishes to the supervisor."""
+    """Tracks the checks whose commands are running. ``send`` sends a request to the supervisor."""
 
     def __init__(self, send: Callable[[RunCheck | CancelCheck], None]) -> None:
         self._send = send
@@ -30,7 +30,7 @@ class MiscChecks:
         self._numbers: dict[CheckKey, int] = {}
 
     def start(self, key: CheckKey, check: MiscCheck) -> None:
-        """Have the command of a check run once."""
+        """Request one run of a check's command."""
         self._number += 1
         self._running[self._number] = (key, check)
         self._numbers[key] = self._number
@@ -38,7 +38,7 @@ class MiscChecks:
         self._send(RunCheck(self._number, service, str(server), number))
 
     def cancel(self, key: CheckKey) -> None:
-        """Forget a command; it has no result."""
+        """Cancel a check's command, and discard its result."""
         number = self._numbers.pop(key, None)
         if number is not None:
             del self._running[number]
@@ -55,12 +55,12 @@ class MiscChecks:
 
 
 def _result_of_script(check: MiscCheck, answer: CheckEnded) -> Result:
-    """Return what an exit status means (keepalived.conf(5), "MISC_CHECK"). A command that is missing lets it pass."""
+    """Convert an exit status to a result (keepalived.conf(5), "MISC_CHECK"). The check passes if its command is missing."""
     if not answer.asked:
         return Result.not_asked(answer.reason)
     status = answer.status
     if status is None:
-        return Result(detail=f"not known: {answer.reason}")
+        return Result(detail=f"status unknown: {answer.reason}")
     if status == 0:
         return Result()
     if check.dynamic and status >= FIRST_WEIGHT:

@@ -1,4 +1,4 @@
-"""Runs the commands of MISC_CHECK for the balancer, which may not: it names a check, and the file says what that runs."""
+"""Runs MISC_CHECK commands for the sandboxed balancer. A request identifies a check; the configuration supplies the command."""
 
 from __future__ import annotations
 
@@ -19,17 +19,17 @@ from relevo.model.diff import check_names
 from relevo.model.problems import Kind
 
 STARTS_AT_ONCE: Final = 4
-"""Commands that are started before the supervisor does other things."""
+"""Number of commands that are started before the supervisor yields to other work."""
 EACH_RUNS: Final = 2
-"""Commands of a check at the same time: one may be ending because a reload has changed its check."""
+"""Concurrent commands per check: one may still be ending because a reload changed the check."""
 MAX_RUNNING: Final = 256
-"""Commands that run at the same time; further ones wait."""
+"""Maximum number of concurrent commands. Further commands wait."""
 NO_ROOM: Final = (errno.EAGAIN, errno.ENOMEM, errno.EMFILE, errno.ENFILE)
-"""Why a node that is short of processes, memory or descriptors cannot start a command."""
+"""Errors that indicate a shortage of processes, memory or file descriptors."""
 
 
 class MiscCommands:
-    """Runs commands; ``send`` gets the answers for the balancer, ``say`` hears of those that cannot run."""
+    """Runs the commands. ``send`` sends results to the balancer; ``say`` reports commands that cannot run."""
 
     def __init__(self, send: Callable[[CheckEnded], None], say: Say) -> None:
         self._send = send
@@ -54,11 +54,11 @@ class MiscCommands:
         scripts = {_name(check.script): check.script for check in self._checks.values()}
         for name in self._unusable - scripts.keys():
             self._note(name, "")
-        for script in scripts.values():  # now, and not at the first run, which may be a minute away
+        for script in scripts.values():  # report problems now: the first run may be a minute away
             self._prepared(script)
 
     def handle(self, request: RunCheck | CancelCheck) -> None:
-        """Run the command of a check once, or end one whose result nobody needs."""
+        """Start or cancel the command of a check."""
         number = request.number
         if isinstance(request, CancelCheck):
             if number in self._running:
@@ -66,23 +66,23 @@ class MiscCommands:
             return
         check = self._checks.get((request.service, request.server, request.check))
         if check is None:  # a reload has just removed it
-            self._send(CheckEnded(number, None, "there is no such check"))
+            self._send(CheckEnded(number, None, "the check is no longer configured"))
             return
-        if len(self._running) >= EACH_RUNS * len(self._checks):  # a balancer that has been broken into
-            self._send(CheckEnded(number, None, "too many commands run", asked=False))
+        if len(self._running) >= EACH_RUNS * len(self._checks):  # only a compromised balancer requests this many
+            self._send(CheckEnded(number, None, "too many check commands are running", asked=False))
             return
         task = asyncio.create_task(self._run(number, check), name=f"check {request.server}")
         self._running[number] = task
-        task.add_done_callback(partial(self._forget, number))  # also of one that is cancelled before it begins
+        task.add_done_callback(partial(self._forget, number))  # also called if the task is cancelled before it starts
 
     def cancel_all(self) -> None:
-        """End all commands: the balancer that wanted them has died, and the next one counts anew."""
+        """Cancel all commands after the balancer has died. The next worker restarts its request numbers."""
         for task in self._running.values():
             task.cancel()
         self._running.clear()
 
     async def stop(self) -> None:
-        """End all commands, and wait until they have ended."""
+        """Cancel all commands, and wait until they have ended."""
         running = list(self._running.values())
         self.cancel_all()
         if running:
@@ -91,18 +91,18 @@ class MiscCommands:
     async def _run(self, number: int, check: MiscCheck) -> None:
         command = self._prepared(check.script)
         if command is None:
-            self._send(CheckEnded(number, None, "it cannot run"))
+            self._send(CheckEnded(number, None, "the command cannot run"))
             return
         async with self._slots:
             result = await run_command(command.argv, limit_s=check.timeout_s, identity=command.identity, starting=self._starting)
         self._send(_answer(number, result))
 
     def _forget(self, number: int, task: asyncio.Task[None]) -> None:
-        if self._running.get(number) is task:  # a balancer that was started again counts from 1
+        if self._running.get(number) is task:  # a restarted balancer reuses numbers from 1
             del self._running[number]
 
     def _prepared(self, script: Script) -> Command | None:
-        """Return what to run; ``None`` if that cannot be run."""
+        """Return the command for a script, or ``None`` if it cannot run."""
         try:
             command = prepare(script, self._defaults)
             problem = problem_of(command)
@@ -114,7 +114,7 @@ class MiscCommands:
     def _note(self, script: str, problem: str) -> None:
         if bool(problem) != (script in self._unusable):
             self._unusable ^= {script}
-            why = problem and f"{problem}. Its servers count as up, as in keepalived"
+            why = problem and f"{problem}. Its real servers are treated as up, as in keepalived"
             self._say(hold_if(Kind.CHECK_NOT_RUN, script, why, ask="relevo check"))
 
 

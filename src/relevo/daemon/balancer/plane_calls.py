@@ -1,7 +1,7 @@
-"""Executes a ``PlaneCall`` in the balancer's process, which alone has the data plane.
+"""Executes a ``PlaneCall`` in the balancer process, the only process with access to the data plane.
 
-The calls come from clients of the control socket (``relevo connections``, ``access``, ``trace``, ``sync``, ``ipvsadm``), and from
-the supervisor itself. To add one, put its type into ``PlaneRequest``, its result into ``PlaneAnswer``, and a case below.
+The calls come from control socket clients (``relevo connections``, ``access``, ``trace``, ``sync``, ``ipvsadm``) and from the
+supervisor itself. To add one, add its type to ``PlaneRequest``, its result to ``PlaneAnswer``, and a case below.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from relevo.planes.unsupported_features import refusal
 
 
 async def answer(call: PlaneCall, plane: Plane, manual: ManualChanges, say: Say) -> PlaneAnswer:
-    """Execute a call; a failure is the ``error`` of the answer. ``manual`` keeps what administrators change in the table."""
+    """Execute a call, and return any failure in the response's ``error``. ``manual`` records manual changes to the table."""
     number, request = call.number, call.request
     try:
         match request:
@@ -62,7 +62,7 @@ async def _trace(flow: Flow, plane: Plane) -> TraceReport:
 
 
 async def change_table(request: Table, plane: Plane, manual: ManualChanges) -> TableAnswer:
-    """Do what ``relevo ipvsadm`` asks: apply operations, set timeouts, zero counters, and show the table."""
+    """Execute a ``relevo ipvsadm`` request: apply operations, set timeouts, zero counters, and list the table."""
     refusals = await _apply(request.operations, plane)
     reasons = [str(refused or "") for refused in refusals]
     for operation, reason in zip(request.operations, reasons, strict=True):
@@ -79,9 +79,9 @@ async def change_table(request: Table, plane: Plane, manual: ManualChanges) -> T
 
 
 async def _apply(operations: list[Operation], plane: Plane) -> list[Refusal | None]:
-    """Apply the operations that the plane is capable of; return for each operation why it is refused, or ``None``."""
+    """Apply the operations that the data plane supports. Return each operation's error, or ``None`` if it succeeded."""
     capabilities = plane.capabilities()
-    # By identity: of two equal operations the plane may refuse the second alone, as with a line twice in a saved table.
+    # Keyed by identity: of two equal operations only the second may fail, as with a duplicate line in a saved table.
     refused = {id(operation): reason for operation in operations if (reason := refusal(operation, capabilities))}
     possible = [operation for operation in operations if id(operation) not in refused]
     refused |= {id(failure.operation): failure.reason for failure in await plane.apply(possible)}

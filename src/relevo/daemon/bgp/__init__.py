@@ -1,4 +1,4 @@
-"""Routes that lead here, announced by a program that speaks BGP (``relevo.speakers``)."""
+"""BGP routes to this node, announced through a routing daemon (``relevo.speakers``)."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ ROLE: Final = Role(
     name="bgp",
     user="relevo-bgp",
     number=64847,
-    why="tells BIRD, FRR or ExaBGP by their control sockets what to announce",
+    why="announces and withdraws routes through the control socket of BIRD, FRR or ExaBGP",
     calls=RUN | DESCRIPTORS | CONNECT | LOOK | CHANGE | {"listen", "accept", "accept4"},
     families=(socket.AF_UNIX,),
 )

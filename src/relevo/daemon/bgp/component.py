@@ -1,9 +1,10 @@
-"""The supervisor's side of ``bgp``: what is to be announced, over the deaths of the workers. Imported when it is wanted.
+"""The supervisor's side of ``bgp``: keeps the routes to announce across worker restarts. Imported only when needed.
 
-    balancer ── RouteChanged ──▶ BgpPart ── AnnounceRoutes ──▶ worker ── commands ──▶ BIRD, FRR or ExaBGP
-    balancer ◀───────────── SpeakerReport ◀──────────────────── worker ◀── what it tells its neighbours
+    balancer ── RouteChanged ──▶ component ── AnnounceRoutes ──▶ worker ── commands ──▶ BIRD, FRR or ExaBGP
+    balancer ◀───────────── SpeakerReport ◀───────────────────── worker ◀── routes advertised to neighbours
 
-The balancer knows what can be served, and so decides. This side holds the interface with which the routes end.
+The balancer decides which routes to announce, because it has the services' state. This component owns the next-hop interface,
+whose removal withdraws the routes.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ from relevo.observe.snapshot import BgpRouteSnapshot, BgpSnapshot
 
 
 class _Verdict(NamedTuple):
-    """The balancer's last word about a prefix, and when it came."""
+    """The balancer's latest decision about a prefix, and its time."""
 
     change: RouteChanged
     since_at: float
@@ -41,7 +42,7 @@ class _Verdict(NamedTuple):
 
 
 class BgpPart(WorkerPart[ToWorker]):
-    """Holds the last word of the balancer about each route, and the interface that they lead through (``Lifeline``)."""
+    """Holds the balancer's latest decision about each route, and the next-hop interface (``Lifeline``)."""
 
     entry = ENTRY
     says = FromWorker
@@ -50,7 +51,7 @@ class BgpPart(WorkerPart[ToWorker]):
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)
         self._declared = Bgp()
-        self._lifeline: Lifeline | None = None  # ``None`` with ExaBGP, and where the host allows none
+        self._lifeline: Lifeline | None = None  # ``None`` with ExaBGP, or if the host does not allow it
         self._verdicts: dict[str, _Verdict] = {}  # by prefix
         self._speaker = SpeakerReport()  # the worker's last report
 
@@ -59,22 +60,22 @@ class BgpPart(WorkerPart[ToWorker]):
         if configuration.bgp is None:
             self._close()
             self._note(SpeakerReport())
-        elif self.process is None:  # a running worker would neither use a new interface nor have it set up
+        elif self.process is None:  # a running worker would neither use a new interface nor request that it be set up
             self._match_lifeline()
         self.send(ExpectRoutes(self._declared.routes))
         gone = self._verdicts.keys() - set(self._prefixes())
         for prefix in gone:
             if self._verdicts.pop(prefix).is_announced:
-                self._alert(prefix, "it is no longer in the file", announced=False)
+                self._alert(prefix, "the route was removed from the configuration", announced=False)
         if gone:
             self.send(AnnounceRoutes(self._routes()))
 
     def depends_on(self) -> object:
-        """Return whom the worker talks to."""
+        """Return the settings that identify the routing daemon."""
         return self._declared.daemon, self._declared.control, self._declared.file
 
     def _match_lifeline(self) -> None:
-        """Hold an interface, where the daemon's routes can depend on one."""
+        """Create the next-hop interface, if the routing daemon supports one."""
         problem = ""
         if self._declared.daemon is RoutingDaemon.EXABGP:
             self._close()
@@ -82,39 +83,39 @@ class BgpPart(WorkerPart[ToWorker]):
             try:
                 self._lifeline = Lifeline(f"{self._declared.control} {self._declared.file}")
             except HostError as error:
-                problem = f"{error}: BGP routes stay if all processes of this daemon are killed at once"
+                problem = f"{error}: BGP routes will stay announced if all Relevo processes are killed at once"
         self.say(hold_if(Kind.PROCESS_LIMITED, "process bgp", problem))
 
     def _close(self) -> None:
-        """Remove the interface: a routing daemon that has not withdrawn the routes when it was told does so now."""
+        """Remove the interface, which forces the routing daemon to withdraw any remaining routes."""
         if self._lifeline is not None:
             self._lifeline.close()
             self._lifeline = None
 
     async def end(self) -> None:
-        """Have the worker withdraw the routes; what it leaves ends with the interface."""
+        """Stop the worker, which withdraws the routes. Removing the interface withdraws any that remain."""
         try:
             await super().end()
         finally:
             self._close()
 
     def given_up(self) -> None:
-        """Remove the interface: nobody else can withdraw the routes now."""
+        """Remove the interface: without a worker, this is the only way to withdraw the routes."""
         super().given_up()
         self._close()
 
     def hear(self, news: object) -> None:
-        """Follow the balancer, which knows what can be served."""
+        """Apply the balancer's route decisions."""
         match news:
             case RouteChanged():
                 self._change(news)
             case GivenUp(name="balancer"):
-                self._withdraw(Withheld.STARTING, "the balancer does not run")
+                self._withdraw(Withheld.STARTING, "the balancer process is not running")
 
     def take(self, message: Any) -> None:
         if isinstance(message, Cleared):
             self._raise_lifeline()
-        elif self.needed:  # a worker that ends with the ``bgp`` block still reports, and nobody would take that back
+        elif self.needed:  # once the ``bgp`` block is removed, a late report from the worker would never be cleared
             self._note(message)
 
     def _note(self, report: SpeakerReport) -> None:
@@ -122,7 +123,7 @@ class BgpPart(WorkerPart[ToWorker]):
         self.daemon.tell(report)
 
     def _raise_lifeline(self) -> None:
-        """Let the routes come, where no others can come with them."""
+        """Set the interface up, now that this cannot revive stale routes."""
         if self._lifeline is not None and not self._lifeline.is_up:
             try:
                 self._lifeline.raise_up()
@@ -135,15 +136,15 @@ class BgpPart(WorkerPart[ToWorker]):
         routes = (announcement.route for announcement in self._declared.announcements)
         declared = next((route for route in routes if route.prefix == message.prefix), None)
         if declared is None or message.route not in (None, declared, declared.marked()):
-            return  # of a former file; or of a balancer that somebody else controls: routes are text for BIRD and FRR
+            return  # stale, or from a compromised balancer: routes are inserted into commands for BIRD and FRR
         was_announced = message.prefix in self._verdicts and self._verdicts[message.prefix].is_announced
         verdict = self._verdicts[message.prefix] = _Verdict(message, time.time())
-        self.send(AnnounceRoutes(self._routes()))  # always all routes: the worker works out what differs
-        if verdict.is_announced is not was_announced:  # another reason for the same state is no alert
+        self.send(AnnounceRoutes(self._routes()))  # always all routes: the worker computes the difference
+        if verdict.is_announced is not was_announced:  # no alert if only the reason changed
             self._alert(message.prefix, message.text, announced=verdict.is_announced)
 
     def _withdraw(self, why: Withheld, text: str) -> None:
-        """Withdraw all routes: nobody looks any more at what they lead to."""
+        """Withdraw all routes, because their services are no longer health-checked."""
         for prefix, former in self._verdicts.items():
             self._verdicts[prefix] = _Verdict(RouteChanged(prefix, None, why, text), time.time())
             if former.is_announced:
@@ -159,7 +160,7 @@ class BgpPart(WorkerPart[ToWorker]):
         return partial(worker.serve, Start(self._declared, interface, self._routes()))
 
     async def snapshot(self) -> Mapping[str, Any]:
-        """Return every declared route with what became of it."""
+        """Return every configured route with its state."""
         state = BgpSnapshot(
             daemon=self._declared.daemon,
             error=self._speaker.error,
@@ -169,7 +170,7 @@ class BgpPart(WorkerPart[ToWorker]):
         return {"bgp": state, **await super().snapshot()}
 
     def _route(self, prefix: str) -> BgpRouteSnapshot:
-        unknown = RouteChanged(prefix, None, Withheld.STARTING, "the first checks are not done")
+        unknown = RouteChanged(prefix, None, Withheld.STARTING, "the first health checks have not finished")
         verdict = self._verdicts.get(prefix, _Verdict(unknown, time.time()))
         return BgpRouteSnapshot(
             prefix=prefix,
@@ -184,7 +185,7 @@ class BgpPart(WorkerPart[ToWorker]):
         return [announcement.route.prefix for announcement in self._declared.announcements]
 
     def _routes(self) -> tuple[BgpRoute, ...]:
-        """Return what is announced from now on: nothing while the interface is down through which it would lead."""
+        """Return the routes to announce: none while the next-hop interface is down."""
         if self._lifeline is not None and not self._lifeline.is_up:
             return ()
         return tuple(change.route for change, _ in self._verdicts.values() if change.route is not None)

@@ -1,4 +1,4 @@
-"""What the BGP worker and the supervisor say to each other."""
+"""Messages between the BGP worker and the supervisor."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from relevo.speakers.base import Present
 
 
 class Start(msgspec.Struct, frozen=True):
-    """What the worker begins with; routes last as long as ``interface``, if there is one."""
+    """The worker's initial state. If ``interface`` is set, the routes exist only as long as that interface does."""
 
     declared: Bgp
     interface: str = ""
@@ -19,24 +19,24 @@ class Start(msgspec.Struct, frozen=True):
 
 
 class SpeakerReport(msgspec.Struct, frozen=True, tag=True):
-    """What the program that speaks BGP says of itself: sent when it has changed."""
+    """The state of the routing daemon, sent whenever it changes."""
 
     error: str = ""
     present: Present = Present()
 
 
 class Cleared(msgspec.Struct, frozen=True, tag=True):
-    """No route of a former daemon is left: the interface on which routes depend can be set up."""
+    """No routes of a previous daemon remain, so the next-hop interface can be set up."""
 
 
 class AnnounceRoutes(msgspec.Struct, frozen=True, tag=True):
-    """Have these routes announced, and no others."""
+    """Announce exactly these routes."""
 
     routes: tuple[BgpRoute, ...]
 
 
 class ExpectRoutes(msgspec.Struct, frozen=True, tag=True):
-    """These are all routes that may have to be announced, after a reload."""
+    """All routes that may be announced under the reloaded configuration."""
 
     routes: tuple[BgpRoute, ...]
 

@@ -1,8 +1,8 @@
-"""The BGP worker: it makes the routing daemon (the *speaker*: BIRD, FRR or ExaBGP) announce the routes that the balancer wants.
+"""The BGP worker: makes the routing daemon (the *speaker*: BIRD, FRR or ExaBGP) announce the routes that the balancer selects.
 
-The administrator may reload the speaker, change our routes or add neighbours at any time. So the worker never assumes that a
+The administrator may reload the speaker, change Relevo's routes or add neighbours at any time, so the worker never assumes that a
 route is still there. ``match`` compares the speaker's routes with the desired ones after every change and every two seconds,
-repairs the difference, and reports which neighbours get each route.
+repairs the difference, and reports which neighbours receive each route.
 """
 
 from __future__ import annotations
@@ -34,12 +34,12 @@ from relevo.speakers.base import Present, Speaker
 LOOK_S: Final = 2.0
 """Seconds between two comparisons."""
 MAX_ODD: Final = 20
-"""The most unparsable lines that are logged: they may contain a time, and so all differ."""
+"""Maximum number of unparsable lines to log. They may contain a timestamp, so deduplication is not enough."""
 FIRST_PAUSE_S: Final = 2.0
 LONGEST_PAUSE_S: Final = 60.0
-"""The first and the longest back-off after the speaker has not taken our routes: the cause may be permanent."""
+"""Initial and maximum backoff after the speaker has rejected the routes. The cause may be permanent."""
 TOLD_S: Final = 15.0
-"""Seconds after which a route that no neighbour gets is a problem. FRR applies a changed route-map only after 5."""
+"""Seconds until a route that no neighbour receives becomes a problem. FRR takes 5 s to apply a changed route-map."""
 _GROUPS: Final = {RoutingDaemon.BIRD: "bird", RoutingDaemon.FRR: "frrvty"}
 """The groups that own the control sockets in the packages of BIRD and FRR."""
 
@@ -65,8 +65,8 @@ class BgpWorker:
         self._odd: set[str] = set()
         self._failed: _FailedAttempt | None = None
         self._report = SpeakerReport()
-        self._has_reported = False  # until then the supervisor has the last report of the worker before
-        self._unexported: dict[str, float] = {}  # the prefixes that no neighbour gets, and since when
+        self._has_reported = False  # until then, the supervisor holds the previous worker's last report
+        self._unexported: dict[str, float] = {}  # the prefixes that no neighbour receives, and since when
         self._wake = asyncio.Event()
 
     async def run(self) -> None:
@@ -86,7 +86,7 @@ class BgpWorker:
                     break
         for task in tasks:
             task.cancel()
-        # Withdraw everything, by one last comparison.
+        # Withdraw all routes with a final reconciliation.
         self.desired = frozenset()
         await self.match()
         await self.speaker.close()
@@ -110,13 +110,13 @@ class BgpWorker:
         try:
             # New routes are announced before reading: even if reading fails, a withdrawal must get through.
             if desired != self._confirmed and not self._is_backing_off(desired):
-                self._confirmed = None  # whatever fails below, the speaker may no longer have the routes from before
+                self._confirmed = None  # if anything below fails, the speaker may have lost the earlier routes
                 refusal = await self._announce(desired)
             actual = await self.speaker.routes()
             if actual != desired and not refusal and not self._is_backing_off(desired, actual):
                 if self._confirmed == desired:  # the routes were right before
                     difference = _difference(actual, desired)
-                    text = f"{self.speaker.name} was changed by somebody else: {difference}; set right"
+                    text = f"the routes in {self.speaker.name} were changed externally ({difference}): restoring them"
                     self.channel.send(Incident(text, kind=Mishap.SET_RIGHT))
                 refusal = await self._announce(desired)
                 actual = await self.speaker.routes()
@@ -132,11 +132,11 @@ class BgpWorker:
             self._publish(f"{self.speaker.name}: {type(error).__name__}: {error}", Present())
         else:
             self._log_odd_lines()
-            missing = f"{self.speaker.name} does not take our routes: {_difference(actual, desired)}"
+            missing = f"{self.speaker.name} does not accept Relevo's routes: {_difference(actual, desired)}"
             self._publish(refusal or ("" if actual == desired else missing), present)
 
     async def _announce(self, routes: frozenset[BgpRoute]) -> str:
-        """Announce these routes; return the speaker's refusal, or an empty string."""
+        """Announce these routes. Return the speaker's error, or an empty string."""
         try:
             await self.speaker.announce(routes)
         except SpeakerRefusal as error:
@@ -151,7 +151,7 @@ class BgpWorker:
         return _FailedAttempt(desired, actual, asyncio.get_running_loop().time() + pause_s, pause_s)
 
     def _is_backing_off(self, desired: frozenset[BgpRoute], actual: frozenset[BgpRoute] | None = None) -> bool:
-        """Whether announcing these routes has failed a moment ago, and nothing has changed since."""
+        """Whether announcing these routes failed recently, and nothing has changed since."""
         failed = self._failed
         if failed is None or failed.desired != desired or actual not in (None, failed.actual):
             return False
@@ -162,16 +162,16 @@ class BgpWorker:
         odd, self.speaker.odd = self.speaker.odd, set()
         for line in sorted(odd - self._odd)[: MAX_ODD - len(self._odd)]:
             self._odd.add(line)
-            text = f"{self.speaker.name} says what is not understood, and left out: {line[:200]!r}"
+            text = f"ignoring unrecognised output from {self.speaker.name}: {line[:200]!r}"
             self.channel.send(Incident(text, kind=Mishap.LEFT_OUT))
 
     def _publish(self, error: str, present: Present) -> None:
-        """Send the supervisor the state of the speaker if it has changed, and log a new or ended error."""
+        """Send the speaker's state to the supervisor if it has changed, and log when an error starts or ends."""
         previous, self._report = self._report, SpeakerReport(error, present)
         if error and error != previous.error:
             self.channel.send(Symptom(error, kind=Kind.ROUTES_FAIL))
         elif previous.error and not error:
-            self.channel.send(Log(f"{self.speaker.name} takes our routes again"))
+            self.channel.send(Log(f"{self.speaker.name} accepts Relevo's routes again"))
         if self._report != previous or not self._has_reported:
             self._has_reported = True
             self.channel.send(self._report)
@@ -179,7 +179,7 @@ class BgpWorker:
             self._check_neighbours(previous.present, present)
 
     def _check_neighbours(self, previous: Present, present: Present) -> None:
-        """Log the neighbours that newly get a route, and report a route that none has got for ``TOLD_S``."""
+        """Log the neighbours that newly receive a route, and report a route that none has received for ``TOLD_S``."""
         now = asyncio.get_running_loop().time()
         unexported = {}
         for prefix in sorted(route.prefix for route in present.routes):
@@ -190,7 +190,7 @@ class BgpWorker:
                 unexported[prefix] = self._unexported.get(prefix, now)
         self._unexported = unexported
         connected = any(present.neighbours.values())
-        why = f"does {self.speaker.name}'s export filter let it?" if connected else "no neighbour is connected"
+        why = f"check the export filter in {self.speaker.name}" if connected else "no neighbour is connected"
         for prefix, since in unexported.items():
             if now - since >= TOLD_S:
                 self.channel.send(Hold(Kind.ROUTE_UNHEARD, prefix, why, ask=f"relevo explain {prefix}", lasts_s=2.5 * LOOK_S))
@@ -204,25 +204,25 @@ def _difference(actual: frozenset[BgpRoute], desired: frozenset[BgpRoute]) -> st
     """Describe which routes are missing, which are surplus, and which have other attributes."""
     before, after = {route.prefix: route for route in actual}, {route.prefix: route for route in desired}
     changed = {prefix for prefix, route in before.items() if prefix in after and route != after[prefix]}
-    parts = ((after.keys() - before, "missing"), (before.keys() - after, "surplus"), (changed, "with other attributes"))
+    parts = ((after.keys() - before, "missing"), (before.keys() - after, "unexpected"), (changed, "with different attributes"))
     return ", ".join(f"{' '.join(sorted(prefixes))} {label}" for prefixes, label in parts if prefixes)
 
 
 def serve(start: Start, sock: socket.socket) -> None:
-    """Run the worker. It takes the group of the control socket, by which BIRD and FRR grant access."""
+    """Run the worker. It joins the control socket's group, because BIRD and FRR grant access by group."""
     channel: AsyncChannel[ToWorker] = AsyncChannel(sock, ToWorker, worker=True)
     declared = start.declared
     problems = []
     folder = Path(declared.file).parent
     try:
         folder.mkdir(parents=True)
-        folder.chmod(0o755)  # whatever the umask is: BIRD has a user of its own
+        folder.chmod(0o755)  # regardless of the umask: BIRD runs as its own user
         sandbox.give(ROLE, folder)
     except FileExistsError:
-        pass  # the administrator's folder keeps its owner
+        pass  # an existing directory keeps its owner
     except OSError as error:
-        problems.append(f"cannot make {folder}: {error.strerror}")
-    speaker = speaker_of(declared, start.interface)  # before the confinement: the driver for ExaBGP creates a socket
+        problems.append(f"cannot create {folder}: {error.strerror}")
+    speaker = speaker_of(declared, start.interface)  # before the sandbox: the ExaBGP driver creates a socket
     speaker.expect(declared.routes)
     files = [(folder, OWN)] if folder.exists() else []
     channel.send(limited("bgp", [*problems, *sandbox.confine(ROLE, files, group=_group_of(declared))]))
@@ -247,7 +247,7 @@ def speaker_of(declared: Bgp, interface: str) -> Speaker:
 
 
 def _group_of(declared: Bgp) -> int | None:
-    """Return the group of the control socket; if the routing daemon does not run yet, the group that its package uses."""
+    """Return the control socket's group or, if the routing daemon is not running yet, the group that its package uses."""
     if declared.daemon is RoutingDaemon.EXABGP:
         return None
     control = Path(declared.control) / "bgpd.vty" if declared.daemon is RoutingDaemon.FRR else declared.control

@@ -1,1 +1,1 @@
-"""Files that the daemon reads and keeps: the configuration, the time of a reload, orders for real servers."""
+"""Files that the daemon reads and stores: the configuration, the scheduled reload time, and real server overrides."""

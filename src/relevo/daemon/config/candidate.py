@@ -1,6 +1,6 @@
-"""A configuration file that may be used next: whether it can be, while the daemon runs.
+"""Reads a configuration for a reload, and checks whether the running daemon can use it.
 
-A file is compiled once and refused as a whole, or used as a whole.
+A file is compiled once, and is accepted or rejected as a whole.
 """
 
 from __future__ import annotations
@@ -27,29 +27,29 @@ from relevo.wire.framing import MAX_BODY
 async def read_candidate(
     file: str | Texts, options: Options, present: Configuration, plane: str, refused: Mapping[str, str]
 ) -> Reading:
-    """Read ``file`` as a reload does; ``error`` says why it cannot be used while the daemon runs.
+    """Read ``file`` for a reload. The result's ``error`` is set if the running daemon cannot use it.
 
-    ``present`` and ``plane`` are in use and decide what can change; ``refused`` are the planes that the system does not accept.
+    ``present`` and ``plane`` are in use and limit what can change. ``refused`` holds the data planes that the system rejected.
     """
     reading = await read_while_serving(file, options)
     if reading.error or reading.blocking:
         return Reading(findings=reading.findings, error=reading.error or reading.blocking)
     if reading.torn:
-        return Reading(findings=reading.findings, error=f"{reading.torn}: is somebody still writing?")
+        return Reading(findings=reading.findings, error=f"{reading.torn}: the file may still be being written")
     configuration = part_of(reading.configuration, options)
     try:
         chosen = registry.choose(configuration, refused).name
     except PlaneError as error:
         return Reading(findings=reading.findings, error=str(error))
     refusal = _fixed_setting(present, configuration)
-    # Their connections are in the present plane. A file for which the balancer ends needs none, whichever `auto` would choose.
+    # Connections live in the current data plane. A file that stops the balancer needs none, whichever `auto` would choose.
     if chosen != plane and present.virtual_servers and (configuration.virtual_servers or configuration.directors.addresses):
         refusal = f"the data plane cannot change from {plane} to {chosen} while running; restart instead"
     return msgspec.structs.replace(reading, configuration=configuration, error=refusal)
 
 
 def _fixed_setting(former: Configuration, new: Configuration) -> str:
-    """Return the setting that a reload cannot change, empty if all of those are the same."""
+    """Return an error if a setting that requires a restart has changed, otherwise an empty string."""
     for name in ("net_namespace", "instance"):
         if getattr(former.global_defs.processes, name) != getattr(new.global_defs.processes, name):
             return f"{name} cannot change while running; restart instead"
@@ -57,7 +57,7 @@ def _fixed_setting(former: Configuration, new: Configuration) -> str:
 
 
 async def read_while_serving(file: str | Texts, options: Options) -> Reading:
-    """Have ``file`` read and compiled, and this machine inspected for it, while the event loop goes on."""
+    """Read and compile ``file`` and run the host checks in child processes, without blocking the event loop."""
     try:
         pid, sock = begin(Job(file, options.config_id, options.strict, inspected=True))
     except OSError as error:
@@ -73,23 +73,23 @@ async def read_while_serving(file: str | Texts, options: Options) -> Reading:
     except TimeoutError:
         return TOO_SLOW
     except OSError as error:
-        return Reading(error=f"the process that reads the file cannot be heard: {error.strerror}")
+        return Reading(error=f"cannot receive the result from the configuration reader process: {error.strerror}")
     finally:
         end(pid, sock)
 
 
 @contextmanager
 def being_read(marker: str, say: Say) -> Iterator[None]:
-    """Have the file ``marker`` exist, empty, while the configuration is read; an empty name is none."""
+    """Keep the empty file ``marker`` in place while the configuration is read. An empty name disables this."""
     if not marker:
         yield
         return
-    # As root, in a folder that may be anybody's: no link is followed, and a pipe without reader is an error instead of a wait.
+    # Root opens this in a possibly world-writable directory: follow no symlink, and never block on a FIFO without a reader.
     flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
     try:
         os.close(os.open(marker, flags, 0o644))
     except OSError as error:
-        say(Incident(f"reload_file {marker} cannot be made: {error.strerror}", kind=Mishap.NOT_WRITTEN))
+        say(Incident(f"cannot create reload_file {marker}: {error.strerror}", kind=Mishap.NOT_WRITTEN))
     try:
         yield
     finally:
@@ -97,7 +97,7 @@ def being_read(marker: str, say: Say) -> Iterator[None]:
 
 
 def remove_marker(marker: str) -> None:
-    """Remove the file of ``being_read``."""
+    """Remove the file that ``being_read`` creates."""
     if marker:
         with suppress(OSError):
             os.unlink(marker)

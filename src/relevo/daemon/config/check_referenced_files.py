@@ -1,7 +1,7 @@
-"""Checks the files that a configuration names: keys, passwords, tokens, certificates, and lists of servers and of prefixes.
+"""Checks the files that a configuration references: keys, passwords, tokens, certificates, server lists and prefix lists.
 
-Each is opened by the function that the daemon uses, so ``relevo check`` finds what the daemon would. Heavy imports stand in the
-functions: a check of a file that names none of these must stay quick.
+Each file is opened with the function that the daemon uses, so ``relevo check`` finds the same errors. Slow imports are inside the
+functions, so that checking a configuration without such files stays fast.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ OFFLINE: Final = "--offline skips this check"
 
 
 def look_at_files(configuration: Configuration) -> Iterator[Remark]:
-    """Yield a remark for each file that cannot be used. Lists of prefixes are left to ``look_at_lists``."""
+    """Yield a diagnostic for each unusable file. Prefix lists are checked by ``look_at_lists``."""
     yield from _keys(configuration)
     yield from _of_alerts(configuration)
     yield from _of_sources(configuration)
@@ -35,7 +35,7 @@ def look_at_files(configuration: Configuration) -> Iterator[Remark]:
 
 
 def look_at_lists(configuration: Configuration) -> Iterator[Remark]:
-    """Yield what is wrong with the lists of prefixes."""
+    """Yield the diagnostics for the prefix lists."""
     settings = configuration.global_defs
     for keyword, file in (("deny_file", settings.deny_file), ("allow_file", settings.allow_file)):
         path = ("global_defs", keyword)
@@ -44,15 +44,15 @@ def look_at_lists(configuration: Configuration) -> Iterator[Remark]:
 
 
 def out_of_reach(file: str, path: Path) -> Remark | None:
-    """Return the remark about a file that this user may not read. The daemon may well be able to."""
+    """Return a note if the current user may not read a file. The daemon may still be able to read it."""
     try:
         os.close(os.open(file, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC))
     except PermissionError:
         if os.geteuid() not in (0, _user_of_daemon()):
-            message = f"whether {file} can be used is not known: you may not read it"
+            message = f"cannot check {file}: permission denied for the current user"
             return Remark(Severity.NOTE, message, run_dir.WITH_SUDO, path, public=True)
     except (OSError, ValueError):
-        pass  # whoever reads it says so
+        pass  # reported when the file is read
     return None
 
 
@@ -71,7 +71,7 @@ def _keys(configuration: Configuration) -> Iterator[Remark]:
 def _of_alerts(configuration: Configuration) -> Iterator[Remark]:
     def read_url(file: str) -> None:
         if not is_url(read_password(file, "the URL").strip()):
-            raise HostError(f"{file} has no URL")
+            raise HostError(f"{file} does not contain a URL")
 
     mail, path = configuration.global_defs.mail, ("global_defs", "smtp_password")
     yield from _secret("the password", mail.password_file, lambda file: read_password(file).encode(), path)
@@ -80,7 +80,7 @@ def _of_alerts(configuration: Configuration) -> Iterator[Remark]:
 
 
 def _of_sources(configuration: Configuration) -> Iterator[Remark]:
-    """Yield what is wrong with the files of ``discover``; services that share one are told of it once."""
+    """Yield the diagnostics for the files of ``discover``. A file that several services share is reported once."""
 
     def read_authority(file: str) -> None:
         from relevo.host.sockets.tcp_connect import verifying_context
@@ -96,8 +96,8 @@ def _of_sources(configuration: Configuration) -> Iterator[Remark]:
         path = ("virtual_server", service.name, "discover")
         for source in service.discovery.sources if service.discovery is not None else ():
             files.setdefault(("the token", source.token_file, read_token), path)
-            files.setdefault(("the authority", source.authority, read_authority), path)
-            files.setdefault(("the list of servers", source.at if source.kind is SourceKind.FILE else "", _require_file), path)
+            files.setdefault(("the CA file", source.authority, read_authority), path)
+            files.setdefault(("the server list", source.at if source.kind is SourceKind.FILE else "", _require_file), path)
     for (purpose, file, read), place in files.items():
         yield from _opened(purpose, file, read, place)
 
@@ -109,8 +109,8 @@ def _of_web(web: Web) -> Iterator[Remark]:
         yield from _of_certificate(web)
     for socket in web.sockets:
         folder = os.path.dirname(socket)
-        if not os.path.isdir(folder) and not folder.startswith("/run/"):  # what is there is made at a start
-            message = f"there is no folder {folder} for the socket"
+        if not os.path.isdir(folder) and not folder.startswith("/run/"):  # directories under /run are created at startup
+            message = f"the socket's directory {folder} does not exist"
             yield Remark(Severity.WARNING, message, OFFLINE, ("web", "socket", socket), "socket")
 
 
@@ -124,9 +124,11 @@ def _of_certificate(web: Web) -> Iterator[Remark]:
             return
     files = read_files(Web(certificate=web.certificate, key=web.key))
     for problem in files.problems:
-        yield Remark(Severity.WARNING, problem, f"a certificate and its key in PEM are expected; {OFFLINE}", path)
+        yield Remark(Severity.WARNING, problem, f"provide a certificate and its key in PEM format; {OFFLINE}", path)
     if files.certificate is not None and files.certificate.ends_at < time.time():
-        yield Remark(Severity.WARNING, f"the certificate {web.certificate} has expired: browsers refuse it", "renew it", path)
+        yield Remark(
+            Severity.WARNING, f"the certificate {web.certificate} has expired: browsers will reject it", "renew it", path
+        )
 
 
 def _of_list(file: str, path: Path) -> Remark | None:
@@ -138,28 +140,28 @@ def _of_list(file: str, path: Path) -> Remark | None:
             for _ in prefixes_in(lines, tally):
                 pass
     except OSError as error:
-        message = f"{file} cannot be read: {error.strerror or error}" if os.path.exists(file) else f"there is no file {file}"
-        return Remark(Severity.WARNING, message, f"it is read at the start and by relevo reload; {OFFLINE}", path)
+        message = f"cannot read {file}: {error.strerror or error}" if os.path.exists(file) else f"{file} does not exist"
+        return Remark(Severity.WARNING, message, f"the file is read at startup and by relevo reload; {OFFLINE}", path)
     if not tally.wrong:
         return None
-    consequence = "no line is right, so that the former list stays" if tally.is_no_list else "the other lines count"
-    hint = "a line has an address, a prefix such as 192.0.2.0/24, or a range such as 192.0.2.10-192.0.2.19"
+    consequence = "no line is valid, so the previous list stays in effect" if tally.is_no_list else "the other lines are used"
+    hint = "each line must be an address, a prefix such as 192.0.2.0/24, or a range such as 192.0.2.10-192.0.2.19"
     return Remark(Severity.WARNING, f"{file}: {tally.mistakes()}: {consequence}", hint, path)
 
 
 def _secret(purpose: str, file: str, read: Callable[[str], bytes], path: Path) -> Iterator[Remark]:
-    """Yield the remarks of ``_opened``, or else a note of a trailing blank: it is a part of the secret, and invisible."""
+    """Yield the diagnostics of ``_opened``, or a note about trailing whitespace, which is an invisible part of the secret."""
     remarks = list(_opened(purpose, file, read, path))
     yield from remarks
     secret = read(file) if file and not remarks else b""
-    is_text = secret.isascii() and secret.rstrip().decode("ascii").isprintable()  # random bytes may end in a blank by chance
+    is_text = secret.isascii() and secret.rstrip().decode("ascii").isprintable()  # random bytes may end in a space by chance
     if is_text and secret[-1:] in (b" ", b"\t"):
-        message = f"{file} ends in a blank, which is a part of the secret"
-        yield Remark(Severity.NOTE, message, "remove it if it is not meant", path)
+        message = f"{file} ends with whitespace, which is part of the secret"
+        yield Remark(Severity.NOTE, message, "remove the whitespace if it is unintended", path)
 
 
 def _opened(purpose: str, file: str, read: Callable[[str], object], path: Path) -> Iterator[Remark]:
-    """Yield why a file cannot be used: ``read`` refuses it, or the daemon's user may not read it."""
+    """Yield a diagnostic if ``read`` rejects a file, or if the daemon's user may not read it."""
     if not file:
         return
     if unknown := out_of_reach(file, path):
@@ -167,18 +169,18 @@ def _opened(purpose: str, file: str, read: Callable[[str], object], path: Path) 
         return
     try:
         read(file)
-    except HostError as error:  # the name of no file may be the secret itself, written in its place
-        message = f"{purpose} cannot be used: {error}"
+    except HostError as error:  # if the file does not exist, its "name" may be the secret itself, written by mistake
+        message = f"cannot use {purpose}: {error}"
         yield Remark(Severity.WARNING, message, error.hint or OFFLINE, path, public=os.path.exists(file))
         return
     status, user = os.stat(file), _user_of_daemon()
-    if user not in (0, status.st_uid) and not status.st_mode & 0o044:  # root, who checks, reads everything
-        message = f"{purpose} cannot be used: the daemon runs as user {user}, who may not read {file}"
+    if user not in (0, status.st_uid) and not status.st_mode & 0o044:  # the check may run as root, which reads everything
+        message = f"cannot use {purpose}: the daemon runs as user {user}, which may not read {file}"
         yield Remark(Severity.WARNING, message, f"chown {user} {file}", path, public=True)
 
 
 def _user_of_daemon() -> int:
-    """Return the user of the daemon that runs on this machine; root if none does."""
+    """Return the UID of the daemon on this host, or root's if no daemon is running."""
     try:
         return run_dir.RUN.stat().st_uid
     except OSError:
@@ -186,5 +188,5 @@ def _user_of_daemon() -> int:
 
 
 def _require_file(file: str) -> None:
-    if not os.path.isfile(file):  # OpenSSL does not say which of two files it misses, and would wait for a pipe
-        raise HostError(f"there is no file {file}")
+    if not os.path.isfile(file):  # OpenSSL does not report which of two files is missing, and would block on a FIFO
+        raise HostError(f"{file} does not exist or is not a regular file")

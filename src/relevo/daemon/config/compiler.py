@@ -1,7 +1,7 @@
-"""The compiler's process: it turns the texts that the ``reader`` sends into a ``Reading``, and can open no file.
+"""The compiler process: turns the texts that the ``reader`` sends into a ``Reading``. It cannot open files.
 
-The daemon imports this module, and must not have ``relevo.config`` in memory. So the imports of the language stand in the
-functions, and ``serve`` makes them before the process is confined. ``reading`` has the protocol.
+The daemon imports this module but must not keep ``relevo.config`` in memory. That package is therefore imported inside the
+functions, and ``serve`` imports it before entering the sandbox. ``load_protocol`` defines the protocol.
 """
 
 from __future__ import annotations
@@ -40,12 +40,12 @@ if TYPE_CHECKING:
     from relevo.config import Compiled, Included
 
 MAX_MEMORY: Final = 4 << 30
-"""Bytes of address space of the compiler: a file of the largest size takes less."""
+"""Address space limit of the compiler, in bytes. A file of the maximum size needs less."""
 COMPILER: Final = sandbox.Role(
     "compiler",
     "relevo-config",
     64845,
-    "turns the text of a configuration into a model, and opens nothing",
+    "compiles the configuration text into a model, and opens no files",
     ends_with_parent=True,
     modules=(
         "difflib",
@@ -66,14 +66,14 @@ COMPILER: Final = sandbox.Role(
 
 
 def serve(job: Job, sock: socket.socket) -> None:
-    """Run the process: confine it, compile the texts that come from ``sock``, and send the result."""
+    """Enter the sandbox, compile the texts received from ``sock``, and send the result."""
     from relevo.config import Places, compile_text
     from relevo.daemon.config.configuration import blocking_problem
     from relevo.daemon.config.host_check_process import add_findings
     from relevo.host.files.host_facts import surroundings
 
-    around = surroundings(job.file, job.config_id)  # before the confinement: the names of routing tables are in files
-    gc.disable()  # the process ends before it has garbage
+    around = surroundings(job.file, job.config_id)  # before the sandbox: routing table names are read from files
+    gc.disable()  # the process is too short-lived to need garbage collection
     not_confined = _confine()
     reader, places = _Reader(sock), Places()
     main = decoder(MainFile)(reader.receive())
@@ -91,15 +91,15 @@ def serve(job: Job, sock: socket.socket) -> None:
     try:
         result = encode(reading)
     except UnicodeEncodeError:
-        result = encode(Reading(error="a value of the configuration is no text in UTF-8"))
+        result = encode(Reading(error="a value in the configuration is not valid UTF-8"))
     sock.sendall(frame(RESULT + result))
 
 
 def _confine() -> list[str]:
-    """Limit memory and processor time, and drop all privileges; return what the system refused to drop."""
+    """Limit memory and CPU time, and drop all privileges. Return the errors for any that could not be dropped."""
     limits = {resource.RLIMIT_AS: MAX_MEMORY, resource.RLIMIT_CPU: math.ceil(READ_S), resource.RLIMIT_CORE: 0}
     for kind, limit in limits.items():
-        with contextlib.suppress(ValueError, OSError):  # the limit is a lower one already
+        with contextlib.suppress(ValueError, OSError):  # the existing limit is already lower
             resource.setrlimit(kind, (limit, limit))
     return sandbox.confine(COMPILER)
 
@@ -116,7 +116,7 @@ class _Reader:
     def receive(self) -> bytes:
         message = next_frame(self._sock, self._frames)
         if message is None:
-            os._exit(1)  # the reader has ended: nobody waits for the result
+            os._exit(1)  # the reader has exited, so the result is not needed
         return message
 
     def include(self, pattern: str, including: str) -> list[Included]:
@@ -161,5 +161,5 @@ def _log_lines(compiled: Compiled) -> list[str]:
 
 
 def _encodable(text: str) -> str:
-    """Escape the bytes that are no UTF-8, as file names may have them: MessagePack would refuse the text."""
+    """Escape bytes that are not valid UTF-8, which file names may contain and MessagePack would reject."""
     return text.encode("utf-8", "backslashreplace").decode()

@@ -1,4 +1,4 @@
-"""Reading the configuration file, and findings that forbid its use."""
+"""Compiles a configuration file, and determines whether its diagnostics prevent its use."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from relevo.host.files.host_facts import surroundings
 from relevo.host.files.includes import read_included
 
 BLOCKING: Final = (Severity.MISSING, Severity.FATAL)
-"""Findings that forbid a start or reload."""
+"""Severities that prevent a start or reload."""
 
 
 def compile_file(file: str, config_id: str | None = None, places: Places | None = None) -> Compiled:
@@ -20,14 +20,14 @@ def compile_file(file: str, config_id: str | None = None, places: Places | None 
 
 
 def flat_text(file: str, config_id: str | None = None) -> str:
-    """Return the text of a configuration file as it is read: with includes and definitions replaced."""
+    """Return the text of a configuration file with includes and definitions expanded."""
     return flatten(read_configuration(file), file, read_included, surroundings(file, config_id))
 
 
 def blocking_problem(compiled: Compiled, *, strict: bool) -> str:
     """Return why a configuration must not be used, or an empty string.
 
-    As in keepalived, unknown parts are left out, and a missing argument is fatal.
+    As in keepalived, unknown keywords and blocks are ignored, and a missing argument is fatal.
     """
     for finding in compiled.findings.in_order():
         if finding.severity in BLOCKING:

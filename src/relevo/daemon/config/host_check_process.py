@@ -1,11 +1,11 @@
-"""The findings of ``relevo check`` about this machine, for a plan or a reload.
+"""Runs the host checks of ``relevo check`` for a plan or a reload.
 
-The compiler knows the places of the words and may open nothing; the *inspector* is root's, and gets the model alone:
+The compiler has the source positions but cannot open files. The *inspector* runs as root and receives only the model:
 
-    compiler ── Question(model) ──▶ reader ──▶ inspector, which looks at files, scripts, interfaces and addresses
-    compiler ◀── Answer(remarks) ── reader ◀──
+    compiler ── request (model) ───────▶ reader ──▶ inspector: checks files, scripts, interfaces and addresses
+    compiler ◀── response (diagnostics) ─ reader ◀──
 
-It is a process of its own, because a file system may hang: that costs its findings, and not the reload.
+The inspector is a separate process because a file system may hang. Its diagnostics are then lost, but the reload continues.
 """
 
 from __future__ import annotations
@@ -26,43 +26,43 @@ from relevo.wire.framing import Deframer, decoder
 
 NOT_KNOWN: Final = Remark(
     Severity.WARNING,
-    "whether the files, scripts and interfaces that it names can be used is not known: run relevo check",
+    "could not check the files, scripts and interfaces that the configuration references: run relevo check",
     "",
     ("",),
 )
 
 
 class Question(msgspec.Struct, frozen=True):
-    """What is to be looked at."""
+    """The configuration to check."""
 
     model: Configuration
     sync_path: Path
 
 
 class Answer(msgspec.Struct, frozen=True):
-    """What is wrong, and the data plane that the file gets here."""
+    """The diagnostics, and the data plane that the configuration would use on this host."""
 
     remarks: list[Remark]
     plane: str
 
 
 def add_findings(compiled: Compiled, places: Places, file: str, ask: Callable[[bytes], bytes]) -> None:
-    """Add what ``check`` warns of beyond the compiler. ``ask`` returns the inspector's answer, empty if there is none."""
+    """Add the warnings that ``check`` reports beyond the compiler's. ``ask`` returns the inspector's response, or no bytes."""
     model = compiled.configuration
     try:
         body = ask(msgspec.msgpack.encode(Question(model, sync_path(model, places))))
-    except UnicodeEncodeError:  # the file is refused for that
+    except UnicodeEncodeError:  # the caller rejects the file for this error
         return
     answer: Answer = decoder(Answer)(body) if body else Answer([NOT_KNOWN], model.global_defs.plane)
     for remark in (*answer.remarks, *pitfalls(model, places, answer.plane)):
-        if remark.severity is not Severity.NOTE:  # notes are true of a file that is as it should be, at every reload
+        if remark.severity is not Severity.NOTE:  # notes also apply to correct files, and would repeat at every reload
             remark.add_to(compiled.findings, places, file)
     compiled.findings.hide_secrets()
 
 
 def serve(reader: socket.socket) -> None:
-    """Answer the reader's question, if one comes."""
-    from relevo.daemon.config.preflight import Inspection  # the compiler does without it
+    """Respond to the reader's request, if one arrives."""
+    from relevo.daemon.config.preflight import Inspection  # imported here because the compiler does not need it
 
     if body := next_frame(reader, Deframer()):
         question: Question = decoder(Question)(body)

@@ -1,12 +1,12 @@
-"""What this machine lacks for a configuration: interfaces, addresses, users, scripts, files, and what its data plane cannot do.
+"""Checks a configuration against this host: interfaces, addresses, users, scripts, files, and data plane support.
 
     $ relevo check keepalived.conf
-    keepalived.conf:2:15: warning: interface eth7 of vrrp_instance 'VI_1' is not on this machine
+    keepalived.conf:2:15: warning: interface eth7 of vrrp_instance 'VI_1' does not exist on this host
         2 |     interface eth7
           |               ^^^^
-          = hint: the instance stays in FAULT until it appears; --offline skips this check
+        = hint: the instance stays in FAULT until the interface appears; --offline skips this check
 
-The compiler does no I/O, and so cannot say this. ``relevo check --offline`` leaves it out, for a file that is another machine's.
+The compiler does no I/O, so it cannot run these checks. ``relevo check --offline`` skips them, for another host's file.
 """
 
 from __future__ import annotations
@@ -29,18 +29,18 @@ from relevo.model import Configuration, Forwarding, GlobalDefs, HttpCheck, Scrip
 from relevo.model.script import DEFAULT_USER
 
 LOOKUP_S: Final = 3.0
-"""Seconds that looking up a name may take."""
+"""Timeout for resolving a host name."""
 
 
 class Preflight:
-    """Adds findings about this machine to those of the compiler, whose ``places`` have them point at the right words."""
+    """Adds the host checks' diagnostics to the compiler's. ``places`` supplies their source positions."""
 
     def __init__(self, compiled: Compiled, places: Places, file: str) -> None:
         self._compiled, self._places, self._file = compiled, places, file
-        self.plane = compiled.configuration.global_defs.plane  # after ``look``, the one that "auto" means here
+        self.plane = compiled.configuration.global_defs.plane  # after ``look``, the data plane that "auto" selects on this host
 
     def look(self) -> None:
-        """Add all of them."""
+        """Run all host checks, and add their diagnostics."""
         model = self._compiled.configuration
         inspection = Inspection(model, references.sync_path(model, self._places))
         inspection.look()
@@ -50,26 +50,26 @@ class Preflight:
 
 
 class Inspection:
-    """Collects ``remarks`` about a model on this machine.
+    """Checks a model against this host, and collects the diagnostics in ``remarks``.
 
-    Whoever checks a file waits for it. So each method imports what it alone needs, after it has seen that the file asks for it.
+    A user is waiting for the result, so each method imports its dependencies only if the configuration needs that check.
     """
 
     def __init__(self, model: Configuration, sync_path: references.Path) -> None:
         self.model = model
         self.remarks: list[Remark] = []
-        self.plane = model.global_defs.plane  # after a look, the one that "auto" means here
+        self.plane = model.global_defs.plane  # after the checks, the data plane that "auto" selects on this host
         self._sync_path = sync_path
 
     def look(self) -> None:
-        """Look at everything."""
+        """Run all checks."""
         self.look_for_daemon()
         self._look_at_expressions()
         self._look_for_mail_server()
         self.remarks += look_at_lists(self.model)
 
     def look_for_daemon(self) -> None:
-        """Do the part that is safe in the daemon: as root it parses no regex and no list, and a reload must not wait for DNS."""
+        """Run the checks that are safe in the daemon: root parses no regex or prefix list, and a reload must not wait for DNS."""
         self._look_for_interfaces()
         self._look_for_scripts()
         self._look_at_certificates()
@@ -79,7 +79,7 @@ class Inspection:
             self._look_at_plane()
 
     def _add(self, severity: Severity, message: str, hint: str, *path: str) -> None:
-        """Add a remark at the place of ``path``, whose last part is a keyword."""
+        """Add a diagnostic at the position of ``path``, whose last element is a keyword."""
         self._add_at(path, severity, message, hint, path[-1])
 
     def _add_at(self, path: references.Path, severity: Severity, message: str, hint: str, keyword: str) -> None:
@@ -89,13 +89,13 @@ class Inspection:
 
     def _look_for_interfaces(self) -> None:
         interfaces = Interfaces()
-        elsewhere = self.model.global_defs.processes.net_namespace  # the interfaces of that one are not seen from here
+        elsewhere = self.model.global_defs.processes.net_namespace  # that namespace's interfaces are not visible from here
         for interface in references.interfaces(self.model, self._sync_path):
-            if "$" in interface.name:  # a name without definition stays as it is written
-                message = f"{interface.owner}: '{interface.name}' contains a name that is not defined"
-                hint = "define it above, or write the interface's name"
+            if "$" in interface.name:  # an undefined variable is left unexpanded
+                message = f"{interface.owner}: '{interface.name}' contains an undefined variable"
+                hint = "define the variable before this line, or write the interface name"
             elif not elsewhere and interfaces.find(interface.name) is None:
-                message = f"interface {interface.name} of {interface.owner} is not on this machine"
+                message = f"interface {interface.name} of {interface.owner} does not exist on this host"
                 hint = f"{interface.without}; {OFFLINE}"
             else:
                 continue
@@ -107,8 +107,8 @@ class Inspection:
         defaults = self.model.global_defs
         missing_default = _missing_identity(defaults.script_user, defaults.script_group)
         if missing_default:
-            message = f"{missing_default} of script_user is not on this machine: scripts cannot run"
-            self._add(Severity.WARNING, message, f"create it, or name another one; {OFFLINE}", "global_defs", "script_user")
+            message = f"{missing_default} of script_user does not exist on this host: scripts cannot run"
+            self._add(Severity.WARNING, message, f"create it, or specify another one; {OFFLINE}", "global_defs", "script_user")
         inspected: set[Script] = set()
         runs_without_user = False
         for script, keyword, path in references.scripts(self.model):
@@ -118,12 +118,14 @@ class Inspection:
             if self._look_at_script(script, keyword, path) and not (script.user or defaults.script_user):
                 runs_without_user = True
         if runs_without_user and defaults.enable_script_security and _missing_identity(DEFAULT_USER, ""):
-            # They have never run under keepalived (get_default_script_user), and begin to on the day of the change.
-            message = f"user '{DEFAULT_USER}' is not on this machine: scripts run as the daemon's user; keepalived drops them"
-            self._add(Severity.WARNING, message, "name their user with script_user", "global_defs", "enable_script_security")
+            # keepalived never ran these scripts (get_default_script_user), so they start running after the migration.
+            message = (
+                f"user '{DEFAULT_USER}' does not exist on this host: scripts run as the daemon's user; keepalived ignores them"
+            )
+            self._add(Severity.WARNING, message, "specify their user with script_user", "global_defs", "enable_script_security")
 
     def _look_at_script(self, script: Script, keyword: str, path: references.Path) -> bool:
-        """Report why a script cannot run, or that it lacks its ``#!``; return whether it can run."""
+        """Report a script that cannot run or has no ``#!`` line. Return whether it can run."""
         owner = path[0] if path[0] in ("global_defs", "bgp") else f"{path[0]} '{path[1]}'"
         try:
             program = _runnable_program(script, self.model.global_defs)
@@ -131,15 +133,15 @@ class Inspection:
             self._add_at(path, Severity.WARNING, f"{keyword} of {owner} cannot run: {error}", OFFLINE, keyword)
             return False
         if needs_shell(program):
-            # A keepalived without libmagic, such as Debian's, fails to start it, and counts that as a success.
-            message = f"{keyword} of {owner} does not begin with #!: sh runs it, which not every keepalived does"
-            self._add_at(path, Severity.NOTE, message, "try it with sh, and make #!/bin/sh its first line", keyword)
+            # A keepalived built without libmagic, such as Debian's, fails to start it and treats that as a success.
+            message = f"{keyword} of {owner} has no #! line: Relevo runs it with sh, but some keepalived builds do not run it"
+            self._add_at(path, Severity.NOTE, message, "test it with sh, and add #!/bin/sh as its first line", keyword)
         return True
 
-    # -- what checks need --------------------------------------------------------------------------------------
+    # -- health checks -----------------------------------------------------------------------------------------
 
     def _look_at_expressions(self) -> None:
-        """Report the expressions of HTTP checks that are invalid, each once."""
+        """Report each invalid regular expression of the HTTP checks once."""
         expressions: dict[tuple[str, tuple[str, ...]], references.Path] = {}
         for check, path in references.checks(self.model):
             for url in check.urls if isinstance(check, HttpCheck) else ():
@@ -169,7 +171,7 @@ class Inspection:
                 self.remarks.append(unknown)
                 return
         for problem in TlsContexts(read_tls_files(self.model)).problems:
-            self._add(Severity.WARNING, f"SSL: {problem}", f"files in PEM are expected; {OFFLINE}", "SSL")
+            self._add(Severity.WARNING, f"SSL: {problem}", f"provide files in PEM format; {OFFLINE}", "SSL")
 
     # -- names and addresses -----------------------------------------------------------------------------------
 
@@ -180,13 +182,16 @@ class Inspection:
         from relevo.host.processes.hostname import name_problem
 
         if problem := name_problem(server.address, LOOKUP_S):
-            message = f"mail server {server.address} is not found: {problem}"
-            self._add(Severity.WARNING, message, f"mails wait until it is; {OFFLINE}", "global_defs", "smtp_server")
+            message = f"cannot resolve mail server {server.address}: {problem}"
+            self._add(
+                Severity.WARNING, message, f"emails are queued until the name resolves; {OFFLINE}", "global_defs", "smtp_server"
+            )
 
     def _look_for_own_addresses(self) -> None:
-        """Report the addresses that the file takes for this node's, and that are not: it may be the other node's file."""
+        """Report addresses that should be local but are not. The file may belong to the other node."""
         addresses = own_addresses(self.model)
-        if not addresses or self.model.global_defs.processes.net_namespace:  # the addresses of that one are not seen from here
+        # That namespace's addresses are not visible from here.
+        if not addresses or self.model.global_defs.processes.net_namespace:
             return
         try:
             local = local_addresses() | {static.address for static in self.model.static.addresses}
@@ -194,8 +199,8 @@ class Inspection:
             return
         for own in addresses:
             if own.address not in local:
-                message = f"{own.keyword} {own.address} is not an address of this machine: {own.without}"
-                self._add_at(own.path, Severity.WARNING, message, f"write this node's; {OFFLINE}", own.keyword)
+                message = f"{own.keyword} {own.address} is not an address of this host: {own.without}"
+                self._add_at(own.path, Severity.WARNING, message, f"use an address of this node; {OFFLINE}", own.keyword)
 
     # -- the data plane ----------------------------------------------------------------------------------------
 
@@ -204,7 +209,7 @@ class Inspection:
         return settings.plane != "auto" or bool(self.model.virtual_servers or settings.lvs_sysctls or settings.lvs_sync_daemon)
 
     def _look_at_plane(self) -> None:
-        """Report what the data plane cannot do. Loading the planes takes as long as all the rest."""
+        """Report features that the data plane does not support. Importing the data planes takes as long as all other checks."""
         from relevo.planes import registry
         from relevo.planes.unsupported_features import shortcomings
 
@@ -221,8 +226,10 @@ class Inspection:
             self._add(Severity.NOTE, lacking.message, lacking.hint, *path, lacking.keyword)
         for message in registry.lacking_here(plane.name, self.model) if self.model.virtual_servers else ():
             text = f"data plane {plane.name} on this host: {message}"
-            self._add(Severity.NOTE, text, "relevo doctor shows what the others do", "global_defs", "data_plane")
-        if plane.name != "proxy":  # whose servers answer the proxy itself
+            self._add(
+                Severity.NOTE, text, "run relevo doctor to see what the other data planes support", "global_defs", "data_plane"
+            )
+        if plane.name != "proxy":  # with the proxy, real servers reply to the proxy itself
             self._look_for_neighbours()
         if not capabilities.any_address:
             self._look_for_announced_addresses(plane.name)
@@ -230,7 +237,7 @@ class Inspection:
             self._look_for_sync_key()
 
     def _look_for_neighbours(self) -> None:
-        """Warn of NAT servers on the network of their virtual address, whose answers bypass the director."""
+        """Warn about NAT servers on the same subnet as their VIP, whose replies bypass the director."""
         try:
             networks = local_networks()
         except HostError:
@@ -244,18 +251,21 @@ class Inspection:
                 if server.forwarding is not Forwarding.NAT or shared is None:
                     continue
                 message = (
-                    f"{service.name}: {server.endpoint} is on the virtual server's own network {shared}: a client there gets the "
-                    "server's answer directly, from an address that it did not ask"
+                    f"{service.name}: {server.endpoint} is on the same subnet as the VIP ({shared}): clients on that subnet "
+                    "receive replies directly from the real server, with the wrong source address"
                 )
-                hint = f"lb_kind FULLNAT serves every client; with NAT, {address} must answer others through this node"
+                hint = (
+                    f"lb_kind FULLNAT works for all clients; with NAT, {address} must route its replies to other subnets "
+                    "via this node"
+                )
                 path = ("virtual_server", service.name, "real_server", address)
                 self._add_at(path, Severity.WARNING, message, hint, "lb_kind")
 
     def _look_for_announced_addresses(self, plane: str) -> None:
-        """Report virtual addresses that routers send here, and that nobody gives this node."""
+        """Report VIPs that are announced by BGP but are not configured on this node."""
         if self.model.bgp is None:
             return
-        # The daemon sets these: they need not be here yet.
+        # The daemon adds these addresses itself, so they need not exist yet.
         declared = self.model.virtual_addresses() | {static.address for static in self.model.static.addresses}
         try:
             local = declared | local_addresses()
@@ -264,22 +274,25 @@ class Inspection:
         announced = {name for announcement in self.model.bgp.announcements for name in announcement.services}
         for service in self.model.virtual_servers:
             if service.name in announced and (missing := service.endpoint.address) not in local:
-                message = f"{missing} is announced, but not on this node: data plane '{plane}' gets none of its packets"
+                message = (
+                    f"{missing} is announced but is not configured on this node: data plane '{plane}' will not receive its "
+                    "packets"
+                )
                 hint = f"static_ipaddress {{ {missing} dev lo }}; {OFFLINE}"
                 self._add(Severity.WARNING, message, hint, "virtual_server", service.name)
 
     def _look_for_sync_key(self) -> None:
         daemon = self.model.global_defs.lvs_sync_daemon
         if daemon is not None and not daemon.key_file:
-            message = f"connections are synchronised without a key: every host on {daemon.interface} can send forged ones"
-            hint = "lvs_sync_key file:PATH, where all directors are Relevo's; forged connections yield to those of this node"
+            message = f"connection sync has no key: any host on {daemon.interface} can inject forged connections"
+            hint = "set lvs_sync_key file:PATH if all nodes run Relevo; local connections take precedence over forged ones"
             self._add(Severity.NOTE, message, hint, *self._sync_path)
 
 
 def _runnable_program(script: Script, defaults: GlobalDefs) -> str:
-    """Return the program of a script; ``HostError`` with the reason if it cannot run here."""
+    """Return the program of a script. Raise ``HostError`` if it cannot run on this host."""
     if missing := _missing_identity(script.user, script.group):
-        raise HostError(f"{missing} is not on this machine")
+        raise HostError(f"{missing} does not exist on this host")
     command = prepare(script, defaults)
     if problem := problem_of(command):
         raise HostError(problem)
@@ -287,7 +300,7 @@ def _runnable_program(script: Script, defaults: GlobalDefs) -> str:
 
 
 def _missing_identity(user: str, group: str) -> str:
-    """Return the user or group that this machine does not have; empty when it has both, or no user is named."""
+    """Return the user or group that does not exist on this host, or an empty string if both exist or no user is given."""
     if not user:
         return ""
     try:

@@ -1,10 +1,10 @@
-"""The reader: the privileged process that opens the files of a configuration for the ``compiler``, and parses nothing.
+"""The reader: the privileged process that opens a configuration's files for the ``compiler``, and parses nothing.
 
-    caller ── begin ──▶ reader ─┬─ forks ──▶ compiler    ``reading`` has their protocol
-                                └─ forks ──▶ inspector   for a plan or a reload
+    caller ── forks ──▶ reader ─┬─ forks ──▶ compiler    ``load_protocol`` defines their protocol
+                                └─ forks ──▶ inspector   host checks, for a plan or a reload
 
-All three end with the reading, and take their memory along: the daemon never imports the language. A file that hangs, or that
-exhausts the compiler's memory or time, costs a reload and not the daemon.
+All three exit after the load, which frees their memory: the daemon never imports the parser. A file that hangs, or that exhausts
+the compiler's memory or CPU time, fails the reload but does not affect the daemon.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ from relevo.wire.framing import MAX_BODY, Deframer, Unreadable, decoder, frame
 
 INSPECT_S: Final = 5.0
 """Seconds for which a reload waits for the inspector."""
-TOO_SLOW: Final = Reading(error=f"reading the file took longer than {READ_S:g} s")
+TOO_SLOW: Final = Reading(error=f"reading the configuration timed out after {READ_S:g} s")
 
 _decode_reading: Final = decoder(Reading)
 
@@ -48,7 +48,7 @@ _decode_reading: Final = decoder(Reading)
 
 
 def read_apart(file: str, config_id: str | None, *, strict: bool) -> Reading:
-    """Have ``file`` read and compiled in other processes, and wait for the result."""
+    """Read and compile ``file`` in child processes, and wait for the result."""
     try:
         pid, sock = begin(Job(file, config_id, strict))
     except OSError as error:
@@ -62,12 +62,12 @@ def read_apart(file: str, config_id: str | None, *, strict: bool) -> Reading:
 
 
 def begin(job: Job) -> tuple[int, socket.socket]:
-    """Fork a reader; return its process ID and the socket from which its ``Reading`` comes. ``OSError`` if the fork fails."""
+    """Fork a reader. Return its PID and the socket that delivers its ``Reading``; raise ``OSError`` if the fork fails."""
     return fork_connected(partial(_read, job), "relevo-reader")
 
 
 def to_end(sock: socket.socket, limit_s: float | None = None) -> bytearray:
-    """Return everything that comes from a socket until its other side closes; ``TimeoutError`` after ``limit_s`` seconds."""
+    """Read from a socket until the other side closes it. Raise ``TimeoutError`` after ``limit_s`` seconds."""
     deadline = None if limit_s is None else time.monotonic() + limit_s
     data = bytearray()
     while len(data) <= MAX_BODY:
@@ -85,17 +85,17 @@ def to_end(sock: socket.socket, limit_s: float | None = None) -> bytearray:
 
 def not_begun(error: OSError) -> Reading:
     """Return the result for a reader that could not be forked."""
-    return Reading(error=f"the process that reads the file cannot be started: {error.strerror}")
+    return Reading(error=f"cannot start the configuration reader process: {error.strerror}")
 
 
 def result_of(data: bytearray) -> Reading:
-    """Decode what a reader has sent; nothing, or anything but a ``Reading``, gives one with an ``error``."""
+    """Decode a reader's output. Empty or invalid output gives a ``Reading`` with an ``error``."""
     if not data:
-        return Reading(error="the process that reads the file ended without a result")
+        return Reading(error="the configuration reader process exited without a result")
     try:
         reading: Reading = _decode_reading(data)
     except Unreadable as error:
-        return Reading(error=f"the process that reads the file sent no configuration: {error}")
+        return Reading(error=f"the configuration reader process sent an invalid result: {error}")
     return reading
 
 
@@ -103,7 +103,7 @@ def result_of(data: bytearray) -> Reading:
 
 
 def _read(job: Job, caller: socket.socket) -> None:
-    """Start the compiler, serve it with files, and pass its result on."""
+    """Start the compiler, supply it with files, and forward its result."""
     from relevo.host.files.configuration_file import read_configuration
 
     # Both are forked first, and load their modules while the file is read.
@@ -121,17 +121,17 @@ def _read(job: Job, caller: socket.socket) -> None:
         if result is None:
             _, status = os.waitpid(pid, 0)
             how = how_it_ended(os.waitstatus_to_exitcode(status))
-            result = encode(Reading(error=f"the process that compiles the file {how}"))
+            result = encode(Reading(error=f"the configuration compiler process {how}"))
     except ConfigurationError as error:
         result = encode(Reading(error=str(error)))
     except (OSError, Unreadable) as error:
-        result = encode(Reading(error=f"the process that compiles the file does not keep to the protocol: {error}"))
+        result = encode(Reading(error=f"protocol error from the configuration compiler process: {error}"))
     with contextlib.suppress(BrokenPipeError):  # the caller has been killed
         caller.sendall(result)
 
 
 def _serve(to_compiler: socket.socket, source: str | Texts, to_inspector: socket.socket | None) -> bytes | None:
-    """Answer the compiler's questions; return its encoded ``Reading``, or ``None`` if it dies before."""
+    """Handle the compiler's requests. Return its encoded ``Reading``, or ``None`` if it dies first."""
     frames, decode = Deframer(), decoder(Include)
     while (message := next_frame(to_compiler, frames)) is not None:
         kind, body = message[:1], message[1:]
@@ -157,13 +157,13 @@ def _from_disk(include: Include) -> list[IncludedFile]:
 def _from_texts(include: Include, texts: Texts) -> list[IncludedFile]:
     pattern, including = text_of(include.pattern), text_of(include.including)
     files = [file for file in texts.files[1:] if file.pattern == pattern and file.including == including]
-    if not files:  # a variable in the pattern has another value now; to leave the files out would remove their services
-        raise ConfigurationError(f"include {pattern} is not among the files that were kept")
+    if not files:  # a variable in the pattern has changed; skipping the files would remove their services
+        raise ConfigurationError(f"include {pattern} does not match any file stored for rollback")
     return [IncludedFile(bytes_of(file.path), file.text, file.error, file.missing) for file in files]
 
 
 def _ask_inspector(to_inspector: socket.socket, question: bytes) -> bytes:
-    """Return the inspector's answer; nothing if it fails, or is late."""
+    """Return the inspector's response, or no bytes if it fails or times out."""
     try:
         to_inspector.settimeout(INSPECT_S)
         to_inspector.sendall(frame(question))
@@ -174,7 +174,7 @@ def _ask_inspector(to_inspector: socket.socket, question: bytes) -> bytes:
 
 def _inspect(to_reader: socket.socket) -> None:
     """Run the inspector's process."""
-    libc.die_with_parent()  # nobody else ends an inspector that hangs
+    libc.die_with_parent()  # nothing else would end a hung inspector
     from relevo.daemon.config import host_check_process
 
     host_check_process.serve(to_reader)

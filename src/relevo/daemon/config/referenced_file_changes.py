@@ -1,6 +1,6 @@
-"""Files that a configuration names and a reload reads again: tokens, keys, certificates, lists of prefixes.
+"""Detects changes in the files that a reload reads again: tokens, keys, certificates and prefix lists.
 
-Another content in one of them is a change that no line of the configuration shows. Only a digest is kept, and it is never shown.
+Such a change does not show in the configuration itself. Only a digest of each file is kept, and it is never displayed.
 """
 
 from __future__ import annotations
@@ -17,18 +17,18 @@ from relevo.model import Configuration
 from relevo.observe.config_diff import Difference
 
 MAX_READ: Final = 64 << 20
-"""Bytes of a file that are compared: a million prefixes have less. Of a larger one the time of its last change counts."""
+"""Maximum size of a file that is hashed; a million prefixes take less. Larger files are compared by modification time."""
 
 
 class NamedFile(NamedTuple):
-    """A file, and what it is for."""
+    """A referenced file and its purpose."""
 
     purpose: str
     path: str
 
 
 class ChangedFile(NamedTuple):
-    """A named file that is not as it was, and both states in words."""
+    """A referenced file that has changed, with descriptions of its old and new state."""
 
     purpose: str
     path: str
@@ -36,7 +36,7 @@ class ChangedFile(NamedTuple):
     new: str
 
     def as_difference(self) -> Difference:
-        """Return that as a difference of the configuration."""
+        """Return the change as a configuration difference."""
         return Difference((self.purpose, self.path), self.former, self.new)
 
 
@@ -46,16 +46,16 @@ class _State(NamedTuple):
 
 
 Contents = Mapping[NamedFile, _State | None]
-"""``None`` is a file that cannot be read."""
+"""``None`` stands for an unreadable file."""
 
 
 def contents_of(configuration: Configuration) -> Contents:
-    """Return for each named file what is the same only while its content is, and who may read it."""
+    """Return the digest and permissions of each referenced file."""
     return {named: _content(named.path) for named in _named(configuration) if named.path}
 
 
 def changed_files(former: Contents, new: Contents) -> list[ChangedFile]:
-    """Return the files that have changed. One that only one side names is a difference of the configurations already."""
+    """Return the changed files. A file that only one side references already shows as a configuration difference."""
     changed = (named for named in new if named in former and former[named] != new[named])
     return [ChangedFile(*named, *_in_words(former[named], new[named])) for named in changed]
 
@@ -65,7 +65,7 @@ def _in_words(former: _State | None, new: _State | None) -> tuple[str, str]:
         return ("not readable", "readable") if former is None else ("readable", "not readable")
     if former.digest == new.digest:
         return former.rights, new.rights
-    return "its content", "another content" if former.rights == new.rights else f"another content, {new.rights}"
+    return "old content", "new content" if former.rights == new.rights else f"new content, {new.rights}"
 
 
 def _named(configuration: Configuration) -> Iterator[NamedFile]:

@@ -1,10 +1,10 @@
-"""Lists the interfaces, scripts and checks that a configuration names, each with the path of its keyword, for ``preflight``.
+"""Lists the interfaces, scripts and checks that a configuration references, each with its keyword path, for ``preflight``.
 
     vrrp_instance VI_1 {
         interface eth0                     ("vrrp_instance", "VI_1", "interface")
         notify_master /etc/master.sh       ("vrrp_instance", "VI_1", "notify_master")
 
-``relevo.config.Places`` knows the line and column of each path. A new keyword that takes a script is added here.
+``relevo.config.Places`` holds the line and column of each path. Add every new keyword that takes a script here.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ if TYPE_CHECKING:
     from relevo.config import Places
 
 Path = tuple[str, ...]
-"""Blocks, their names and a keyword, from the outermost on; no path of a file."""
+"""A keyword path: block keywords, block names and a keyword, outermost first. It is not a file path."""
 
 NOTIFY_KEYWORDS: Final = {"any": "notify", "lower_priority": "notify_master_rx_lower_pri"}
 """Keywords of ``VrrpNotify`` that are not ``notify_`` and the name of the field."""
 
 
 class NamedInterface(msgspec.Struct, frozen=True):
-    """An interface, what names it, and what happens while it is missing. ``path`` leads to its name, behind ``keyword``."""
+    """An interface, the block that references it, and the effect of its absence. ``path`` locates its name after ``keyword``."""
 
     name: str
     owner: str
@@ -38,17 +38,17 @@ class NamedInterface(msgspec.Struct, frozen=True):
 
 
 def sync_path(configuration: Configuration, places: Places) -> Path:
-    """Return the path of what declares the sync daemon: today's keyword, or that of old releases."""
+    """Return the path of the keyword that declares the sync daemon: the current keyword or the deprecated one."""
     blocks = [("global_defs", ""), *(("vrrp_instance", instance.name) for instance in configuration.vrrp_instances)]
     for block in blocks:
         for keyword in ("lvs_sync_daemon", "lvs_sync_daemon_interface"):
-            if places.of(*block, keyword) != places.of(*block):  # else it is not in there, and the block answers
+            if places.of(*block, keyword) != places.of(*block):  # for a missing keyword, the block's position is returned
                 return (*block, keyword)
     return ("global_defs", "lvs_sync_daemon")
 
 
 def interfaces(configuration: Configuration, sync_path: Path) -> Iterator[NamedInterface]:
-    """Yield each interface of a file; ``sync_path`` leads to the keyword of its sync daemon."""
+    """Yield each referenced interface. ``sync_path`` locates the keyword of the sync daemon."""
     for instance in configuration.vrrp_instances:
         yield from _interfaces_of(instance)
     daemon = configuration.global_defs.lvs_sync_daemon
@@ -62,11 +62,11 @@ def _interfaces_of(instance: VrrpInstance) -> Iterator[NamedInterface]:
     def named(name: str, subject: str, without: str, keyword: str, *words: str) -> NamedInterface:
         return NamedInterface(name, subject, without, keyword, ("vrrp_instance", instance.name, keyword, *words))
 
-    yield named(instance.interface, owner, "the instance stays in FAULT until it appears", "interface")
+    yield named(instance.interface, owner, "the instance stays in FAULT until the interface appears", "interface")
     for link in instance.virtual_links:
         if link.base != instance.interface:
             yield named(link.base, f"{link.name} of {owner}", "its addresses cannot be set", "use_vmac")
-    expected = {"", instance.interface, *(link.name for link in instance.virtual_links)}  # the director makes the links
+    expected = {"", instance.interface, *(link.name for link in instance.virtual_links)}  # the VRRP process creates these
     blocks = {"virtual_ipaddress": instance.addresses, "virtual_ipaddress_excluded": instance.excluded_addresses}
     for keyword, addresses in blocks.items():
         for address in addresses:
@@ -75,7 +75,7 @@ def _interfaces_of(instance: VrrpInstance) -> Iterator[NamedInterface]:
                 yield named(device, subject, "the address cannot be set", keyword, str(address), device)
     for tracked in instance.tracked:
         if tracked.kind is TrackerKind.INTERFACE:
-            without = "it counts as down; keepalived ignores the line"
+            without = "the interface is treated as down; keepalived ignores the line"
             yield named(tracked.name, f"track_interface of {owner}", without, "track_interface", tracked.name)
 
 
@@ -127,7 +127,7 @@ def _notify_scripts(notify: VrrpNotify, *path: str) -> Iterator[tuple[Script | N
 
 
 def checks(configuration: Configuration) -> Iterator[tuple[Check, Path]]:
-    """Yield each check with the path of its server, also those that discovered servers will have."""
+    """Yield each check with the path of its server, including the checks for discovered servers."""
     for service in configuration.virtual_servers:
         for server in service.possible_servers:
             for check in server.checks:

@@ -1,11 +1,11 @@
-"""The way back: the configuration in use and the one before it, as the texts that were read, in the state folder.
+"""Stores the source text of the current and the previous configuration in the state directory, for rollback.
 
     configurations/
-        index.json                        which copies make up each of the two, and where each was read
-        5d41402abc4b2a76-keepalived.conf  plain copies, for whoever wants his file back: the digest of the text, and its name
+        index.json                        the copies that make up each configuration, and their original paths
+        5d41402abc4b2a76-keepalived.conf  plain copies, so that a user can restore them; named by digest and file name
         7d793037a0760186-web.conf
 
-Files have passwords, so folder and copies are of the daemon's user alone.
+Configurations contain passwords, so only the daemon's user may read the directory and the copies.
 """
 
 from __future__ import annotations
@@ -29,22 +29,22 @@ from relevo.model import Configuration
 from relevo.non_utf8 import bytes_of, text_of
 
 FORMAT: Final = 1
-"""Of the index. One of a later release is left as it is."""
+"""Format version of the index. An index written by a later release is never modified."""
 _INDEX: Final = "index.json"
 _NAME_KEPT: Final = 100
-"""Bytes of a file's name in that of its copy."""
+"""Maximum bytes of the original file name that are used in the copy's name."""
 
 
 class Version(msgspec.Struct, frozen=True):
-    """A configuration that was in use: ``copies`` has, in place of each text, the name of the file that has it."""
+    """A configuration that was in use. In ``copies``, each text is replaced by the file name of its copy."""
 
     copies: Texts
-    meaning: str  # a digest of its model: the same whatever the comments and the layout are
-    used_at: float  # when that meaning came into use
+    meaning: str  # digest of the model, independent of comments and layout
+    used_at: float  # when that model came into use
 
 
 class _Format(msgspec.Struct, frozen=True):
-    """All that is read first of an index: the rest of a later release's may have another shape."""
+    """The part of an index that is read first, because a later release may structure the rest differently."""
 
     format: int = FORMAT
 
@@ -55,7 +55,7 @@ class _Index(_Format, frozen=True):
 
 
 class Former(msgspec.Struct, frozen=True):
-    """The former configuration: its texts, when it came into use, and the ``copy`` of its main file."""
+    """The previous configuration: its texts, when it came into use, and the ``copy`` of its main file."""
 
     texts: Texts
     used_at: float
@@ -63,17 +63,17 @@ class Former(msgspec.Struct, frozen=True):
 
 
 class KeptConfigurations:
-    """The two configurations of a state folder."""
+    """The current and the previous configuration in a state directory."""
 
     def __init__(self, state: Path) -> None:
         self.folder = state / "configurations"
         self._failure = ""
 
     def keep(self, texts: Texts, configuration: Configuration) -> str:
-        """Keep a configuration that comes into use; return why that failed, or nothing.
+        """Store a configuration that comes into use. Return the error, or an empty string.
 
-        The one in use becomes the former one only if it means something else: a reload for another comment, or for a new
-        certificate, does not cost the way back.
+        The current configuration becomes the previous one only if the new model differs. A reload for a changed comment or a new
+        certificate therefore preserves the rollback target.
         """
         try:
             index = self._index()
@@ -81,7 +81,7 @@ class KeptConfigurations:
             copies = Texts([replace(text, text=self._copy(text)) for text in texts.files])
             new = Version(copies, _digest(msgspec.msgpack.encode(configuration)), time.time())
             present, former = index.present, index.former
-            # The texts count too: another release has another model of the same file.
+            # Compare the texts too: another release builds a different model from the same file.
             if present is not None and (present.meaning == new.meaning or present.copies == copies):
                 new = replace(new, used_at=present.used_at)
             elif present is not None:
@@ -93,27 +93,27 @@ class KeptConfigurations:
         return self._failure
 
     def former(self) -> Former:
-        """Return the configuration that was in use before the present one; ``ControlError`` if it is not kept."""
-        if self._failure:  # what the index calls former is older than that
-            raise ControlError(f"the former configuration could not be kept: {self._failure}")
+        """Return the previous configuration. Raise ``ControlError`` if it is not stored."""
+        if self._failure:  # the index's previous entry is out of date
+            raise ControlError(f"the previous configuration could not be stored: {self._failure}")
         version = self._index().former
         if version is None or not version.copies.files:
-            raise ControlError("no former configuration is kept: this node has not used another one yet")
+            raise ControlError("no previous configuration is stored: this node has used only one so far")
         texts = Texts([replace(copy, text=self._text(copy.text)) for copy in version.copies.files])
         return Former(texts, version.used_at, str(self.folder / version.copies.files[0].text))
 
     def went_back(self) -> None:
-        """Note that the former one is in use. It stays the former one too: going back twice does not lead to the bad one."""
-        with contextlib.suppress(OSError, ControlError):  # then the next reload finds it in the index all the same, or fails too
+        """Record a rollback. The target remains the previous configuration, so a second rollback does not restore the bad one."""
+        with contextlib.suppress(OSError, ControlError):  # the next reload then still finds it in the index, or fails too
             index = self._index()
             self._write(index, replace(index, present=index.former))
 
     def _index(self) -> _Index:
-        """Return the index; a damaged one costs the way back alone, and is written anew."""
+        """Return the index. A corrupt index is treated as empty and rewritten, which loses only the rollback target."""
         try:
             content = self._read(_INDEX)
             if msgspec.json.decode(content, type=_Format).format > FORMAT:
-                raise ControlError(f"{self.folder} is left as it is: a later release has written it")
+                raise ControlError(f"{self.folder} was written by a later release and is left unchanged")
             return msgspec.json.decode(content, type=_Index)
         except (OSError, ValueError, RecursionError):  # a DecodeError is a ValueError
             return _Index()
@@ -121,13 +121,13 @@ class KeptConfigurations:
     def _write(self, before: _Index, index: _Index) -> None:
         if index == before:
             return
-        write_at_once(self.folder / _INDEX, msgspec.json.encode(index), 0o600)  # first: no index may name a copy that is gone
+        write_at_once(self.folder / _INDEX, msgspec.json.encode(index), 0o600)  # first, so that no index lists a deleted copy
         needed = {copy.text for version in (index.present, index.former) if version for copy in version.copies.files}
         for name in set(os.listdir(self.folder)) - needed - {_INDEX}:
             (self.folder / name).unlink()
 
     def _copy(self, text: Text) -> str:
-        """Have a copy of a text; return its name."""
+        """Ensure that a copy of a text exists, and return its name."""
         if text.error:
             return ""
         content = bytes_of(text.text)
@@ -135,7 +135,7 @@ class KeptConfigurations:
         with contextlib.suppress(OSError):
             if self._read(name) == content:
                 return name
-        # Without fsync(2), which a thousand included files would wait seconds for: the digest tells a copy that is not whole.
+        # No fsync(2), which would take seconds for a thousand included files. The digest detects an incomplete copy.
         flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
         with open(os.open(self.folder / name, flags, 0o600), "wb") as file:
             file.write(content)
@@ -147,9 +147,9 @@ class KeptConfigurations:
         try:
             content = self._read(name)
         except OSError as error:
-            raise ControlError(f"the copy {self.folder / name} cannot be read: {error.strerror}") from error
+            raise ControlError(f"cannot read the stored copy {self.folder / name}: {error.strerror}") from error
         if not name.startswith(f"{_digest(content)}-"):
-            raise ControlError(f"the copy {self.folder / name} is not the text that was kept")
+            raise ControlError(f"the stored copy {self.folder / name} is corrupt or was modified")
         return text_of(content)
 
     def _read(self, name: str) -> bytes:

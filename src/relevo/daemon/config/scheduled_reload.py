@@ -1,8 +1,8 @@
-"""Reloads at a time that a file says (keepalived.conf(5), "reload_time_file").
+"""Reloads at the time given in a file (keepalived.conf(5), "reload_time_file").
 
     $ echo "2027-01-10 03:00:00Z" > /etc/keepalived/reload_at
 
-All nodes of a cluster can so switch at the same moment to a configuration that is incompatible with the former one.
+This lets all nodes of a cluster switch simultaneously to a configuration that is incompatible with the previous one.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ from relevo.model.process import ReloadSettings
 from relevo.severity import Severity
 
 LONGEST_WAIT_S: Final = 30.0
-"""The file and the clock are looked at this often, at least: the clock may be set, and the file's directory may appear."""
+"""Maximum interval between checks of the file and the clock: the clock may be stepped, and the directory may appear later."""
 MAX_LINE: Final = 64
 """Bytes of the file that are read: a time has at most 20."""
 _TIME: Final = re.compile(r"(?:(?:(\d\d|\d{4})-(\d\d)-(\d\d)) )?(\d\d):(\d\d):(\d\d)(Z?)", re.ASCII)
 
 
 class ScheduledReload(Part):
-    """Watches the file, and reloads when its time has come."""
+    """Watches the file, and reloads at the scheduled time."""
 
     def __init__(self, daemon: Daemon, clock: Callable[[], float] = time.time) -> None:
         super().__init__(daemon)
@@ -44,7 +44,7 @@ class ScheduledReload(Part):
         self.at: float | None = None  # the Unix time of the reload that is scheduled
 
     def match(self, configuration: Configuration) -> None:
-        """Use these settings from now on, and look at their file."""
+        """Adopt the reload settings, and read the time file."""
         settings = configuration.global_defs.reload
         if settings.time_file != self._settings.time_file:
             self._close()
@@ -83,7 +83,7 @@ class ScheduledReload(Part):
 
     def _update(self) -> None:
         """Reload if it is time, read the file, and set the timer."""
-        # First, because ``_read`` takes 03:00:00 for that of tomorrow as soon as it is past.
+        # Do this first: as soon as 03:00:00 has passed, ``_read`` interprets it as tomorrow.
         if self.at is not None and self.at <= self._clock():
             self._fire()
         former, self.at = self.at, self._read()
@@ -103,9 +103,9 @@ class ScheduledReload(Part):
             self.daemon.log(f"Reload time updated from {_text(former)} to {_text(self.at)}", Severity.NOTICE)
 
     def _read(self) -> float | None:
-        """Return the time that the file says. A wrong one is a condition until it is put right: somebody counts on a reload."""
+        """Return the time in the file. An invalid time is a problem until it is fixed, because the operator expects a reload."""
         line = _first_line(self._settings.time_file)
-        if line is None:  # no file is the usual state, and how a reload is cancelled
+        if line is None:  # a missing file is normal, and cancels a scheduled reload
             self.say(Release(Kind.NOT_IN_FORCE))
             return None
         at = reload_time(line, self._clock())
@@ -114,23 +114,23 @@ class ScheduledReload(Part):
         return None if isinstance(at, str) else at
 
     def _fire(self) -> None:
-        """Reload, and remove the file unless it is to count again tomorrow."""
+        """Reload, and remove the file unless the reload repeats daily."""
         path, self.at = self._settings.time_file, None
         line = _first_line(path)
-        if not self._settings.repeat or (line is not None and "-" in line):  # a date comes but once
+        if not self._settings.repeat or (line is not None and "-" in line):  # a time with a date cannot repeat
             try:
                 Path(path).unlink(missing_ok=True)
             except OSError as error:
-                self.say(Incident(f"reload_time_file {path} cannot be removed: {error.strerror}", kind=Mishap.NOT_WRITTEN))
-        self.daemon.log("The time of reload_time_file has come", Severity.NOTICE)
+                self.say(Incident(f"cannot remove reload_time_file {path}: {error.strerror}", kind=Mishap.NOT_WRITTEN))
+        self.daemon.log("Starting the reload scheduled by reload_time_file", Severity.NOTICE)
         self.daemon.begin(reload_for(self.daemon, "reload_time_file"), "reload")
 
 
 def reload_time(line: str, now: float) -> float | str:
-    """Return the Unix time that a line means, or why it means none. A time without a date is the next one after ``now``."""
+    """Parse a line into Unix time, or return an error. A time without a date means its next occurrence after ``now``."""
     match = _TIME.fullmatch(line)
     if match is None:
-        return f"{line!r} is no time: write HH:MM:SS, YY-MM-DD HH:MM:SS or YYYY-MM-DD HH:MM:SS, each with Z for UTC"
+        return f"invalid time {line!r}: expected HH:MM:SS, YY-MM-DD HH:MM:SS or YYYY-MM-DD HH:MM:SS, optionally with Z for UTC"
     year, month, day, hour, minute, second, utc = match.groups()
     zone = UTC if utc else None
     today = datetime.fromtimestamp(now, zone)
@@ -142,12 +142,12 @@ def reload_time(line: str, now: float) -> float | str:
             at += timedelta(days=1)
         due = at.timestamp()
     except (ValueError, OverflowError, OSError) as error:  # the calendar ends with the year 9999
-        return f"{line!r} is no time: {error}"
+        return f"invalid time {line!r}: {error}"
     return due if due > now else f"{line!r} is in the past: ignored"
 
 
 def _full_year(digits: str) -> int:
-    """Return the year; two digits from 69 to 99 are of the last century, as in strptime(3)."""
+    """Return the year. Two-digit years from 69 to 99 mean 19xx, as in strptime(3)."""
     year = int(digits)
     return year if len(digits) == 4 else year + (1900 if year >= 69 else 2000)
 

@@ -1,1 +1,1 @@
-"""What clients ask and want: by the control socket, and by signals."""
+"""Handles requests that arrive through the control socket or as signals."""

@@ -1,4 +1,4 @@
-"""The control socket: clients are answered while anything else runs."""
+"""The control socket. It serves clients for as long as any other component runs."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from relevo.host.files.run_dir import SOCKET_NAME
 
 
 class ControlPart(Part):
-    """Passes requests on. Those that come while the daemon starts wait for that: it has no plane and no workers yet."""
+    """Dispatches requests. During startup they wait, because there is no data plane or worker yet."""
 
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)
@@ -23,15 +23,15 @@ class ControlPart(Part):
         self._started = asyncio.Event()
 
     async def open(self) -> None:
-        """Open the socket; ``HostError`` if another daemon listens there."""
+        """Open the socket. Raise ``HostError`` if another daemon is listening on it."""
         await self._server.open()
 
     def start(self) -> None:
-        self._started.set()  # those who wait go on when the other parts have started too: nothing is awaited in between
+        self._started.set()  # waiting requests resume after all components have started: nothing is awaited in between
 
     async def _handle(self, request: Request) -> Any:
-        if not await is_set_within(self._started, limit_s(request) / 2):  # the other half of the time is for the answer
-            raise NoAnswer("the daemon is starting, and has done nothing for this request", hint="ask again")
+        if not await is_set_within(self._started, limit_s(request) / 2):  # leave the other half of the timeout for the response
+            raise NoAnswer("the daemon is still starting and has not executed the request", hint="try again")
         return await handle(self.daemon, request)
 
     async def end(self) -> None:

@@ -1,6 +1,6 @@
-"""Files that keepalived's signals write: the state of the daemon as JSON in the run directory, and keepalived's own files.
+"""Dump files that are written on keepalived's signals: Relevo's JSON files in the run directory, and keepalived's own formats.
 
-The latter are written in place of keepalived, where its readers look for them, and wherever the configuration names them.
+keepalived's files are written to their usual location when Relevo runs as keepalived, or wherever the configuration specifies.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ FILE_MODE: Final = 0o600
 
 
 class Dump(msgspec.Struct, frozen=True):
-    """What a signal asks for: our file, keepalived's, and the place that a configuration may give the latter."""
+    """The files for one signal: Relevo's file name, keepalived's file name, and the configured location of the latter."""
 
     ours: str
     theirs: str
@@ -53,11 +53,11 @@ DUMPS: Final = {
 }
 """keepalived(8), "SIGNALS": data, statistics, JSON."""
 CLEAR: Final = signal.SIGRTMAX - 1
-NOT_CLEARED: Final = "signal to clear statistics ignored: counters only grow; read them twice and subtract"
+NOT_CLEARED: Final = "ignoring the signal to clear statistics: counters cannot be reset; read them twice and subtract"
 
 
 class Dumps(Part):
-    """Writes the snapshot that ``relevo status -j`` prints, or for statistics that of the director."""
+    """Writes the snapshot that ``relevo status -j`` prints or, for statistics, only its VRRP section."""
 
     def start(self) -> None:
         loop = asyncio.get_running_loop()
@@ -75,13 +75,13 @@ class Dumps(Part):
         self._replace(self.daemon.options.runtime / dump.ours, msgspec.json.format(content, indent=2) + b"\n")
         place = dump.declared(configuration.global_defs.dumps)
         if not place and self.daemon.options.in_place_of_keepalived:
-            place = f"{os.environ.get('TMPDIR') or '/tmp'}/"  # noqa: S108 - a new file takes the place of what is there
+            place = f"{os.environ.get('TMPDIR') or '/tmp'}/"  # noqa: S108 - an existing file is replaced, never opened
         if place:
             path = Path(place) / dump.theirs if place.endswith("/") else Path(place)
             self._replace(path, dump.write(configuration, snapshot))
 
     def _replace(self, path: Path, content: bytes) -> None:
-        """Write a file. It replaces a link, and follows none."""
+        """Write a file atomically. A symbolic link is replaced, not followed."""
         try:
             write_at_once(path, content, FILE_MODE)
             self.daemon.log(f"wrote {path}", Severity.NOTICE)

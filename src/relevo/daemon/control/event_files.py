@@ -1,9 +1,9 @@
-"""Events in the state folder, for the morning after a restart: a JSON object a line, appended as they happen.
+"""Stores events in the state directory, so that they survive a restart. Each event is appended as one line of JSON.
 
-    events.jsonl, events.1.jsonl                  everything but real servers; a full file takes the place of the second one
-    server-events.jsonl, server-events.1.jsonl    real servers, which are many, and must not push the others out
+    events.jsonl, events.1.jsonl                  all except real server events; a full file is rotated to the second name
+    server-events.jsonl, server-events.1.jsonl    real server events, which are numerous and must not displace the others
 
-A line that cannot be read, of a later release or of a machine that went down in the middle of it, costs that line alone.
+An unreadable line, written by a later release or cut short by a host crash, is skipped without affecting the others.
 """
 
 from __future__ import annotations
@@ -22,17 +22,17 @@ from relevo.model.reason import Reason, Why
 from relevo.observe.event_history import Event, EventKind
 
 MAX_FILE: Final = 1 << 20
-"""Bytes from which on a file is full: some three thousand events."""
+"""Size in bytes at which a file is rotated: about three thousand events."""
 BOOT: Final = Path("/proc/sys/kernel/random/boot_id")
-"""Is another one after each start of the machine (random(4))."""
+"""The boot ID, which changes at every boot (random(4))."""
 _OTHERS, _SERVERS = "events", "server-events"
 
 
 class _Line(msgspec.Struct, frozen=True):
-    """An event of the daemon that started at ``run``. A later line with the same number has a better reason."""
+    """An event of the daemon that started at ``run``. A later line with the same event number amends the reason."""
 
     run: float
-    boot: str  # the beginning of ``BOOT`` then; empty if it could not be read
+    boot: str  # prefix of the boot ID; empty if it could not be read
     event: Event
 
 
@@ -50,7 +50,7 @@ class EventFiles:
             self._boot = BOOT.read_text()[:8]
 
     def append(self, events: Iterable[Event]) -> None:
-        """Keep events; ``OSError`` if that fails. Nobody waits for the disk: a power failure may take the last seconds."""
+        """Append events, or raise ``OSError``. There is no fsync, so a power failure may lose the last few seconds."""
         by_file: dict[str, list[bytes]] = {}
         for event in events:
             line = msgspec.json.encode(_Line(self._run, self._boot, event))
@@ -59,25 +59,25 @@ class EventFiles:
             older, present = self._paths(name)
             with open(present, "a+b", opener=_private) as file:
                 size = file.tell()
-                is_torn = size > 0 and os.pread(file.fileno(), 1, size - 1) != b"\n"  # half a line would spoil the next too
+                is_torn = size > 0 and os.pread(file.fileno(), 1, size - 1) != b"\n"  # a partial line would corrupt the next one
                 size += file.write(b"".join([b"\n" if is_torn else b"", *lines]))
             if size >= MAX_FILE:
                 present.replace(older)
 
     def earlier(self, since_at: float, until_at: float) -> list[Event]:
-        """Return the events of former daemons in a time, in their order, with the number 0."""
-        runs: dict[float, dict[int, Event]] = {}  # in the order of the file: the clock may have been set between two
+        """Return the events of previous daemons in a period, in order, each with the number 0."""
+        runs: dict[float, dict[int, Event]] = {}  # in file order, because the clock may have been stepped between runs
         for line in (*self._lines(_OTHERS), *self._lines(_SERVERS)):
             if since_at <= line.event.at <= until_at:
                 runs.setdefault(line.run, {})[line.event.number] = line.event
         return [replace(events[number], number=0) for events in runs.values() for number in sorted(events)]
 
     def transitions(self) -> Iterator[Event]:
-        """Yield those of instances under former daemons, the oldest first."""
+        """Yield the instance transitions that previous daemons recorded, oldest first."""
         return (line.event for line in self._lines(_OTHERS) if line.event.kind is EventKind.INSTANCE)
 
     def death(self) -> Reason | None:
-        """Return how the former daemon ended, if there was one and it did not stop."""
+        """Return how the previous daemon ended, or ``None`` if there was none or it stopped normally."""
         last, stopped = None, None
         for last in self._lines(_OTHERS):
             if (last.event.kind, last.event.state) == (EventKind.DAEMON, "stopping"):
@@ -90,18 +90,18 @@ class EventFiles:
         return self.folder / f"{name}.1.jsonl", self.folder / f"{name}.jsonl"
 
     def _lines(self, name: str) -> Iterator[_Line]:
-        """Yield the lines of former daemons. Where a file cannot be opened, ``append`` fails too, and that is said."""
+        """Yield the lines of previous daemons. Open errors are ignored here, because ``append`` fails too and reports them."""
         return (line for path in self._paths(name) for line in _read(path) if line.run != self._run)
 
 
 def _read(path: Path) -> Iterator[_Line]:
     with contextlib.suppress(OSError), open(path, "rb", opener=without_waiting) as file:
-        # A file grows little beyond its limit. One that has is none of ours, and must take neither time nor memory.
+        # Relevo's files barely exceed the limit. A much larger file is foreign, and must not cost time or memory.
         while file.tell() < 8 * MAX_FILE and (text := file.readline(MAX_FILE)):
             with contextlib.suppress(ValueError, RecursionError):
                 yield _decode(text)
 
 
 def _private(path: str, flags: int) -> int:
-    """Open for the owner alone; follow no link, and do not wait for a pipe that somebody has put there."""
+    """Open with mode 0600, without following a symbolic link or blocking on a FIFO."""
     return os.open(path, flags | os.O_NOFOLLOW | os.O_NONBLOCK, 0o600)

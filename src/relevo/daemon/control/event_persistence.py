@@ -1,4 +1,4 @@
-"""Keeps the events in the state folder, and says at a start what the former daemon has left there."""
+"""Writes events to the state directory, and recovers the previous daemon's events at startup."""
 
 from __future__ import annotations
 
@@ -15,18 +15,18 @@ from relevo.model.reason import Reason
 from relevo.observe.event_history import MAX_OTHER_EVENTS, Event, EventKind
 
 WRITE_AGAIN_S: Final = 5.0
-"""Seconds until events are written again that the disk has not taken."""
+"""Seconds before a failed write of events is retried."""
 
 
 class Recovered(msgspec.Struct, frozen=True):
-    """Of former daemons: the transitions of their instances, and how the last one ended if that was no stop."""
+    """The instance transitions of previous daemons, and how the last daemon ended if it did not stop normally."""
 
     transitions: tuple[Event, ...]
     death: Reason | None
 
 
 class KeptEvents(Part):
-    """Writes events soon after they happen: those of a rack that fails are one write."""
+    """Writes events in batches soon after they happen, so that a failing rack causes one write."""
 
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)
@@ -35,7 +35,7 @@ class KeptEvents(Part):
         self._fails = False
 
     def start(self) -> None:
-        """Begin when the daemon runs: one that cannot start has not died."""
+        """Start writing only once the daemon runs, so that a failed start is not recorded as a crash."""
         record = self.daemon.record
         if record.files is not None:  # a reload
             return
@@ -45,7 +45,7 @@ class KeptEvents(Part):
         for event in record.history.latest(record.history.last):
             self._keep(event)
         if death is not None:
-            self.daemon.log(f"the last time on this node, {death}")
+            self.daemon.log(f"the previous run on this node ended abnormally: {death}")
             record.add(EventKind.DAEMON, "relevo", "had died", death)
 
     async def end(self) -> None:

@@ -1,7 +1,7 @@
-"""What the supervisor remembers for ``relevo events`` and the dashboard: events, and the counters of an hour.
+"""The history for ``relevo events`` and the dashboard: events, and one hour of counters.
 
-It lives in the supervisor, and so outlasts the death of a worker. A client follows the events by long polling: it asks for those
-after the last number that it has, and the answer waits until there is one. Everything here runs in the event loop, without locks.
+It lives in the supervisor, so it survives worker restarts. Clients follow events by long polling: they request the events after
+the last number that they have, and the response waits until there is one. All code runs in the event loop, without locks.
 """
 
 from __future__ import annotations
@@ -22,18 +22,18 @@ from relevo.observe.rates import EVERY_S, Rates
 from relevo.observe.snapshot import Snapshot
 
 MAX_WAIT_S: Final = 60.0
-"""Seconds that an answer may wait for an event."""
+"""Maximum seconds that a response may wait for an event."""
 MAX_EVENTS: Final = 12_000
-"""Events in an answer: all that are kept."""
+"""Maximum number of events in a response, which is all that are kept."""
 
 SAMPLING_SHARE: Final = 0.01
-"""Part of the time that samples may take: that of a snapshot grows with the number of servers."""
+"""Fraction of the time that sampling may take. The cost of a snapshot grows with the number of servers."""
 RAREST_S: Final = 60.0
-"""Seconds between two samples at the most."""
+"""Maximum seconds between two samples."""
 
 
 class Record:
-    """The history, those who wait for its next event, and the rates. ``keep`` puts an event into the ``files``."""
+    """Holds the event history and the rates, and wakes waiting clients. ``keep`` writes an event to the ``files``."""
 
     def __init__(self) -> None:
         self.history = History()
@@ -46,21 +46,21 @@ class Record:
         self._offset = self._clock.offset
 
     def add(self, kind: EventKind, name: str, state: str, reason: str | Reason = "", server: str = "") -> None:
-        """Keep an event that happened now, and answer those who wait for one."""
+        """Record an event that happened now, and wake the waiting clients."""
         self._note_clock()
         self.keep(self.history.add(time.time(), kind, name, state, reason, server))
         self._next.set()
-        self._next = asyncio.Event()  # for those who wait from now on: so nobody has to clear the old one
+        self._next = asyncio.Event()  # a new event for subsequent waiters, so that the old one never needs clearing
 
     def amend(self, instance: str, former: Reason, reason: Reason) -> None:
-        """Give the transition of an instance the better reason that is known now."""
+        """Replace the reason of an instance's transition with a more precise one."""
         if (event := self.history.amend(instance, former, reason)) is not None:
             self.keep(event)
 
     def _note_clock(self) -> None:
-        """Add an event if the clock has been set. Former events keep their times, as log lines do; numbers give the order."""
+        """Add an event if the clock was stepped. Earlier events keep their times, as log lines do; numbers give the order."""
         if step_s := self._clock.offset - self._offset:
-            self._offset = self._clock.offset  # first: ``add`` comes here again
+            self._offset = self._clock.offset  # update first, because ``add`` calls this method again
             why = Reason(Why.SET_FORWARD if step_s > 0 else Why.SET_BACK, (span(abs(step_s)),))
             self.add(EventKind.DAEMON, "clock", "set", why)
 
@@ -68,19 +68,19 @@ class Record:
         since_at = -math.inf if request.since_at is None else request.since_at
         until_at = math.inf if request.until_at is None else request.until_at
         events = [event for event in self.history.latest(MAX_EVENTS) if since_at <= event.at <= until_at]
-        if self.files is not None and len(events) < limit:  # the latest count: the files are read only if there is room
+        if self.files is not None and len(events) < limit:  # recent events take precedence over those in the files
             events = self.files.earlier(since_at, until_at) + events
         return events[-limit:]
 
     async def answer(self, request: schema.Events) -> schema.EventList:
-        """Return the events that a request asks for."""
+        """Return the events that match a request."""
         limit = min(max(request.limit, 0) or MAX_EVENTS, MAX_EVENTS)
         self._note_clock()
         if request.after is None and (request.since_at is not None or request.until_at is not None):
             return schema.EventList(self.started_at, self._in_period(request, limit))
         if request.after is None:
             return schema.EventList(self.started_at, self.history.latest(limit))
-        # Each daemon counts from 1. A client that has its number from a former one gets everything.
+        # Each daemon numbers events from 1. A client whose number is from a previous daemon gets all events.
         is_our_number = request.started_at in (None, self.started_at) and request.after <= self.history.last
         after = request.after if is_our_number else 0
         try:
@@ -88,12 +88,12 @@ class Record:
                 while request.wait_s > 0 and self.history.last <= after:
                     await self._next.wait()
         except TimeoutError:
-            pass  # nothing has happened: the answer is an empty list
+            pass  # no new events: the response is an empty list
         return schema.EventList(self.started_at, self.history.after(after, limit))
 
     async def sample(self, snapshot: Callable[[], Awaitable[Snapshot]]) -> None:
-        """Keep counters every ``EVERY_S``, or more rarely if they would cost too much. It runs until it is cancelled."""
-        await asyncio.sleep(EVERY_S)  # until the workers are there
+        """Sample counters every ``EVERY_S``, or less often if that is too expensive, until cancelled."""
+        await asyncio.sleep(EVERY_S)  # wait for the workers to start
         while True:
             begun = time.monotonic()
             self.rates.add(await snapshot())

@@ -1,7 +1,7 @@
-"""Answers the requests of the control socket and of the web worker, in the supervisor.
+"""Handles requests from the control socket and the web process, in the supervisor.
 
-A new request is a type in ``api.schema``, and a function here with ``@answer.register``, which is found by the annotation of
-its first argument. It returns the answer or raises ``ControlError``; ``handle`` does the logging.
+To add a request, define a type in ``api.schema`` and a function here with ``@dispatch.register``, which dispatches on the
+annotation of its first argument. It returns the response or raises ``ControlError``; ``handle`` does the logging.
 """
 
 from __future__ import annotations
@@ -36,13 +36,13 @@ from relevo.observe.snapshot import Snapshot
 from relevo.severity import Severity
 
 MAX_NAMED: Final = 5
-"""Prefixes or operations that a line of the log names."""
+"""Maximum number of prefixes or operations in one log line."""
 BGP: Final = "bgp"
-"""What ``relevo failover`` calls all routes that lead here."""
+"""The name by which ``relevo failover`` refers to all BGP routes of this node."""
 
 
 async def handle(daemon: Daemon, request: Request) -> Any:
-    """Answer a request; ``ControlError`` on failure. One that changes something is logged, with who asked."""
+    """Handle a request, or raise ``ControlError``. Requests that change state are logged with the requester."""
     if not schema.changes(request):
         return await answer(request, daemon)
     action = _describe(request)
@@ -58,18 +58,18 @@ async def handle(daemon: Daemon, request: Request) -> Any:
 
 @singledispatch
 async def answer(request: Request, daemon: Daemon) -> Any:
-    """Answer a request by the function for its type, below."""
-    raise ControlError(f"no answer to {type(request).__name__}")
+    """Dispatch a request to the handler for its type."""
+    raise ControlError(f"unsupported request {type(request).__name__}")
 
 
 async def reload_for(daemon: Daemon, who: str) -> None:
-    """Reload for something that waits for no answer, such as a signal. The log and the events say how it went."""
+    """Reload for a trigger that expects no response, such as a signal. The result goes to the log and the events."""
     with contextlib.suppress(RelevoError):
         await handle(daemon, schema.Reload(by=who))
 
 
 def take_signal(daemon: Daemon, number: signal.Signals) -> None:
-    """Reload or stop, and keep that it was for a signal. The event loop does not say who has sent it."""
+    """Reload or stop, and record the signal as the cause. The event loop does not provide the sender."""
     who = Reason(Why.SIGNAL, (number.name,))
     if number is signal.SIGHUP:
         daemon.begin(reload_for(daemon, str(who)), "reload")
@@ -79,7 +79,7 @@ def take_signal(daemon: Daemon, number: signal.Signals) -> None:
 
 
 def _stop_for(daemon: Daemon, who: Reason | str, at_stop: PlaneAtStop | None = None) -> None:
-    if not daemon.stopping:  # the first to ask is the cause
+    if not daemon.stopping:  # the first requester is recorded as the cause
         daemon.find(DirectorPart).causes.end(who)
     daemon.stop(at_stop)
 
@@ -90,9 +90,9 @@ def _stop_for(daemon: Daemon, who: Reason | str, at_stop: PlaneAtStop | None = N
 @answer.register
 async def _status(request: schema.Status, daemon: Daemon) -> Snapshot:
     snapshot = await daemon.snapshot(request.age_s)
-    # A snapshot has no way to say that a worker has ended as it was told: it would show a fault.
+    # A snapshot cannot express that a worker has exited on request, and would show a fault.
     if daemon.stopping and (daemon.find(DirectorPart).has_ended or daemon.find(BalancerPart).has_ended):
-        raise NoAnswer("the daemon is stopping", hint="it may still send alerts, and run its shutdown_script")
+        raise NoAnswer("the daemon is stopping", hint="it may still be sending alerts or running its shutdown_script")
     return snapshot
 
 
@@ -105,7 +105,7 @@ async def _events(request: schema.Events, daemon: Daemon) -> schema.EventList:
 async def _record(_: schema.Record, daemon: Daemon) -> schema.Recording:
     memories = {"director": daemon.find(DirectorPart).recording, "balancer": daemon.find(BalancerPart).recording}
     node = daemon.configuration.global_defs.router_id or gethostname()
-    # A second of work, in a thread of its own: the others wait for no answer meanwhile.
+    # This takes about a second, so it runs in a thread to avoid delaying other requests.
     content = await asyncio.to_thread(written, memories, __version__, node, time.time())
     return schema.Recording(content.decode())
 
@@ -118,7 +118,7 @@ async def _rates(_: schema.Rates, daemon: Daemon) -> schema.RateHistory:
 @answer.register
 async def _reload(request: schema.Reload | schema.ReloadFormer, daemon: Daemon) -> schema.Reloaded:
     outcome = await daemon.reload(former=isinstance(request, schema.ReloadFormer))
-    if isinstance(outcome, str):  # why the file is refused
+    if isinstance(outcome, str):  # why the file was rejected
         raise ControlError(outcome)
     return outcome
 
@@ -138,13 +138,13 @@ async def _stop(request: schema.Stop, daemon: Daemon) -> schema.Done:
 async def _test_alert(_: schema.TestAlert, daemon: Daemon) -> schema.Done:
     mail = daemon.configuration.global_defs.mail
     if not mail.webhook and (not mail.recipients or mail.server is None):
-        raise ControlError("no alert is sent: global_defs needs notification_email and smtp_server, or a webhook")
-    alert = Alert("Test", "=> relevo alert test: alerts of this node arrive <=")
+        raise ControlError("cannot send a test alert: global_defs needs notification_email and smtp_server, or a webhook")
+    alert = Alert("Test", "=> relevo alert test: alerts from this node are being delivered <=")
     daemon.find(AlertsPart).mailbox.send(alert)
     return schema.Done()
 
 
-# -- services and their plane -------------------------------------------------------------------------------------------
+# -- services and the data plane ----------------------------------------------------------------------------------------
 
 
 @answer.register
@@ -185,47 +185,47 @@ async def _sync(request: schema.Sync, daemon: Daemon) -> schema.SyncReport:
     return schema.SyncReport(daemon.plane.name, time.time(), reply.sync)
 
 
-# -- planned hand-over --------------------------------------------------------------------------------------------------
+# -- planned failover ---------------------------------------------------------------------------------------------------
 
 
 @answer.register
 async def _failover(request: schema.Failover, daemon: Daemon) -> schema.HandedOver:
-    """Hand an instance over to another node, or withdraw the routes; with ``back``, end that."""
+    """Fail an instance over to a peer, or withdraw the BGP routes. With ``back``, undo that."""
     instance = _instance_named(request.instance, daemon.configuration)
     director, balancer = daemon.find(DirectorPart), daemon.find(BalancerPart)
     names = [declared.name for declared in daemon.configuration.vrrp_instances]
-    if instance == BGP and BGP not in names and daemon.configuration.bgp is not None:  # an instance may be called so
+    if instance == BGP and BGP not in names and daemon.configuration.bgp is not None:  # an instance may be named "bgp"
         if problem := await balancer.withdraw(back=request.back):
             raise ControlError(f"the routes may still be announced: {problem}")
         return schema.HandedOver(not request.back)
     if instance not in names:
-        raise UnknownName(f"there is no vrrp_instance '{instance}'; there is {' '.join(names) or 'none'}")
+        raise UnknownName(f"unknown vrrp_instance '{instance}'; available: {' '.join(names) or 'none'}")
     if director.process is None:
-        raise NoAnswer("the director is not running: the log says why")
+        raise NoAnswer("the VRRP process is not running: see the log for the cause")
     if request.back:
         director.take_back(instance)
         return schema.HandedOver(False)
     if instance not in director.masters:
-        raise ControlError(f"{instance} is not master here: ask the node that is")
-    await balancer.complete_sync()  # first: the successor must know the connections when their packets reach it
+        raise ControlError(f"{instance} is not master on this node: run the command on the master")
+    await balancer.complete_sync()  # first: the new master must have the connections before their packets arrive
     await director.hand_over(instance, _who(request))
     return schema.HandedOver(True)
 
 
 def _instance_named(name: str, configuration: Configuration) -> str:
-    """Return the instance that a name in any spelling means: one member stands for a sync group, which goes together."""
+    """Resolve a name in any notation to an instance. A sync group fails over as a whole, so one member represents it."""
     matching = [instance.name for instance in configuration.vrrp_instances if is_same(name, instance.name)]
     matching += [member for group in configuration.sync_groups if is_same(name, group.name) for member in group.members]
-    if not matching or name in matching:  # of two names that differ by their case alone, the exact one counts
+    if not matching or name in matching:  # an exact match wins over names that differ only in case
         return name
     return matching[0]
 
 
-# -- the log line of a request ------------------------------------------------------------------------------------------
+# -- request logging ----------------------------------------------------------------------------------------------------
 
 
 def _describe(request: Request) -> str:
-    """Return what a request that changes something asks for, as a line of the log has it."""
+    """Describe a state-changing request for the log."""
     match request:
         case schema.Server(service=service, server=server, mode=mode, weight=weight):
             order = f"{mode} {weight}" if mode is ServerMode.WEIGHT else mode
@@ -233,7 +233,7 @@ def _describe(request: Request) -> str:
         case schema.Failover(instance=instance, back=back):
             return f"failover {instance}{' back' if back else ''}"
         case schema.ReloadFormer():
-            return "reload --former"
+            return "reload --rollback"
         case schema.Connections():
             return "drop connections"
         case schema.Access(deny=deny, allow=allow, forget=forget):
@@ -271,7 +271,7 @@ def _operation(operation: service_table.Operation) -> str:
 
 
 def _some_prefixes(verb: str, prefixes: list[str]) -> str:
-    named = in_one_line(" ".join(prefixes[:MAX_NAMED]))  # a client's text must not forge a line of the log
+    named = in_one_line(" ".join(prefixes[:MAX_NAMED]))  # prevent log injection by a client
     more = len(prefixes) - MAX_NAMED
     return f"{verb} {named} and {more} others" if more > 0 else f"{verb} {named}"
 

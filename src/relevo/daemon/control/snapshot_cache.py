@@ -1,10 +1,10 @@
-"""Shares one collection of a snapshot among the clients that ask at the same time, and limits how often it is collected.
+"""Shares one snapshot collection among concurrent clients, and limits how often a snapshot is collected.
 
     clients       a    b  c              d
     collections   ├── 1 ──┤ pause ├── 2 ──┤ pause ├── 3 ──┤
 
-Clients b and c get collection 2: collection 1 began before they asked, and may lack a change that they have just made.
-The exception is a collection that hangs. They take its result, because a second such wait would exceed their time limit.
+Clients b and c get collection 2, because collection 1 started before their requests and may miss a change that they just made.
+The exception is a collection that hangs: they use its result, because a second such wait would exceed their timeout.
 """
 
 from __future__ import annotations
@@ -14,16 +14,16 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Final, Generic, TypeVar
 
 PAUSE: Final = 19
-"""The pause after a collection, as a multiple of its duration: clients can take a twentieth of the daemon's time."""
+"""The pause after a collection, as a multiple of its duration. This limits clients to 5% of the daemon's time."""
 LONGEST_PAUSE_S: Final = 0.5
 HANGS_S: Final = 2.0
-"""A collection that takes so long has waited for a plane or a worker. Two shorter ones and a pause fit into a client's time."""
+"""A collection this slow was blocked by the data plane or a worker. Two shorter ones and a pause fit in a client's timeout."""
 
 T = TypeVar("T")
 
 
 class Shared(Generic[T]):
-    """Calls ``collect`` for its clients, never twice at the same time."""
+    """Calls ``collect`` for its clients, never concurrently."""
 
     def __init__(self, collect: Callable[[], Awaitable[T]]) -> None:
         self._collect = collect

@@ -1,4 +1,4 @@
-"""Real servers that others name: DNS, files, APIs and commands (``relevo.discovery``)."""
+"""Service discovery: real servers from DNS, files, APIs and commands (``relevo.discovery``)."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ ROLE: Final = Role(
     name="discovery",
     user="relevo-discover",
     number=64848,
-    why="asks name servers, files and APIs for real servers",
+    why="queries name servers, files and APIs for real servers",
     calls=RUN | DESCRIPTORS | CONNECT | LOOK,
     families=(*INET, socket.AF_UNIX, socket.AF_NETLINK),
     files=NAMES,

@@ -1,7 +1,7 @@
-"""The supervisor's side of discovery: it holds the discovered servers, stores them on disk, and runs ``discover command``.
+"""The supervisor's side of discovery: holds the discovered servers, stores them on disk, and runs ``discover command``.
 
-    worker ── SourceAnswer ──▶ DiscoveryPart ─▶ node.discovery ─▶ UseConfiguration ──▶ balancer, alerts
-    command ─▶ its output ──────┘ └── Names ──▶ worker, if the output has host names: it resolves them
+    worker ── source result ──▶ component ─▶ node.discovery ─▶ UseConfiguration ──▶ balancer, alerts
+    command ─▶ its output ──────┘ └── output with host names ──▶ worker, which resolves them
 
 The daemon's working configuration is the declared one plus the discovered servers.
 """
@@ -42,21 +42,21 @@ from relevo.node.discovery.discovered import Discovered
 from relevo.observe.snapshot import SourceSnapshot
 
 PAUSE_S: Final = 1.0
-"""The least time between two updates of the configuration, in seconds: with ten thousand servers each takes a tenth of one."""
+"""Minimum seconds between two configuration updates. With ten thousand servers, each update takes 0.1 s."""
 COMMAND_LIMIT_S: Final = 30.0
 FIRST_S: Final = 5.0
-"""Seconds for which the start waits for a service's first servers, without which it would refuse its clients."""
+"""Seconds that startup waits for a service's first servers, without which the service would refuse its clients."""
 WRITE_AGAIN_S: Final = 5.0
 """Seconds before a failed write of the servers is retried."""
 TOKENS_S: Final = 30.0
-"""Seconds between two readings of the token files."""
+"""Seconds between two reads of the token files."""
 
 Known = dict[str, dict[str, tuple[FoundServer, ...]]]
 """The content of ``discovered.json``: the servers by virtual server and source."""
 
 
 class DiscoveryPart(WorkerPart[ToWorker]):
-    """Passes the sources' answers to ``Discovered``, and its servers to the other parts, at most once in ``PAUSE_S``."""
+    """Passes source results to ``Discovered``, and broadcasts the resulting servers at most once per ``PAUSE_S``."""
 
     missed = Level.WARNING
     entry = ENTRY
@@ -66,16 +66,16 @@ class DiscoveryPart(WorkerPart[ToWorker]):
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)
         self._file = daemon.options.state / "discovered.json"
-        self._declared = Configuration()  # as the file has it, without discovered servers
+        self._declared = Configuration()  # as in the file, without discovered servers
         self._servers = _read(self._file)
         self._written = self._servers
-        self._lock = threading.Lock()  # for the file: a thread may be writing it when the daemon stops
+        self._lock = threading.Lock()  # guards the file, which a thread may be writing when the daemon stops
         self._writing: asyncio.Task[None] | None = None
         self._discovered = Discovered(self._servers)
         self._running: dict[Source, asyncio.Task[None]] = {}  # the loop of each command
         self._named: set[Source] = set()  # the commands whose output has ever had a host name
         self._replaced_folders = 0
-        self._heard = asyncio.Event()  # set at every answer
+        self._heard = asyncio.Event()  # set whenever a source responds
         self._tokens: dict[str, str] = {}  # by file
         self._token_timer: asyncio.TimerHandle | None = None
         self._publish_timer: asyncio.TimerHandle | None = None
@@ -97,32 +97,39 @@ class DiscoveryPart(WorkerPart[ToWorker]):
         return self._discovered.applied(configuration)
 
     def match(self, configuration: Configuration) -> None:
-        """At the start, hold the balancer back if a service has no servers until its sources answer."""
+        """At startup, delay the balancer if a service has no servers until its sources respond."""
         if self.daemon.starting and self._discovered.lacks():
             balancer = self.daemon.find(BalancerPart)
             balancer.awaits_servers = True
             self.daemon.begin(self._await_first_answers(balancer), "first answers")
 
     def depends_on(self) -> object:
-        """Return the worker's sources: it is replaced when a reload changes them, or when it has lost a folder."""
+        """Return the worker's sources. It is replaced when a reload changes them, or when one of their directories is
+        replaced.
+        """
         return self._worker_sources(), self._replaced_folders
 
     async def _await_first_answers(self, balancer: BalancerPart) -> None:
-        """Wait up to ``FIRST_S`` for the missing answers, then start the balancer."""
-        self.daemon.log("waiting for the first answers about real servers")
+        """Wait up to ``FIRST_S`` for the missing results, then start the balancer."""
+        self.daemon.log("waiting for the first real server discovery results")
         try:
             async with asyncio.timeout(FIRST_S):
                 while self._discovered.lacks():
                     self._heard.clear()
                     await self._heard.wait()
         except TimeoutError:
-            self.say(Incident(f"no answer about real servers within {FIRST_S:g} s: going on without them", kind=Mishap.GONE_ON))
+            self.say(
+                Incident(
+                    f"real server discovery returned no result within {FIRST_S:g} s: starting without those servers",
+                    kind=Mishap.GONE_ON,
+                )
+            )
         self._publish()
         balancer.awaits_servers = False
         balancer.start()
 
     def take(self, message: SourceAnswer | FolderReplaced) -> None:
-        """Process a source's answer. The update of the configuration is deferred, so that several answers share one."""
+        """Process a source's result. The configuration update is deferred, so that several results share one."""
         if isinstance(message, FolderReplaced):
             self._replaced_folders += 1
             self.reloaded()
@@ -187,7 +194,7 @@ class DiscoveryPart(WorkerPart[ToWorker]):
         self._publish_timer = asyncio.get_running_loop().call_later(after_s, self._publish)
 
     def _publish(self) -> None:
-        """Give the daemon a configuration with the present servers, and store them for the next start."""
+        """Give the daemon a configuration with the current servers, and store them for the next start."""
         self._publish_timer, self._published_at = None, time.monotonic()
         self._log_all(self._discovered.expire(self._published_at))
         if (servers := self._discovered.remembered()) != self._servers:
@@ -242,7 +249,7 @@ class DiscoveryPart(WorkerPart[ToWorker]):
     # -- commands ----------------------------------------------------------------------------------------------
 
     async def _poll_command(self, source: Source) -> None:
-        """Run a command at its interval, for ever; its output is a list of servers."""
+        """Run a command periodically until cancelled. Its output is a list of servers."""
         assert source.command is not None
         while True:
             try:
@@ -252,7 +259,7 @@ class DiscoveryPart(WorkerPart[ToWorker]):
             except Exception as error:  # no error may end the loop
                 answer, named = checked(str(error) or type(error).__name__), False
             if named or source in self._named:
-                self._named.add(source)  # for good: otherwise the worker would keep resolving the last names that it got
+                self._named.add(source)  # permanently, or the worker would keep resolving the last names that it received
                 self.send(Names(SourceAnswer.of(source, answer)))
             else:
                 self.take(SourceAnswer.of(source, answer))
@@ -260,12 +267,12 @@ class DiscoveryPart(WorkerPart[ToWorker]):
 
 
 def _servers_in(output: bytes) -> tuple[Answer, bool]:
-    """Parse a command's output, which may take a second; return the answer, and whether it has host names. ``ValueError``."""
+    """Parse a command's output, which may take a second. Return the result and whether it has host names; ``ValueError``."""
     answer = read_listing(output)
     usable = checked(answer)
     if isinstance(usable, str) or not names_in(answer):
         return usable, False
-    if isinstance(answer, PartialAnswer):  # not ``usable``, in which host names count as invalid
+    if isinstance(answer, PartialAnswer):  # not ``usable``, which treats host names as invalid
         answer = partly(answer.servers, readable(answer.problem))
     return answer, True
 

@@ -1,4 +1,4 @@
-"""What the discovery worker and the supervisor say to each other."""
+"""Messages between the discovery worker and the supervisor."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ from relevo.model.discovery import Answer, FoundServer, PartialAnswer, Source
 
 
 class Start(msgspec.Struct, frozen=True):
-    """What the worker begins with: whom to ask, and the ``tokens`` in the files that they name."""
+    """The worker's initial state: the sources to query, and the contents of their token files."""
 
     sources: tuple[Source, ...]
     tokens: dict[str, str] = {}
 
 
 class SourceAnswer(msgspec.Struct, frozen=True, tag=True):
-    """What a source of real servers says: all of them, what is wrong, or ``partly`` both."""
+    """A source's result: its servers, a problem, or both if ``partly`` is set."""
 
     source: Source
     servers: tuple[FoundServer, ...]
@@ -27,7 +27,7 @@ class SourceAnswer(msgspec.Struct, frozen=True, tag=True):
 
     @classmethod
     def of(cls, source: Source, answer: Answer) -> SourceAnswer:
-        """Return the message with an answer."""
+        """Wrap a source's result in a message."""
         match answer:
             case str():
                 return cls(source, (), answer)
@@ -38,30 +38,30 @@ class SourceAnswer(msgspec.Struct, frozen=True, tag=True):
 
     @property
     def answer(self) -> Answer:
-        """The answer in the message."""
+        """The result that the message carries."""
         return PartialAnswer(self.servers, self.problem, self.remark) if self.partly else self.problem or self.servers
 
 
 class Tokens(msgspec.Struct, frozen=True, tag=True):
-    """What sources of real servers want to see, by file: the worker cannot read them, and some last for an hour."""
+    """Authentication tokens by file name. The worker cannot read the files, and some tokens expire after an hour."""
 
     tokens: dict[str, str]
 
 
 class Names(msgspec.Struct, frozen=True, tag=True):
-    """An answer with names in place of addresses, of a source that the supervisor asks: the worker finds their addresses."""
+    """A command's result that contains host names, for the worker to resolve."""
 
     answer: SourceAnswer
 
 
 class Forget(msgspec.Struct, frozen=True, tag=True):
-    """A source of ``Names`` has left the file. If it comes back, its first answer is new."""
+    """A source of ``Names`` was removed from the configuration. If it is added again, its first result is treated as new."""
 
     source: Source
 
 
 class FolderReplaced(msgspec.Struct, frozen=True, tag=True):
-    """A file is in another folder than the one that this worker may read: only a new worker can read it."""
+    """A file's directory was replaced, so this worker's sandbox no longer covers it. Only a new worker can read the file."""
 
 
 FromWorker = Ready | Said | SourceAnswer | FolderReplaced

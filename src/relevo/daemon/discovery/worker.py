@@ -1,9 +1,9 @@
-"""The discovery worker: an unprivileged process that watches the sources of real servers, and reports their changed answers.
+"""The discovery worker: an unprivileged process that watches the sources of real servers, and reports changes.
 
-    _listen     reads a source, resolves the host names in its answers, and keeps the latest answer
-    _report     sends that answer to the supervisor if it differs from the last one sent, at most once in ``PAUSE_S``
+    ``_listen``   reads a source, resolves the host names in its results, and keeps the latest result
+    ``_report``   sends that result to the supervisor if it has changed, at most once per ``PAUSE_S``
 
-Both run for each source. ``discover command`` runs in the supervisor, which sends an answer with host names here as ``Names``.
+Both run for each source. ``discover command`` runs in the supervisor, which sends results with host names here as ``Names``.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ from relevo.host.processes.landlock import READ
 from relevo.model.discovery import Answer, Source, SourceKind
 
 PAUSE_S: Final = 0.2
-"""Seconds between two messages about a source: one that changes a thousand times a second is heard five times."""
+"""Minimum seconds between two messages about a source, so that even a rapidly changing source sends five per second."""
 
 
 def serve(start: Start, sock: socket.socket) -> None:
-    """Load the modules of the sources, confine the process to their folders, and run the worker."""
+    """Import the sources' modules, confine the process to their directories, and run the worker."""
     channel: AsyncChannel[ToWorker] = AsyncChannel(sock, ToWorker, worker=True)
     sources = start.sources
     watches = {source: import_module(f"relevo.discovery.{source.kind}").watch for source in sources}
@@ -45,7 +45,7 @@ def serve(start: Start, sock: socket.socket) -> None:
 
 
 class _Latest:
-    """The latest answer of a source; ``changed`` is set until ``_report`` has looked at it."""
+    """The latest result of a source. ``changed`` stays set until ``_report`` has read it."""
 
     def __init__(self) -> None:
         self.answer: Answer = ()
@@ -62,9 +62,9 @@ class DiscoveryWorker:
     def __init__(self, watches: Mapping[Source, Watch], tokens: Mapping[str, str], channel: AsyncChannel[ToWorker]) -> None:
         self._watches = watches
         self._tokens = tokens
-        self._folders = {source: _identities(source) for source in watches}  # as they were at the confinement
+        self._folders = {source: _identities(source) for source in watches}  # as they were when the sandbox was entered
         self._channel = channel
-        self._named: dict[Source, asyncio.Queue[Answer]] = {}  # answers with names, of sources that the supervisor asks
+        self._named: dict[Source, asyncio.Queue[Answer]] = {}  # command results with host names to resolve
         self._watching: dict[Source, asyncio.Task[None]] = {}
 
     async def run(self) -> None:
@@ -91,7 +91,7 @@ class DiscoveryWorker:
         self._watching[source] = asyncio.create_task(self._report(source, watch), name=str(source))
 
     def _resolve(self, message: SourceAnswer) -> None:
-        """Queue the answer of a command. The queue is watched like any other source, so that its names are resolved."""
+        """Queue a command's result. The queue is watched like any other source, so that its names are resolved."""
         if message.source not in self._named:
             queue = self._named[message.source] = asyncio.Queue()
 
@@ -132,8 +132,8 @@ class DiscoveryWorker:
     def _send(self, source: Source, answer: Answer) -> None:
         try:
             self._channel.send(SourceAnswer.of(source, checked(answer)))
-        except Exception as error:  # an odd answer must not end the watch: the next one may be good
-            self._channel.send(SourceAnswer(source, (), f"an answer that cannot be read: {type(error).__name__}"))
+        except Exception as error:  # a malformed result must not end the watch: the next one may be valid
+            self._channel.send(SourceAnswer(source, (), f"invalid response from the source: {type(error).__name__}"))
 
 
 def _files(source: Source) -> list[str]:
@@ -141,7 +141,7 @@ def _files(source: Source) -> list[str]:
 
 
 def _identities(source: Source) -> set[tuple[int, int]]:
-    """Return device and inode of the folders with the present files of a source: Landlock allows those, not their names."""
+    """Return the device and inode of each directory with a source's files. Landlock rules apply to inodes, not to names."""
     try:
         statuses = [folder.stat() for path in _files(source) if os.path.exists(path) for folder in _folders(path)]
     except OSError:
@@ -150,8 +150,8 @@ def _identities(source: Source) -> set[tuple[int, int]]:
 
 
 def _folders(path: str) -> Iterator[Path]:
-    """Yield the folders that must be seen to read a file: where it is named, and where links lead. One may be made later."""
+    """Yield the directories needed to read a file: its own, and that of its symlink target. Either may be created later."""
     for folder in (Path(path).parent, Path(os.path.realpath(path)).parent):
         present = folder if folder.exists() else folder.parent
-        if present.exists() and present != present.parent:  # not "/": that would be every file
+        if present.exists() and present != present.parent:  # never "/", which would allow every file
             yield present

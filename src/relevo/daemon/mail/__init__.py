@@ -1,4 +1,4 @@
-"""Alerts: mails and webhooks by a process of its own, which runs while something waits; scripts and pipes."""
+"""Alerts: emails and webhooks, sent by a process that runs while alerts are queued, and notify scripts and FIFOs."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ ROLE: Final = Role(
     name="mail",
     user="relevo-mail",
     number=64844,
-    why="keeps the queue of mails, finds the mail server by name and sends to it, perhaps by TLS",
+    why="keeps the email queue, resolves the mail server's name, and sends to it, optionally over TLS",
     calls=RUN | DESCRIPTORS | CONNECT | LOOK | CHANGE,
     families=(*INET, socket.AF_UNIX, socket.AF_NETLINK),
     files=NAMES,

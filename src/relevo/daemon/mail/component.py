@@ -1,4 +1,4 @@
-"""Alerts of what the others say: mails, webhooks, scripts and pipes."""
+"""Turns the other components' events into alerts: emails, webhooks, notify scripts and FIFO lines."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from relevo.model import Configuration
 from relevo.node.balancer.inputs import UseConfiguration
 
 FLUSH_S: Final = 3.0
-"""Seconds that a stop waits for mails; unsent ones stay on disk."""
+"""Seconds that a stop waits for emails. Unsent emails stay on disk."""
 SCRIPTS_S: Final = 8.0
-"""Seconds that a stop waits for scripts. Containers have ten to end (docker-stop(1))."""
+"""Seconds that a stop waits for scripts. A container has 10 s to stop (docker-stop(1))."""
 
 
 class AlertsPart(Part):
-    """Alerts what is news, over the deaths of the workers."""
+    """Sends alerts for state changes. Its state survives worker restarts, so these cause no duplicate alerts."""
 
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)
@@ -61,7 +61,7 @@ class AlertsPart(Part):
         return {"router_id": self.mailbox.router_id, "mail": mail, "webhook": webhook, "scripts_failed": self._notifier.failed}
 
     async def end(self) -> None:
-        """Let what is under way arrive."""
+        """Wait for pending scripts, emails and FIFO lines."""
         async with contextlib.AsyncExitStack() as ending:
             ending.push_async_callback(self._fifos.close, FLUSH_S)
             ending.push_async_callback(self.mailbox.flush, FLUSH_S)

@@ -1,4 +1,4 @@
-"""What the mail process and the supervisor say to each other."""
+"""Messages between the mail process and the supervisor."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from relevo.model import Mail
 from relevo.observe.snapshot import MailSnapshot
 
 Secrets = Literal["password", "webhook"]
-"""Secrets in files: the password at the mail server, and the URL of the webhook."""
+"""Secrets that are kept in files: the SMTP password and the webhook URL."""
 
 
 # -- to the process ---------------------------------------------------------------------------------------------------
@@ -25,9 +25,9 @@ class Settings(msgspec.Struct, frozen=True, tag=True):
 
 
 class Post(msgspec.Struct, frozen=True, tag=True):
-    """An alert of the time ``at``, in seconds since 1970. ``number`` comes back in ``Stored``.
+    """An alert raised at Unix time ``at``. ``Stored`` acknowledges its ``number``.
 
-    Without ``mail`` it is for the webhook alone.
+    If ``mail`` is false, the alert goes only to the webhook.
     """
 
     number: int
@@ -38,7 +38,7 @@ class Post(msgspec.Struct, frozen=True, tag=True):
 
 
 class Secret(msgspec.Struct, frozen=True, tag=True):
-    """Answer to ``WantSecret``: what is in its file, or why that cannot be read."""
+    """Response to ``WantSecret``: the file's contents, or the read error."""
 
     what: Secrets
     text: str = ""
@@ -46,7 +46,7 @@ class Secret(msgspec.Struct, frozen=True, tag=True):
 
 
 class Finish(msgspec.Struct, frozen=True, tag=True):
-    """Send what can be sent within ``limit_s`` seconds, and end; the rest stays on disk."""
+    """Send as much as possible within ``limit_s`` seconds, and exit. The rest stays on disk."""
 
     limit_s: float
 
@@ -58,20 +58,20 @@ ToWorker = Settings | Post | Secret | Finish
 
 
 class Stored(msgspec.Struct, frozen=True, tag=True):
-    """The alerts up to this one are on disk, or in the queue of a disk that cannot be written to."""
+    """All alerts up to this number are on disk, or queued in memory if the disk is not writable."""
 
     number: int
 
 
 class Count(msgspec.Struct, frozen=True, tag=True):
-    """The queues, and what became of alerts since this process started."""
+    """Queue lengths and delivery counters since this process started."""
 
     mail: MailSnapshot = MailSnapshot()
     webhook: MailSnapshot = MailSnapshot()
 
 
 class WantSecret(msgspec.Struct, frozen=True, tag=True):
-    """A secret is needed; only the supervisor can read its file."""
+    """Requests a secret, whose file only the supervisor can read."""
 
     what: Secrets
 

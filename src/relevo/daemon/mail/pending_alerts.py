@@ -1,11 +1,11 @@
-"""The supervisor's side of the mail process: alerts wait here until the process has them on disk.
+"""The supervisor's side of the mail process: alerts wait here until the process has written them to disk.
 
-    Mailbox ── Settings, Post(1), Post(2) ──▶ process, which is started for them
-    Mailbox ◀── Stored(2) ─────────────────── alerts 1 and 2 are on disk
-    Mailbox ◀── WantSecret("password") ────── only the supervisor may read its file
-    Mailbox ── Secret("password", "…") ─────▶
+    supervisor ── settings, alert 1, alert 2 ──▶ mail process, which is started on demand
+    supervisor ◀── Stored(2) ────────────────── alerts 1 and 2 are on disk
+    supervisor ◀── request for the password ─── only the supervisor may read its file
+    supervisor ── the password ───────────────▶
 
-The process ends by itself when its queues have been empty for a while. A new one gets every alert that is not stored yet.
+The process exits when its queues have been empty for a while. A new process receives every alert that is not stored yet.
 """
 
 from __future__ import annotations
@@ -39,29 +39,29 @@ from relevo.severity import Severity
 from relevo.wire.framing import decoder
 
 MAX_UNSTORED: Final = 25_000
-"""Alerts that wait for a mail process: as many as its queue takes."""
+"""Maximum number of alerts that wait for a mail process, which equals the size of its queue."""
 RESTART_S: Final = 5.0
-"""Seconds before a mail process that died with alerts unstored is started again."""
+"""Seconds before a failed mail process is restarted."""
 
 
 class Mailbox:
-    """Starts the mail process when it is needed, and gives it the alerts. ``folder`` is that of the queue."""
+    """Starts the mail process on demand, and sends it the alerts. ``folder`` is the queue directory."""
 
     def __init__(self, folder: Path, say: Say) -> None:
         for kind in (FromWorker, ToWorker):
-            decoder(kind)  # before the fork: it is in memory once
+            decoder(kind)  # cached before the fork, so that the processes share its memory
         self._folder = folder
         self._say = say
         self._settings = Settings(Mail(), router_id="")
-        self.router_id = ""  # that of the settings, or else the host's name
+        self.router_id = ""  # from the settings, or the host name by default
 
         self._number = 0  # of the latest ``Post``
         self._unstored: deque[Post] = deque()
         self._lost = 0  # alerts that did not fit into ``_unstored``
-        self._count = Count()  # as the present process has reported it
+        self._count = Count()  # as reported by the current process
         self._former = Count()  # the total of the processes that have ended
 
-        # Either a process runs, with its task, or a timer waits to start one, or there is nothing to send.
+        # Either a process and its task are running, or a restart timer is pending, or there is nothing to send.
         self._process: Process | None = None
         self._running: asyncio.Task[None] | None = None
         self._restart: asyncio.TimerHandle | None = None
@@ -69,7 +69,7 @@ class Mailbox:
 
     def configure(self, mail: Mail, router_id: str) -> None:
         """Use these recipients and this server from now on."""
-        if mail != self._settings.mail:  # a recipient that has left the file misses no alerts
+        if mail != self._settings.mail:  # clear the problems of recipients that were removed
             self._say(Release(Kind.ALERTS_LOST, but=_destinations(mail)))
         self._settings = Settings(mail, router_id)
         self.router_id = router_id or socket.gethostname()
@@ -77,21 +77,23 @@ class Mailbox:
             self._process.channel.send(self._settings)
 
     def recover(self) -> None:
-        """Send the alerts that a former run left."""
-        # Files of the queues (``alerts.spool``): .late- is for one recipient, .eml of the first release.
+        """Send the alerts that a previous run left in the queue."""
+        # Queue files (``alerts.spool``): .late- marks an email for one recipient, and .eml is the first release's format.
         with contextlib.suppress(OSError):
             if any(name.endswith((".mail", ".webhook", ".eml")) or ".late-" in name for name in os.listdir(self._folder)):
                 self._start()
 
     def send(self, alert: Alert, *, mail: bool = True) -> None:
-        """Queue an alert for the webhook, and with ``mail`` for the recipients of mails, as far as the configuration has them."""
+        """Queue an alert for the webhook and, if ``mail`` is true, for the email recipients, where these are configured."""
         declared = self._settings.mail
         is_mailed = mail and declared.recipients and declared.server
         if not is_mailed and not declared.webhook:
             return
         if len(self._unstored) >= MAX_UNSTORED:
             if not self._lost:
-                text = f"SMTP alert dropped: {MAX_UNSTORED} wait for the mail process; further ones are only counted"
+                text = (
+                    f"SMTP alert dropped: {MAX_UNSTORED} alerts are waiting for the mail process; further drops are only counted"
+                )
                 self._say(Incident(text, severity=Severity.ERROR, kind=Mishap.LOST))
             self._lost += 1
             return
@@ -104,7 +106,7 @@ class Mailbox:
             self._start()
 
     async def flush(self, limit_s: float) -> None:
-        """Wait until all mails are sent, at most ``limit_s`` seconds; the rest stays on disk."""
+        """Wait up to ``limit_s`` seconds until all emails are sent. The rest stays on disk."""
         if self._process is None and self._unstored:  # the process has died, and the stop cannot wait for ``_restart``
             self._start()
         self._stopping = True
@@ -116,11 +118,11 @@ class Mailbox:
         process.kill()
 
     def snapshot(self) -> MailSnapshot:
-        """Return the state of the queue of mails."""
+        """Return the state of the email queue."""
         return self._with_unstored(self._former.mail, self._count.mail)
 
     def webhook_snapshot(self) -> MailSnapshot:
-        """Return the state of the queue to the webhook."""
+        """Return the state of the webhook queue."""
         return self._with_unstored(self._former.webhook, self._count.webhook) if self._settings.mail.webhook else MailSnapshot()
 
     def _with_unstored(self, former: MailSnapshot, present: MailSnapshot) -> MailSnapshot:
@@ -136,16 +138,16 @@ class Mailbox:
         try:
             process = Process(partial(worker.serve, self._folder), "relevo-mail", FromWorker)
         except OSError as error:
-            self._start_later(f"cannot be started: {error.strerror}")
+            self._start_later(f"failed to start ({error.strerror})")
             return
         process.channel.send(self._settings)
-        for post in self._unstored:  # also those that a former process had, and did not store
+        for post in self._unstored:  # includes alerts that a previous process received but did not store
             process.channel.send(post)
         self._process = process
         self._running = asyncio.create_task(self._run(process), name="mail messages")
 
     async def _run(self, process: Process) -> None:
-        """Take the messages of the process until it ends, add up its counts, and start a successor if one is needed."""
+        """Handle the process's messages until it exits, add up its counters, and start a replacement if needed."""
         await process.listen(partial(self._take, process), lambda text: self._say(own_fault("mail process", text)))
         if self._stopping:  # its channel is closed, but a thread of it may still wait for a name server
             process.kill()
@@ -156,7 +158,7 @@ class Mailbox:
         self._count = Count(replace(mail, delivered=0, dropped=0), replace(webhook, delivered=0, dropped=0))
         if status and not self._stopping:
             self._start_later(how_it_ended(status))
-        elif self._unstored and not self._stopping:  # it ended for being idle, just as new alerts came
+        elif self._unstored and not self._stopping:  # it exited as idle just when new alerts arrived
             self._start()
 
     def _take(self, process: Process, message: FromWorker) -> None:
@@ -172,7 +174,7 @@ class Mailbox:
                 process.channel.send(self._secret(what))
 
     def _secret(self, what: Secrets) -> Secret:
-        """Read a secret at each try: whoever mends the file need not tell the daemon."""
+        """Read a secret at each attempt, so that fixing the file requires no reload."""
         mail = self._settings.mail
         file = mail.password_file if what == "password" else mail.webhook.removeprefix("file:")
         if not file:
@@ -184,17 +186,17 @@ class Mailbox:
         if what == "webhook":
             text = text.strip()
             if not is_url(text):
-                return Secret(what, error=f"{file} has no URL")
+                return Secret(what, error=f"{file} does not contain a URL")
         return Secret(what, text)
 
     def _start_later(self, why: str) -> None:
-        text = f"mail process {why}: next try in {RESTART_S:g} s"
-        self._say(Hold(Kind.PROCESS_SILENT, "process mail", text, lasts_s=2 * RESTART_S))  # renewed if the next try fails
+        text = f"mail process {why}: retrying in {RESTART_S:g} s"
+        self._say(Hold(Kind.PROCESS_SILENT, "process mail", text, lasts_s=2 * RESTART_S))  # renewed if the retry fails
         self._restart = asyncio.get_running_loop().call_later(RESTART_S, self._start)
 
 
 def _destinations(mail: Mail) -> frozenset[str]:
-    """Return the destinations of alerts, as the subjects of their conditions."""
+    """Return the alert destinations, as problem subjects."""
     subjects = {WEBHOOK_ALERTS} if mail.webhook else set()
     if mail.recipients and mail.server:
         subjects |= {MAILS, *(mails_to(_bare(recipient)) for recipient in mail.recipients)}
@@ -202,12 +204,12 @@ def _destinations(mail: Mail) -> frozenset[str]:
 
 
 def _bare(recipient: str) -> str:
-    """Return the address in ``Name <address>``, without the library for mails, which this process does not have in memory."""
+    """Extract the address from ``Name <address>`` without the email library, which the supervisor does not load."""
     return recipient.rpartition("<")[2].rstrip(">").strip()
 
 
 def _sum(former: MailSnapshot, present: MailSnapshot) -> MailSnapshot:
-    """Return the counts of processes that have ended, with those of the present one."""
+    """Add the counters of exited processes to those of the current one."""
     return MailSnapshot(
         waiting=present.waiting,
         delivered=former.delivered + present.delivered,

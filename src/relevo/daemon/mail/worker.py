@@ -1,7 +1,7 @@
-"""The mail process: it writes alerts to the queue on disk, and sends them. It has no privileges.
+"""The unprivileged mail process: writes alerts to the queue on disk, and sends them.
 
-Alerts carry words of others (reasons that real servers give), mail servers are others' too, and the libraries for both are large.
-The process is started for an alert, and ends when nothing has waited for a while.
+It is a separate process because alerts contain untrusted text (responses of real servers), mail servers are untrusted too, and
+the libraries are large. The process is started for an alert, and exits when it has been idle for a while.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ if TYPE_CHECKING:  # the supervisor imports this module, and needs nothing of th
     from relevo.alerts.outbox import Outbox
 
 IDLE_S: Final = 5.0
-"""Seconds after which a process without a mail ends."""
+"""Seconds after which an idle process exits."""
 
 
 def serve(folder: Path, sock: socket.socket) -> None:
-    """Run the process; ``folder`` is the queue's."""
+    """Run the process. ``folder`` is the queue directory."""
     from relevo.alerts.mail import Origin
 
     origin = Origin()  # while this process has the daemon's user
@@ -49,16 +49,16 @@ def serve(folder: Path, sock: socket.socket) -> None:
 
 
 def _enter(folder: Path) -> list[str]:
-    """Make the folder the present one: a relative path needs no right in those above. Return what the disk refuses.
+    """Change into the queue directory, so that no access to its parents is needed. Return any errors.
 
-    Where it is full or read-only, alerts leave all the same, and those that must wait do so in memory.
+    If the disk is full or read-only, alerts are still sent, and those that must wait are queued in memory.
     """
     refused = []
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         sandbox.give(ROLE, folder, *folder.iterdir())
     except OSError as error:
-        refused.append(f"mail queue: {folder}: {error.strerror}")
+        refused.append(f"cannot prepare the mail queue directory {folder}: {error.strerror}")
     try:
         os.chdir(folder)
     except OSError:
@@ -87,7 +87,7 @@ class Mailer:
         self._posts: list[Post] = []  # alerts that are not on disk yet
 
     async def run(self) -> None:
-        """Run until the supervisor has ended, or nothing has waited for ``IDLE_S``."""
+        """Run until the supervisor exits, or the queues have been empty for ``IDLE_S``."""
         await self.channel.open()
         clock = asyncio.get_running_loop().time
         self._used_at = clock()
@@ -108,9 +108,9 @@ class Mailer:
             self._used_at = asyncio.get_running_loop().time()
             if isinstance(message, Post):
                 self._posts.append(message)
-                self._report()  # when all that has come has been read
+                self._report()  # deferred until all pending messages have been read
                 continue
-            self._store()  # before other settings count: an alert goes where the file said when it came
+            self._store()  # before new settings apply: an alert goes to the destinations configured when it arrived
             match message:
                 case Settings(mail=mail, router_id=router_id):
                     self.mail.configure(mail, router_id)
@@ -122,7 +122,7 @@ class Mailer:
                 case Secret(what=what):
                     self._secrets[what].put_nowait(message)
                 case Finish(limit_s=limit_s):
-                    # Its delivery may need a secret: go on listening meanwhile.
+                    # Delivery may need a secret, so keep receiving messages meanwhile.
                     self._finishing = asyncio.create_task(self._finish(limit_s), name="finish")
 
     async def _finish(self, limit_s: float) -> None:
@@ -132,7 +132,7 @@ class Mailer:
         self.channel.close()
 
     def _store(self) -> None:
-        """Queue the alerts that came together, and say so."""
+        """Queue the current batch of alerts, and acknowledge it."""
         if not self._posts:
             return
         posts, self._posts = self._posts, []
@@ -141,7 +141,7 @@ class Mailer:
         self.channel.send(Stored(posts[-1].number))
 
     def _report(self) -> None:
-        """Report, once for all that comes together: ten thousand alerts may."""
+        """Schedule one report for a whole batch, which may contain ten thousand alerts."""
         if self._reporting is None:
             self._reporting = asyncio.get_running_loop().call_soon(self._report_now)
 

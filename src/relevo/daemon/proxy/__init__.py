@@ -1,4 +1,4 @@
-"""The process of the ``proxy`` plane, which moves connections in user space (``relevo.planes.proxy``)."""
+"""The process of the ``proxy`` data plane, which relays connections in user space (``relevo.planes.proxy``)."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ ROLE: Final = Role(
     name="proxy",
     user="relevo-proxy",
     number=64843,
-    why="listens at the virtual addresses, below port 1024 too, and relays",
+    why="listens on the VIPs, also on ports below 1024, and relays connections",
     capabilities=frozenset((privileges.CAP_NET_BIND_SERVICE,)),
     calls=RUN | DESCRIPTORS | CONNECT | SERVE | LOOK,
     families=(*INET, socket.AF_UNIX),

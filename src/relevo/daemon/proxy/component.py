@@ -1,4 +1,4 @@
-"""The supervisor's side of the ``proxy`` plane. The balancer controls the process, by a socket that outlives both."""
+"""The supervisor's side of the ``proxy`` data plane. The balancer controls the proxy through a socket that survives both."""
 
 from __future__ import annotations
 
@@ -28,11 +28,11 @@ from relevo.planes.proxy.messages import Unserved
 from relevo.severity import Severity
 
 PORT_REUSE: Final = Path("/proc/sys/net/ipv4/tcp_tw_reuse")
-"""With 1 a port is free a second after its connection, not a minute. The default, 2, does so for loopback alone. For IPv6 too."""
+"""With 1, a closed connection's port is reusable after 1 s instead of 60 s, also for IPv6. The default, 2, is loopback only."""
 
 
 class ProxyPart(WorkerPart[object]):
-    """Listens for the balancer. The process hears nothing by its channel, and ends when the supervisor does."""
+    """Owns the proxy's control socket. The proxy receives no messages on its channel, and exits with the supervisor."""
 
     entry = ENTRY
     says = Said | Unserved
@@ -47,13 +47,13 @@ class ProxyPart(WorkerPart[object]):
     def match(self, configuration: Configuration) -> None:
         """Open the socket, to which only the balancer can connect, and load the compiled relay, which the process inherits."""
         if self._listener is None:
-            self._path.parent.mkdir(mode=0o700, exist_ok=True)  # the folder above is private
+            self._path.parent.mkdir(mode=0o700, exist_ok=True)  # the parent directory is private
             self._listener = private_listener(self._path)
-            sandbox.give(ROLES["proxy"], self._path, self._path.parent)  # that of a balancer with this plane
+            sandbox.give(ROLES["proxy"], self._path, self._path.parent)  # the balancer's role with this data plane
             try:
                 self._library = native_relay.load()
             except OSError as error:
-                text = f"data plane proxy: it relays in Python, at a lower rate, without its compiled relay: {error}"
+                text = f"data plane proxy: cannot load the compiled relay, using the slower Python relay: {error}"
                 self.daemon.log(text, Severity.NOTICE)
         services = configuration.virtual_servers
         endpoints = [server.endpoint for service in services for server in service.real_servers]
@@ -62,18 +62,18 @@ class ProxyPart(WorkerPart[object]):
             self._reuse_ports()
 
     def _reuse_ports(self) -> None:
-        """Without this a server gets 470 connections a second at most that their clients end. An administrator's 0 stays."""
+        """Enable port reuse, or a server is limited to 470 client-closed connections per second. An explicit 0 is kept."""
         try:
             if self._port_reuse.read() != "2":
                 return
             self._port_reuse.change("1")
-            text = "was 2, and is 1 until the stop"
+            text = "changed from 2 to 1 until the daemon stops"
         except OSError as error:
             text = f"cannot be set to 1 ({error.strerror}): a closed connection may keep its port for a minute"
         self.daemon.log(f"data plane proxy: {PORT_REUSE} {text}", Severity.NOTICE)
 
     def take(self, message: Unserved) -> None:
-        """Refuse a datagram. A daemon without the right to do so leaves the client to its time-out."""
+        """Reject a datagram with ICMP. If the daemon is not permitted to do so, the client times out instead."""
         with contextlib.suppress(OSError):
             refuse_datagram(message.client, message.virtual)
 
@@ -85,7 +85,7 @@ class ProxyPart(WorkerPart[object]):
         return partial(_serve, self._listener, self._library)
 
     async def end(self) -> None:
-        """End the process, remove the socket, and put the kernel's setting back."""
+        """Stop the process, remove the socket, and restore the sysctl."""
         try:
             await super().end()
         finally:

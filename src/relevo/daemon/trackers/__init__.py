@@ -1,1 +1,1 @@
-"""What VRRP instances watch: scripts, files, processes and virtual servers."""
+"""Trackers of VRRP instances: scripts, files, processes and virtual servers."""

@@ -1,9 +1,9 @@
-"""The driver of ``relevo.node.trackers`` in the supervisor: runs scripts, reads files, counts processes.
+"""The driver of ``relevo.node.trackers`` in the supervisor: runs scripts, reads files, and counts processes.
 
-Scripts run here and not in the director, whose timers they must not delay. The others hear what changes.
+Scripts run here so that they cannot delay the timers of the VRRP process. Changes are broadcast to the other components.
 
-Nothing is decided here: each result goes to ``Trackers``, and what that returns goes through ``_execute``. Files and processes
-are watched by events of the kernel; where it has none, a sweep looks at them.
+This module makes no decisions: each result goes to ``Trackers``, whose effects go through ``_execute``. Files and processes are
+watched through kernel events where available, and polled otherwise.
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ from relevo.node.vrrp.effects import SessionChanged
 from relevo.node.vrrp.inputs import Observation
 
 SWEEP_S: Final = 1.0
-"""Seconds between two looks at what the kernel does not report."""
+"""Polling interval for changes that the kernel does not report."""
 STARTS_AT_ONCE: Final = 4
-"""Scripts that are started before the supervisor does other things: to start one takes some milliseconds."""
+"""Number of scripts that are started before the supervisor yields to other work. Each start takes a few milliseconds."""
 COALESCE_S: Final = 0.01
-"""Seconds in which several changes of a file are one: only the last number matters."""
+"""Seconds for which changes to a file are coalesced, since only the last value matters."""
 
 
 class TrackersPart(Part):
@@ -44,7 +44,7 @@ class TrackersPart(Part):
         super().__init__(daemon)
         self.trackers = Trackers()
         self._timer: asyncio.TimerHandle | None = None  # for their deadline
-        self._stopped = False  # a callback may still be on its way then, and must start nothing
+        self._stopped = False  # a callback may still be pending after the stop, and must start nothing
 
         self._commands: dict[str, Command] = {}  # of the scripts that can run, by name
         self._running: dict[int, asyncio.Task[None]] = {}  # by the number of the run
@@ -58,11 +58,11 @@ class TrackersPart(Part):
         self._sweeping: asyncio.TimerHandle | None = None
 
     def observed(self) -> tuple[Observation, ...]:
-        """Return the present values of all sources, for a new worker."""
+        """Return the current values of all trackers, for a new worker."""
         return tuple(Observation(kind, value, name) for (kind, name), value in self.trackers.observed.items())
 
     def start(self) -> None:
-        """Track what the configuration names. The director must know it before it gets its values."""
+        """Start the configured trackers. The VRRP process must receive the configuration before their values."""
         configuration = self.daemon.configuration
         unusable = self._prepare(configuration)
         for file in configuration.trackers.files:
@@ -77,7 +77,7 @@ class TrackersPart(Part):
         match news:
             case QuorumChanged(service=service, up=up) | ServiceFound(service=service, up=up):
                 self._execute(self.trackers.service_changed(service, up))
-            case SessionChanged(name=name, up=up):  # the director runs BFD and knows; it is only kept for the next one
+            case SessionChanged(name=name, up=up):  # BFD runs in the VRRP process; kept only for its replacement
                 self.trackers.observed[TrackerKind.BFD, name] = int(up)
 
     def _prepare(self, configuration: Configuration) -> dict[str, str]:
@@ -97,7 +97,7 @@ class TrackersPart(Part):
         return unusable
 
     async def end(self) -> None:
-        """End everything that runs."""
+        """Stop all timers, watchers and scripts."""
         self._stopped = True
         for timer in (self._timer, self._sweeping):
             if timer is not None:
@@ -223,7 +223,7 @@ class TrackersPart(Part):
             self._sweeping = asyncio.get_running_loop().call_later(SWEEP_S, self._sweep)
 
     def _sweep(self) -> None:
-        """Look at files in directories that cannot be watched, and at processes where the kernel reports none."""
+        """Poll files in directories that cannot be watched, and processes if the kernel does not report them."""
         self._sweeping = None
         if self._files is not None:
             self._read(set(self._files.sweep()))
@@ -235,7 +235,7 @@ class TrackersPart(Part):
 
 
 def _reason(result: CommandResult) -> str:
-    """Return why a run counts as failed, in keepalived's words; empty if it succeeded."""
+    """Return why a run failed, in keepalived's words, or an empty string if it succeeded."""
     if result.succeeded:
         return ""
     if result.outcome is Outcome.SIGNALLED:

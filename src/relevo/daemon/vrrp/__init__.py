@@ -1,4 +1,4 @@
-"""The director: VRRP, BFD, and the virtual addresses of this node."""
+"""The VRRP process (role name "director"): VRRP, BFD, and the VIPs of this node."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ ROLE: Final = Role(
     name="director",
     user="relevo-vrrp",
     number=64841,
-    why="sends and receives adverts and gratuitous ARP by raw sockets, and sets addresses",
+    why="sends and receives adverts and gratuitous ARP on raw sockets, and configures addresses",
     capabilities=frozenset((privileges.CAP_NET_ADMIN, privileges.CAP_NET_RAW)),
     calls=RUN | DESCRIPTORS | CONNECT,
     families=(*INET, socket.AF_PACKET, socket.AF_NETLINK),

@@ -1,4 +1,4 @@
-"""The sockets by which the director sends and receives adverts.
+"""The sockets on which the VRRP process sends and receives adverts.
 
 Virtual routers with the same ``PortSpec`` share a socket, so that a thousand routers on an interface read each advert once.
 The first router opens the socket, and the last one closes it.
@@ -20,7 +20,7 @@ from relevo.node.vrrp.effects import ClosePort, LimitSenders, OpenPort, PortSpec
 from relevo.node.vrrp.inputs import Input, PacketReceived, PortFailed, PortOpened, SendFailed
 
 MAX_PACKETS: Final = 64
-"""Packets that are read from one socket before the loop looks at its timers again."""
+"""Maximum number of packets that are read from one socket before the loop checks its timers again."""
 
 
 class Port(msgspec.Struct):
@@ -34,7 +34,7 @@ class Port(msgspec.Struct):
 
 
 class Ports:
-    """Executes the director's effects on advert sockets. Each open socket is registered in ``epoll``."""
+    """Executes the engine's effects on advert sockets. Each open socket is registered in ``epoll``."""
 
     def __init__(self, epoll: select.epoll, say: Say) -> None:
         self._epoll = epoll
@@ -58,11 +58,11 @@ class Ports:
         return PortOpened(effect.router)
 
     def find(self, spec: PortSpec) -> Port | None:
-        """Return the open port for a spec."""
+        """Return the open socket for a spec."""
         return next((port for port in self._by_descriptor.values() if port.spec == spec), None)
 
     def close(self, effect: ClosePort) -> None:
-        """Take a router's socket from it."""
+        """Release a router's socket, and close it if no other router uses it."""
         port = self._by_router.pop(effect.router, None)
         if port is None:
             return
@@ -74,19 +74,23 @@ class Ports:
             port.socket.close()
 
     def limit(self, effect: LimitSenders) -> None:
-        """Have the kernel filter a router's socket by sender."""
+        """Install a kernel filter that limits a router's socket to the given senders."""
         port = self._by_router.get(effect.router)
         if port is not None and (reason := port.socket.limit(effect.senders)):
-            self._say(Symptom(f"({effect.router}) the socket cannot be limited: {reason}", kind=Kind.ADVERTS_FLOOD))
+            self._say(
+                Symptom(
+                    f"({effect.router}) cannot install the sender filter on the advert socket: {reason}", kind=Kind.ADVERTS_FLOOD
+                )
+            )
 
     def send(self, effect: SendPacket) -> SendFailed | None:
-        """Send an advert. That of a router without a socket is dropped."""
+        """Send an advert, or drop it if the router has no socket."""
         port = self._by_router.get(effect.router)
         reason = port.socket.send(effect.payload, effect.destination) if port is not None else ""
         return SendFailed(effect.router, effect.destination, reason) if reason else None
 
     def read(self, descriptor: int) -> list[Input]:
-        """Return the packets that wait at a descriptor; none if it is not an open port's."""
+        """Return the packets queued at a descriptor, or none if it is not an open advert socket."""
         port = self._by_descriptor.get(descriptor)
         if port is None:
             return []
@@ -100,7 +104,7 @@ class Ports:
     def as_received(self, interface: str, advert: Arrived) -> Iterator[PacketReceived]:
         """Yield an advert that was captured on an interface, once for each socket that it was addressed to."""
         assert advert.envelope is not None
-        for port in list(self._by_descriptor.values()):  # a copy: the caller may close a port between two adverts
+        for port in list(self._by_descriptor.values()):  # a copy, because the caller may close a socket between two adverts
             spec = port.spec
             is_addressed = advert.envelope.destination == (spec.group or spec.source)
             if is_addressed and spec.link and spec.link.name == interface and not spec.ah:

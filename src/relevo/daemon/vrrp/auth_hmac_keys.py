@@ -1,6 +1,6 @@
-"""The keys of ``auth_hmac`` that are kept in files, with which the director signs and verifies adverts.
+"""The ``auth_hmac`` key files, with which the VRRP process signs and verifies adverts.
 
-A confined director can open no file. It reads the keys before it is confined, and the supervisor sends them with each reload.
+The sandboxed process cannot open files. It reads the keys before entering the sandbox, and each reload message carries them.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ from relevo.model.problems import Kind
 
 
 def key_files(configuration: Configuration) -> tuple[str, ...]:
-    """Return the files of all keys that the director needs: those of adverts, and that of beats."""
+    """Return all key files that the VRRP process needs, for adverts and for heartbeats."""
     return (*configuration.advert_key_files(), *filter(None, (configuration.directors.key_file,)))
 
 
 def advert_keys(configuration: Configuration, keys: Mapping[str, Key], former: Mapping[str, bytes], say: Say) -> dict[str, bytes]:
-    """Return the keys to use, by file. A file without a usable key is a condition, and keeps its ``former`` key if it had one.
+    """Return the keys to use, by file. An unusable file raises a problem, and its ``former`` key stays in use if it had one.
 
-    An instance that is left without any key is in FAULT.
+    An instance without any usable key is in FAULT.
     """
     for_beats_alone = {configuration.directors.key_file} - set(configuration.advert_key_files())
     usable: dict[str, bytes] = {}
@@ -39,7 +39,7 @@ def advert_keys(configuration: Configuration, keys: Mapping[str, Key], former: M
         problem = key.error
         if file in former:
             usable[file] = former[file]
-            problem += "; the former key is used"
+            problem += "; the previous key stays in use"
         problems[f"key {file}"] = f"{problem} ({key.hint})" if key.hint else problem
     for report in hold_these(Kind.NOT_IN_FORCE, problems):
         say(report)
@@ -49,4 +49,6 @@ def advert_keys(configuration: Configuration, keys: Mapping[str, Key], former: M
 def _checked(file: str, key: Key) -> Key:
     if key.error or hmac_secret(key.key):
         return key
-    return replace(key, error=f"{file}: a key has {MIN_KEY} to {MAX_KEY} bytes", hint="write hex: and twice as many digits")
+    return replace(
+        key, error=f"{file}: the key must be {MIN_KEY} to {MAX_KEY} bytes long", hint="write hex: followed by two digits per byte"
+    )

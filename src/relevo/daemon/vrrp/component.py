@@ -1,7 +1,7 @@
-"""The supervisor's side of the director: it remembers who is master and which addresses are here, for the next worker.
+"""The supervisor's side of the VRRP process: keeps the MASTER instances and the local VIPs for the next worker.
 
-It also does what the confined worker may not: it reads keys, runs ``fence_script``, writes to /proc/sys, and removes the
-addresses of a worker that stays dead.
+It also does the work that the sandbox forbids: it reads keys, runs ``fence_script``, writes to /proc/sys, and removes the VIPs of
+a worker that cannot be restarted.
 """
 
 from __future__ import annotations
@@ -42,13 +42,13 @@ from relevo.observe.event_history import EventKind
 from relevo.severity import Severity
 
 HAND_OVER_S: Final = 3.0
-"""Seconds that a successor may take, or two advert intervals if that is more: a master waits for the longest skew time."""
+"""Timeout of a planned failover, or two advert intervals if that is longer: the master waits for the longest skew time."""
 
 
 class DirectorPart(WorkerPart[ToWorker]):
-    """The crash of a director moves no address: its addresses stay, and its successor resumes as master.
+    """Supervises the VRRP process. A crash moves no VIP: the addresses stay, and the replacement worker resumes as master.
 
-    ``handed_over`` are instances that do not take over again before they are told to.
+    ``handed_over`` holds the instances that do not preempt after a planned failover, until it is undone.
     """
 
     entry = ENTRY
@@ -58,13 +58,13 @@ class DirectorPart(WorkerPart[ToWorker]):
 
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)
-        self.recording = memoryview(mmap(-1, SIZE))  # of all its workers: it outlives them
+        self.recording = memoryview(mmap(-1, SIZE))  # shared by successive workers
         self.causes = Causes(daemon)
         self.masters: set[str] = set()
         self.handed_over: set[str] = set()
         self._mastery_changed = asyncio.Event()
-        self._placed: frozenset[tuple[int, str, int]] = frozenset()  # the addresses that the worker has set, as it said last
-        self._plane_ready = not daemon.configuration.virtual_servers  # with services, no address comes before their plane
+        self._placed: frozenset[tuple[int, str, int]] = frozenset()  # the addresses that the worker last reported as set
+        self._plane_ready = not daemon.configuration.virtual_servers  # with services, VIPs wait for the data plane
         self._synced = False
 
     def title(self) -> str:
@@ -84,7 +84,7 @@ class DirectorPart(WorkerPart[ToWorker]):
         return partial(worker.serve, start, self.recording)
 
     def match(self, configuration: Configuration) -> Steps:
-        """Pass a configuration on, with the keys that it names."""
+        """Send a configuration to the worker, with the keys that it references."""
         self._tell_systemd()
         self.causes.configure(configuration)
         keys = keys_in(key_files(configuration))
@@ -95,12 +95,12 @@ class DirectorPart(WorkerPart[ToWorker]):
         return self.ask(lambda number: Rehearse(number, configuration, keys))
 
     def hear(self, news: object) -> None:
-        """Pass on what instances depend on."""
+        """Forward the events that instances depend on."""
         match news:
             case Observation():
                 self.send(news)
             case PlaneReady():
-                self._plane_ready = True  # the plane forwards packets from now on, also if the balancer dies
+                self._plane_ready = True  # the data plane forwards packets from now on, even if the balancer dies
                 self.send(news)
             case Synced(synced=synced):
                 self._synced = synced
@@ -109,18 +109,18 @@ class DirectorPart(WorkerPart[ToWorker]):
                 self.causes.recover(transitions, death)
 
     def take_hello(self, taken: HelloTaken) -> None:
-        """Take the hello of another director. Only by that can the worker tell a dead one from one whose beats are cut."""
+        """Process a peer's hello. Only hellos let the worker distinguish a dead peer from one whose heartbeats are blocked."""
         self.causes.hear(taken)
-        if taken.hello.beats and taken.hello.ending is None:  # the beats of one that stops are not cut
+        if taken.hello.beats and taken.hello.ending is None:  # a stopping peer sends no heartbeats, so they are not blocked
             self.send(HelloHeard(taken.address))
 
     def take(self, message: Any) -> None:
-        """Remember what a successor needs, and tell the others."""
+        """Record the state that a replacement worker needs, and broadcast the message."""
         match message:
             case InstanceChanged(name=name, state=state):
                 if state == "MASTER":
                     self.masters.add(name)
-                    self.handed_over.discard(name)  # it has had to take over after all
+                    self.handed_over.discard(name)  # the instance had to take over again
                 else:
                     self.masters.discard(name)
                 self._mastery_changed.set()
@@ -143,26 +143,26 @@ class DirectorPart(WorkerPart[ToWorker]):
         return {**fields, "director": self.causes.of_snapshot(fields["director"])} if "director" in fields else fields
 
     async def _fence(self, address: str) -> None:
-        self.daemon.log(f"director {address} is lost: running fence_script", Severity.NOTICE)
+        self.daemon.log(f"lost contact with peer {address}: running fence_script", Severity.NOTICE)
         self.send(await fence(self.daemon.configuration, address))
 
     def _allow_ipv6(self, link: str) -> None:
-        """Let a link have the IPv6 addresses that it is for, as keepalived does: net.ipv6.conf.default may forbid them."""
+        """Enable IPv6 on a link that needs IPv6 VIPs, as keepalived does, because net.ipv6.conf.default may disable it."""
         instances = self.daemon.configuration.vrrp_instances
         addresses = (address for instance in instances for address in (*instance.addresses, *instance.excluded_addresses))
         if any(address.device == link and ":" in address.address for address in addresses):
             try:
                 KernelSetting(Path(f"/proc/sys/net/ipv6/conf/{link}/disable_ipv6")).change("0")
             except OSError as error:
-                # If it forbids them indeed, the kernel refuses the addresses, and that is a condition.
-                text = f"{link} may have no IPv6 addresses: {error.filename}: {error.strerror}"
+                # If IPv6 really is disabled, the kernel rejects the addresses, which raises a problem.
+                text = f"cannot enable IPv6 on {link}: {error.filename}: {error.strerror}"
                 self.say(Symptom(text, kind=Kind.KERNEL_REFUSES))
 
     def _tell_systemd(self) -> None:
         systemd.notify(f"STATUS=master of: {', '.join(sorted(self.masters)) or 'none'}")
 
     def given_up(self) -> None:
-        """Remove the virtual addresses of a dead director: a peer takes over, and two nodes must not have them."""
+        """Remove the VIPs of a dead VRRP process: a peer takes over, and two nodes must not hold them."""
         super().given_up()
         self.masters.clear()
         try:
@@ -174,17 +174,17 @@ class DirectorPart(WorkerPart[ToWorker]):
         self.daemon.tell(LocalAddresses(frozenset(), frozenset()))
 
     async def end(self) -> None:
-        """Stop the worker; whatever happens, no address stays."""
+        """Stop the worker, and ensure that no VIP remains."""
         try:
             await super().end()
         finally:
             if self._placed:  # it was killed
                 self.given_up()
 
-    # -- planned hand-over -------------------------------------------------------------------------------------
+    # -- planned failover --------------------------------------------------------------------------------------
 
     async def hand_over(self, instance: str, who: str) -> None:
-        """Have another node take an instance over, because ``who`` asks for it; ``ControlError`` if none does."""
+        """Fail an instance over at the request of ``who``. Raise ``ControlError`` if no peer takes over."""
         self.causes.hand_over(instance, who)
         self.send(HandOverRequested(instance))
         intervals = (router.advert_interval_s for router in self.daemon.configuration.vrrp_instances if router.name == instance)
@@ -196,7 +196,7 @@ class DirectorPart(WorkerPart[ToWorker]):
                     await self._mastery_changed.wait()
         except TimeoutError:
             self.causes.stay()
-            text = f"no other node took {instance} over within {limit_s:g} s: it is still master here"
+            text = f"no peer took over {instance} within {limit_s:g} s: this node is still master"
             raise ControlError(text) from None
         self.handed_over.add(instance)
 
@@ -206,14 +206,14 @@ class DirectorPart(WorkerPart[ToWorker]):
         self.send(HandOverRequested(instance, back=True))
 
 
-# Runs ``fence_script`` in the supervisor: the director may not start programs.
+# ``fence_script`` runs in the supervisor, because the VRRP process cannot start programs.
 
 
 async def fence(configuration: Configuration, address: str) -> Fenced:
-    """Run the script with the address of the lost director as its last argument."""
+    """Run the script with the lost peer's address as its last argument."""
     script, settings = configuration.directors.fence, configuration.global_defs
     if script is None:
-        return Fenced(address, "a reload has removed the script")
+        return Fenced(address, "a reload removed fence_script")
     try:
         command = prepare(script, settings)
     except HostError as error:

@@ -1,9 +1,9 @@
-"""Adds to the transitions of the director what the rest of the daemon knows of their causes, and tells the other directors.
+"""Adds the causes that only the supervisor can determine to VRRP transitions, and sends them to the peers.
 
-    this node leaves    who asked, or the fault ─▶ Departures ─▶ Parting ─▶ the balancer says it in its hellos
-    it takes over       hellos, ARP, ICMP       ─▶ Takeovers  ─▶ the reason of the event, the alert and the status
+    this node steps down   requester or fault ─▶ ``Departures`` ─▶ ``Parting`` ─▶ the balancer's hellos
+    this node takes over   hellos, ARP, ICMP  ─▶ ``Takeovers`` ─▶ the reason in the event, the alert and the status
 
-An alert leaves at once, with what is known then. What is heard later goes into the same event, and is one of its own too.
+An alert is sent immediately, with the cause known at that time. Later information amends the event, and is a new event too.
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ from relevo.severity import Severity
 
 LOOK_S: Final = 0.25
 LOOKS: Final = 24
-"""Looks at whether a host has answered, and seconds between two: the kernel gives up after three tries, a second apart."""
+"""Interval and number of polls for a host's ARP or NDP reply. The kernel gives up after three attempts, a second apart."""
 _BY_ICMP: Final[dict[str, Why]] = {Why.NO_PROGRAM: Why.DAEMON_GONE, Why.HOST_SILENT: Why.HOST_GONE}
 
 
 class _Reasons(NamedTuple):
-    """Why an instance has its state: as the director worker says it, and with the cause that is known here."""
+    """The reason for an instance's state: as the VRRP process reported it, and with the cause added."""
 
     of_worker: Reason
     with_cause: Reason
@@ -48,19 +48,19 @@ class _Takeover(NamedTuple):
 
 
 class Causes:
-    """What is known of why instances came and went. It outlives the workers."""
+    """Tracks why instances took over and stepped down. It survives worker restarts."""
 
     def __init__(self, daemon: Daemon) -> None:
         self._daemon = daemon
         self._takeovers = Takeovers()
         self._departures = Departures()
         self._instances: dict[str, VrrpInstance] = {}
-        self._mastered: dict[str, int] = {}  # masters, with the VRID that they have become it under: a reload may change it
+        self._mastered: dict[str, int] = {}  # MASTER instances and their VRID at takeover, which a reload may change
         self._reasons: dict[str, _Reasons] = {}  # by instance
         self._last_takeovers: dict[str, _Takeover] = {}  # by instance
-        self._causes_heard: dict[str, Reason] = {}  # by director: what its last hello has explained
+        self._causes_heard: dict[str, Reason] = {}  # by peer: the cause that its last hello supplied
         self._neighbours = Neighbours()
-        self._asked: set[str] = set()  # hosts whose answer is awaited
+        self._asked: set[str] = set()  # hosts with a pending ARP or NDP probe
         self._telling = False
 
     def configure(self, configuration: Configuration) -> None:
@@ -68,20 +68,20 @@ class Causes:
         self._instances = {instance.name: instance for instance in configuration.vrrp_instances}
 
     def recover(self, transitions: Iterable[Event], death: Reason | None) -> None:
-        """Take what former daemons have kept: their takeovers, and how the last one ended if that was no stop."""
+        """Restore the takeovers that previous daemons recorded, and how the last daemon ended if it crashed."""
         for event in transitions:
             if event.why and event.why.kind in TAKEOVERS:
                 self._last_takeovers[event.name] = _Takeover(event.at, event.why)
-        if death is not None:  # at 0: when is not known, but it was before any takeover that is still open
+        if death is not None:  # time 0: the real time is unknown, but precedes any open takeover
             self._departures.leave(((name, declared.virtual_router_id) for name, declared in self._instances.items()), death, 0.0)
             self._tell()  # before the balancer starts
 
-    # -- this node leaves --------------------------------------------------------------------------------------
+    # -- this node steps down ----------------------------------------------------------------------------------
 
     def hand_over(self, instance: str, who: str) -> None:
-        """Tell the others who hands an instance over, and its sync group with it.
+        """Send the peers the requester of a planned failover, for an instance and its sync group.
 
-        Call it before the advert with priority 0 leaves, so that the successor's alert has the name.
+        Call this before the advert with priority 0 is sent, so that the new master's alert includes the name.
         """
         groups = (group.members for group in self._daemon.configuration.sync_groups if instance in group.members)
         held = ((name, self._mastered[name]) for name in next(groups, (instance,)) if name in self._mastered)
@@ -89,18 +89,18 @@ class Causes:
         self.tell()
 
     def stay(self) -> None:
-        """Take back what was said of a hand-over that nobody has taken up."""
+        """Retract the notice of a planned failover in which no peer took over."""
         for name in self._mastered:
             self._departures.forget(name)
         self.tell()
 
     def end(self, who: Reason | str) -> None:
-        """Say who stops the daemon."""
+        """Record the requester of the daemon's stop."""
         self._departures.ending = Reason(Why.STOPPED_BY, (who,))
         self.tell()
 
     def tell(self) -> None:
-        """Have the other directors told; a thousand instances that fail together are one message."""
+        """Schedule a notice to the peers. A thousand instances that fail together cause one message."""
         if not self._telling:
             self._telling = True
             asyncio.get_running_loop().call_soon(self._tell)
@@ -110,7 +110,7 @@ class Causes:
         self._daemon.tell(self._departures.parting())
 
     def _leave(self, change: InstanceChanged) -> Reason:
-        """Note why an instance is not master; return its reason with who asked."""
+        """Record why an instance is not master, and return its reason with the requester added."""
         name, reason, ending = change.name, change.reason, self._departures.ending
         router_id = self._mastered.pop(name, None)
         if reason.kind == Why.HANDED_OVER and (asked := self._departures.reason_of(name)) is not None:
@@ -140,9 +140,9 @@ class Causes:
         return reason
 
     def _ask_host(self, instance: VrrpInstance, master: str) -> None:
-        """Have the kernel ask by ARP or NDP whether the host of a silent master lives, unless its silence would prove nothing."""
-        is_virtual = any(address.address == master for address in instance.addresses)  # an owner's, which is here now
-        is_of_macvlan = instance.is_ipv6 and bool(instance.advert_link)  # whose address is gone with the mastery
+        """Probe the host of a silent master by ARP or NDP, unless a missing reply would be inconclusive."""
+        is_virtual = any(address.address == master for address in instance.addresses)  # an address owner's VIP, now on this node
+        is_of_macvlan = instance.is_ipv6 and bool(instance.advert_link)  # its address exists only in MASTER state
         if not (master in self._asked or instance.transport.udp_port or is_virtual or is_of_macvlan):
             self._asked.add(master)
             self._daemon.begin(self._await_host(instance, master), "former master")
@@ -150,7 +150,7 @@ class Causes:
     async def _await_host(self, instance: VrrpInstance, master: str) -> None:
         with contextlib.suppress(OSError):  # the interface is gone: the cause stays unknown
             link = socket.if_nametoindex(instance.interface)
-            # Multicast has come over this link. A unicast peer may be behind a router.
+            # Multicast adverts arrived on this link. A unicast peer may be behind a router.
             self._neighbours.probe(link, master, on_link=not instance.unicast_peers)
             for _ in range(LOOKS):
                 await asyncio.sleep(LOOK_S)
@@ -160,7 +160,7 @@ class Causes:
         self._asked.discard(master)
 
     def hear(self, taken: HelloTaken) -> None:
-        """Take the hello of another director."""
+        """Process a peer's hello."""
         amended = self._takeovers.hear(taken.address, taken.hello, time.monotonic())
         self._causes_heard.pop(taken.address, None)
         if amended:
@@ -171,25 +171,25 @@ class Causes:
         for amendment in amended:
             name, former, reason = amendment.instance, amendment.former, amendment.reason
             self._last_takeovers[name] = self._last_takeovers[name]._replace(reason=reason)
-            if self._reasons[name].with_cause == former:  # else it has had another transition since
+            if self._reasons[name].with_cause == former:  # otherwise there has been another transition since
                 self._reasons[name] = self._reasons[name]._replace(with_cause=reason)
             self._daemon.record.amend(name, former, reason)
-        # For those who follow the events, and have had the takeovers already: one for all instances of a master.
+        # Add one event per master for clients that follow the events and have already received the takeovers.
         for master, cause in dict.fromkeys((master_of(later.reason), cause_of(later.reason)) for later in amended):
-            self._daemon.log(f"the former master {master}: {cause}", Severity.NOTICE)
+            self._daemon.log(f"previous master {master}: {cause}", Severity.NOTICE)
             self._daemon.record.add(EventKind.DIRECTOR, master, EXPLAINED, cause)
 
-    # -- what the others are told ------------------------------------------------------------------------------
+    # -- adding causes to events and snapshots -----------------------------------------------------------------
 
     def of_instance(self, change: InstanceChanged) -> InstanceChanged:
-        """Return a transition with what is known of its cause."""
+        """Return a transition with its known cause added."""
         instance = self._instances.get(change.name)
         reason = self._take_over(change, instance) if change.state == "MASTER" and instance else self._leave(change)
         self._reasons[change.name] = _Reasons(change.reason, reason)
         return replace(change, reason=reason)
 
     def of_director(self, change: DirectorChanged) -> DirectorChanged:
-        """Return news of another director with what it said before it fell silent, or says now that it is back."""
+        """Return a peer event with the reason that the peer sent before it went silent, or after it returned."""
         if change.reason is not None:
             if (cause := _BY_ICMP.get(change.reason.kind)) is not None:
                 self._amend(self._takeovers.learn(change.address, cause, time.monotonic()))

@@ -1,13 +1,13 @@
-"""Connects a ``Heartbeat`` to its socket. Beats are UDP datagrams between directors: a second way beside VRRP's adverts.
+"""Connects a ``Heartbeat`` to its socket. Heartbeats are UDP datagrams between nodes, sent in addition to VRRP adverts.
 
 ``Beating`` is in one of three states:
 
     off       no ``directors``, no instances, or a key that cannot be read
-    waiting   this machine has none of the directors' addresses yet, or the port is taken: it is tried every second
-    running   beats are sent and received
+    waiting   this host has none of the ``directors`` addresses yet, or the port is in use; retried every second
+    running   heartbeats are sent and received
 
-The worker's loop calls ``read`` when ``descriptor`` is readable, and ``expire`` at the ``deadline``. In the first two states
-nothing is heard, and the node is left with VRRP alone.
+The worker's loop calls ``read`` when ``descriptor`` is readable, and ``expire`` at the ``deadline``. In the first two states no
+heartbeats are received, and the node relies on VRRP alone.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from relevo.model.problems import Kind
 from relevo.node.vrrp.effects import SayStances
 
 RETRY_S: Final = 1.0
-"""The address of this director may come after the daemon has started."""
+"""Interval for retrying the socket: this node's address may be configured after the daemon has started."""
 
 
 class _Settings(NamedTuple):
@@ -42,7 +42,7 @@ class _Running(NamedTuple):
 
 
 class Beating:
-    """Runs while a configuration has virtual routers and ``directors``. It passes news to ``give``, and conditions to ``say``."""
+    """Runs while a configuration has virtual routers and ``directors``. It passes inputs to ``give`` and problems to ``say``."""
 
     def __init__(self, epoll: select.epoll, give: Callable[[Heard], None], say: Callable[[Said], None]) -> None:
         self.descriptor = -1
@@ -51,9 +51,9 @@ class Beating:
         self._say = say
         self._settings: _Settings | None = None  # ``None`` while off
         self._running: _Running | None = None
-        self._said = SayStances(())  # kept for the next heartbeat: the node says it only when it changes
+        self._said = SayStances(())  # kept for the next ``Heartbeat``: the engine sends it only when it changes
         self._retry_at: float | None = None  # set while waiting
-        self._listen_at: float | None = None  # set while the socket rests after a flood
+        self._listen_at: float | None = None  # set while the socket is paused after a flood
 
     def configure(self, configuration: Configuration, keys: Mapping[str, Key], now: float) -> None:
         """Start over if the directors or their key have changed. An unreadable key is left to the balancer to report."""
@@ -65,7 +65,7 @@ class Beating:
         former, self._running, self._settings = self._running, None, settings
         self._retry_at = None if settings is None else now
         self._listen_at, self.descriptor = None, -1
-        if former is not None:  # last: the node answers the news below at once, and must find the new state
+        if former is not None:  # last: the engine reacts to the inputs below immediately, and must see the new state
             heartbeat, port = former
             self._epoll.unregister(port.fileno())
             port.close()
@@ -88,19 +88,19 @@ class Beating:
         self.tell(self._said, now)
 
     def tell(self, said: SayStances, now: float) -> None:
-        """Put the states of these virtual routers into all further beats."""
+        """Include the states of these virtual routers in all further heartbeats."""
         self._said = said
         if self._running is not None:
             self._running.heartbeat.say(said.stances, now)
 
     def hear_hello(self, address: str, now: float) -> None:
-        """Note that a director which sends beats is alive."""
+        """Record that a peer which sends heartbeats is alive."""
         if self._running is not None:
             for condition in self._running.heartbeat.hear_hello(address, now):
                 self._say(condition)
 
     def read(self, now: float) -> None:
-        """Read what has come. In a flood the socket rests after each reading: this process runs before all others."""
+        """Read queued datagrams. In a flood the socket is paused after each read, because this process has real-time priority."""
         if self._running is None:
             return
         heartbeat, port = self._running
@@ -136,8 +136,8 @@ class Beating:
                 self._send(effect, *self._running)
 
     def _send(self, beat: SendBeat, heartbeat: Heartbeat, port: BeatPort) -> None:
-        """Send a beat, and find out whether the other daemon is gone if its host refuses beats."""
+        """Send a heartbeat. If the peer's host rejects it, probe whether the peer's daemon is gone."""
         is_refused = port.send(beat.address, beat.payload)
-        # A former release refuses beats all the time, and would log each knock: only one that has sent beats gets any.
+        # Older releases reject all heartbeats and would log each probe, so only peers that have sent heartbeats are probed.
         if is_refused and heartbeat.is_awaited(beat.address) and port.knock(beat.address):
             self._execute(heartbeat.refuse(beat.address))

@@ -1,11 +1,11 @@
-"""The sockets by which the director learns what its advert sockets do not show.
+"""Auxiliary sockets on which the VRRP process receives packets that its advert sockets do not.
 
-    claims        another host uses a virtual address, by ARP or NDP
-    owners        adverts whose source is a virtual address on this host, which the kernel drops as martians
-    undelivered   a unicast advert has not reached its peer, by ICMP
+    claims        ARP or NDP from another host that uses a VIP
+    owners        adverts whose source is a VIP on this host, which the kernel drops as martians
+    undelivered   ICMP errors for a unicast advert that did not reach its peer
 
-Each socket is opened when it is first needed. Any host on the link can flood them, and adverts must go on. So a socket is read
-once (EPOLLONESHOT), and rests until ``resume_at``.
+Each socket is opened when it is first needed. Any host on the link can flood them, and adverts must continue, so a socket is read
+once (EPOLLONESHOT) and then paused until ``resume_at``.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class Listeners:
     def __init__(
         self, epoll: select.epoll, give: Callable[[Input], None], give_advert: Callable[[str, Arrived], None], say: Say
     ) -> None:
-        self.resume_at: float | None = None  # when ``resume`` is due; ``None`` while no socket rests
+        self.resume_at: float | None = None  # when ``resume`` is due; ``None`` while no socket is paused
         self._epoll = epoll
         self._give = give
         self._give_advert = give_advert
@@ -78,7 +78,7 @@ class Listeners:
             self._say(Hold(Kind.PROCESS_LIMITED, "the watch for peers", str(error)))
 
     def read(self, ready: list[int]) -> None:
-        """Read the sockets whose descriptors are ``ready``, and let them rest."""
+        """Read the sockets whose descriptors are ``ready``, and pause them."""
         if self._owners is not None and self._owners.fileno() in ready:
             for interface, advert in self._owners.receive():
                 self._give_advert(interface, advert)
@@ -94,7 +94,7 @@ class Listeners:
                 self.resume_at = time.monotonic() + PAUSE_S
 
     def resume(self) -> None:
-        """End the rest of all sockets."""
+        """Resume all paused sockets."""
         for listener in (self._owners, *self._claims.values(), *self._undelivered.values()):
             if listener is not None:
                 self._epoll.modify(listener.fileno(), _ONCE)

@@ -1,4 +1,4 @@
-"""What the director and the supervisor say to each other."""
+"""Messages between the VRRP process and the supervisor."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ from relevo.observe.snapshot import DirectorSnapshot
 
 
 class Start(msgspec.Struct, frozen=True):
-    """What a director begins with: where the former one was.
+    """The initial state of a VRRP process, taken over from the previous one.
 
-    ``masters`` are instances that were master, ``placed`` addresses that were set on interfaces, ``observed`` the present values
-    of trackers, ``handed_over`` instances that an administrator had another node take over. ``first`` marks the worker with which
-    the daemon starts.
+    ``masters`` holds the instances that were master, ``placed`` the addresses that were set on interfaces, ``observed`` the
+    current tracker values, and ``handed_over`` the instances after a planned failover. ``first`` is true for the daemon's first
+    worker.
     """
 
     configuration: Configuration
@@ -40,19 +40,19 @@ class Start(msgspec.Struct, frozen=True):
 
 
 class Report(Answer, frozen=True, tag=True):
-    """Answer to ``TakeSnapshot``."""
+    """Response to ``TakeSnapshot``."""
 
     snapshot: DirectorSnapshot
 
 
 class LinkMade(msgspec.Struct, frozen=True, tag=True):
-    """The worker has made a virtual link, and may not change what only files below /proc/sys can."""
+    """The worker has created a virtual link, and cannot write that link's settings under /proc/sys."""
 
     name: str
 
 
 class HelloHeard(msgspec.Struct, frozen=True, tag=True):
-    """The balancer has got a hello from the director at ``address``, which says that it sends beats."""
+    """The balancer has received a hello from the peer at ``address``, which states that the peer sends heartbeats."""
 
     address: str
 

@@ -1,7 +1,7 @@
-"""The director's access to the links, addresses and routes of this host, by netlink.
+"""The VRRP process's netlink access to the links, addresses and routes of this host.
 
-``look`` reads them as a ``World``, whenever ``monitor`` reports a change. Each ``change_`` method executes an effect of the
-director. It returns a refusal of the kernel as an input for the director, and ``None`` after a success.
+``look`` reads them as a ``World`` whenever ``monitor`` reports a change. Each ``change_`` method executes an effect of the
+engine. It returns a kernel error as an input for the engine, and ``None`` on success.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class Network:
         self._promotion_fails = False
 
     def look(self, configuration: Configuration, known: World) -> World:
-        """Return the network as far as a configuration names it. What cannot be listed now is taken from ``known``."""
+        """Return the network state that a configuration refers to. Anything that cannot be listed is taken from ``known``."""
         names = links_to_observe(configuration, known)
         looked_up = (self._interfaces.find(name, virtual=virtual) for name, virtual in names.items())
         links = {link.name: link for link in looked_up if link is not None}
@@ -55,7 +55,7 @@ class Network:
         return World(links, addresses, routes, rules)
 
     def change_link(self, effect: do.AddLink | do.RaiseLink | do.LowerLink | do.RemoveLink) -> LinkFailed | None:
-        """Change a virtual link, and tell the supervisor of a new one."""
+        """Change a virtual link, and notify the supervisor of a new one."""
         try:
             self._links.execute(effect)
         except HostError as error:
@@ -90,7 +90,7 @@ class Network:
         return None
 
     def keep_promoting(self, director: Director) -> None:
-        """Keep ``promote_secondaries`` on for the links that the director names, and for no others."""
+        """Keep ``promote_secondaries`` enabled on exactly the links that the engine lists."""
         try:
             self.addresses.keep_promoting(director.promoting_links)
         except HostError as error:

@@ -1,13 +1,13 @@
-"""The director's process: the event loop that connects ``relevo.node.vrrp.engine`` to sockets and a clock.
+"""The VRRP process: the event loop that connects ``relevo.node.vrrp.engine`` to sockets and a clock.
 
-    adverts, netlink, the supervisor ─▶ input ─▶ recorder ─▶ Director ─▶ effects ─▶ _execute ─▶ sockets, netlink, the supervisor
+    adverts, netlink, the supervisor ─▶ input ─▶ recorder ─▶ engine ─▶ effects ─▶ _execute ─▶ sockets, netlink, the supervisor
 
-The ``Director`` decides, and this process acts. Every input goes through the recorder, so that a recording can be replayed.
-To add an effect, give it a row in ``_executors``.
+The ``Director`` makes the decisions, and this process does the I/O. Every input goes through the recorder, so that a recording
+can be replayed. To add an effect, add a row to ``_executors``.
 
-The loop is not asyncio's, because late adverts make other directors take over. ``select`` with a timeout is exact to some tens
-of microseconds; the timeout of epoll, which asyncio uses, has milliseconds. So the descriptors are in an epoll object, which
-does not limit their number, and ``select`` waits for that object.
+The loop does not use asyncio, because late adverts make peers take over. The timeout of ``select`` is accurate to tens of
+microseconds, while that of epoll, which asyncio uses, has millisecond resolution. The descriptors are therefore registered in an
+epoll object, which does not limit their number, and ``select`` waits on that object.
 """
 
 from __future__ import annotations
@@ -55,12 +55,12 @@ from relevo.node.vrrp.inputs import SetAddress, World
 from relevo.observe.vrrp_snapshot import director_snapshot
 
 STALL_S: Final = 0.1
-"""A turn of the loop that ends so much later than asked for is a stall: more than a busy scheduler makes a process wait."""
+"""A loop iteration that ends this late is a stall. The value exceeds the scheduling delay on a busy host."""
 _RANDOM: Final = random.SystemRandom()
 
 
 def serve(start: Start, recording: Memory, sock: socket.socket) -> None:
-    """Run the director worker. The supervisor reads its ``recording``."""
+    """Run the VRRP process. The supervisor reads its ``recording``."""
     channel: DirectorChannel[ToWorker] = DirectorChannel(sock, ToWorker)
     settings = start.configuration.global_defs.processes.director
     priority = settings.realtime_priority
@@ -84,7 +84,7 @@ def wake_time(now: float, due: float) -> float:
 
 
 def _draw() -> float:
-    """Return a random number. A rehearsal copies the director: a function can be copied with it, a ``SystemRandom`` cannot."""
+    """Return a random number. A dry run copies the engine, and a function can be copied while a ``SystemRandom`` cannot."""
     return _RANDOM.random()
 
 
@@ -93,7 +93,7 @@ class DirectorWorker:
 
     def __init__(self, start: Start, channel: DirectorChannel[ToWorker], keys: Mapping[str, Key], recording: Memory) -> None:
         self.channel = channel
-        self.scheduling = ""  # for the snapshot: "real-time scheduling", or why the system refuses it
+        self.scheduling = ""  # for the snapshot: "real-time scheduling", or why it could not be enabled
         self._keys = advert_keys(start.configuration, keys, former={}, say=channel.send)
         self._clock = Clock()
 
@@ -102,19 +102,19 @@ class DirectorWorker:
         self._announcer = NeighbourSender()
         self._neighbours = Neighbours()
 
-        # All that the loop reads is registered in this epoll object.
+        # Every descriptor that the loop reads is registered in this epoll object.
         self._epoll = select.epoll()
         self._epoll.register(self._network.monitor.fileno(), select.EPOLLIN)
         self._epoll.register(channel.socket.fileno(), select.EPOLLIN)
         self._ports = Ports(self._epoll, channel.send)
         self._listeners = Listeners(self._epoll, self._give, self._give_owners_advert, channel.send)
-        self._bfd: BfdPort | None = None  # opened by the first effect of BFD
+        self._bfd: BfdPort | None = None  # opened by the first BFD effect
         self._beating = Beating(self._epoll, self._give, channel.send)
         self._beating.configure(start.configuration, keys, time.monotonic())
 
         self._executor_of = self._executors()
         self._effects_of_reload: list[do.Effect] | None = None  # collected during a reload, for its report
-        self._deadline: float | None = None  # the director's, cached by ``_due``
+        self._deadline: float | None = None  # the engine's deadline, cached by ``_due``
         self._deadline_is_stale = True
 
         configuration = start.configuration.with_advert_keys(self._keys)
@@ -130,12 +130,12 @@ class DirectorWorker:
             hold_s=startup_hold_s(configuration, time.monotonic()) if start.first else 0.0,
         )
         self._recorder = DirectorRecorder(state, recording, draw=_draw, utc=time.time)
-        self.director = self._recorder.director  # for questions; whatever changes it goes by way of the recorder
+        self.director = self._recorder.director  # read-only: all changes go through the recorder
 
-    # -- life --------------------------------------------------------------------------------------------------
+    # -- life cycle --------------------------------------------------------------------------------------------
 
     def run(self) -> None:
-        """Run until a stop is complete. The end of the supervisor is a stop too."""
+        """Run until a stop is complete. The supervisor's exit also causes a stop."""
         self._execute(self._recorder.start(time.monotonic()))
         self._tend_addresses()
         now = time.monotonic()
@@ -150,19 +150,20 @@ class DirectorWorker:
             if (due := self._due()) is not None and due <= now:
                 self._execute(self._recorder.expire(now))
             if self._leasing.deadline is not None and self._leasing.deadline <= now:
-                self._observe()  # first: after a stall the addresses are gone, and the director decides whether they come back
+                # Observe first: after a stall the VIPs have expired, and the engine decides whether to restore them.
+                self._observe()
             if self.channel.unsent:
                 self.channel.flush()
         self._tend_addresses()
 
     def _due(self) -> float | None:
-        """Return the director's deadline. It is cached: most turns of the loop are for beats, and leave the director alone."""
+        """Return the engine's deadline. It is cached because most iterations handle heartbeats and do not involve the engine."""
         if self._deadline_is_stale:
             self._deadline_is_stale, self._deadline = False, self.director.deadline()
         return self._deadline
 
     def _wait(self, due: float | None) -> None:
-        """Wait for something to read, until ``due`` at the longest, and read it."""
+        """Wait until a descriptor is readable or ``due`` is reached, and read the ready descriptors."""
         resume_at = self._listeners.resume_at
         if resume_at is not None:
             due = resume_at if due is None else min(due, resume_at)
@@ -190,11 +191,11 @@ class DirectorWorker:
     # -- inputs ------------------------------------------------------------------------------------------------
 
     def _give(self, observed: inputs.Input) -> None:
-        """Pass an input to the director, and execute its effects."""
+        """Pass an input to the engine, and execute its effects."""
         self._execute(self._recorder.receive(observed, time.monotonic()))
 
     def _give_owners_advert(self, interface: str, advert: Arrived) -> None:
-        """Pass on a captured advert if its source is an address of this host. Any other has reached the advert sockets."""
+        """Process a captured advert if its source is a local address. All others have already reached the advert sockets."""
         if advert.envelope is not None and advert.envelope.source in self.director.world.usable():
             for packet in self._ports.as_received(interface, advert):
                 self._give(packet)
@@ -208,7 +209,7 @@ class DirectorWorker:
         self._leasing.follow(self.director, time.monotonic())
         self._network.keep_promoting(self.director)
 
-    # -- messages of the supervisor ----------------------------------------------------------------------------
+    # -- messages from the supervisor --------------------------------------------------------------------------
 
     def _read_supervisor(self) -> None:
         messages = self.channel.receive()
@@ -249,8 +250,8 @@ class DirectorWorker:
         keys = self._keys | {file: key.key for file, key in request.keys.items() if not key.error}
         try:
             steps = rehearse_director(self.director, self._as_input(request.configuration, keys), time.monotonic())
-        except Exception as error:  # a question must not end a master
-            return StepsTaken(request.number, error=f"the director cannot say what it would do: {error!r}")
+        except Exception as error:  # a failed dry run must not end a master
+            return StepsTaken(request.number, error=f"the dry run failed in the VRRP process: {error!r}")
         return StepsTaken(request.number, tuple(steps))
 
     def _as_input(self, configuration: Configuration, keys: Mapping[str, bytes]) -> inputs.Configure:
@@ -260,7 +261,7 @@ class DirectorWorker:
     # -- effects -----------------------------------------------------------------------------------------------
 
     def _executors(self) -> dict[type, Callable[[Any], inputs.Input | None]]:
-        """Return the function for each type of effect; it may answer with an input. Other effects go to the supervisor."""
+        """Return the function for each type of effect, which may return an input. Other effects go to the supervisor."""
         return {
             do.SendPacket: self._ports.send,
             do.Confirm: lambda _: inputs.Confirmed(),
@@ -280,7 +281,7 @@ class DirectorWorker:
         }
 
     def _execute(self, effects: list[do.Effect]) -> None:
-        """Execute effects in order. Their answers go to the director after the last effect, in the same order."""
+        """Execute effects in order. The inputs that they return go to the engine after the last effect, in the same order."""
         self._deadline_is_stale = True
         if self._effects_of_reload is not None:
             self._effects_of_reload += effects
@@ -323,25 +324,25 @@ class DirectorWorker:
         return None
 
 
-# Renews the lifetimes of virtual addresses. ``relevo.node.vrrp.engine`` says which have one, and why.
+# Renewal of VIP lifetimes (``valid_lft``). ``relevo.node.vrrp.engine`` explains which addresses have one, and why.
 
 
 class Leasing:
-    """Keeps the kernel's lifetimes as the director wants them. What fails goes to ``say``."""
+    """Keeps the kernel's address lifetimes as the engine specifies. Failures are reported through ``say``."""
 
     def __init__(self, table: AddressTable, say: Callable[[Said], None]) -> None:
         self.deadline: float | None = None
-        """When ``follow`` must be called at the latest."""
+        """The latest time at which ``follow`` must be called."""
         self._table = table
         self._say = say
         self._given: dict[SetAddress, int] = {}
 
     def follow(self, director: Director, now: float) -> None:
-        """Renew what is due. The kernel tells of each renewal as of a change, which must not lead to the next one."""
+        """Renew the lifetimes that are due. The kernel reports each renewal as a change, which must not trigger another."""
         lifetimes = director.lifetimes
         if lifetimes == self._given and (self.deadline is None or now < self.deadline):
             return
-        # Only those that are still there: to renew a missing address is to add it.
+        # Only addresses that still exist: renewing a missing address would add it.
         lasting = (self._given.keys() - lifetimes.keys()) & {observed.set for observed in director.world.addresses}
         for address in (*lifetimes, *lasting):
             try:

@@ -1,4 +1,4 @@
-"""The dashboard, the HTTP API and metrics (``relevo.web``), in a process without privileges."""
+"""The dashboard, the HTTP API and metrics (``relevo.web``), served by an unprivileged process."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ ROLE: Final = Role(
     name="web",
     user="relevo-web",
     number=64846,
-    why="answers browsers, clients of the API and Prometheus, on sockets that are open when it starts",
+    why="serves browsers, API clients and Prometheus on sockets that are opened before it starts",
     calls=RUN | DESCRIPTORS | SERVE,
     families=(socket.AF_UNIX,),
     modules=("anyio._backends._asyncio",),

@@ -1,9 +1,9 @@
-"""The supervisor's side of the web worker: opens its sockets, answers its requests, and samples counters for its charts.
+"""The supervisor's side of the web process: opens its sockets, handles its requests, and samples counters for its charts.
 
-    browser ── GET /api/… ──▶ worker: authorises ── ApiCall(7, Status) ──▶ WebPart: ``refusal`` ──▶ control.requests
-    browser ◀── 200, JSON ─── worker ◀───────────── ApiAnswer(7, JSON) ─── WebPart ◀─────────────── the answer
+    browser ── GET /api/… ──▶ worker: authorises ── ApiCall(7, Status) ──▶ component: authorises ──▶ control.requests
+    browser ◀── 200, JSON ─── worker ◀───────────── response 7, JSON ───── component ◀────────────── the result
 
-The worker checks the tokens. In case it is compromised, this side limits again which requests it may send (``READ``, ``CHANGE``),
+The worker checks the tokens. In case it is compromised, this side also limits which requests it may send (``READ``, ``CHANGE``),
 and how many at a time. The module is imported only for a configuration with a ``web`` block.
 """
 
@@ -36,29 +36,29 @@ from relevo.model.problems import Kind, Level
 from relevo.model.web import Web
 
 BOTH: Final = (schema.Connections, schema.Access)
-"""Requests that read or change, as their arguments say."""
+"""Requests that read or change state, depending on their arguments."""
 READ: Final = (*BOTH, schema.Status, schema.Events, schema.Rates, schema.Trace, schema.Sync, schema.Plan)
 CHANGE: Final = (*BOTH, schema.Reload, schema.Failover, schema.Server, schema.TestAlert)
 MAX_CALLS: Final = 64
-"""Requests that are answered at the same time."""
+"""Maximum number of concurrent requests."""
 
 
 def refusal(request: Request, web: Web | None) -> str:
-    """Return why the web worker may not ask for this; empty if it may."""
+    """Return why the web process may not send this request, or an empty string if it may."""
     changes, may_change = schema.changes(request), web is not None and web.may_change
     if not isinstance(request, CHANGE if changes else READ):
-        return "not by the web worker"
+        return "this request is not allowed through the web process"
     if changes and not may_change:
-        return "nobody may change anything: the web block has no write_token"
+        return "changes are disabled: the web block has no write_token"
     if isinstance(request, schema.Plan) and (request.file or request.former):
-        return "not another file than the daemon's"
+        return "only the daemon's own configuration file can be planned through the web process"
     if isinstance(request, schema.Plan) and request.ask_checks and not may_change:  # that sends packets to servers
-        return "no check is asked: the web block has no write_token"
+        return "running health checks is disabled: the web block has no write_token"
     return ""
 
 
 class WebPart(WorkerPart[ToWorker]):
-    """Opens what the worker serves, answers it, and counts for its charts."""
+    """Opens the worker's listening sockets, handles its requests, and samples counters for its charts."""
 
     missed = Level.WARNING
     entry = ENTRY
@@ -71,7 +71,7 @@ class WebPart(WorkerPart[ToWorker]):
         self._sockets = WebSockets()
         self._unopened: list[str] = []
         self._said = ""
-        # The last certificate that worked, with its key. In no process's memory: every other worker is a copy of this one.
+        # The last working certificate and its key. They stay out of process memory, because every worker is a fork of this one.
         self._former_certificate = os.memfd_create("relevo-web", os.MFD_CLOEXEC)
         self._turns = Turns()
         self._answering: set[asyncio.Task[None]] = set()
@@ -79,7 +79,7 @@ class WebPart(WorkerPart[ToWorker]):
         self._shown: Certificate | None = None
 
     def match(self, configuration: Configuration) -> None:
-        """Open what is declared and close the rest. Without a declaration nothing is counted."""
+        """Open the configured sockets and close the others. Counters are sampled only while there is a ``web`` block."""
         self._follow(configuration.web)
 
     def _follow(self, declared: Web | None) -> None:
@@ -93,10 +93,10 @@ class WebPart(WorkerPart[ToWorker]):
             self._sampling = None
 
     def _look_at_sockets(self) -> None:
-        """Hold what nobody can reach. A virtual address is away on purpose while another node is master."""
+        """Raise a problem for unreachable sockets. VIPs are exempt, because they are absent while another node is master."""
         virtual = self.daemon.configuration.virtual_addresses()
         foreign = (place.address for place in self._sockets.elsewhere() if place.address not in virtual)
-        why = "; ".join([*self._unopened, *(f"{address} is no address of this node" for address in foreign)])
+        why = "; ".join([*self._unopened, *(f"{address} is not an address of this node" for address in foreign)])
         if why != self._said:
             self._said = why
             self.say(hold_if(Kind.WEB_FAILS, "web listen", why))
@@ -109,17 +109,17 @@ class WebPart(WorkerPart[ToWorker]):
         return partial(worker.serve, self._declared, self._sockets.present, self._former_certificate)
 
     def depends_on(self) -> object:
-        """Return the sockets, and what tells other tokens and certificates.
+        """Return the settings, the sockets, and the metadata of the token and certificate files.
 
-        Only where they are others is the worker replaced: its clients lose their connections, and one of them may have asked for
-        the reload.
+        The worker is replaced only if these change, because its clients lose their connections, and one of them may have
+        requested the reload.
         """
         web = self._declared
         files = () if web is None else (web.certificate, web.key, web.read_token, web.write_token)
         return web, self.inherits(), [_state(file) for file in files if file]
 
     def take(self, message: ApiCall | Shown) -> None:
-        """Answer a client of the worker, later; keep what certificate it shows."""
+        """Start handling a client's request, or record the certificate that the worker serves."""
         if isinstance(message, Shown):
             self._shown = message.certificate
             return
@@ -127,7 +127,7 @@ class WebPart(WorkerPart[ToWorker]):
         if reason := refusal(message.request, self._declared):
             refused = RequestRefusal(reason)
         elif len(self._answering) >= MAX_CALLS:
-            refused = RequestRefusal.of(NoAnswer(f"more than {MAX_CALLS} requests at a time"))
+            refused = RequestRefusal.of(NoAnswer(f"too many concurrent requests: the limit is {MAX_CALLS}"))
         if refused is not None:
             self.send(ApiAnswer(message.number, refused=refused))
             return
@@ -137,7 +137,7 @@ class WebPart(WorkerPart[ToWorker]):
 
     async def _answer(self, call: ApiCall) -> None:
         await self._turns.take()
-        request = msgspec.structs.replace(call.request, by=f"web, {call.request.by}")  # the name is what the worker says
+        request = msgspec.structs.replace(call.request, by=f"web, {call.request.by}")  # the name comes from the worker
         reply = await answer(partial(handle, self.daemon), request)
         if isinstance(reply, RequestRefusal):
             self.send(ApiAnswer(call.number, refused=reply))
@@ -145,8 +145,8 @@ class WebPart(WorkerPart[ToWorker]):
             self.send(ApiAnswer(call.number, msgspec.json.encode(reply)))
 
     async def snapshot(self) -> Mapping[str, Any]:
-        """Return the state of the worker, and the certificate that it shows."""
-        self._look_at_sockets()  # an address may come later than the daemon
+        """Return the state of the worker, and the certificate that it serves."""
+        self._look_at_sockets()  # an address may be configured after the daemon has started
         fields = await super().snapshot()
         return {**fields, "web_certificate": self._shown} if fields else fields
 
@@ -159,7 +159,7 @@ class WebPart(WorkerPart[ToWorker]):
 
 
 def _state(file: str) -> tuple[int, ...] | None:
-    """Return what changes with the content of a file, and with who may read it."""
+    """Return metadata that changes with a file's contents or permissions."""
     try:
         status = os.stat(file)
     except OSError:

@@ -1,4 +1,4 @@
-"""What the web worker and the supervisor say to each other."""
+"""Messages between the web process and the supervisor."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from relevo.model.certificate import Certificate
 
 
 class ApiCall(msgspec.Struct, frozen=True, tag=True):
-    """A request of a client of the web worker; the answer is an ``ApiAnswer`` of the same number."""
+    """A request from a client of the web process. The response is an ``ApiAnswer`` with the same number."""
 
     number: int
     request: Request
 
 
 class ApiAnswer(msgspec.Struct, frozen=True, tag=True):
-    """The answer to an ``ApiCall``, as JSON, or why it was refused."""
+    """The response to an ``ApiCall`` as JSON, or why the call was rejected."""
 
     number: int
     answer: bytes = b""
@@ -26,7 +26,7 @@ class ApiAnswer(msgspec.Struct, frozen=True, tag=True):
 
 
 class Shown(msgspec.Struct, frozen=True, tag=True):
-    """The certificate that the worker shows to its clients, ``None`` if it shows none. Its file may have another by now."""
+    """The certificate that the worker serves, or ``None``. The file on disk may have changed since."""
 
     certificate: Certificate | None
 

@@ -1,6 +1,6 @@
-"""The web worker: an unprivileged process that serves the dashboard, the API and the metrics, and asks the supervisor for data.
+"""The unprivileged web process: serves the dashboard, the API and the metrics, with data requested from the supervisor.
 
-It runs at a low priority and talks to no other worker, so neither load nor a crash here affects VRRP, checks or traffic.
+It runs at a low priority and has no channel to other workers, so neither load nor a crash here affects VRRP, checks or traffic.
 """
 
 from __future__ import annotations
@@ -43,8 +43,8 @@ NICENESS: Final = 10
 
 
 def serve(web: Web, sockets: Mapping[Endpoint | str, socket.socket], former: int, sock: socket.socket) -> None:
-    """Run the worker; ``sockets`` are those at which it listens. ``former``: see ``with_former_certificate``."""
-    os.nice(NICENESS)  # what is imported here takes half a second
+    """Run the worker on the listening ``sockets``. For ``former``, see ``with_former_certificate``."""
+    os.nice(NICENESS)  # first, because the imports take half a second
     from relevo.web.access_control import Access
     from relevo.web.app import Application
     from relevo.web.server import Serving
@@ -55,7 +55,7 @@ def serve(web: Web, sockets: Mapping[Endpoint | str, socket.socket], former: int
     application = Application(link, keepalived_metrics=web.keepalived_metrics)
     by_token, trusted = Access(files.read_token, files.write_token, web.host_names), Access(trusted=True)
     tcp = [listener for place, listener in sockets.items() if isinstance(place, Endpoint)]
-    unix = [listener for place, listener in sockets.items() if isinstance(place, str)]  # the mode of the file says who may
+    unix = [listener for place, listener in sockets.items() if isinstance(place, str)]  # file permissions control access
     serving = Serving([(tcp, application.guarded(by_token), files.context), (unix, application.guarded(trusted), None)])
     channel.send(hold_if(Kind.WEB_FAILS, "web block", "; ".join(files.problems), ask="relevo check"))
     channel.send(limited("web", sandbox.confine(ROLE)))  # nothing can be imported from here on
@@ -66,7 +66,7 @@ def serve(web: Web, sockets: Mapping[Endpoint | str, socket.socket], former: int
 
 
 async def _run(serving: Serving, channel: AsyncChannel[ToWorker], link: Link) -> None:
-    """Serve until the supervisor says stop, or ends."""
+    """Serve until ``Stop`` arrives or the supervisor exits."""
     await channel.open()
 
     async def listen() -> None:
@@ -76,7 +76,7 @@ async def _run(serving: Serving, channel: AsyncChannel[ToWorker], link: Link) ->
                     case ApiAnswer(number=number):
                         link.calls.answer(number, message)
                     case Stop():
-                        serving.stop()  # clients that wait still get their answers
+                        serving.stop()  # waiting clients still get their responses
         finally:
             serving.stop()
 
@@ -87,28 +87,28 @@ async def _run(serving: Serving, channel: AsyncChannel[ToWorker], link: Link) ->
 
 
 class Link:
-    """The supervisor as ``relevo.web`` sees it: questions go through the channel, and answers come back by number."""
+    """The supervisor's interface for ``relevo.web``: sends requests through the channel, and matches responses by number."""
 
     def __init__(self, channel: AsyncChannel[ToWorker]) -> None:
         self._channel = channel
         self.calls: Questions[ApiAnswer] = Questions()
 
     async def ask(self, request: Request) -> bytes:
-        """Return the answer as JSON; ``ControlError`` if the daemon refuses, or does not answer."""
+        """Return the response as JSON. Raise ``ControlError`` if the daemon rejects the request or does not respond."""
         number, answered = self.calls.ask()
         self._channel.send(ApiCall(number, request))
         try:
             async with asyncio.timeout(limit_s(request)):
                 answer = await answered
         except TimeoutError:
-            raise NoAnswer("the daemon does not answer") from None
+            raise NoAnswer("the daemon does not respond") from None
         if answer.refused is not None:
             raise answer.refused.as_error()
         return answer.answer
 
 
 class _LogHandler(logging.Handler):
-    """What the libraries report, as lines of the daemon's log."""
+    """Forwards log records of libraries to the daemon's log."""
 
     def __init__(self, channel: AsyncChannel[ToWorker]) -> None:
         super().__init__(logging.WARNING)
@@ -122,7 +122,7 @@ class _LogHandler(logging.Handler):
 
 
 class Files(msgspec.Struct, frozen=True):
-    """What the files of a ``web`` block have, and what is wrong with them."""
+    """The contents of a ``web`` block's files, and their errors."""
 
     read_token: str = ""
     write_token: str = ""
@@ -132,7 +132,7 @@ class Files(msgspec.Struct, frozen=True):
 
 
 def read_files(web: Web) -> Files:
-    """Read tokens and certificate. An unreadable token is replaced by a random one: an empty one would let everybody in."""
+    """Read the tokens and certificate. An unreadable token is replaced by a random one: an empty one would allow all clients."""
     problems: list[str] = []
 
     def token(path: str) -> str:
@@ -148,7 +148,7 @@ def read_files(web: Web) -> Files:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         try:
-            context.load_cert_chain(web.certificate, web.key or None, password="")  # else OpenSSL asks in the terminal
+            context.load_cert_chain(web.certificate, web.key or None, password="")  # otherwise OpenSSL prompts for a passphrase
             certificate = first_certificate(web.certificate, read_beginning(web.certificate, MAX_FILE) or b"")
         except OSError as error:  # an SSLError is an OSError; without a certificate every handshake fails
             cause = _fault_of(web.certificate, web.key) or error.strerror or error
@@ -157,9 +157,9 @@ def read_files(web: Web) -> Files:
 
 
 def with_former_certificate(files: Files, web: Web, former: int) -> Files:
-    """Save a working certificate in the descriptor ``former``, which outlives this process; fall back to that for a broken one.
+    """Save a working certificate in the descriptor ``former``, which survives this process, and use it if the new one is broken.
 
-    A failed renewal must not take down the metrics, by which the administrator would hear of it.
+    A failed renewal must not take down the metrics, which are how the administrator would find out about it.
     """
     try:
         if not web.certificate or files.certificate is not None:
@@ -172,20 +172,20 @@ def with_former_certificate(files: Files, web: Web, former: int) -> Files:
     if kept.certificate is None:
         return files
     certificate = replace(kept.certificate, name=web.certificate)
-    problems = (*files.problems, "the former certificate serves")
+    problems = (*files.problems, "the previous certificate stays in use")
     return replace(files, context=kept.context, certificate=certificate, problems=problems)
 
 
 def _fault_of(certificate: str, key: str) -> str:
-    """Return why OpenSSL cannot use these files, which its own errors do not say."""
+    """Return why OpenSSL cannot use these files, which its own errors do not explain."""
     for file in filter(None, (certificate, key)):
         content = read_beginning(file, MAX_FILE) or b""
         if has_mark(content):
             return f"{file} has a byte-order mark: save it without one"
         if re.search(rb"^(-----BEGIN ENCRYPTED|Proc-Type: 4,ENCRYPTED)", content, re.MULTILINE):
-            return f"the key in {file} has a pass phrase: save it without one"
+            return f"the key in {file} is protected by a passphrase: save it without one"
     key = key or certificate  # one file may have both
     for file, marker, name in ((certificate, b"CERTIFICATE-----", "certificate"), (key, b"PRIVATE KEY-----", "key")):
         if (text := read_beginning(file, MAX_FILE)) is not None and marker not in text:
-            return f"{file} has no {name} in PEM"
+            return f"{file} does not contain a {name} in PEM format"
     return ""
