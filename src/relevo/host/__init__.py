@@ -1,4 +1,4 @@
-"""The operating system: protocol sockets, links and addresses, processes and their privileges, files.
+"""Operating system access: protocol sockets, interfaces and addresses, processes and their privileges, files.
 
-The packages above decide when to use them. A failure is a ``HostError`` with the operation and the system's reason.
+Higher layers decide when to use them. A failure raises ``HostError`` with the operation and the system's error text.
 """

@@ -1,4 +1,4 @@
-"""Calls of the C library that Python 3.11 does not wrap, by ctypes. A failed call raises ``OSError``."""
+"""ctypes wrappers for C library calls that Python 3.11 does not provide. A failed call raises ``OSError``."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _PR_CAPBSET_DROP: Final = 24
 MAX_CAPABILITY: Final = 63
 _CAPABILITY_VERSION_3: Final = 0x20080522
 _M_ARENA_MAX: Final = -8
-"""How many heaps threads may have (mallopt(3))."""
+"""Maximum number of malloc arenas (mallopt(3))."""
 _GAP_FILLERS: Final = 4096
 """Chunks of 32 bytes: more than the 80 kB of gaps that the imports leave, and at most 128 kB if there are none."""
 
@@ -77,7 +77,7 @@ def file_system_type(path: str) -> int:
 
 
 def open_inotify() -> int:
-    """Open an inotify descriptor that does not block (inotify(7))."""
+    """Open a non-blocking inotify descriptor (inotify(7))."""
     return _check(_libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC), "inotify_init1")
 
 
@@ -90,28 +90,28 @@ def add_inotify_watch(descriptor: int, path: str, mask: int) -> int:
 
 
 def die_with_parent(number: int = signal.SIGKILL) -> None:
-    """Have the kernel send signal ``number`` when the parent ends."""
+    """Make the kernel send signal ``number`` when the parent exits."""
     _check(_libc.prctl(_PR_SET_PDEATHSIG, number, 0, 0, 0), "prctl(PDEATHSIG)")
 
 
 def set_process_name(name: str) -> None:
-    """Name the process in ``ps`` and ``top`` (15 characters show)."""
+    """Set the process name shown by ``ps`` and ``top`` (at most 15 characters)."""
     _libc.prctl(_PR_SET_NAME, ctypes.c_char_p(name.encode()[:15]), 0, 0, 0)
 
 
 def set_first_argument(name: str) -> None:
-    """Change the first word of this process's command line, which pidof(8) compares, to one that is not longer."""
+    """Replace argv[0], which pidof(8) matches, with a name that is not longer."""
     try:
-        fields = Path("/proc/self/stat").read_bytes().rpartition(b")")[2].split()  # the name before it may have blanks, and ")"
-    except OSError:  # there is no /proc
+        fields = Path("/proc/self/stat").read_bytes().rpartition(b")")[2].split()  # the process name may contain spaces and ")"
+    except OSError:  # /proc is not mounted
         return
     start, end = (int(field) for field in fields[45:47])  # arg_start and arg_end, proc(5)
     if not start:
         return
-    # The kernel shows in /proc what is in this memory at the moment. Python has made copies at its start.
+    # /proc shows the current content of this memory. Python copied the arguments at startup and is not affected.
     present = ctypes.string_at(start, end - start)
     changed = name.encode() + b"\0" + present.partition(b"\0")[2]
-    if len(changed) <= len(present):  # behind it there is the environment
+    if len(changed) <= len(present):  # the environment follows directly
         ctypes.memmove(start, changed.ljust(len(present), b"\0"), len(present))
 
 
@@ -140,25 +140,25 @@ def effective_capabilities() -> int:
 
 
 def keep_capabilities(kept: frozenset[int]) -> None:
-    """Drop every capability but ``kept`` (numbers of capabilities(7)); none are gained."""
+    """Drop every capability except ``kept`` (numbers from capabilities(7)); none are gained."""
     header, data = _capabilities()
     for word in range(2):
         mask = sum(1 << (number - 32 * word) for number in kept if number // 32 == word)
         data[word].permitted &= mask
-        data[word].effective = data[word].permitted  # a change of the user cleared it
+        data[word].effective = data[word].permitted  # cleared by setuid(2)
         data[word].inheritable = 0
     _check(_libc.capset(ctypes.byref(header), ctypes.byref(data)), "capset")
 
 
 def limit_capabilities(kept: frozenset[int]) -> None:
-    """Cut the bounding set: no program that this process executes can have others (capabilities(7)). Needs CAP_SETPCAP."""
+    """Reduce the capability bounding set, which also limits executed programs (capabilities(7)). Needs CAP_SETPCAP."""
     for number in range(MAX_CAPABILITY + 1):
         if number not in kept and _libc.prctl(_PR_CAPBSET_READ, number, 0, 0, 0) == 1:
             _check(_libc.prctl(_PR_CAPBSET_DROP, number, 0, 0, 0), "prctl(CAPBSET_DROP)")
 
 
 def keep_capabilities_over_setuid() -> None:
-    """Have the next change of the user leave the permitted capabilities (PR_SET_KEEPCAPS)."""
+    """Keep the permitted capabilities across the next setuid(2) (PR_SET_KEEPCAPS)."""
     _check(_libc.prctl(_PR_SET_KEEPCAPS, 1, 0, 0, 0), "prctl(KEEPCAPS)")
 
 
@@ -184,33 +184,33 @@ def lock_memory() -> None:
 
 
 def settle_memory() -> None:
-    """Make what exists permanent for the garbage collector, and give free memory back to the system.
+    """Freeze existing objects for the garbage collector, and return free memory to the system.
 
-    For the end of a start: a later collection does not read the program again, which would copy the pages that processes share;
-    and what loading needed for a moment is not kept (glibc returns only the end of its heap by itself).
+    Call this at the end of startup. Later collections then skip these objects, which would otherwise copy the pages that the
+    processes share. Memory used temporarily for loading is released (by itself, glibc only trims the end of its heap).
     """
     gc.collect()
     gc.freeze()
     with contextlib.suppress(AttributeError):  # only glibc has them
-        # Otherwise each thread has a heap of its own, which is never given back whole. Ours only wait for the kernel.
+        # Otherwise each thread gets its own arena, which is never fully released. Our threads only wait for the kernel.
         _libc.mallopt(_M_ARENA_MAX, 1)
         _libc.malloc_trim(0)
 
 
 def fill_heap_gaps() -> None:
-    """Use up the small free chunks of the heap, for good. For a process that is about to fork children that last.
+    """Permanently allocate the small free chunks of the heap. Call this before forking long-lived children.
 
-    malloc(3) hands those out first, and they lie on some two hundred different pages. Parent and children would each copy every
-    one of these pages for a few bytes. Without gaps they allocate side by side at the end of the heap.
+    malloc(3) uses these chunks first, and they are spread over about two hundred pages. Parent and children would each copy all
+    those pages for a few bytes. Without gaps, they allocate contiguously at the end of the heap.
     """
     for _ in range(_GAP_FILLERS):
         _libc.malloc(1)  # the smallest chunk fits every gap, and comes from the smallest one
 
 
 def empty_method_cache() -> None:
-    """Have Python forget which attributes it has looked up. For a process that is about to fork children that last.
+    """Clear Python's attribute lookup cache. Call this before forking long-lived children.
 
-    The cache holds the names of 4096 lookups, most of them made once, by an import. A process that displaces a name changes
-    its reference count, and so copies the page that the name lies on.
+    The cache holds the names of 4096 lookups, most of them made once by an import. Evicting a name changes its reference count,
+    which copies the page that contains it.
     """
     (getattr(sys, "_clear_internal_caches", None) or sys._clear_type_cache)()  # the first is its name from Python 3.13 on

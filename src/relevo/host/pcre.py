@@ -1,7 +1,6 @@
-"""Perl-compatible regular expressions by the distribution's libpcre2 (pcre2api(3)), as keepalived has them.
+"""Perl-compatible regular expressions through the system's libpcre2 (pcre2api(3)), as in keepalived.
 
-Python's ``re`` is another language, and its searches have no limit: here a pattern that goes back and forth over a hostile page
-gives up.
+Python's ``re`` has a different syntax and no match limit. Here, excessive backtracking on a hostile page aborts the search.
 """
 
 from __future__ import annotations
@@ -15,12 +14,12 @@ from relevo.errors import HostError
 from relevo.model.checks import REGEX_OPTIONS
 
 MATCH_LIMIT: Final = 200_000
-"""Steps of one search: some milliseconds."""
+"""Maximum steps per search, which take a few milliseconds."""
 HEAP_LIMIT_KB: Final = 4096
 LIBRARY: Final = "libpcre2-8.so.0"
 _NO_MATCH: Final = -1
 _PATTERNS: Final = 1024
-"""Compiled patterns that are kept."""
+"""Size of the cache of compiled patterns."""
 
 
 @lru_cache(maxsize=1)
@@ -28,7 +27,7 @@ def _library() -> ctypes.CDLL:
     try:
         library = ctypes.CDLL(LIBRARY)
     except OSError as error:
-        raise HostError(f"{LIBRARY} is missing, which regex needs", hint="install the package libpcre2-8-0") from error
+        raise HostError(f"cannot load {LIBRARY}, which is required for regex", hint="install the package libpcre2-8-0") from error
     pointer, size, number = ctypes.c_void_p, ctypes.c_size_t, ctypes.c_uint32
     for name, result, arguments in (
         ("compile", pointer, (ctypes.c_char_p, size, number, pointer, pointer, pointer)),
@@ -49,7 +48,7 @@ def _library() -> ctypes.CDLL:
 
 @lru_cache(maxsize=1)
 def _limits() -> int:
-    """Return the match context that all searches use, for ever."""
+    """Return the match context shared by all searches; it is never freed."""
     library = _library()
     context: int = library.pcre2_match_context_create_8(None)
     library.pcre2_set_match_limit_8(context, MATCH_LIMIT)
@@ -77,7 +76,7 @@ class Pattern:
         weakref.finalize(self, library.pcre2_match_data_free_8, self._data)
 
     def search(self, subject: bytes, start: int = 0) -> int | None:
-        """Return where the first match from ``start`` on begins, ``None`` if there is none; ``HostError`` beyond the limits."""
+        """Return the offset of the first match at or after ``start``, or ``None``. Raises ``HostError`` if a limit is hit."""
         if start > len(subject):
             return None
         library = _library()
@@ -85,7 +84,7 @@ class Pattern:
         if result == _NO_MATCH:
             return None
         if result < 0:
-            raise HostError(f"the search was given up: {_message(result)}")
+            raise HostError(f"regex search aborted: {_message(result)}")
         return int(library.pcre2_get_ovector_pointer_8(self._data)[0])
 
 

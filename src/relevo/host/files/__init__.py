@@ -1,1 +1,1 @@
-"""Files that an operator writes, and those that are kept."""
+"""Access to configuration files, secrets, and the run and state directories."""

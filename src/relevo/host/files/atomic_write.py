@@ -1,4 +1,4 @@
-"""Writes a file under a temporary name and renames it, so that a reader finds the old content or the new, never a part."""
+"""Writes a file atomically (temporary name, then rename), so that a reader never sees partial content."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ PID_FILE_MODE: Final = 0o644
 
 
 def write_at_once(path: Path, content: bytes, mode: int, owner: tuple[int, int] | None = None) -> None:
-    """Replace ``path``, even if it is a link; ``owner`` is a user and a group. ``OSError`` if that fails."""
-    partial = path.with_name(f".{path.name}.{os.getpid()}")  # beside it: rename(2) works within one file system
+    """Replace ``path``, even if it is a symlink; ``owner`` is (UID, GID). Raises ``OSError`` on failure."""
+    partial = path.with_name(f".{path.name}.{os.getpid()}")  # same directory: rename(2) cannot cross file systems
     partial.unlink(missing_ok=True)  # a killed process with the same PID may have left it
-    # Nobody else may read it before it has its owner and mode.
+    # The file stays private until its owner and mode are set.
     descriptor = os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
     try:
         with os.fdopen(descriptor, "wb") as file:
@@ -25,7 +25,7 @@ def write_at_once(path: Path, content: bytes, mode: int, owner: tuple[int, int] 
             if owner is not None:
                 os.fchown(descriptor, *owner)
             file.flush()
-            os.fsync(descriptor)  # else the new name may outlive a power failure, and the content not
+            os.fsync(descriptor)  # otherwise a power failure may leave the new name without content
         partial.replace(path)
     except BaseException:
         partial.unlink(missing_ok=True)
@@ -33,8 +33,8 @@ def write_at_once(path: Path, content: bytes, mode: int, owner: tuple[int, int] 
 
 
 def replace_configuration(path: str, content: bytes) -> None:
-    """Write a configuration file at once, and leave its owner and mode. ``ConfigurationError`` if it cannot be written."""
-    target = Path(os.path.realpath(path))  # a link stays one: the file that it leads to is replaced
+    """Replace a configuration file atomically, keeping its owner and mode. Raises ``ConfigurationError`` on failure."""
+    target = Path(os.path.realpath(path))  # keep a symlink and replace its target
     try:
         status = target.stat()
         owner = (status.st_uid, status.st_gid) if os.geteuid() == 0 else None
@@ -44,10 +44,10 @@ def replace_configuration(path: str, content: bytes) -> None:
 
 
 def write_pid_file(path: Path, pid: int) -> None:
-    """Write a PID file, so that no reader finds it empty; ``HostError`` if that fails."""
+    """Write a PID file atomically, so that it is never seen empty. Raises ``HostError`` on failure."""
     content = f"{pid}\n".encode()
     try:
-        if path.exists() and not path.is_file():  # a device, or a pipe
+        if path.exists() and not path.is_file():  # a device or a FIFO
             path.write_bytes(content)
         else:
             write_at_once(path, content, PID_FILE_MODE)
@@ -56,6 +56,6 @@ def write_pid_file(path: Path, pid: int) -> None:
 
 
 def remove_pid_file(path: Path) -> None:
-    """Remove a PID file, if it is a file."""
+    """Remove a PID file if it is a regular file."""
     if path.is_file():
         path.unlink(missing_ok=True)

@@ -1,4 +1,4 @@
-"""Reading a configuration file. Every command does it, so that this module imports little."""
+"""Reads a configuration file. Every command loads this module, so it has few imports."""
 
 from __future__ import annotations
 
@@ -12,39 +12,41 @@ from relevo.non_utf8 import MARK
 
 DEFAULT_CONFIGURATION: Final = "/etc/keepalived/keepalived.conf"
 MAX_CONFIGURATION: Final = 256 << 20
-"""Largest configuration file in bytes: ten times one of 100 000 real servers."""
+"""Maximum file size in bytes: ten times that of a configuration with 100 000 real servers."""
 
 
 def belongs_to_kernel(path: str) -> bool:
-    """Whether a path leads to where the kernel makes up the files: to read one may wait, never end, or do something."""
+    """Whether a path is on a kernel pseudo file system, where a read may block, never end, or have side effects."""
     path = os.path.realpath(path)
     return path.startswith(("/proc/", "/sys/", "/dev/")) and not path.startswith("/dev/shm/")  # noqa: S108 - an ordinary tmpfs
 
 
 def read_configuration(path: str) -> str:
-    """Return the text of a configuration file; ``ConfigurationError`` if it cannot be read, or is no regular file.
+    """Return the text of a configuration file. Raises ``ConfigurationError`` if it is unreadable or not a regular file.
 
-    A byte-order mark stays at its beginning, so that the compiler can say what keepalived makes of it.
+    A leading byte-order mark is kept, so that the compiler can report how keepalived would treat it.
     """
     written = read_written_configuration(path)
     return f"{MARK}{written.text}" if written.marked else written.text
 
 
 def read_written_configuration(path: str) -> Written:
-    """Return the text of a configuration file, and how it is written; ``ConfigurationError`` as for ``read_configuration``.
+    """Return the text of a configuration file and its encoding. Raises ``ConfigurationError`` like ``read_configuration``.
 
-    Opening never waits: a pipe without a writer would hang a reload.
+    The file is opened without blocking: a FIFO without a writer would hang a reload.
     """
     if belongs_to_kernel(path):
-        raise ConfigurationError(f"{path} is the kernel's, and no configuration")
+        raise ConfigurationError(
+            f"cannot use {path} as a configuration file: files in /proc, /sys and /dev (except /dev/shm) are not allowed"
+        )
     try:
         with open_regular(path) as file:
             data = file.read(MAX_CONFIGURATION + 1)
     except NotRegular:
-        raise ConfigurationError(f"{path} is not a file") from None
+        raise ConfigurationError(f"{path} is not a regular file") from None
     except (OSError, ValueError) as error:
         reason = getattr(error, "strerror", None) or str(error)
-        raise ConfigurationError(f"cannot read {path}: {reason}", hint="name the file with -f") from error
+        raise ConfigurationError(f"cannot read {path}: {reason}", hint="specify the configuration file with -f") from error
     if len(data) > MAX_CONFIGURATION:
         raise ConfigurationError(f"{path} is larger than {MAX_CONFIGURATION} bytes")
     try:

@@ -1,4 +1,4 @@
-"""Collects the facts of this machine that a configuration can refer to: host name, environment, names of routing tables."""
+"""Collects the host facts that a configuration can refer to: host name, environment variables, routing table names."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from relevo.config import Surroundings
 from relevo.non_utf8 import text_of
 
 _TABLE_NAMES: Final = ("/usr/share/iproute2/rt_tables", "/usr/lib/iproute2/rt_tables", "/etc/iproute2/rt_tables")
-"""The files in which iproute2 names routing tables; a later one overrides an earlier one. Each may have a folder ``.d``."""
+"""iproute2's routing table name files; later ones override earlier ones. Each may have a ``.d`` drop-in directory."""
 MAX_NAMES: Final = 1 << 16
-"""Bytes that are read of each of these files."""
+"""Maximum number of bytes read from each of these files."""
 
 
 def surroundings(file: str, config_id: str | None = None) -> Surroundings:
-    """Return the surroundings of the configuration in ``file``. ``config_id``, for ``@id``, defaults to the host's name."""
+    """Return the host facts for the configuration in ``file``. ``config_id``, used by ``@id``, defaults to the host name."""
 
     def draw(seed: int | None) -> Callable[[int, int], int]:
         import random
@@ -33,7 +33,7 @@ def surroundings(file: str, config_id: str | None = None) -> Surroundings:
 
 
 def routing_tables() -> dict[str, int]:
-    """Return the numbers of the routing tables that have names on this machine."""
+    """Return the IDs of the routing tables that are named on this host."""
     tables: dict[str, int] = {}
     for path in _TABLE_NAMES:
         try:
@@ -46,7 +46,7 @@ def routing_tables() -> dict[str, int]:
 
 
 def _read_table_names(file: str) -> dict[str, int]:
-    """Parse lines such as ``254 main``. Like a missing file, an invalid line is skipped."""
+    """Parse lines such as ``254 main``. Missing files and invalid lines are ignored."""
     try:
         with open(file, "rb") as opened:
             lines = opened.read(MAX_NAMES).decode("utf-8", "replace").splitlines()

@@ -18,9 +18,9 @@ from relevo.host.files.configuration_file import MAX_CONFIGURATION, read_configu
 from relevo.non_utf8 import bytes_of
 
 MAX_ALTERNATIVES: Final = 10_000
-"""The most files, or alternatives in braces, that one include may name."""
+"""Maximum number of files, or of brace alternatives, in one include."""
 MAX_LOOKED_AT: Final = 100_000
-"""The most directory entries that one include may examine: a pattern can cover the whole disk."""
+"""Maximum number of directory entries that one include may scan: a pattern can cover the whole disk."""
 _BRACES: Final = r"\{([^{}]*)\}"
 """Matches innermost braces, which are expanded first."""
 _WILDCARDS: Final = frozenset("*?[")
@@ -42,14 +42,14 @@ def read_included(pattern: str, including: str) -> list[Included]:
             path = os.fsdecode(bytes_of(alternative))
             matches = glob.matches(folder, path)
             if len(files) + len(matches) > MAX_ALTERNATIVES:
-                raise ConfigurationError(f"it names more than {MAX_ALTERNATIVES} files")
+                raise ConfigurationError(f"the pattern matches more than {MAX_ALTERNATIVES} files")
             if not matches:
                 files.append(Included(os.path.join(folder, path), error="no file matches", missing=True))
             for match in sorted(matches):
                 files.append(_read_file(match))
                 size += len(files[-1].text)
                 if size > MAX_CONFIGURATION:
-                    raise ConfigurationError(f"its files have more than {MAX_CONFIGURATION} characters")
+                    raise ConfigurationError(f"the included files total more than {MAX_CONFIGURATION} characters")
     except ConfigurationError as error:
         return [Included(pattern, error=str(error))]
     return files
@@ -60,7 +60,7 @@ def _read_file(path: str) -> Included:
     try:
         mode = os.stat(path).st_mode
         if stat.S_ISREG(mode) and mode & (stat.S_IXUSR | stat.S_IXGRP | stat.S_IXOTH):
-            return Included(path, error="it can be executed, so it is no configuration (chmod -x)")
+            return Included(path, error="executable files cannot be included (use chmod -x)")
         return Included(path, read_configuration(path))
     except OSError as error:
         return Included(path, error=error.strerror or str(error))
@@ -80,7 +80,7 @@ def _expand_braces(pattern: str) -> list[str]:
         else:  # pushed in reverse, so that the first alternative is popped first
             stack += [text[: braces.start()] + part + text[braces.end() :] for part in reversed(braces[1].split(","))]
         if len(expanded) + len(stack) > MAX_ALTERNATIVES:
-            raise ConfigurationError(f"the braces stand for more than {MAX_ALTERNATIVES} names")
+            raise ConfigurationError(f"the braces expand to more than {MAX_ALTERNATIVES} names")
     return expanded
 
 
@@ -101,8 +101,8 @@ class _LimitedGlob:
         return list(filter(os.path.lexists, paths))
 
     def _names(self, folder: str, pattern: str) -> list[str]:
-        """Return the names in a folder that match ``pattern``."""
-        import ctypes  # imported late, for a quick start: few configurations have a wildcard
+        """Return the names in a directory that match ``pattern``."""
+        import ctypes  # imported lazily for fast startup: few configurations have a wildcard
 
         try:
             names = os.listdir(folder)
@@ -110,6 +110,6 @@ class _LimitedGlob:
             return []
         self._looked_at += len(names)
         if self._looked_at > MAX_LOOKED_AT:
-            raise ConfigurationError(f"the pattern leads to more than {MAX_LOOKED_AT} names")
-        fnmatch = ctypes.CDLL(None).fnmatch  # keepalived's; Python's knows no [[:digit:]], and takes [^a] for "^ or a"
+            raise ConfigurationError(f"the pattern requires scanning more than {MAX_LOOKED_AT} directory entries")
+        fnmatch = ctypes.CDLL(None).fnmatch  # as in keepalived; Python's has no [[:digit:]], and reads [^a] as "^ or a"
         return [name for name in names if fnmatch(os.fsencode(pattern), os.fsencode(name), _FNM_PERIOD) == 0]

@@ -1,4 +1,4 @@
-"""Keys in files, for a process that cannot read them: one that can gives it their content."""
+"""Passes the contents of key files from a privileged process to one that cannot read them."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from relevo.host.files.secret_files import read_key
 
 
 class Key(msgspec.Struct, frozen=True):
-    """The key in a file, or why there is none."""
+    """The content of a key file, or the error from reading it."""
 
     key: bytes = b""
     error: str = ""
@@ -19,11 +19,11 @@ class Key(msgspec.Struct, frozen=True):
 
 
 _keys: dict[str, Key] = {}
-"""By file: what another process has read for this one."""
+"""Keys that another process has read for this one, by path."""
 
 
 def keys_in(files: Iterable[str]) -> dict[str, Key]:
-    """Read key files, whatever is in them."""
+    """Read key files. Errors are returned in the result instead of being raised."""
     keys = {}
     for file in files:
         try:
@@ -34,13 +34,13 @@ def keys_in(files: Iterable[str]) -> dict[str, Key]:
 
 
 def use_keys(keys: Mapping[str, Key]) -> None:
-    """Have ``key_of`` return these, whatever the files say."""
+    """Make ``key_of`` return these keys instead of reading the files."""
     _keys.clear()
     _keys.update(keys)
 
 
 def key_of(file: str) -> bytes:
-    """Return the key in a file; ``HostError`` if it is no key, or if others may read the file."""
+    """Return the key in a file. Raises ``HostError`` if the key is invalid or other users can read the file."""
     key = _keys.get(file)
     if key is None:
         return read_key(file)

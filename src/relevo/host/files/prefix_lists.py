@@ -1,10 +1,10 @@
-"""Reads the lists of ``deny_file`` and ``allow_file``, which may have a million lines, part by part.
+"""Reads the lists of ``deny_file`` and ``allow_file``, which may have a million lines, in chunks.
 
     tally = Tally()
     for part in parts_of(path):
         for bits, address in prefixes_in(part, tally): …
 
-The two steps may run in different processes. Wrong lines are counted and skipped. ``prefix_notation`` says what a line may be.
+The two steps may run in different processes. Invalid lines are counted and skipped. ``prefix_notation`` defines the syntax.
 """
 
 from __future__ import annotations
@@ -22,16 +22,16 @@ from relevo.host.files.text_encoding import NoText, has_mark, read_written
 from relevo.non_utf8 import bytes_of
 
 PART: Final = 1 << 20
-"""Bytes after which a part ends with the current line."""
+"""Chunk size in bytes. A chunk is extended to the end of its last line."""
 MAX_FILE: Final = 64 << 20
-"""Bytes of a file: a million of the longest prefixes with a comment each."""
+"""Maximum file size in bytes: a million of the longest prefixes, each with a comment."""
 _COMMENT_STARTS: Final = (b"#", b";", b"/")
 _DSHIELD_HEADING: Final = [b"Start", b"End"]
 """DShield's list names its columns in a line that is not marked as a comment."""
 
 
 class Tally(msgspec.Struct):
-    """Counts the lines of a list across its parts. ``first_wrong`` is the line number of the first wrong line, or 0."""
+    """Line counters of a list across all chunks. ``first_wrong`` is the number of the first invalid line, or 0."""
 
     lines: int = 0
     prefixes: int = 0
@@ -40,21 +40,21 @@ class Tally(msgspec.Struct):
 
     @property
     def is_no_list(self) -> bool:
-        """Whether the file has wrong lines and no prefix, like the error page of a download. An empty file is a list."""
+        """Whether the file has invalid lines and no prefix, like a downloaded error page. An empty file is a valid list."""
         return bool(self.wrong) and not self.prefixes
 
     def mistakes(self) -> str:
-        """Return which lines are wrong; empty if none is."""
+        """Describe the invalid lines; empty if there are none."""
         if self.wrong == 1:
-            return f"line {self.first_wrong} has no address or prefix"
-        return f"{self.wrong} lines have no address or prefix, the first is line {self.first_wrong}" if self.wrong else ""
+            return f"line {self.first_wrong} has no valid address or prefix"
+        return f"{self.wrong} lines have no valid address or prefix, starting at line {self.first_wrong}" if self.wrong else ""
 
 
 def parts_of(path: str) -> Iterator[bytes]:
-    """Yield a file in parts of whole lines, in UTF-8 without a byte-order mark; ``OSError`` if it cannot be read."""
+    """Yield a file in chunks of whole lines, in UTF-8 without a byte-order mark. Raises ``OSError`` if it is unreadable."""
     with open_regular(path) as file:
         if os.fstat(file.fileno()).st_size > MAX_FILE:
-            raise OSError(f"it has more than {MAX_FILE >> 20} MB")
+            raise OSError(f"the file is larger than {MAX_FILE >> 20} MB")
         plain = _in_utf_8(file)
         while part := plain.read(PART):
             yield part + _rest_of_line(plain)
@@ -81,7 +81,7 @@ def _rest_of_line(file: BinaryIO) -> bytes:
 
 
 def prefixes_in(part: bytes, tally: Tally) -> Iterator[Prefix]:
-    """Yield the prefixes in a part of a list, and add its lines to ``tally``."""
+    """Yield the prefixes in one chunk of a list, and count its lines in ``tally``."""
     for line in part.splitlines():
         tally.lines += 1
         words = line.split(None, 2)
@@ -95,7 +95,7 @@ def prefixes_in(part: bytes, tally: Tally) -> Iterator[Prefix]:
                 tally.first_wrong = tally.first_wrong or tally.lines
             continue
         bits, _ = prefixes[0]
-        if bits <= IPV4_OFFSET and b":" in words[0]:  # only so short an IPv6 prefix can contain the addresses of IPv4
+        if bits <= IPV4_OFFSET and b":" in words[0]:  # only an IPv6 prefix this short can cover the IPv4-mapped range
             prefixes = [piece for prefix in prefixes for piece in without_ipv4(prefix)]
         tally.prefixes += len(prefixes)
         yield from prefixes

@@ -8,7 +8,7 @@
     198.51.100.0    198.51.100.255    24    2514        DShield's block.txt: first, last, length, attacks
     198.51.100.7    9                                   IPsum: the address, and on how many lists it is
 
-The rest of a line is a comment. A line that could mean either a network or one address is refused. Invalid input raises
+The rest of a line is a comment. A line that could mean either a network or one address is rejected. Invalid input raises
 ``ValueError``, or the ``OSError`` of ``inet_pton``.
 """
 
@@ -27,9 +27,9 @@ _MAPPED: Final = bytes(10) + b"\xff\xff"
 _ALL_IPV4: Final = IPv6Network("::ffff:0:0/96")
 
 _MIN_BARE_LENGTH: Final = 16
-"""The shortest length that is accepted without a slash. IPsum's counts are lower, and as lengths they would deny millions."""
+"""Shortest length accepted without a slash. IPsum's counts are lower; read as lengths, they would deny millions of hosts."""
 _NETWORK_ENDS: Final = (b".0", b".000", b"::")
-"""A number is a length only behind an address with one of these endings. Behind other addresses it is a count."""
+"""A number is a prefix length only after an address with one of these endings. Otherwise it is a count."""
 _CONTINUATIONS: Final = frozenset(b"0123456789abcdefABCDEF:-/")
 """A second word that begins with another character is a comment."""
 
@@ -42,16 +42,16 @@ def prefix_of(word: bytes) -> Prefix:
     else:
         data, offset, longest = _MAPPED + socket.inet_pton(socket.AF_INET, address.decode("ascii")), IPV4_OFFSET, 32
     if slash and not length.isdigit():  # ``int`` would accept -0, which covers every address
-        raise ValueError("the length is no number")
+        raise ValueError("the prefix length is not a number")
     bits = int(length) if slash else longest
     if bits > longest:
-        raise ValueError(f"no prefix is so long: {bits}")
+        raise ValueError(f"prefix length {bits} is too large")
     return offset + bits, data
 
 
 def parse_line(line: bytes, words: list[bytes]) -> list[Prefix]:
     """Return the prefixes of a line, which the caller has split into at least one word. A range may need several prefixes."""
-    # The fast way, for most lines: the first word stands alone, or is followed by a comment or a count.
+    # Fast path for most lines: the first word stands alone, or is followed by a comment or a count.
     if len(words) == 1 or words[1][0] not in _CONTINUATIONS or (words[1].isdigit() and not words[0].endswith(_NETWORK_ENDS)):
         try:
             return [prefix_of(words[0])]
@@ -70,18 +70,18 @@ def _parse_columns(line: bytes) -> list[Prefix]:
             return [prefix_of(f"{address}/{''.join(rest[:1])}".encode())]
         case [first, "-", last, *_] if _is_address(last):
             return _range(first, last)
-        case [_, "-", last, *_] if re.fullmatch(r"[\d.]+", last):  # 192.0.2.10-19, or a misprint
-            raise ValueError("no address ends the range")
+        case [_, "-", last, *_] if re.fullmatch(r"[\d.]+", last):  # 192.0.2.10-19, or a typo
+            raise ValueError("the end of the range is not an address")
         case [address, mask, *_] if mask.startswith("255.") and _is_address(mask):
             return [_masked(address, mask)]
         case [first, last, *_] if _is_address(last):
             network = _range(first, last)
-            if len(network) > 1:  # two addresses that happen to stand in one line would deny all between them
-                raise ValueError("the columns are not the ends of a network")
+            if len(network) > 1:  # two unrelated addresses on one line would deny everything between them
+                raise ValueError("the columns are not the first and last address of a network")
             return network
         case [address, length, *_] if _is_length(length, address):
             if int(length) < _MIN_BARE_LENGTH:
-                raise ValueError("a length, or a count")
+                raise ValueError("ambiguous number: prefix length or count")
             return [prefix_of(f"{_address(address)}/{length}".encode())]
         case [address, *_]:
             return _range(address, address)
@@ -89,10 +89,10 @@ def _parse_columns(line: bytes) -> list[Prefix]:
 
 
 def _address(word: str) -> IPv4Address | IPv6Address:
-    if re.fullmatch(r"(\d{3}\.){3}\d{3}", word):  # 192.000.002.000 is decimal, but ``ip_address`` refuses leading zeros
+    if re.fullmatch(r"(\d{3}\.){3}\d{3}", word):  # 192.000.002.000 is decimal, but ``ip_address`` rejects leading zeros
         word = ".".join(str(int(number)) for number in word.split("."))
     if "%" in word:
-        raise ValueError("an address of one link")
+        raise ValueError("scoped addresses are not supported")
     return ip_address(word)
 
 
@@ -114,7 +114,7 @@ def _is_length(word: str, address: str) -> bool:
 def _masked(address: str, mask: str) -> Prefix:
     # As a netmask, 0.0.0.0 covers every address; as Cisco's wildcard mask, only one.
     if mask == "0.0.0.0" and address != mask:  # noqa: S104 - nothing listens
-        raise ValueError("a netmask, or a wildcard")
+        raise ValueError("ambiguous mask: netmask or wildcard mask")
     return prefix_of(str(IPv4Network(f"{_address(address)}/{mask}", strict=False)).encode())
 
 
@@ -122,7 +122,7 @@ def _range(first: str, last: str) -> list[Prefix]:
     try:
         return [prefix_of(str(network).encode()) for network in summarize_address_range(_address(first), _address(last))]
     except TypeError:
-        raise ValueError("the ends are of different IP versions") from None
+        raise ValueError("the range mixes IPv4 and IPv6") from None
 
 
 def without_ipv4(prefix: Prefix) -> list[Prefix]:

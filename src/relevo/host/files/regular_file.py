@@ -1,4 +1,4 @@
-"""Opens files that somebody else has named, or may have replaced. A pipe or a device in their place must hang nothing."""
+"""Opens untrusted paths without blocking, in case a FIFO or a device is in place of the file."""
 
 from __future__ import annotations
 
@@ -8,19 +8,19 @@ from typing import BinaryIO
 
 
 class NotRegular(OSError):
-    """A pipe or a device is where a file should be."""
+    """The path refers to a FIFO or a device instead of a regular file."""
 
 
 def without_waiting(path: str, flags: int) -> int:
-    """An ``opener`` for ``open``. Without ``O_NONBLOCK``, opening a pipe waits for a writer (fifo(7))."""
+    """An ``opener`` for ``open``. Without ``O_NONBLOCK``, opening a FIFO blocks until it has a writer (fifo(7))."""
     return os.open(path, flags | os.O_NONBLOCK)
 
 
 def open_regular(path: str) -> BinaryIO:
-    """Open a regular file for reading; ``NotRegular`` if it is none, another ``OSError`` if it cannot be opened."""
+    """Open a regular file for reading. Raises ``NotRegular`` for other file types, and ``OSError`` if opening fails."""
     file = open(path, "rb", opener=without_waiting)  # noqa: SIM115 - the caller closes it
-    # The open file is asked, not the path, which may lead elsewhere by now.
+    # Check the open file, not the path, which may have been replaced in the meantime.
     if not stat.S_ISREG(os.fstat(file.fileno()).st_mode):
         file.close()
-        raise NotRegular("it is no file")
+        raise NotRegular("not a regular file")
     return file

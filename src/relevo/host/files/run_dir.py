@@ -1,10 +1,10 @@
-"""The run folder, in which a daemon has its sockets: the daemon creates and locks it, and commands find it.
+"""The run directory, which holds the daemon's sockets. The daemon creates and locks it, and commands locate it.
 
-It is the folder that ``--run-dir`` or ``RELEVO_RUN_DIR`` names. Otherwise it is /run/relevo for root, and for other users
-``$XDG_RUNTIME_DIR/relevo`` or a folder below /tmp. A second daemon adds its name, as in /run/relevo-NAME.
+It is set by ``--run-dir`` or ``RELEVO_RUN_DIR``. The default is /run/relevo for root, and ``$XDG_RUNTIME_DIR/relevo`` or a
+directory below /tmp for other users. A named daemon appends its name, as in /run/relevo-NAME.
 
-Whoever can write to a daemon's folder can give the daemon orders, so a folder that others may write to is refused.
-``private_directory`` and the lock also serve the state folder (``state_folder``).
+Write access to the directory gives control over the daemon, so a directory that other users can write to is rejected.
+``private_directory`` and the lock are also used for the state directory (``state_dir``).
 """
 
 from __future__ import annotations
@@ -27,36 +27,38 @@ _LOCK_ATTEMPTS: Final = 1000
 _LOCK_PAUSE_S: Final = 0.001
 
 _taken: Final[list[int]] = []
-"""Descriptors of the folders that this process has locked. They stay open until it ends."""
+"""Descriptors of the directories that this process has locked. They stay open until it exits."""
 
 
-# -- creating the folder --------------------------------------------------------------------------------------------------
+# -- creating the directory -----------------------------------------------------------------------------------------------
 
 
 def runtime_directory(run_dir: str | None) -> Path:
-    """Return the run folder, private to this user; create it if it does not exist."""
+    """Return the run directory, private to this user; create it if it does not exist."""
     return private_directory(_runtime_path(_named(run_dir)))
 
 
 def private_directory(path: Path) -> Path:
     """Create ``path`` with mode 0700, or check that it belongs to this user and that others cannot write to it.
 
-    Return it as an absolute path: the processes that use it work in other folders.
+    Return an absolute path: the processes that use it have other working directories.
     """
     try:
         path.mkdir(mode=0o700, parents=True, exist_ok=True)
-        status = path.lstat()  # in /tmp, somebody else may have made it, or a link in its place
+        status = path.lstat()  # in /tmp, another user may have created it, or a symlink in its place
     except OSError as error:
-        hint = "let it be written to, or name another one with --run-dir, RELEVO_RUN_DIR or RELEVO_STATE_DIR"
+        hint = "make it writable, or choose another directory with --run-dir, RELEVO_RUN_DIR or RELEVO_STATE_DIR"
         raise HostError(f"cannot create {path}: {error.strerror}", hint=hint) from error
     if not stat.S_ISDIR(status.st_mode) or status.st_uid != os.geteuid() or status.st_mode & _WRITABLE_BY_OTHERS:
-        hint = f"if you trust what it has: chown -R {os.geteuid()} and chmod 700; else remove it, or name another one"
+        hint = (
+            f"if you trust its contents, run chown -R {os.geteuid()} and chmod 700 on it; otherwise remove it or use another one"
+        )
         raise HostError(f"{path} is not a directory that only this user can write to", hint=hint)
     return path.absolute()
 
 
 def _named(run_dir: str | None) -> str | None:
-    """Return the run folder that the command line names, else the environment; ``None`` if neither does."""
+    """Return the run directory from the command line or else the environment; ``None`` if neither sets it."""
     return run_dir if run_dir is not None else os.environ.get("RELEVO_RUN_DIR") or None
 
 
@@ -68,11 +70,11 @@ def _runtime_path(run_dir: str | None) -> Path:
     return Path(os.environ.get("XDG_RUNTIME_DIR") or f"/tmp/relevo-{os.getuid()}") / "relevo"  # noqa: S108
 
 
-# -- the lock: exclusive for a daemon, and shared for the moment in which a command tests it ------------------------------
+# -- locking: a daemon holds an exclusive lock; a command briefly takes a shared one to test ------------------------------
 
 
 def take(path: Path) -> bool:
-    """Lock a folder until this process ends; return False if another daemon has locked it."""
+    """Lock a directory until this process exits; return False if another daemon holds the lock."""
     # O_CLOEXEC: the lock lasts while any copy of the descriptor is open (flock(2)), and a script may outlive the daemon.
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     for _ in range(_LOCK_ATTEMPTS):
@@ -92,10 +94,10 @@ def take(path: Path) -> bool:
 
 
 def is_taken(path: Path) -> bool:
-    """Whether a daemon has locked a folder."""
+    """Whether a daemon has locked a directory."""
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    except OSError:  # systemd removes the folder when the daemon has ended
+    except OSError:  # systemd removes the directory when the daemon exits
         return False
     try:
         fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
@@ -106,11 +108,11 @@ def is_taken(path: Path) -> bool:
     return False
 
 
-# -- finding the folder of a running daemon -------------------------------------------------------------------------------
+# -- finding the directory of a running daemon ----------------------------------------------------------------------------
 
 
 def directory_of_daemon(run_dir: str | None) -> Path:
-    """Return the run folder of the daemon that a command should talk to. Only root may talk to another user's daemon."""
+    """Return the run directory of the daemon to connect to. Only root may connect to another user's daemon."""
     run_dir = _named(run_dir)
     path = _runtime_path(run_dir)
     if run_dir is None and not _has_socket(path):
@@ -118,27 +120,29 @@ def directory_of_daemon(run_dir: str | None) -> Path:
     try:
         status = path.lstat()
     except PermissionError as error:
-        raise HostError(f"{path} cannot be looked at: {error.strerror}", hint=WITH_SUDO) from error
+        raise HostError(f"cannot access {path}: {error.strerror}", hint=WITH_SUDO) from error
     except OSError as error:
         raise ControlError(f"no daemon is running: {path} does not exist", hint="start it with relevo run") from error
     if not stat.S_ISDIR(status.st_mode) or status.st_mode & _WRITABLE_BY_OTHERS:
-        raise HostError(f"{path} is not a directory that only its user can write to", hint="name another one with --run-dir")
+        raise HostError(
+            f"{path} is not a directory that only its owner can write to", hint="choose another directory with --run-dir"
+        )
     if os.geteuid() not in (0, status.st_uid):
-        raise HostError(f"{path} belongs to {_user_name(status.st_uid)}: you may not ask a daemon there", hint=WITH_SUDO)
+        raise HostError(f"{path} belongs to {_user_name(status.st_uid)}: no permission to connect to that daemon", hint=WITH_SUDO)
     return path
 
 
 def _find_named_daemon(usual: Path) -> Path | None:
-    """Return the folder ``usual``-NAME in which a daemon has its socket; ``HostError`` if there are several."""
+    """Return the directory ``usual``-NAME that contains a control socket. Raises ``HostError`` if there are several."""
     folders = [folder for folder in sorted(usual.parent.glob(f"{usual.name}-*")) if _has_socket(folder)]
     if len(folders) > 1:
         names = ", ".join(map(str, folders))
-        raise HostError(f"{len(folders)} daemons are running", hint=f"name the folder of one with --run-dir: {names}")
+        raise HostError(f"{len(folders)} daemons are running", hint=f"select one with --run-dir: {names}")
     return folders[0] if folders else None
 
 
 def _find_system_daemon() -> Path | None:
-    """Return the first folder in /run that has a daemon's socket, or may have one because this user cannot look inside."""
+    """Return the first run directory in /run that contains a control socket, or that this user cannot inspect."""
     for folder in (RUN, *sorted(RUN.parent.glob(f"{RUN.name}-*"))):
         if _has_socket(folder) or (folder.is_dir() and not os.access(folder, os.X_OK)):
             return folder

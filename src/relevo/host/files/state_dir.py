@@ -1,8 +1,8 @@
-"""Chooses the folder for what must survive a restart, such as queued mails, and explains why a folder cannot be used.
+"""Selects the state directory, for data that must survive a restart (such as queued emails), and diagnoses unusable ones.
 
-The folder is the one that an option or ``RELEVO_STATE_DIR`` names. Otherwise it is the usual one: /var/lib/relevo for root,
-and ``$XDG_STATE_HOME/relevo`` or ~/.local/state/relevo for other users. If the usual folder is unusable, the daemon starts
-all the same, and keeps its state in the run folder.
+It is set by an option or ``RELEVO_STATE_DIR``. The default is /var/lib/relevo for root, and ``$XDG_STATE_HOME/relevo`` or
+~/.local/state/relevo for other users. If the default is unusable, the daemon still starts and keeps its state in the run
+directory.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ STATE: Final = Path("/var/lib/relevo")
 
 
 def state_directory(state_dir: str | None, runtime: Path) -> Path:
-    """Create and return the state folder; ``runtime`` is the run folder. ``HostError`` if a named folder is unusable."""
+    """Create and return the state directory; ``runtime`` is the run directory. ``HostError`` if a configured one is unusable."""
     named = state_dir or os.environ.get("RELEVO_STATE_DIR")
     if named:
         return _prepare(Path(named))
@@ -32,7 +32,7 @@ def state_directory(state_dir: str | None, runtime: Path) -> Path:
 
 
 def passed_over(state_dir: str | None) -> tuple[str, ...]:
-    """Return a note for the log if ``state_directory`` passes over the usual folder, although it may have content."""
+    """Return a log message if ``state_directory`` skips the default directory although it may contain state."""
     if state_dir or os.environ.get("RELEVO_STATE_DIR"):
         return ()
     usual = _usual_state()
@@ -41,7 +41,7 @@ def passed_over(state_dir: str | None) -> tuple[str, ...]:
     try:
         _prepare(usual)
     except HostError as error:
-        return (f"{error}: what it has is not used",)
+        return (f"{error}: its contents are ignored",)
     return ()
 
 
@@ -52,47 +52,47 @@ def _usual_state() -> Path:
 
 
 def _prepare(folder: Path) -> Path:
-    # Root adopts no other folder: a stranger may have filled it with orders.
+    # Root takes ownership of the default directory only: elsewhere, an untrusted user may have planted overrides.
     if folder == STATE and os.geteuid() == 0:
-        with contextlib.suppress(OSError):  # the folder then keeps its owner, and ``private_directory`` refuses it
+        with contextlib.suppress(OSError):  # the owner is then unchanged, and ``private_directory`` rejects it
             _adopt(folder)
     return private_directory(folder)
 
 
 def _adopt(folder: Path) -> None:
-    """Make root the owner of what another user's daemon has left. systemd's ``StateDirectory=`` does the same."""
+    """Make root the owner of the files left by another user's daemon, as systemd's ``StateDirectory=`` does."""
     if not folder.exists() or folder.lstat().st_uid == 0:
         return
     for _, folders, files, descriptor in os.fwalk(folder, follow_symlinks=False):
         for name in (*folders, *files):
             status = os.stat(name, dir_fd=descriptor, follow_symlinks=False)
-            # A file with several names is left alone: the other user may have linked somebody else's file here.
+            # Skip files with several hard links: the previous owner may have linked another user's file here.
             if stat.S_ISDIR(status.st_mode) or (stat.S_ISREG(status.st_mode) and status.st_nlink == 1):
                 os.chown(name, 0, 0, dir_fd=descriptor, follow_symlinks=False)
         os.fchown(descriptor, 0, 0)
 
 
 def why_unreadable(folder: Path) -> str:
-    """Return an error text for the first file or subfolder that this process may not read; empty if it may read all."""
+    """Return an error text for the first file or subdirectory that this process cannot read; empty if there is none."""
     for parent, folders, files in os.walk(folder):
         for name in sorted((*folders, *files)):
             try:
                 os.close(os.open(os.path.join(parent, name), os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC))
             except OSError as error:
-                if error.errno == errno.EACCES and name != "lost+found":  # a mount point has it, for root alone
+                if error.errno == errno.EACCES and name != "lost+found":  # exists at a mount point, and is readable only by root
                     return f"{error.filename}: {error.strerror}"
     return ""
 
 
 def why_unwritable(folder: Path) -> str:
-    """Return why nothing can be written into a folder, without writing; empty if no reason is to be seen."""
+    """Return the reason why a directory is not writable, without writing to it; empty if none is found."""
     try:
         disk = os.statvfs(folder)
     except OSError as error:
         return f"{folder}: {error.strerror}"
     if disk.f_flag & os.ST_RDONLY:
         return f"{folder}: {os.strerror(errno.EROFS)}"
-    # Root's reserve does not count, as another user writes the queue of alerts. Some file systems report totals of 0.
+    # Ignore root's reserved blocks, because another user writes the alert queue. Some file systems report totals of 0.
     if (disk.f_blocks and not disk.f_bavail) or (disk.f_files and not disk.f_favail):
         return f"{folder}: {os.strerror(errno.ENOSPC)}"
     return "" if os.access(folder, os.W_OK) else f"{folder}: {os.strerror(errno.EACCES)}"

@@ -1,6 +1,6 @@
-"""The file ``format.json`` of a state folder: the version of its format, and the name of the daemon that it belongs to.
+"""The marker file ``format.json`` in a state directory: the format version, and the name of the daemon that owns it.
 
-Releases before 0.2 wrote none, and read folders that have one.
+Releases before 0.2 do not write the file, and can read directories that contain it.
 """
 
 from __future__ import annotations
@@ -14,20 +14,20 @@ from relevo.host.files.atomic_write import write_at_once
 from relevo.host.files.regular_file import open_regular
 
 FORMAT: Final = 1
-"""Raise it when an earlier release would lose or misread what this one stores. A folder with a higher one is left alone."""
+"""Increment this when an older release would lose or misread the stored data. A directory with a higher value is left alone."""
 _NAME: Final = "format.json"
 _LONGEST: Final = 4096
 
 
 class Mark(msgspec.Struct, frozen=True):
-    """``daemon`` is empty for the one that has no name."""
+    """Content of the marker file. ``daemon`` is empty for an unnamed daemon."""
 
     format: int
     daemon: str = ""
 
 
 def mark_of(folder: Path) -> Mark | None:
-    """Return the mark of a state folder, if it has one that can be read."""
+    """Return the marker of a state directory; ``None`` if it is missing or unreadable."""
     try:
         with open_regular(str(folder / _NAME)) as file:
             return msgspec.json.decode(file.read(_LONGEST), type=Mark)
@@ -36,7 +36,7 @@ def mark_of(folder: Path) -> Mark | None:
 
 
 def is_of(folder: Path, daemon: str) -> bool:
-    """Whether a folder was that of ``daemon``, or of a release that wrote no marks and had one daemon to a machine."""
+    """Whether a directory belongs to ``daemon``, or to a release without markers, which ran one daemon per host."""
     mark = mark_of(folder)
     if mark is not None:
         return mark.daemon == daemon
@@ -44,7 +44,7 @@ def is_of(folder: Path, daemon: str) -> bool:
 
 
 def mark(folder: Path, daemon: str) -> None:
-    """Say that a folder is that of ``daemon``, and written by this release; ``OSError`` if that is not possible."""
+    """Record that this release wrote the directory for ``daemon``. Raises ``OSError`` on failure."""
     own = Mark(FORMAT, daemon)
     if mark_of(folder) != own:
         write_at_once(folder / _NAME, msgspec.json.encode(own), 0o600)

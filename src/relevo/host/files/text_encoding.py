@@ -32,11 +32,11 @@ _DECODERS: Final = {
 }
 """The decoders as functions: looking one up by name would import a module, which a confined process cannot do."""
 _LOOKED_AT: Final = 200
-"""Bytes examined to recognise UTF-16 without a mark: in Latin text every second byte is zero."""
+"""Number of bytes examined to detect UTF-16 without a mark: in Latin text every second byte is zero."""
 
 
 class NoText(ValueError):
-    """A file is not valid text; the message says where."""
+    """A file is not valid text; the message gives the position."""
 
 
 class Written(msgspec.Struct, frozen=True):
@@ -63,7 +63,7 @@ def read_written(data: bytes) -> Written:
             text = _DECODERS[encoding](data, "strict", True)[0]
         except UnicodeDecodeError as error:
             name = encoding[:6].upper()
-            raise NoText(f"it begins as {name}, and byte {error.start + 1} is none: save it as UTF-8") from None
+            raise NoText(f"invalid {name} at byte {error.start + 1}: save the file as UTF-8") from None
     text = text.removeprefix(MARK) if marked else text
     line_end = _line_end_of(text) if "\r" in text else "\n"
     return Written(text if line_end == "\n" else text.replace(line_end, "\n"), encoding, marked, line_end)
@@ -79,7 +79,7 @@ def plain_text(data: bytes) -> str:
     text = read_written(data).text
     if has_foreign(text):
         number = next(number for number, line in enumerate(text.split("\n"), 1) if has_foreign(line))
-        raise NoText(f"line {number} has a byte that is no UTF-8: save the file as UTF-8")
+        raise NoText(f"invalid UTF-8 in line {number}: save the file as UTF-8")
     return text
 
 
@@ -113,7 +113,7 @@ def _encoding_of(data: bytes) -> tuple[str, bool]:
     for mark, encoding in _MARKS:
         if data.startswith(mark):
             return encoding, True
-    # Without a mark, the zero bytes tell: "ok" is 6F 00 6B 00 in UTF-16, with the lower byte first.
+    # Without a mark, detect the encoding from the zero bytes: "ok" is 6F 00 6B 00 in little-endian UTF-16.
     beginning = data[:_LOOKED_AT]
     if len(data) % 2 == 0 and b"\0" in beginning:
         for encoding, zeros, letters in (
@@ -126,7 +126,7 @@ def _encoding_of(data: bytes) -> tuple[str, bool]:
 
 
 def _line_end_of(text: str) -> str:
-    """Return the line end that all lines have; a line feed if they are mixed."""
+    """Return the line ending used by all lines; a line feed if they are mixed."""
     returns, feeds = text.count("\r"), text.count("\n")
     if not feeds:
         return "\r"

@@ -1,6 +1,6 @@
-"""Reads the files of the ``SSL`` block, for the process that runs the checks and has no right to read them.
+"""Reads the files of the ``SSL`` block for the balancer process, which has no permission to read them.
 
-Nothing here raises: a file that cannot be read is empty in the result, and ``TlsFiles.problems`` says why.
+No function here raises: an unreadable file is empty in the result, and ``TlsFiles.problems`` gives the reason.
 """
 
 from __future__ import annotations
@@ -20,16 +20,16 @@ from relevo.model.secret import WithSecrets
 from relevo.wire.certificate import decode_file
 
 MAX_FILE: Final = 1 << 20
-"""Longest file in bytes: four times the authorities of a whole system."""
+"""Maximum file size in bytes: four times the size of a system CA bundle."""
 BUNDLES: Final = ("ca-certificates.crt", "ca-bundle.crt")
-"""Names of the file with all authorities of a system, in the folder that OpenSSL looks into."""
+"""File names of the system CA bundle, in OpenSSL's certificate directory."""
 
 
 class TlsFiles(WithSecrets, frozen=True, tag=True):
-    """Contents of the files, in PEM; empty for those that are not needed, or cannot be read: ``problems`` says why.
+    """The PEM contents of the files. A file that is not needed or is unreadable is empty; ``problems`` lists the errors.
 
-    ``certificates`` are those that the administrator has to replace: what checks show, and the authority that lasts
-    longest. A file of authorities may have former ones beside the one that counts now.
+    ``certificates`` are those that the administrator must renew: the client certificate of the health checks, and the CA
+    certificate that expires last. A CA file may contain old certificates in addition to the current one.
     """
 
     secrets = ("key", "password")
@@ -43,7 +43,7 @@ class TlsFiles(WithSecrets, frozen=True, tag=True):
 
 
 def read_tls_files(configuration: Configuration) -> TlsFiles:
-    """Read what the ``SSL`` block names. Without authorities there, read those of the system, if a check needs any."""
+    """Read the files of the ``SSL`` block. If it has no CA file and a check needs one, read the system CA bundle."""
     tls = configuration.tls
     problems: list[str] = []
     authorities_file = tls.authorities or (_system_authorities() if _verifies(configuration) else "")
@@ -51,8 +51,8 @@ def read_tls_files(configuration: Configuration) -> TlsFiles:
     own_certificate = _read(tls.certificate, problems)
     key = _read(tls.key or tls.certificate, problems)  # one file may have both
     expiring = [first_certificate(tls.certificate, own_certificate)]
-    if tls.authorities:  # those of the system are not the administrator's to replace
-        # A file may keep an expired authority beside its successor, so only the one that ends last is a deadline.
+    if tls.authorities:  # the administrator does not renew the system CA bundle
+        # A file may contain an expired CA and its replacement, so only the latest expiry date matters.
         expiring.append(max(_certificates(tls.authorities, authorities), key=lambda authority: authority.ends_at, default=None))
     return TlsFiles(
         authorities=authorities,
@@ -65,7 +65,7 @@ def read_tls_files(configuration: Configuration) -> TlsFiles:
 
 
 def first_certificate(path: str, content: bytes) -> Certificate | None:
-    """Return what is shown of a file in PEM: the first certificate, under the name of the file. ``None`` without any."""
+    """Return the first certificate of a PEM file, named after the file; ``None`` if there is none."""
     return next(_certificates(path, content), None)
 
 
@@ -79,27 +79,27 @@ def _verifies(configuration: Configuration) -> bool:
 
 
 def _system_authorities() -> str:
-    """Return the file with the authorities of this system, or where it should be."""
+    """Return the path of the system CA bundle, or its expected path if it is missing."""
     paths = ssl.get_default_verify_paths()
     candidates = [paths.cafile, *(os.path.join(paths.capath or paths.openssl_capath, name) for name in BUNDLES)]
     return next((path for path in candidates if path and os.path.isfile(path)), paths.openssl_cafile)
 
 
 def _read(path: str, problems: list[str]) -> bytes:
-    """Return the content of a file. If there is none to be had, return nothing, and add the reason to ``problems``."""
+    """Return the content of a file. On failure, return empty bytes and append the error to ``problems``."""
     if not path:
         return b""
     try:
         with open_regular(path) as file:
             content = file.read(MAX_FILE + 1)
     except NotRegular:
-        problems.append(f"{path} is not a file")
+        problems.append(f"{path} is not a regular file")
         return b""
     except OSError as error:
         problems.append(f"cannot read {path}: {error.strerror}")
         return b""
     if len(content) > MAX_FILE:
-        problems.append(f"{path} has more than {MAX_FILE} bytes")
+        problems.append(f"{path} is larger than {MAX_FILE} bytes")
         return b""
     if not content:
         problems.append(f"{path} is empty")

@@ -1,4 +1,4 @@
-"""Files with a number (keepalived.conf(5), "track_file")."""
+"""Reads and initialises tracked files (keepalived.conf(5), "track_file")."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from relevo.model import TrackFile
 from relevo.strtol import strtol
 
 READ_LENGTH: Final = 127
-"""Bytes of a file that are read; keepalived reads as many."""
+"""Number of bytes read from a file, as in keepalived."""
 FILE_MODE: Final = 0o600
 
 
@@ -24,9 +24,9 @@ def read_number(path: str) -> int:
 
 
 def write_first_number(file: TrackFile, *, starting: bool) -> None:
-    """Write ``init_value`` if the file does not exist, and with ``init_overwrite`` at the start of the daemon in any case.
+    """Write ``init_value`` if the file does not exist; with ``init_overwrite``, also overwrite it at daemon startup.
 
-    ``HostError`` if it cannot be written; a file that is no regular one, or a link, is left alone.
+    Raises ``HostError`` on failure. Symlinks and non-regular files are never written.
     """
     if file.init_value is None:
         return
@@ -40,7 +40,7 @@ def write_first_number(file: TrackFile, *, starting: bool) -> None:
         raise HostError(f"cannot write {file.path}: {getattr(error, 'strerror', None) or error}") from error
     try:
         if not stat.S_ISREG(os.fstat(descriptor).st_mode):
-            raise HostError(f"{file.path} is not a file: the number is not written")
+            raise HostError(f"cannot write the initial value to {file.path}: not a regular file")
         os.ftruncate(descriptor, 0)
         os.write(descriptor, f"{file.init_value}\n".encode())
     except OSError as error:

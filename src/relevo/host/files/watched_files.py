@@ -1,10 +1,10 @@
-"""Watches files that others write: inotify on their directories.
+"""Watches files for changes, using inotify on their directories.
 
-A watch of a file itself would be of its inode, and end when an editor puts another one in its place (inotify(7)). A file has
-changed when a writer has closed it or it was moved in, so that a half-written one is never read.
+A watch on the file itself would follow its inode, and end when an editor replaces the file (inotify(7)). A change is reported
+when a writer closes the file or it is moved into place, so a half-written file is never read.
 
-The owner calls ``changed`` when the descriptor is readable, and ``sweep`` now and then for what inotify does not tell: that a
-directory has appeared, or that a path leads to another one. Neither waits.
+The owner calls ``changed`` when the descriptor is readable. It calls ``sweep`` periodically for changes that inotify does not
+report: a directory was created, or a path now resolves to another directory. Neither call blocks.
 """
 
 from __future__ import annotations
@@ -24,18 +24,18 @@ IN_DELETE: Final = 0x200
 IN_Q_OVERFLOW: Final = 0x4000
 IN_IGNORED: Final = 0x8000
 IN_MASK_ADD: Final = 0x20000000
-"""Leaves the mask of a present watch in force, instead of replacing it while events may come."""
+"""Keeps the mask of an existing watch instead of replacing it while events may arrive."""
 WATCHED: Final = IN_CLOSE_WRITE | IN_MOVED_FROM | IN_MOVED_TO | IN_DELETE
 
 _EVENT: Final = struct.Struct("iIII")
-"""``struct inotify_event``: the watch, what happened, a cookie, and the length of the name that follows."""
+"""``struct inotify_event``: the watch, the event mask, a cookie, and the length of the name that follows."""
 _READ_SIZE: Final = 1 << 16
 _UNWATCHED: Final = 0
-"""In place of a watch, for a directory that is missing or cannot be watched. The kernel numbers watches from 1."""
+"""Placeholder for a directory that is missing or cannot be watched. Real watch descriptors start at 1."""
 
 
 class _Entry(NamedTuple):
-    """A name in a directory. The directory is known by its watch, which is the same for all paths to it: /run and /var/run."""
+    """A directory entry. The watch identifies the directory, and is the same for all paths to it (/run and /var/run)."""
 
     watch: int
     name: str
@@ -49,7 +49,7 @@ class FileWatcher:
         self._entries: dict[str, set[_Entry]] = {}  # by file
 
     def fileno(self) -> int:
-        """Return the inotify descriptor: it is readable when ``changed`` has something to tell."""
+        """Return the inotify descriptor, which is readable when ``changed`` has events to process."""
         return self._descriptor
 
     def close(self) -> None:
@@ -57,8 +57,8 @@ class FileWatcher:
         os.close(self._descriptor)
 
     def watch(self, files: Iterable[str]) -> None:
-        """Watch these files instead of the former ones. ``fileno`` is another descriptor afterwards."""
-        os.close(self._descriptor)  # and with it the former watches, and what they had to tell
+        """Replace the set of watched files. This changes ``fileno``."""
+        os.close(self._descriptor)  # also discards the previous watches and their pending events
         self._descriptor = _open()
         self._entries = {file: self._watch_file(file) for file in files}
 
@@ -70,11 +70,11 @@ class FileWatcher:
             touched.add(entry)
             events_lost |= bool(mask & (IN_Q_OVERFLOW | IN_IGNORED))  # the queue was full, or a directory is gone
         files = [file for file, entries in self._entries.items() if events_lost or entries & touched]
-        self._entries |= {file: self._watch_file(file) for file in files}  # a link may lead elsewhere now
+        self._entries |= {file: self._watch_file(file) for file in files}  # a symlink may have a new target
         return files
 
     def sweep(self) -> list[str]:
-        """Follow every path anew; return the files that lie elsewhere now, and those that cannot be watched."""
+        """Resolve every path again; return the files whose location has changed, and those that cannot be watched."""
         former, self._entries = self._entries, {file: self._watch_file(file) for file in self._entries}
         return [
             file
@@ -83,7 +83,7 @@ class FileWatcher:
         ]
 
     def _watch_file(self, file: str) -> set[_Entry]:
-        """Watch the entry of a file and, if that is a link, the one that it leads to: writers close the latter."""
+        """Watch the entry of a file and, for a symlink, that of its target, which is the one that writers close."""
         entries = set()
         for folder, name in map(os.path.split, (file, os.path.realpath(file))):
             try:
@@ -108,7 +108,7 @@ class FileWatcher:
 
 
 def _open() -> int:
-    """Return an inotify descriptor. If this user may have no more, return one that stays silent: ``sweep`` then does the work."""
+    """Return an inotify descriptor. At the per-user limit, return a dummy descriptor; ``sweep`` then detects changes."""
     try:
         return libc.open_inotify()
     except OSError:
@@ -116,7 +116,7 @@ def _open() -> int:
 
 
 def read_beginning(path: str, length: int) -> bytes | None:
-    """Return the first ``length`` bytes of a regular file, ``None`` if there is none: a pipe, a directory or a device is none."""
+    """Return the first ``length`` bytes of a file; ``None`` if it is missing, unreadable or not a regular file."""
     try:
         with open_regular(path) as file:
             return file.read(length)

@@ -1,1 +1,1 @@
-"""The kernel's network: links, addresses, routes, rules and neighbours, by netlink."""
+"""Kernel network configuration over netlink: links, addresses, routes, rules and neighbours."""

@@ -24,12 +24,12 @@ from relevo.wire.netlink import Malformed
 Encode = Callable[[int, rtnetlink.Address], bytes]
 
 FORWARDING_S: Final = 5.0
-"""Seconds for which ``forwards_ipv6`` is cached, so that a burst of announcements asks the kernel once."""
+"""Seconds for which ``forwards_ipv6`` is cached, so that a burst of announcements queries the kernel once."""
 _GONE = (errno.EADDRNOTAVAIL, errno.ENODEV)
 """The errors for an address, or an interface, that does not exist."""
 _HINTS: Final = {
-    errno.EPERM: "this needs CAP_NET_ADMIN",
-    errno.EACCES: "IPv6 is switched off on the interface: net.ipv6.conf.INTERFACE.disable_ipv6",
+    errno.EPERM: "the CAP_NET_ADMIN capability is required",
+    errno.EACCES: "IPv6 is disabled on the interface: set net.ipv6.conf.INTERFACE.disable_ipv6 to 0",
 }
 
 
@@ -38,11 +38,13 @@ class AddressTable:
 
     def __init__(self) -> None:
         self._forwarding: dict[int, tuple[bool, float]] = {}
-        self._promoting: dict[int, int] = {}  # by link: what its ``promote_secondaries`` was
+        self._promoting: dict[int, int] = {}  # original ``promote_secondaries`` value, by link
         self._socket = route_socket()
 
     def addresses(self, names: dict[int, str]) -> tuple[ObservedAddress, ...]:
-        """List every address. ``names`` are the links by index: a label that is the link's name is the default, and cleared."""
+        """List all addresses. ``names`` maps indexes to link names; a label equal to the link name is the default and is
+        cleared.
+        """
         try:
             answers = self._socket.ask(rtnetlink.list_addresses)
             return tuple(_observed(address, names.get(address.index, "")) for address in rtnetlink.decode_addresses(answers))
@@ -50,20 +52,20 @@ class AddressTable:
             raise HostError(f"cannot list addresses: {error}") from error
 
     def add(self, address: SetAddress, protocol: int = PROTOCOL) -> None:
-        """Add an address, marked as ours like a route; one that exists already is no error."""
+        """Add an address, tagged with our protocol number like a route. An existing address is not an error."""
         action = f"add {address.address}/{address.prefix_length}"
         self._change(action, rtnetlink.add_address, _wire(address, _flags(address), protocol), harmless=(errno.EEXIST,))
 
     def renew(self, address: SetAddress, lifetime_s: int | None) -> None:
-        """Have the kernel remove an address in so many seconds from now, or with ``None`` never."""
+        """Set the remaining lifetime of an address in seconds; ``None`` makes it permanent."""
         encode = partial(rtnetlink.renew_address, lifetime_s=lifetime_s)
         self._change(f"renew {address.address}/{address.prefix_length}", encode, _wire(address, _flags(address)), _GONE)
 
     def remove(self, address: SetAddress, survivors: tuple[SetAddress, ...] = ()) -> None:
-        """Remove an address; one that does not exist is no error.
+        """Remove an address. A missing address is not an error.
 
-        The kernel would remove the secondary addresses of a primary one too. To save these ``survivors``, ``promote_secondaries``
-        is set for the moment; if that fails, they are added again afterwards.
+        The kernel removes secondary addresses together with their primary. To keep these ``survivors``, ``promote_secondaries``
+        is enabled temporarily; if that fails, they are added again afterwards.
         """
         if not survivors:
             self._remove(address)
@@ -73,7 +75,7 @@ class AddressTable:
         except (OSError, Malformed):
             self._remove(address)
             for survivor in survivors:
-                self.add(survivor, protocol=0)  # it may be the host's own
+                self.add(survivor, protocol=0)  # it may not be one of Relevo's addresses
             return
         try:
             self._remove(address)
@@ -83,10 +85,10 @@ class AddressTable:
                     self._set_promotion(address.index, previous)
 
     def remove_all(self, keys: Collection[tuple[int, str, int]]) -> None:
-        """Remove the addresses with these keys that exist, and no others with them."""
+        """Remove the addresses with these keys, preserving all other addresses."""
         listed = self.addresses({})
         others = [observed for observed in listed if observed.set.key not in keys]
-        # Secondary ones first: else one of them would be promoted, and take the others with it.
+        # Remove secondaries first: otherwise one would be promoted, and its removal would also remove the others.
         for observed in sorted(listed, key=lambda observed: not observed.secondary):
             if observed.set.key in keys:
                 self.remove(observed.set, removal(observed, others).survivors)
@@ -95,7 +97,7 @@ class AddressTable:
         self._change(f"remove {address.address}/{address.prefix_length}", rtnetlink.delete_address, _wire(address, 0), _GONE)
 
     def keep_promoting(self, links: frozenset[int]) -> None:
-        """Switch ``promote_secondaries`` on at the links with these indexes, and back at those of former calls."""
+        """Enable ``promote_secondaries`` on these links, and restore it on links that were passed only in earlier calls."""
         for index in self._promoting.keys() - links:
             with contextlib.suppress(OSError, Malformed):  # the link has gone
                 self._set_promotion(index, self._promoting.pop(index))
@@ -103,7 +105,7 @@ class AddressTable:
             try:
                 self._promoting[index] = self._set_promotion(index, 1)
             except (OSError, Malformed) as error:
-                raise HostError(f"cannot switch it on: {error}") from error
+                raise HostError(f"cannot enable promote_secondaries: {error}") from error
 
     def _set_promotion(self, index: int, value: int) -> int:
         """Set ``promote_secondaries`` of a link, and return its previous value. By netlink: /proc/sys may be read-only."""

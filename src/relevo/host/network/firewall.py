@@ -6,7 +6,7 @@ The rules are one table of our own, which ``nft`` replaces in one transaction:
       set ip6_no_accept { type ipv6_addr; elements = { 2001:db8::9 } }
       chain input {
         type filter hook input priority 101; policy accept;
-        icmpv6 type { nd-neighbor-solicit, … } accept     so that the neighbours find the address
+        icmpv6 type { nd-neighbor-solicit, … } accept     keeps neighbour discovery working
         ip6 daddr @ip6_no_accept drop
       }
       chain output { … }
@@ -25,15 +25,15 @@ from relevo.host.processes.scripts import DEFAULT_PATH
 from relevo.model.configuration import Firewall
 
 LIMIT_S: Final = 10.0
-"""Seconds that nft may take."""
+"""Timeout for nft, in seconds."""
 _NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_/\\.-]{0,30}")
-"""Names that nft accepts for a table, and that break out of no line."""
+"""Table names that nft accepts and that cannot inject commands."""
 
 
 def ruleset(firewall: Firewall, addresses: Collection[str]) -> str:
     """Return the input for ``nft -f -`` that drops packets to and from these addresses, and nothing else."""
     table = f"table inet {firewall.table}"
-    removal = [table, f"delete {table}"]  # only a table that exists can be deleted: the first line makes one if there is none
+    removal = [table, f"delete {table}"]  # deleting a missing table fails, so the first line creates it
     if not addresses:
         return "\n".join([*removal, ""])
     ipv4, ipv6 = (sorted(address for address in addresses if (":" in address) is version6) for version6 in (False, True))
@@ -58,26 +58,26 @@ def ruleset(firewall: Firewall, addresses: Collection[str]) -> str:
 
 
 async def is_in_force(firewall: Firewall) -> bool:
-    """Return whether the table still has its rules: ``flush ruleset`` and ``flush table`` take them."""
+    """Return whether the table still has its rules: ``flush ruleset`` and ``flush table`` remove them."""
     listed, _ = await _nft(firewall, f"list chain inet {firewall.table} input\n")
     return " drop" in listed
 
 
 async def apply(firewall: Firewall, addresses: Collection[str]) -> str:
-    """Replace the rules; return an empty string, or why that failed."""
+    """Replace the rules; return an error message, or an empty string on success."""
     _, problem = await _nft(firewall, ruleset(firewall, addresses))
     return problem
 
 
 async def _nft(firewall: Firewall, commands: str) -> tuple[str, str]:
-    """Run nft; return what it has printed, and why it has failed if it has."""
-    from shutil import which  # it brings three compression libraries with it
+    """Run nft; return its output and an error message, which is empty on success."""
+    from shutil import which  # imported lazily: shutil loads three compression libraries
 
     program = which("nft", path=DEFAULT_PATH)
     if program is None:
         return "", "nft is not installed: packets for no_accept addresses are not dropped"
     if not _NAME.fullmatch(firewall.table):
-        return "", f"'{firewall.table}' is no name for an nftables table"
+        return "", f"'{firewall.table}' is not a valid nftables table name"
     process = await asyncio.create_subprocess_exec(
         program, "-f", "-", stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.PIPE
     )
@@ -87,6 +87,6 @@ async def _nft(firewall: Firewall, commands: str) -> tuple[str, str]:
     except TimeoutError:
         with contextlib.suppress(ProcessLookupError):
             process.kill()
-        return "", f"nft did not end within {LIMIT_S:g} s"
+        return "", f"nft timed out after {LIMIT_S:g} s"
     problem = errors.decode("utf-8", "replace").strip().partition("\n")[0] if process.returncode else ""
     return output.decode("utf-8", "replace"), problem

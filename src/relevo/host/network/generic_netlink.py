@@ -1,7 +1,7 @@
-"""A socket to one generic netlink family, such as IPVS: requests, dumps, and batches of changes with one acknowledgement.
+"""A socket for one generic netlink family, such as IPVS: requests, dumps, and batched changes with one acknowledgement.
 
-Every call blocks until the kernel has answered, or its time limit is over. The bytes are made and read in ``wire.netlink``; what
-the attributes mean is the caller's business.
+Every call blocks until the kernel replies or the timeout expires. ``wire.netlink`` encodes and decodes the messages; the caller
+interprets the attributes.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ from relevo.wire import netlink
 from relevo.wire.netlink import Malformed
 
 BATCH: Final = 128
-"""Changes in one batch: the errors of all of them fit into the smallest receive buffer."""
+"""Maximum changes per batch: the errors for all of them fit into the smallest receive buffer."""
 BATCH_BYTES: Final = 32_768
-"""Bytes in one batch: every socket buffer takes so much at once."""
+"""Maximum bytes per batch: this fits into any socket buffer."""
 
 
 class GenericNetlink:
@@ -29,18 +29,18 @@ class GenericNetlink:
         try:
             self._socket = NetlinkSocket(GENERIC)
         except OSError as error:
-            raise HostError(f"no generic netlink: {error.strerror}") from error
+            raise HostError(f"cannot open a generic netlink socket: {error.strerror}") from error
         try:
             self._family = self._resolve(name)
         except OSError as error:
             self._socket.close()
             why = "" if error.errno == errno.ENOENT else f": {error.strerror}"
-            raise HostError(f"the kernel has no {name}{why}") from error
+            raise HostError(f"the kernel does not support {name}{why}") from error
 
     def ask(self, command: int, body: bytes = b"", limit_s: float = TIMEOUT_S) -> memoryview | None:
-        """Send one request; return the attributes of its answer, ``None`` without one. ``NetlinkError`` on refusal.
+        """Send one request; return the attributes of the reply, or ``None``. Raises ``NetlinkError`` if it is rejected.
 
-        ``limit_s`` is for requests that the kernel may leave unanswered, as that to stop a daemon of IPVS.
+        ``limit_s`` is the timeout, for requests that the kernel may not answer, such as stopping an IPVS sync daemon.
         """
         self._socket.set_limit(limit_s)
         try:
@@ -50,7 +50,7 @@ class GenericNetlink:
         return _attributes(answers[-1]) if answers else None
 
     def dump(self, command: int, body: bytes = b"") -> list[memoryview]:
-        """Send a request for a list; return the attributes of each item."""
+        """Send a dump request; return the attributes of each item."""
         return [_attributes(message) for message in self._ask(command, body, netlink.DUMP)]
 
     def change(self, changes: Sequence[tuple[int, bytes]]) -> list[int]:
@@ -65,9 +65,9 @@ class GenericNetlink:
         self._socket.close()
 
     def _change(self, batch: Sequence[tuple[int, bytes]]) -> list[int]:
-        """Send one batch. The kernel acknowledges the last change, and reports those that it refuses.
+        """Send one batch. The kernel acknowledges the last change and reports those that it rejects.
 
-        One after the other, each change would cost a system call and an answer.
+        Sent individually, each change would cost a system call and a reply.
         """
         numbers = [self._socket.next_sequence() for _ in batch]
         first, last = numbers[0], numbers[-1]
@@ -75,10 +75,10 @@ class GenericNetlink:
             self._request(number, command, body, netlink.ACK if number == last else 0)
             for number, (command, body) in zip(numbers, batch, strict=True)
         )
-        errors = [0] * len(batch)  # a change of which the kernel says nothing has succeeded
+        errors = [0] * len(batch)  # no reply to a change means success
         self._socket.send(requests)
         for message in self._socket.until(lambda message: message.type == netlink.ERROR and message.sequence == last):
-            # An acknowledgement is an error with the number 0. The late answer to a former request has an older sequence.
+            # An acknowledgement is an error message with code 0. A late reply to an earlier request has a lower sequence.
             if message.type == netlink.ERROR and first <= message.sequence <= last:
                 errors[message.sequence - first] = netlink.error_number(message)
         return errors
@@ -90,7 +90,7 @@ class GenericNetlink:
         return netlink.request(self._family, flags, number, command, self._version, body)
 
     def _resolve(self, name: str) -> int:
-        """Ask for the number of a family: the kernel gives it one when its module is loaded."""
+        """Look up the ID of a family, which the kernel assigns when the module is loaded."""
         answers = self._socket.ask(lambda number: netlink.ask_family(name, number))
         if not answers:
             raise Malformed(netlink.Fault.MISSING, "family")

@@ -1,8 +1,7 @@
-"""Surveys what this host does to packets that pass through it: firewall, policy routing, IPsec, forwarding.
+"""Inspects how this host treats forwarded packets: firewall, policy routing, IPsec, forwarding.
 
-``packet_rules`` returns the findings as one ``PacketRules``, from which ``planes.host_compatibility`` tells what a data plane
-would get wrong here. The survey changes nothing and evaluates no rule: it is enough to know that the firewall has rules at a
-hook.
+``packet_rules`` returns a ``PacketRules``, from which ``planes.host_compatibility`` derives the incompatibilities of each data
+plane. The survey changes nothing and evaluates no rule: it only checks whether the firewall has rules at a hook.
 """
 
 from __future__ import annotations
@@ -25,28 +24,28 @@ from relevo.wire import nftables, policy_rules, rtnetlink, traffic_control, xfrm
 from relevo.wire.nftables import Source
 
 SHARED_SOCKETS: Final = (6, 6)
-"""The first kernel whose ``bpf_sk_assign`` takes sockets that share their port."""
+"""The first kernel version in which ``bpf_sk_assign`` accepts SO_REUSEPORT sockets."""
 LATE_LISTENERS: Final = (6, 15)
-"""The first kernel in which the stack also comes before packet sockets of no interface (``ptype_head`` in net/core/dev.c)."""
+"""The first kernel version that also delivers to unbound packet sockets after the IP stack (``ptype_head``, net/core/dev.c)."""
 _DOCKER_BRIDGE: Final = re.compile(r"docker0|docker_gwbridge|br-[0-9a-f]{12}")
-"""Names of Docker's bridges: the default one, that of a swarm, those of other networks."""
+"""Names of Docker's bridges: default, swarm, and user-defined networks."""
 _IPV4, _IPV6, _ANY_INTERFACE = "0800", "86dd", "0"
 """Ethertypes and an interface index, as /proc/net/packet writes them."""
 
 
 class PacketRules(msgspec.Struct, frozen=True, kw_only=True):
-    """Whether there are rules of each kind. What this process may not read counts as absent."""
+    """Which kinds of rules exist. Anything that this process cannot read is treated as absent."""
 
     filters_forwarded: bool = False
     """The firewall has rules for packets that this host forwards."""
     translates_sources: bool = False
     """The firewall has rules for source NAT, such as MASQUERADE, other than those for Docker's containers."""
     polices_at: tuple[str, ...] = ()
-    """Interfaces with addresses whose incoming packets meet filters of ``tc``."""
+    """Interfaces that have addresses and ``tc`` ingress filters."""
     queues: bool = False
-    """A program in user space decides on packets (NFQUEUE)."""
+    """A user-space program issues packet verdicts (NFQUEUE)."""
     routes_by_mark: bool = False
-    """Policy routing asks for firewall marks."""
+    """Policy routing rules match on firewall marks."""
     encrypts: bool = False
     """IPsec policies demand encryption for some destinations."""
     encrypts_by_mark: bool = False
@@ -57,10 +56,11 @@ class PacketRules(msgspec.Struct, frozen=True, kw_only=True):
     vrfs: tuple[str, ...] = ()
     """Names of this host's VRFs."""
     alone_at: frozenset[str] = frozenset()
-    """Addresses of this host at which an eBPF program only reaches sockets that share no port (SO_REUSEPORT)."""
+    """Local addresses at which an eBPF program cannot assign packets to SO_REUSEPORT sockets."""
     cloned_at: frozenset[str] = frozenset()
-    """Addresses at which an eBPF program may reach no socket at all. A packet socket for their IP version makes the stack clone
-    each packet (``skb_share_check`` in ``ip_rcv_core``), and the clone lacks the socket that the program has chosen."""
+    """Addresses at which an eBPF program may be unable to assign packets to any socket. A packet socket for their IP version
+    makes the stack clone each packet (``skb_share_check`` in ``ip_rcv_core``), and the clone loses the assigned socket.
+    """
 
 
 def packet_rules() -> PacketRules:
@@ -92,7 +92,7 @@ def kernel_version() -> tuple[int, ...]:
 
 
 def _survey_firewall() -> tuple[set[int], list[Source | None]]:
-    """Return the hooks that have rules, and the senders that each rule of source NAT applies to."""
+    """Return the hooks that have rules, and the source networks that each SNAT rule matches."""
     chains = list_or_nothing(NETFILTER, nftables.list_chains)
     hooks = set(nftables.hooks_in_use(chains))
     nat_sources: list[Source | None] = []
@@ -123,7 +123,7 @@ def _routes_by_mark(*, ipv6: bool) -> bool:
 
 
 def _interfaces_with_tc_filters(addresses: Sequence[rtnetlink.Address]) -> tuple[str, ...]:
-    """Return the interfaces with filters of ``tc`` other than the eBPF plane's own, which is known by its priority."""
+    """Return the interfaces that have ``tc`` filters other than that of the eBPF data plane, identified by its priority."""
     names = []
     for index, name in sorted(_interface_names(addresses).items()):
         filters = list_or_nothing(ROUTE, partial(traffic_control.list_filters, index=index))
@@ -155,5 +155,5 @@ def _interface_names(addresses: Sequence[rtnetlink.Address]) -> dict[int, str]:
 def _read(path: str) -> str:
     try:
         return Path(path).read_text(encoding="ascii")
-    except OSError:  # the kernel was built without that feature
+    except OSError:  # the kernel was built without this feature
         return ""

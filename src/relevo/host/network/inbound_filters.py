@@ -1,7 +1,7 @@
-"""Tells whether this host may drop incoming packets, so that the eBPF plane must not bypass the kernel's filters.
+"""Detects whether this host may drop incoming packets, in which case the eBPF data plane must not bypass the kernel.
 
-Three things can drop them: a chain of nftables, a table of legacy iptables, and the reverse path filter. It is enough to know
-that one of them exists: no rule is evaluated.
+Three things can drop them: an nftables chain, a legacy iptables table, and the reverse path filter. Only their existence is
+checked: no rule is evaluated.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ from relevo.host.network.netlink import NETFILTER, ROUTE, list_or_nothing
 from relevo.wire import nftables, policy_rules, routes
 
 STRICT, LOOSE = "1", "2"
-"""Values of ``rp_filter`` (RFC 3704). Strict needs a route back by the interface of arrival; loose needs any route back."""
+"""Values of ``rp_filter`` (RFC 3704). Strict needs a return route via the ingress interface; loose needs any return route."""
 _IPV4_SETTINGS: Final = Path("/proc/sys/net/ipv4/conf")
 
 
 class Filters:
-    """Answers ``present`` repeatedly, and caches what it has found among chains and routes, which may be thousands.
+    """Evaluates ``present`` repeatedly, and caches the results for chains and routes, of which there may be thousands.
 
-    The owner must set ``chains_changed``, or call ``forget_routes``, when the kernel tells of a change.
+    The owner must set ``chains_changed``, or call ``forget_routes``, when the kernel reports a change.
     """
 
     def __init__(self) -> None:
@@ -50,7 +50,7 @@ class Filters:
         return self._has_chains
 
     def _rp_filter_may_drop(self) -> bool:
-        """A loose filter, which is systemd's default, counts only if the way back to some sender is refused."""
+        """Loose mode, systemd's default, drops packets only if there is a reject route for some source."""
         modes = _rp_filter_modes()
         if LOOSE in modes and self._routes_changed:
             self._routes_changed = False
@@ -58,12 +58,12 @@ class Filters:
         return STRICT in modes or (LOOSE in modes and self._has_refusing_routes)
 
     def close(self) -> None:
-        """Close the lists of iptables."""
+        """Close the iptables table lists."""
         self._iptables.close()
 
 
 def _rp_filter_modes() -> set[str]:
-    """Return the modes in force: at each interface, the larger of its own value and that of ``all`` (ip-sysctl.rst)."""
+    """Return the effective modes: per interface, the larger of its own value and that of ``all`` (ip-sysctl.rst)."""
     values = {}
     for file in _IPV4_SETTINGS.glob("*/rp_filter"):
         with contextlib.suppress(OSError):  # the interface has just gone

@@ -20,10 +20,10 @@ from relevo.wire.netlink import Malformed
 _SIOCGIFFLAGS: Final = 0x8913
 _SIOCGIFHWADDR: Final = 0x8927
 _IFREQ: Final = struct.Struct("=16s24x")
-"""``struct ifreq`` (netdevice(7)): a name, and then what was asked for."""
+"""``struct ifreq`` (netdevice(7)): the interface name, followed by the requested value."""
 _FLAGS_IN_IFREQ: Final = 16
 _HARDWARE_ADDRESS: Final = slice(18, 24)
-"""Behind the name, a ``struct sockaddr`` with its family."""
+"""Position of the MAC address: after the name and the family field of a ``struct sockaddr``."""
 _IFF_UP: Final = 0x1
 _IFF_LOOPBACK: Final = 0x8
 _IFF_NOARP: Final = 0x80
@@ -45,7 +45,7 @@ class Interfaces:
         self._netlink: NetlinkSocket | None = None
 
     def find(self, name: str, *, virtual: bool = False) -> Link | None:
-        """Return the interface, ``None`` if there is none of that name. Only with ``virtual`` is it asked what it is on."""
+        """Return the interface, or ``None`` if it does not exist. Kind, parent and mode are queried only with ``virtual``."""
         try:
             index = socket.if_nametoindex(name)
             (flags,) = struct.unpack_from("=H", self._ask(_SIOCGIFFLAGS, name), _FLAGS_IN_IFREQ)
@@ -59,14 +59,14 @@ class Interfaces:
         return Link(name, index, up, hardware_address, neighbours=neighbours, kind=kind, base=base, mode=mode, raised=raised)
 
     def _standing_of(self, index: int) -> tuple[str, int, int]:
-        """Return the kind of an interface, the index of the one that it is on, and its mode; ``?`` for what cannot be read."""
+        """Return the kind, parent index and mode of an interface; the kind is ``?`` if it cannot be read."""
         if self._netlink is None:
             self._netlink = NetlinkSocket(ROUTE)
         try:
             for link in rtnetlink.decode_links(self._netlink.ask(rtnetlink.get_link, index)):
                 return link.kind, link.base, link.mode
         except (OSError, Malformed):
-            pass  # it has gone meanwhile: the next observation says so
+            pass  # the interface was just removed; the next lookup reports that
         return "?", 0, 0
 
     def _ask(self, request: int, name: str) -> bytes:
@@ -91,8 +91,8 @@ def change_monitor() -> socket.socket:
 
 
 def watch_routes(monitor: socket.socket) -> None:
-    """Have a monitor hear of policy rules too, and of this program's routes: of others there may be a million."""
-    attach_filter(monitor, accept_routes_of(PROTOCOL))  # first: routes of others would come in from the moment of joining
+    """Also subscribe a monitor to policy rules and to Relevo's own routes. Other routes may number a million."""
+    attach_filter(monitor, accept_routes_of(PROTOCOL))  # before joining the groups, so that no other routes are queued
     for group in _ROUTE_GROUPS:
         monitor.setsockopt(_SOL_NETLINK, _ADD_MEMBERSHIP, group)
 
@@ -106,4 +106,4 @@ def drain(monitor: socket.socket) -> None:
         except BlockingIOError:
             return
         except OSError:
-            continue  # ENOBUFS: lost messages count as read
+            continue  # ENOBUFS: lost messages do not matter

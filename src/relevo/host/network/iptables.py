@@ -1,9 +1,9 @@
-"""Reads the tables of ``iptables-legacy``, of which nftables knows nothing: which exist, and which hooks have rules.
+"""Reads the tables of ``iptables-legacy``, which nftables does not list: which exist, and which hooks have rules.
 
-The kernel hands a table out by getsockopt(2), in two steps (linux/netfilter_ipv4/ip_tables.h):
+The kernel returns a table through getsockopt(2), in two steps (linux/netfilter_ipv4/ip_tables.h):
 
     IPT_SO_GET_INFO       its size, and for each hook the offsets of its first rule and of the policy that ends its rules
-    IPT_SO_GET_ENTRIES    all rules, end to end; each says how long it is
+    IPT_SO_GET_ENTRIES    all rules, concatenated; each contains its own length
 """
 
 from __future__ import annotations
@@ -38,12 +38,12 @@ class _Info(Structure):
     ]
 
     def rules_at(self, hook: int) -> range:
-        """Return the offsets that the rules of a hook take, without its policy."""
+        """Return the offset range of the rules of a hook, excluding its policy."""
         return range(self.hook_entry[hook], self.underflow[hook]) if self.valid_hooks & (1 << hook) else range(0)
 
 
 class _GetEntries(Structure):
-    """``struct ipt_get_entries``; the kernel writes the rules behind it."""
+    """``struct ipt_get_entries``; the kernel writes the rules after it."""
 
     _fields_ = [("name", c_char * 32), ("size", c_uint32), ("entrytable", c_uint64 * 0)]
 
@@ -70,13 +70,13 @@ _RULES: Final = {"ip": _rule_structure(address_bytes=4, flag_bytes=1), "ip6": _r
 
 
 class Tables:
-    """The tables of this network namespace. Only root may open their list, so it is opened at once and kept."""
+    """The tables of this network namespace. Only root can open the list of tables, so it is opened early and kept open."""
 
     def __init__(self) -> None:
         self._lists: dict[str, int] = {}
         for family in _FAMILIES:
-            with contextlib.suppress(OSError):  # no such tables yet, or no right
-                # Of this thread, which may be in another network namespace than the process (/proc/self/net).
+            with contextlib.suppress(OSError):  # no such tables yet, or no permission
+                # thread-self, because this thread may be in another network namespace than the process (/proc/self/net).
                 self._lists[family] = os.open(f"/proc/thread-self/net/{family}_tables_names", os.O_RDONLY | os.O_CLOEXEC)
 
     def present(self) -> bool:
@@ -86,7 +86,7 @@ class Tables:
     def _has_tables(self, family: str) -> bool:
         if family in self._lists:
             return bool(self._names(family))
-        # Without the list, a loaded module is the best hint, though another namespace may be its user.
+        # Without the list, a loaded module is the best indication, although another namespace may be using it.
         return any(Path(f"/sys/module/{family}table_{table}").exists() for table in _TABLES)
 
     def hooks_in_use(self, table: str) -> set[int]:
@@ -95,15 +95,16 @@ class Tables:
         return {hook for info in infos for hook in range(_HOOKS) if info.rules_at(hook)}
 
     def sources(self, table: str, hook: int) -> list[Source | None]:
-        """Return the senders that each rule at a hook is limited to; ``None`` where they cannot be told."""
+        """Return the source network that each rule at a hook matches; ``None`` where it cannot be determined."""
         return [source for family in self._families_with(table) for source in _sources(family, table, hook)]
 
     def _families_with(self, table: str) -> list[str]:
-        """Return the families that list a table. The others must not be asked for it: the kernel would create it."""
+        """Return the families that have a table. Querying any other family for it would make the kernel create the table."""
         return [family for family in self._lists if table in self._names(family)]
 
     def _names(self, family: str) -> list[str]:
-        return os.pread(self._lists[family], 256, 0).decode().split()  # from the beginning: the kernel makes the list anew
+        # Reading from offset 0 makes the kernel regenerate the list.
+        return os.pread(self._lists[family], 256, 0).decode().split()
 
     def close(self) -> None:
         """Close the lists."""
@@ -112,7 +113,7 @@ class Tables:
 
 
 def _ask(family: str, option: int, request: bytes, room: int = 0) -> bytes:
-    """Return the request as the kernel has filled it in, with ``room`` more bytes; nothing if the kernel refuses."""
+    """Return the request as filled in by the kernel, with ``room`` extra bytes; empty if the call fails."""
     domain, level = _FAMILIES[family]
     answer = create_string_buffer(request, len(request) + room)
     with socket.socket(domain, socket.SOCK_DGRAM) as sock:  # Python's own getsockopt cannot pass a request in

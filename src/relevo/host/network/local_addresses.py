@@ -1,4 +1,4 @@
-"""The addresses and networks of this machine, for ``relevo check``. ``addresses`` would load the director's machines with it."""
+"""Local addresses and networks for ``relevo check``. Importing ``addresses`` instead would load the VRRP state machines."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Loading kernel modules."""
+"""Loads kernel modules."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ PATH: Final = "/usr/sbin:/sbin:/usr/bin:/bin"
 
 
 def load(name: str) -> str:
-    """Load a module with ``modprobe``; return an empty string, or why it failed."""
+    """Load a module with ``modprobe``; return an error message, or an empty string on success."""
     if os.geteuid() != 0:
         return "only root may load modules"
     try:
@@ -19,7 +19,7 @@ def load(name: str) -> str:
             ["modprobe", "-q", name], capture_output=True, timeout=TIMEOUT_S, check=False, text=True, env={"PATH": PATH}
         )
     except FileNotFoundError:
-        return "there is no modprobe"
+        return "modprobe is not installed"
     except (OSError, subprocess.TimeoutExpired) as error:
         return f"modprobe {name}: {error}"
-    return "" if done.returncode == 0 else done.stderr.strip() or f"this kernel has no module {name}"
+    return "" if done.returncode == 0 else done.stderr.strip() or f"kernel module {name} not found"

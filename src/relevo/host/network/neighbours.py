@@ -1,7 +1,7 @@
-"""Finds out through the kernel's table of neighbours whether hosts on a link still answer.
+"""Uses the kernel's neighbour table (ARP/NDP) to check whether hosts on a link are reachable.
 
-Left alone, the kernel asks a silent neighbour only after a minute. ``probe`` makes it ask at once, and ``has_answered`` reads
-the result later. ``listed`` names hosts that can be asked. No method raises: without an answer, a result is "not known".
+By itself, the kernel probes a silent neighbour only after a minute. ``probe`` triggers a probe immediately, and ``has_answered``
+reads the result later. ``listed`` returns candidates to probe. No method raises: on errors the result is unknown.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from relevo.wire import routes, rtnetlink_neighbours
 from relevo.wire.netlink import Malformed
 
 MAX_LISTED: Final = 16
-"""Neighbours that ``listed`` returns. Only a few are probed, but some of the listed ones may be directors."""
+"""Maximum number of neighbours that ``listed`` returns. Only a few are probed, but some may be directors."""
 
 
 class Neighbours:
-    """The kernel's table of neighbours; needs CAP_NET_ADMIN."""
+    """The kernel's neighbour table; needs CAP_NET_ADMIN."""
 
     def __init__(self) -> None:
         self._socket: NetlinkSocket | None = None
@@ -40,7 +40,7 @@ class Neighbours:
         return None
 
     def listed(self, link: int, *, ipv6: bool) -> tuple[tuple[str, ...], tuple[str, ...]]:
-        """Return the default gateway if it is on a link, and some neighbours that the kernel knows there."""
+        """Return the default gateways on a link, and some of the link's entries in the neighbour table."""
         gateways, hosts = [], []
         with contextlib.suppress(OSError, Malformed):  # there may be no default route
             gateways = routes.gateways(self._netlink().ask(routes.get_default_route, ipv6=ipv6), link)

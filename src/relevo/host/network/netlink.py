@@ -1,6 +1,6 @@
-"""A netlink socket: one request at a time, with all messages up to the end of its answer (netlink(7)).
+"""A netlink socket: one request at a time, returning all messages of its reply (netlink(7)).
 
-A listing and a change look like this:
+A dump and a change look like this:
 
     → RTM_GETADDR, number 7, DUMP      → RTM_NEWADDR, number 8, ACK
     ← RTM_NEWADDR, number 7            ← NLMSG_ERROR, number 8, errno 0: done
@@ -27,21 +27,21 @@ NETFILTER: Final = 12
 GENERIC: Final = 16
 _SOL_NETLINK: Final = 270
 _GET_STRICT_CHECK: Final = 12
-"""The kernel filters what it lists by the fields of the request (Linux 4.20)."""
+"""Makes the kernel filter dumps by the fields of the request (Linux 4.20)."""
 _CAP_ACK: Final = 10
 """Acknowledgements repeat only the header of the request, so that the errors of a batch stay small."""
 TIMEOUT_S: Final = 10.0
-"""The kernel answers within the system call; the limit is for a broken one."""
+"""The kernel replies within the system call; the timeout only guards against kernel bugs."""
 _RECEIVE: Final = 1 << 18
-"""Bytes of one receive. The kernel fills datagrams with as many messages as fit, and what this has no room for is lost."""
+"""Receive size in bytes. The kernel packs as many messages as fit into a datagram, and any excess is lost."""
 _LISTINGS: Final = 10
-"""Attempts at a listing that changes while it is read. Each blocks the caller for milliseconds."""
+"""Maximum attempts for a dump that is interrupted by changes. Each blocks the caller for milliseconds."""
 
 P = ParamSpec("P")
 
 
 class NetlinkError(OSError):
-    """The kernel's answer was an error number."""
+    """The kernel replied with an error number."""
 
     def __init__(self, number: int) -> None:
         super().__init__(number, os.strerror(number))
@@ -51,7 +51,7 @@ def describe(error: Exception) -> str:
     """Return the reason for a failed request, for a message to the operator."""
     if not isinstance(error, NetlinkError):
         return str(error)
-    return f"{error.strerror}{' (this needs CAP_NET_ADMIN)' if error.errno == errno.EPERM else ''}"
+    return f"{error.strerror}{' (CAP_NET_ADMIN is required)' if error.errno == errno.EPERM else ''}"
 
 
 class NetlinkSocket:
@@ -65,7 +65,7 @@ class NetlinkSocket:
         self._socket.settimeout(TIMEOUT_S)
 
     def filter_dumps(self) -> None:
-        """Have the kernel list only what requests ask for; one that cannot sends everything."""
+        """Enable kernel-side filtering of dumps. Older kernels still return everything."""
         with contextlib.suppress(OSError):
             self._socket.setsockopt(_SOL_NETLINK, _GET_STRICT_CHECK, 1)
 
@@ -75,7 +75,7 @@ class NetlinkSocket:
         return self._sequence
 
     def set_limit(self, limit_s: float) -> None:
-        """Set the time limit of an answer."""
+        """Set the reply timeout."""
         self._socket.settimeout(limit_s)
 
     def send(self, data: bytes) -> None:
@@ -83,14 +83,14 @@ class NetlinkSocket:
         self._socket.sendto(data, (0, 0))
 
     def ask(self, encode: Callable[Concatenate[int, P], bytes], /, *args: P.args, **kwargs: P.kwargs) -> list[Message]:
-        """``converse`` with the request that ``encode`` makes of the next sequence number and these arguments."""
+        """Call ``converse`` with the request that ``encode`` builds from the next sequence number and these arguments."""
         sequence = self.next_sequence()
         return self.converse(encode(sequence, *args, **kwargs), sequence)
 
     def converse(self, request: bytes, sequence: int) -> list[Message]:
-        """Send a request; return its answers. ``NetlinkError`` if the acknowledgement, or the end of a dump, is an error.
+        """Send a request and return its replies. Raises ``NetlinkError`` if the acknowledgement or end of dump is an error.
 
-        A dump during which something changed may lack entries that were there all the time, so it is asked for again.
+        An interrupted dump may omit entries that existed throughout, so it is repeated.
         """
         for _ in range(_LISTINGS):
             answers = self._converse(request, sequence)
@@ -106,11 +106,11 @@ class NetlinkSocket:
         number = netlink.error_number(last)
         if number:
             raise NetlinkError(number)
-        # Before them there may be the answers to a request that was given up when its time was over.
+        # Discard late replies to an earlier request that timed out.
         return [message for message in (*answers, last) if message.sequence == sequence]
 
     def until(self, ends: Callable[[Message], bool]) -> list[Message]:
-        """Return messages up to the one for which ``ends`` is true. Only the kernel's messages count."""
+        """Return messages up to the one for which ``ends`` is true. Messages that are not from the kernel are ignored."""
         received: list[Message] = []
         while True:
             data, (port, _) = self._socket.recvfrom(_RECEIVE)
@@ -127,13 +127,13 @@ class NetlinkSocket:
 
 
 def ask_once(protocol: int, encode: Callable[Concatenate[int, P], bytes], /, *args: P.args, **kwargs: P.kwargs) -> list[Message]:
-    """``NetlinkSocket.ask`` on a socket of its own."""
+    """Call ``NetlinkSocket.ask`` on a temporary socket."""
     with contextlib.closing(NetlinkSocket(protocol)) as sock:
         return sock.ask(encode, *args, **kwargs)
 
 
 def list_or_nothing(protocol: int, encode: Callable[[int], bytes]) -> list[Message]:
-    """Return a listing; it is empty if the kernel lacks the subsystem, or this process may not ask."""
+    """Return a dump; it is empty if the kernel does not have the subsystem, or permission is denied."""
     try:
         return ask_once(protocol, encode)
     except OSError:
@@ -145,4 +145,4 @@ def route_socket() -> NetlinkSocket:
     try:
         return NetlinkSocket(ROUTE)
     except OSError as error:
-        raise HostError(f"no netlink socket: {error.strerror}") from error
+        raise HostError(f"cannot open a netlink socket: {error.strerror}") from error

@@ -1,7 +1,7 @@
-"""Calls back when the kernel announces a change in the multicast groups of a netlink protocol.
+"""Runs a callback when the kernel announces a change in the multicast groups of a netlink protocol.
 
-The messages are not decoded. The first message begins a short pause, after which all are discarded and the callback runs once,
-so a burst of changes costs one call.
+The messages are not decoded. The first one starts a short debounce delay, after which all are discarded and the callback runs
+once, so a burst of changes costs one call.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ class Changes:
         self._socket: socket.socket | None = None
 
     def follow(self) -> None:
-        """Follow the changes in the running loop, if the kernel has the protocol. The first call counts as a change."""
+        """Subscribe in the running loop, if the kernel supports the protocol. The first call also runs the callback."""
         loop = asyncio.get_running_loop()
         if self._loop is loop:
             return
@@ -41,7 +41,7 @@ class Changes:
 
     def _begin_pause(self) -> None:
         if self._loop is not None and self._socket is not None:
-            self._loop.remove_reader(self._socket)  # the messages stay unread during the pause, and would call this again
+            self._loop.remove_reader(self._socket)  # the unread messages would call this again during the delay
             self._loop.call_later(PAUSE_S, self._end_pause)
 
     def _end_pause(self) -> None:
@@ -50,10 +50,10 @@ class Changes:
         while _discard_message(self._socket):
             pass
         self._loop.add_reader(self._socket, self._begin_pause)
-        self._changed()  # last: what changes from now on begins another pause, so that nothing is missed
+        self._changed()  # last, so that any later change starts a new delay and is not missed
 
     def close(self) -> None:
-        """End the subscription; ``follow`` can begin it again."""
+        """Unsubscribe; ``follow`` can subscribe again."""
         if self._socket is not None:
             if self._loop is not None and not self._loop.is_closed():
                 self._loop.remove_reader(self._socket)
@@ -62,7 +62,7 @@ class Changes:
 
 
 def _discard_message(sock: socket.socket) -> bool:
-    """Drop a message, or the error that some were lost; return False when there is none left."""
+    """Discard one message or overrun error; return False when none is left."""
     try:
         return bool(sock.recv(1 << 16))
     except BlockingIOError:

@@ -19,14 +19,14 @@ _GONE = (errno.ESRCH, errno.ENOENT, errno.ENODEV, errno.EAFNOSUPPORT)
 
 
 class RouteTable:
-    """The kernel's routes and rules, in the network namespace of the socket's creation. Failures are a ``HostError``."""
+    """The routes and rules of the network namespace in which this object was created. Failures raise ``HostError``."""
 
     def __init__(self) -> None:
         self._socket = route_socket()
         self._socket.filter_dumps()
 
     def listed(self) -> tuple[tuple[Route, ...], tuple[Rule, ...]]:
-        """Return the routes and rules that this program has set."""
+        """Return the routes and rules that Relevo has installed."""
         names = dict(socket.if_nameindex())
         own_routes: list[Route] = []
         own_rules: list[Rule] = []
@@ -48,7 +48,7 @@ class RouteTable:
             raise
 
     def execute(self, operation: AddRoute | RemoveRoute) -> None:
-        """Add or remove a route or rule. Adding one that exists, or removing one that does not, is no error."""
+        """Add or remove a route or rule. Adding one that exists, or removing one that does not, is not an error."""
         if isinstance(operation, AddRoute):
             self._add(operation.entry)
         else:
@@ -61,13 +61,13 @@ class RouteTable:
             else:
                 self._socket.ask(routes.add_route, entry, _interface_indices())
         except routes.UnknownInterface as error:
-            raise _failure("add", entry, f"there is no interface {error}") from error
+            raise _failure("add", entry, f"interface {error} does not exist") from error
         except OSError as error:
             if error.errno != errno.EEXIST:
                 raise _failure("add", entry, describe(error)) from error
-            # IPv6 also answers EEXIST for a route with the same destination and metric, but another gateway.
+            # IPv6 also returns EEXIST for a route with the same destination and metric, but another gateway.
             if isinstance(entry, Route) and entry.is_ipv6 and not self._has(entry):
-                reason = "another one to this destination has the same metric: write another metric"
+                reason = "another route to this destination has the same metric: use a different metric"
                 raise _failure("add", entry, reason) from error
 
     def _remove(self, entry: Route | Rule) -> None:

@@ -1,7 +1,7 @@
-"""Creates, raises, lowers and removes the macvlans and ipvlans of virtual routers (``use_vmac``, ``use_ipvlan``).
+"""Creates, brings up, shuts down and removes the macvlans and ipvlans of virtual routers (``use_vmac``, ``use_ipvlan``).
 
-Such a link sits on a *base* interface. A macvlan has a hardware address of its own, so its base must stop answering ARP for it:
-the ARP settings of a base are changed with its first macvlan, and restored with its last.
+Each has a *base* (parent) interface. A macvlan has its own MAC address, so the base must stop answering ARP for it: the ARP
+settings of a base are changed when its first macvlan is created, and restored when its last one is removed.
 """
 
 from __future__ import annotations
@@ -21,15 +21,16 @@ from relevo.wire.netlink import Malformed, Message
 from relevo.wire.rtnetlink import Ipv4Setting
 
 _BASE_SETTINGS: Final = {Ipv4Setting.ARP_IGNORE: 1, Ipv4Setting.ARP_FILTER: 1, Ipv4Setting.ARP_ANNOUNCE: 2}
-"""An interface neither answers nor asks by ARP in the name of addresses that are on its macvlans: neighbours would learn its
-hardware address for them (RFC 9568 §8.1.2)."""
+"""The base must not send ARP replies or requests for addresses on its macvlans: neighbours would learn the wrong MAC address for
+them (RFC 9568 §8.1.2).
+"""
 _MACVLAN_SETTINGS: Final = {
     Ipv4Setting.ARP_IGNORE: 1,
     Ipv4Setting.ACCEPT_LOCAL: 1,
     Ipv4Setting.RP_FILTER: 0,
     Ipv4Setting.PROMOTE_SECONDARIES: 1,
 }
-"""The same as keepalived's. Packets come in by the macvlan, while the route back may lead by its base."""
+"""The same as keepalived's. Packets arrive on the macvlan, while the return route may use its base."""
 STRICT, LOOSE = 1, 2
 """Values of ``rp_filter``. The kernel uses the larger of an interface's own value and that of ``all``."""
 _GONE: Final = (errno.ENODEV, errno.ENOENT)
@@ -38,7 +39,7 @@ Args = TypeVarTuple("Args")
 
 
 class VirtualLinks:
-    """Carries out the operations on links. Settings that a killed daemon has left on a base are not restored."""
+    """Executes link operations. Settings that a killed daemon has left on a base interface are not restored."""
 
     def __init__(self) -> None:
         self._socket = route_socket()
@@ -46,7 +47,7 @@ class VirtualLinks:
         self._base_of: dict[str, int] = {}  # the index of the base, by the name of a macvlan
 
     def execute(self, operation: AddLink | RaiseLink | LowerLink | RemoveLink) -> None:
-        """Carry an operation out; ``HostError`` if the kernel refuses."""
+        """Execute an operation. Raises ``HostError`` if the kernel rejects it."""
         match operation:
             case AddLink(link=link, base=base):
                 self._add(link, base)
@@ -59,15 +60,15 @@ class VirtualLinks:
 
     def _add(self, link: VirtualLink, base: int) -> None:
         """Create and configure a link. If it cannot be configured, it is removed again."""
-        base_state = self._ask(f"look at {link.base}", rtnetlink.get_link, base)[-1]
+        base_state = self._ask(f"query interface {link.base}", rtnetlink.get_link, base)[-1]
         group = next(rtnetlink.decode_links([base_state])).group if link.group is None else link.group
         index = self._create(link, base, group)
         try:
-            # As soon as the link is up, the kernel would derive a link-local address from the virtual hardware address, the
-            # same on every node. A kernel without IPv6 answers EAFNOSUPPORT.
-            self._ask(f"set {link.name} up", rtnetlink.make_no_addresses, index, harmless=(errno.EAFNOSUPPORT,))
+            # As soon as the link is up, the kernel would derive a link-local address from the virtual MAC address, which is the
+            # same on every node. A kernel without IPv6 returns EAFNOSUPPORT.
+            self._ask(f"configure {link.name}", rtnetlink.make_no_addresses, index, harmless=(errno.EAFNOSUPPORT,))
             if link.kind is not LinkKind.IPVLAN:
-                self._ask(f"set {link.name} up", rtnetlink.set_ipv4, index, self._macvlan_settings())
+                self._ask(f"configure {link.name}", rtnetlink.set_ipv4, index, self._macvlan_settings())
                 self._base_of[link.name] = base
                 self._change_base(link.base, base, base_state)
         except HostError:
@@ -76,7 +77,7 @@ class VirtualLinks:
 
     def _create(self, link: VirtualLink, base: int, group: int) -> int:
         """Create a link, which is down at first, and return its index."""
-        action = f"make the {link.kind} {link.name} on {link.base}"
+        action = f"create {link.kind} {link.name} on {link.base}"
         if link.kind is LinkKind.IPVLAN:
             self._ask(action, rtnetlink.add_ipvlan, link.name, base, link.mode, group)
         else:
@@ -85,11 +86,11 @@ class VirtualLinks:
         try:
             return socket.if_nametoindex(link.name)
         except OSError as error:
-            raise HostError(f"{link.name} was removed as soon as it was made") from error
+            raise HostError(f"{link.name} was removed immediately after it was created") from error
 
     def _macvlan_settings(self) -> dict[Ipv4Setting, int]:
         """Return the settings of a new macvlan. A strict ``rp_filter`` for all interfaces is overridden by a loose one."""
-        general = self._ask("read the general settings", rtnetlink.get_general_ipv4)[-1]
+        general = self._ask("read net.ipv4.conf.all", rtnetlink.get_general_ipv4)[-1]
         if rtnetlink.general_rp_filter(general) == STRICT:
             return _MACVLAN_SETTINGS | {Ipv4Setting.RP_FILTER: LOOSE}
         return _MACVLAN_SETTINGS
@@ -99,25 +100,29 @@ class VirtualLinks:
             return
         original = {setting: rtnetlink.ipv4_setting(base_state, setting) for setting in _BASE_SETTINGS}
         if original != _BASE_SETTINGS:
-            self._ask(f"change ARP on {name}", rtnetlink.set_ipv4, base, _BASE_SETTINGS)
+            self._ask(f"change the ARP settings of {name}", rtnetlink.set_ipv4, base, _BASE_SETTINGS)
             self._original_settings[base] = original
 
     def _remove(self, name: str, index: int) -> None:
         self._ask(f"remove {name}", rtnetlink.delete_link, index, harmless=_GONE)
         base = self._base_of.pop(name, None)
         if base in self._original_settings and base not in self._base_of.values():
-            self._ask("put ARP back as it was", rtnetlink.set_ipv4, base, self._original_settings.pop(base), harmless=_GONE)
+            self._ask("restore the ARP settings", rtnetlink.set_ipv4, base, self._original_settings.pop(base), harmless=_GONE)
 
     def _ask(
         self, action: str, encode: Callable[[int, *Args], bytes], *args: *Args, harmless: tuple[int, ...] = ()
     ) -> list[Message]:
-        """Send a request and return its answers; ``HostError`` for any error whose number is not ``harmless``."""
+        """Send a request and return its replies. Raises ``HostError`` for any error number that is not in ``harmless``."""
         try:
             return self._socket.ask(lambda sequence: encode(sequence, *args))
         except NetlinkError as error:
             if error.errno in harmless:
                 return []
-            hint = " (the kernel has no such links: is its module there?)" if error.errno == errno.EOPNOTSUPP else ""
+            hint = (
+                " (the kernel does not support this link type: check that its module is installed)"
+                if error.errno == errno.EOPNOTSUPP
+                else ""
+            )
             raise HostError(f"cannot {action}: {describe(error)}{hint}") from error
         except (OSError, Malformed) as error:
             raise HostError(f"cannot {action}: {error}") from error

@@ -1,1 +1,1 @@
-"""Processes: how they start, what they may do, and how they end."""
+"""Process management: starting, sandboxing and terminating processes."""

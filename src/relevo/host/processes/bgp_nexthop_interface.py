@@ -1,4 +1,4 @@
-"""An interface that exists as long as this process: routes through it end with the daemon, however that ends."""
+"""A next-hop interface that exists as long as this process, so that its routes disappear even if the daemon is killed."""
 
 from __future__ import annotations
 
@@ -21,16 +21,16 @@ _IFF_TUN, _IFF_NO_PI, _IFF_UP = 0x0001, 0x1000, 0x0001
 _IFREQ: Final = struct.Struct("16sH22x")
 """``struct ifreq`` (netdevice(7)) with flags: the name of an interface has up to 15 bytes."""
 _TAKEN: Final = (errno.EBUSY, errno.EINVAL)
-"""What the kernel says of a name that a TUN device in use has, or an interface of another kind (drivers/net/tun.c)."""
+"""The errors for a name that is used by an active TUN device or by another kind of interface (drivers/net/tun.c)."""
 
 
 class Lifeline:
-    """A TUN interface that nothing is sent to; ``HostError`` if there can be none.
+    """A TUN interface that carries no traffic. Raises ``HostError`` if it cannot be created.
 
-    The kernel removes it with its descriptor (Documentation/networking/tuntap.rst). BIRD and FRR see that, and withdraw.
-
-    Every process for the same ``purpose`` gives it the same name, so that BIRD need not learn another one. Until ``raise_up``, it
-    is down: routes of a former process do not come back with it. While that process still has the name, another one is taken.
+    The kernel removes it when its descriptor is closed (Documentation/networking/tuntap.rst), and BIRD or FRR then withdraws the
+    routes. The name is derived from ``purpose``, so that BIRD sees the same name after a restart. The interface stays down until
+    ``raise_up``, so that the routes of a previous process do not reappear. If that process still holds the name, a random name is
+    used.
     """
 
     def __init__(self, purpose: str) -> None:
@@ -43,10 +43,10 @@ class Lifeline:
                 os.close(self._descriptor)
                 raise
         except OSError as error:
-            raise HostError(f"cannot make an interface by {DEVICE}: {error.strerror}") from error
+            raise HostError(f"cannot create a TUN interface through {DEVICE}: {error.strerror}") from error
 
     def _make(self, name: str, *others: str) -> str:
-        """Make the interface; return its name, the first one that is free."""
+        """Create the interface with the first free name, and return that name."""
         try:
             fcntl.ioctl(self._descriptor, _TUNSETIFF, _IFREQ.pack(name.encode(), _IFF_TUN | _IFF_NO_PI))
         except OSError as error:
@@ -56,11 +56,11 @@ class Lifeline:
         return name
 
     def raise_up(self) -> None:
-        """Let routes lead through it; ``HostError`` if that is refused."""
+        """Bring the interface up, which activates its routes. Raises ``HostError`` on failure."""
         name = self.name.encode()
         try:
             with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
-                _, flags = _IFREQ.unpack(fcntl.ioctl(sock, _SIOCGIFFLAGS, _IFREQ.pack(name, 0)))  # the next one sets all flags
+                _, flags = _IFREQ.unpack(fcntl.ioctl(sock, _SIOCGIFFLAGS, _IFREQ.pack(name, 0)))  # SIOCSIFFLAGS sets all flags
                 fcntl.ioctl(sock, _SIOCSIFFLAGS, _IFREQ.pack(name, flags | _IFF_UP))
         except OSError as error:
             raise HostError(f"cannot set {self.name} up: {error.strerror}") from error

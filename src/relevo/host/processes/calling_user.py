@@ -1,4 +1,4 @@
-"""Who calls a command: the person, where that is known, for requests that others will see."""
+"""Identifies the user who runs a command, for requests that are shown to other operators."""
 
 from __future__ import annotations
 
@@ -9,16 +9,16 @@ from typing import Final
 
 LOGIN: Final = Path("/proc/self/loginuid")
 NOBODY: Final = 0xFFFFFFFF
-"""What ``LOGIN`` has for a process that nobody's login has started: that of a service, or one in a container."""
+"""The login UID of a process that was not started from a login, such as a service or a container."""
 
 
 def caller() -> str:
-    """Return the name of the user who logged in, whoever ``sudo`` and ``su`` made of him since; else that of the process."""
+    """Return the name of the login user, regardless of ``sudo`` and ``su``; without one, the user of this process."""
     try:
         user = int(LOGIN.read_text())
     except (OSError, ValueError):  # a kernel without audit has no such file
         user = NOBODY
-    # Where root itself has logged in, sudo may still know a person.
+    # After a login as root, sudo may still provide the name of a real user.
     if user in (NOBODY, 0) and (name := os.environ.get("SUDO_USER") or os.environ.get("DOAS_USER")):
         return name
     if user == NOBODY:

@@ -1,7 +1,7 @@
-"""Signals that come while the daemon starts: a controller reloads it at once, or a probe asks for its state.
+"""Defers signals that arrive during startup, such as an immediate reload by a controller or a probe's state dump request.
 
-Their default action ends a process, and the daemon's imports take seconds on a host that boots. So this module comes before
-them, and imports next to nothing.
+Their default action terminates the process, and the daemon's imports take seconds on a booting host. This module is therefore
+loaded first, and imports almost nothing.
 """
 
 import os
@@ -11,23 +11,23 @@ REQUESTS = (
     signal.SIGHUP,
     signal.SIGUSR1,
     signal.SIGUSR2,
-    signal.SIGRTMIN + 2,  # keepalived's, as the next one: write a snapshot in JSON
+    signal.SIGRTMIN + 2,  # as in keepalived, like the next one: write a JSON snapshot
     signal.SIGRTMAX - 1,  # clear the statistics
 )
-"""The signals that ask something of a daemon that goes on."""
+"""The signals that request an action from the daemon without stopping it."""
 
 _arrived: set[int] = set()
 
 
 def remember() -> None:
-    """Keep requests until ``repeat``. A stop ends the process at once: it has begun nothing that others rely on."""
+    """Queue these signals until ``repeat``. A stop signal exits immediately, because nothing needs cleaning up yet."""
     for number in REQUESTS:  # not blocked or ignored: a startup_script would inherit that
         signal.signal(number, lambda arrived, _: _arrived.add(arrived))
-    if os.getpid() == 1:  # the kernel discards what process 1 has no handler for (pid_namespaces(7))
+    if os.getpid() == 1:  # the kernel discards signals for which PID 1 has no handler (pid_namespaces(7))
         signal.signal(signal.SIGTERM, lambda arrived, _: os._exit(128 + arrived))
 
 
 def repeat() -> None:
-    """Send this process the requests that have come, each once. It must have its own handlers by now."""
+    """Raise each deferred signal once. The daemon's own handlers must be installed by now."""
     while _arrived:
         signal.raise_signal(_arrived.pop())

@@ -1,7 +1,6 @@
-"""Child processes that are forked without exec: they start within milliseconds, and share the program's memory with their parent.
+"""Forks child processes without exec: they start within milliseconds and share the program's memory with their parent.
 
-The price is that a child begins with everything that its parent has: its stack, its event loop, its signal handlers, its
-descriptors. Most of this page makes it forget them.
+In return, a child inherits the parent's stack, event loop, signal handlers and descriptors. Most of this module discards them.
 """
 
 from __future__ import annotations
@@ -23,15 +22,15 @@ IGNORED: Final = (signal.SIGTERM, signal.SIGINT, *REQUESTS)
 """Signals that workers ignore: terminals and service managers send them to the whole group, and the supervisor handles them."""
 
 _inherited: Final[list[Any]] = []
-"""Event loops of parents: they stay referenced, because what ends them would act on the parent's epoll object."""
+"""Inherited event loops. They stay referenced because their finalisers would act on the parent's epoll object."""
 
 
 def fork(body: Callable[[], None], name: str, keep: list[int]) -> int:
-    """Fork a process that runs ``body`` with the descriptors ``keep``; return its id.
+    """Fork a process that runs ``body`` with the descriptors ``keep``; return its PID.
 
-    The child never returns from this function and never finalises objects of the parent. Their finalisers would act on
-    descriptor numbers that belong to the child now, and on the parent's epoll object. Signals wait meanwhile: until the child has
-    its own handlers, it would tell the parent of those that it gets.
+    The child never returns from this function and never finalises objects of the parent. Their finalisers would act on descriptor
+    numbers that now belong to the child, and on the parent's epoll object. Signals are blocked during the fork: until the child
+    has its own handlers, its signals would be delivered to the parent's event loop.
     """
     parent = os.getpid()
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
@@ -45,7 +44,7 @@ def fork(body: Callable[[], None], name: str, keep: list[int]) -> int:
 
 
 def fork_connected(body: Callable[[socket.socket], None], name: str, keep: Iterable[int] = ()) -> tuple[int, socket.socket]:
-    """Fork a process that runs ``body`` with an end of a socket pair; return its id and the other end."""
+    """Fork a process that runs ``body`` with one end of a socket pair; return its PID and the other end."""
     ours, theirs = socket.socketpair()
     try:
         return fork(partial(body, theirs), name, [theirs.fileno(), *keep]), ours
@@ -63,7 +62,7 @@ def kill(pid: int) -> None:
 
 
 def end(pid: int, sock: socket.socket) -> None:
-    """End a child with which ``sock`` is shared, whether or not it is done."""
+    """Close ``sock``, then kill and reap the child, whether or not it has finished."""
     sock.close()
     kill(pid)
     with contextlib.suppress(ChildProcessError):
@@ -71,17 +70,17 @@ def end(pid: int, sock: socket.socket) -> None:
 
 
 def how_it_ended(status: int) -> str:
-    """Return the exit status of a child in words; negative is a signal (``os.waitstatus_to_exitcode``)."""
-    return f"was ended by signal {-status}" if status < 0 else f"ended with status {status}"
+    """Describe the exit status of a child; a negative value is a signal (``os.waitstatus_to_exitcode``)."""
+    return f"was killed by signal {-status}" if status < 0 else f"exited with status {status}"
 
 
 def _live(body: Callable[[], None], name: str, keep: list[int], parent: int, mask: set[int]) -> NoReturn:
-    """Run ``body`` as the whole life of this process."""
+    """Run ``body`` in the child, then exit."""
     status = 1
     try:
         _leave_event_loop()
         _forget_parent(keep, parent)
-        signal.pthread_sigmask(signal.SIG_SETMASK, mask)  # after the handlers of the parent have gone
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)  # after the parent's handlers have been removed
         libc.set_process_name(name)
         body()
         status = 0
@@ -92,11 +91,11 @@ def _live(body: Callable[[], None], name: str, keep: list[int], parent: int, mas
     finally:
         with contextlib.suppress(OSError, ValueError):
             sys.stderr.flush()  # os._exit() does not
-        os._exit(status)  # sys.exit() would go up the stack that was the parent's, and run what it has registered with atexit
+        os._exit(status)  # sys.exit() would unwind the inherited stack, and run the parent's atexit handlers
 
 
 def _leave_event_loop() -> None:
-    """Have asyncio, where it is in use, know nothing of the parent's loop."""
+    """Detach asyncio, if it is loaded, from the parent's event loop."""
     asyncio = sys.modules.get("asyncio")
     if asyncio is None:
         return
@@ -111,8 +110,8 @@ def _forget_parent(keep: list[int], parent: int) -> None:
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     for number in IGNORED:
         signal.signal(number, signal.SIG_IGN)
-    # Between the numbers that stay. A copy left open would keep connections of the parent alive after it has closed them.
+    # Close all other descriptors. An open copy would keep a connection alive after the parent has closed it.
     for before, after in pairwise(sorted({0, 1, 2, *keep, os.sysconf("SC_OPEN_MAX")})):
         os.closerange(before + 1, after)
     if os.getppid() != parent:
-        os._exit(1)  # the parent died between fork and here, too early for a signal that is asked for later (PR_SET_PDEATHSIG)
+        os._exit(1)  # the parent died after the fork, too early for PR_SET_PDEATHSIG, which is set later

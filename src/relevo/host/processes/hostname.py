@@ -1,4 +1,4 @@
-"""Host names: whether this machine finds one, and its own."""
+"""Host name resolution with a timeout, and the fully qualified name of this host."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from ipaddress import ip_address
 
 
 def name_problem(name: str, limit_s: float) -> str:
-    """Return why a name has no address, empty if it has one or is one. A look-up that takes longer is a problem too."""
+    """Return why a name cannot be resolved, including a timeout; empty if it resolves or is an IP address."""
     try:
         ip_address(name)
     except ValueError:
         pass
     else:
         return ""
-    problem = [f"no answer within {limit_s:g} s"]  # the thread replaces it
+    problem = [f"timed out after {limit_s:g} s"]  # the thread replaces it
     thread = threading.Thread(target=_look_up, args=(name, problem), daemon=True)  # the resolver cannot be interrupted
     thread.start()
     thread.join(limit_s)
@@ -33,7 +33,7 @@ def _look_up(name: str, problem: list[str]) -> None:
 
 
 def canonical_name(limit_s: float) -> str:
-    """Return the full name of this machine, as ``hostname -f`` and keepalived find it; empty if the resolver has none in time."""
+    """Return this host's FQDN, as ``hostname -f`` and keepalived determine it; empty on failure or timeout."""
     names: list[str] = []
 
     def look_up() -> None:

@@ -1,10 +1,10 @@
-"""Landlock: a process gives up files that it does not need, and signals to others, with or without root (landlock(7)).
+"""Landlock: restricts a process's file access and signals; root is not required (landlock(7)).
 
-    ruleset = prepare([(Path("/etc"), READ)])     while it may still find the paths
-    …                                             it changes its user, and forbids itself new privileges
-    restrict(ruleset)                             from now on, it can open nothing but what is below /etc
+    ruleset = prepare([(Path("/etc"), READ)])     while the paths are still accessible
+    …                                             change the user and set no_new_privs
+    restrict(ruleset)                             from now on, only files below /etc can be opened
 
-What is opened already stays usable. The kernel's version decides what can be given up.
+Files that are already open stay usable. The available restrictions depend on the kernel version.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _RULE_PATH_BENEATH: Final = 1
 
 
 class Access(enum.IntFlag):
-    """Rights on files and folders (LANDLOCK_ACCESS_FS_*)."""
+    """Access rights for files and directories (LANDLOCK_ACCESS_FS_*)."""
 
     EXECUTE = 1 << 0
     WRITE_FILE = 1 << 1
@@ -52,20 +52,20 @@ class Access(enum.IntFlag):
 READ: Final = Access.READ_FILE | Access.READ_DIR
 WRITE: Final = READ | Access.WRITE_FILE | Access.TRUNCATE
 OWN: Final = WRITE | Access.MAKE_REG | Access.MAKE_DIR | Access.REMOVE_FILE | Access.REMOVE_DIR | Access.REFER
-"""Everything in a folder of one's own."""
+"""Full access to a directory that the process owns."""
 _OF_FILES: Final = Access.EXECUTE | Access.WRITE_FILE | Access.READ_FILE | Access.TRUNCATE | Access.IOCTL_DEV
-"""The others are rights on what a folder has. For a file the kernel refuses them."""
+"""The rights that apply to files. The kernel rejects the others unless the path is a directory."""
 _BY_VERSION: Final = {1: (1 << 13) - 1, 2: (1 << 14) - 1, 3: (1 << 15) - 1, 4: (1 << 15) - 1, 5: (1 << 16) - 1}
-"""Version → rights that it knows; later ones know those of 5."""
+"""Supported rights by ABI version; later versions support those of version 5."""
 
 _SCOPE_ABSTRACT_SOCKETS: Final = 1 << 0
 _SCOPE_SIGNALS: Final = 1 << 1
-"""Since version 6: no signal to a process, and no connection to an abstract socket, outside."""
+"""Since version 6: blocks signals and abstract socket connections to processes outside the sandbox."""
 SCOPES_SINCE: Final = 6
 
 
 class _Ruleset(ctypes.Structure):
-    """What the rules are about: ``struct landlock_ruleset_attr``. Of fields that an older kernel does not know it wants zeros."""
+    """``struct landlock_ruleset_attr``. Fields that an older kernel does not support must be zero."""
 
     _fields_ = [("fs", ctypes.c_uint64), ("net", ctypes.c_uint64), ("scoped", ctypes.c_uint64)]
 
@@ -87,7 +87,7 @@ def _call(number: int, *arguments: object) -> int:
 
 
 def version() -> int:
-    """Return the version of the kernel's Landlock, 0 without one."""
+    """Return the kernel's Landlock ABI version, or 0 if Landlock is unavailable."""
     try:
         return _call(_CREATE_RULESET, None, ctypes.c_size_t(0), ctypes.c_uint32(_VERSION))
     except OSError:
@@ -95,14 +95,14 @@ def version() -> int:
 
 
 def prepare(rules: Iterable[tuple[Path, Access]]) -> int | None:
-    """Return a descriptor of rules for ``restrict``; ``None`` without Landlock. Paths that cannot be opened are left out.
+    """Return a ruleset descriptor for ``restrict``; ``None`` without Landlock. Paths that cannot be opened are skipped.
 
-    The paths are opened now: a process that is about to lose the right to find them does this before.
+    The paths are opened now, so call this before dropping the privileges that are needed to reach them.
     """
     present = version()
     if not present:
         return None
-    known = Access(_BY_VERSION[min(present, max(_BY_VERSION))])  # the kernel refuses rights that it does not know
+    known = Access(_BY_VERSION[min(present, max(_BY_VERSION))])  # the kernel rejects unsupported rights
     attributes = _Ruleset(fs=known, scoped=_SCOPE_ABSTRACT_SOCKETS | _SCOPE_SIGNALS if present >= SCOPES_SINCE else 0)
     size = ctypes.c_size_t(ctypes.sizeof(attributes))
     ruleset = _call(_CREATE_RULESET, ctypes.byref(attributes), size, ctypes.c_uint32(0))
@@ -116,7 +116,7 @@ def prepare(rules: Iterable[tuple[Path, Access]]) -> int | None:
 
 
 def restrict(ruleset: int) -> None:
-    """Keep what the rules allow and give up every other file, and signals to others. no_new_privs must have been set."""
+    """Enforce the ruleset: deny all other files, and signals to other processes. no_new_privs must be set."""
     try:
         _call(_RESTRICT_SELF, ctypes.c_int(ruleset), ctypes.c_uint32(0))
     finally:
@@ -125,7 +125,7 @@ def restrict(ruleset: int) -> None:
 
 def _add(ruleset: int, path: Path, access: Access) -> None:
     try:
-        descriptor = os.open(path, os.O_PATH | os.O_CLOEXEC)  # needs no right to read it, and does nothing to a pipe or a device
+        descriptor = os.open(path, os.O_PATH | os.O_CLOEXEC)  # needs no read permission, and has no effect on a FIFO or a device
     except (FileNotFoundError, NotADirectoryError, PermissionError):  # this process cannot open it either way
         return
     try:

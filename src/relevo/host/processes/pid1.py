@@ -1,4 +1,4 @@
-"""What process 1 of a container has to do: it gets every orphan, and waits for its end. The daemon runs in a child."""
+"""A minimal init for containers: PID 1 reaps orphaned processes, and the daemon runs as its child."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ SI_KERNEL: Final = 0x80
 
 
 def guard(name: str) -> None:
-    """Return in a child, where this is process 1. The parent passes signals on, waits for orphans, and ends as the child does.
+    """If this is PID 1, fork and return in the child. The parent forwards signals, reaps orphans and exits with the child.
 
-    ``name`` is what a list of processes shows for it.
+    ``name`` is the process name of the parent.
     """
     if os.getpid() != 1:
         return
-    # Blocked, because process 1 takes its signals by sigwaitinfo(2) alone, and one that comes before must not get lost.
+    # Block all signals: PID 1 receives them only through sigwaitinfo(2), and an early one must not be lost.
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     child = os.fork()
     if child:
@@ -32,13 +32,13 @@ def _wait_for(child: int) -> NoReturn:
     while True:
         arrived = signal.sigwaitinfo(signal.valid_signals())
         if arrived.si_signo != signal.SIGCHLD:
-            if arrived.si_code != SI_KERNEL:  # else the child has got it from the terminal, too
+            if arrived.si_code != SI_KERNEL:  # otherwise the child has also received it from the terminal
                 os.kill(child, arrived.si_signo)
             continue
-        while True:  # one signal may stand for several ends (signal(7), "Queueing and delivery semantics for standard signals")
+        while True:  # one signal may stand for several exits (signal(7), "Queueing and delivery semantics for standard signals")
             pid, status = os.waitpid(-1, os.WNOHANG)
             if pid == child:
                 code = os.waitstatus_to_exitcode(status)
-                os._exit(code if code >= 0 else 128 - code)  # 128 and the signal's number, as shells have it
+                os._exit(code if code >= 0 else 128 - code)  # 128 + signal number, as in shells
             if not pid:
                 break

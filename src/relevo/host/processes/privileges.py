@@ -1,4 +1,4 @@
-"""Users, capabilities, limits and scheduling priorities of processes. ``daemon.sandbox`` says which process has which."""
+"""Users, capabilities, limits and scheduling priorities of processes. ``daemon.sandbox`` assigns them to each process."""
 
 from __future__ import annotations
 
@@ -29,21 +29,21 @@ CAP_PERFMON: Final = 38
 CAP_BPF: Final = 39
 
 MAX_DESCRIPTORS: Final = 1 << 20
-"""The kernel's own limit, unless somebody has changed it (fs.nr_open, proc(5))."""
+"""The kernel's default limit (fs.nr_open, proc(5))."""
 
 
 def change_user(uid: int, gid: int, kept: frozenset[int]) -> None:
-    """Become another user for good, without other groups, and keep capabilities; no program that is executed can have others.
+    """Switch user permanently, dropping supplementary groups and, also for executed programs, all capabilities but ``kept``.
 
-    Needs root; ``OSError`` if the system refuses, as for numbers that a user namespace does not have.
+    Needs root. Raises ``OSError`` on failure, for example for IDs that are not mapped in the user namespace.
     """
-    # The change of the user is the last step that needs a right: it clears the effective capabilities, and without the flag the
+    # Changing the user is the last privileged step: it clears the effective capabilities and, without PR_SET_KEEPCAPS, the
     # permitted ones too (capabilities(7), "Effect of user ID changes on capabilities").
     libc.limit_capabilities(kept)
     libc.keep_capabilities_over_setuid()
     os.setgroups([])
     os.setresgid(gid, gid, gid)
-    os.setresuid(uid, uid, uid)  # the saved user too: by that one the process could become root again
+    os.setresuid(uid, uid, uid)  # also the saved UID, with which the process could regain root
     libc.keep_capabilities(kept)  # makes the permitted ones effective again
 
 
@@ -55,10 +55,10 @@ def may_load_programs() -> bool:
 
 
 def enable_realtime(priority: int = DEFAULT_REALTIME_PRIORITY) -> str:
-    """Switch to real-time scheduling; return an empty string or the system's reason.
+    """Switch to real-time scheduling; return an error message, or an empty string on success.
 
-    Late adverts cause a second master, so the director runs before processes that only move data. Children do not inherit the
-    policy (SCHED_RESET_ON_FORK).
+    Late adverts cause a split brain, so the VRRP process must take precedence over processes that only forward data. Children do
+    not inherit the policy (SCHED_RESET_ON_FORK).
     """
     try:
         os.sched_setscheduler(0, os.SCHED_RR | os.SCHED_RESET_ON_FORK, os.sched_param(priority))
@@ -68,24 +68,24 @@ def enable_realtime(priority: int = DEFAULT_REALTIME_PRIORITY) -> str:
 
 
 def apply_settings(settings: ProcessSettings) -> list[str]:
-    """Use the settings of a worker, real-time priority apart; return what the system refused, as text."""
+    """Apply the process settings of a worker, except real-time priority; return a message for each one that fails."""
     refused = []
     steps: list[tuple[str, Callable[[], None]]] = []
     if settings.nice is not None:
         nice = settings.nice
-        steps.append((f"nice value {nice}", lambda: os.setpriority(os.PRIO_PROCESS, 0, nice)))
+        steps.append((f"set nice value {nice}", lambda: os.setpriority(os.PRIO_PROCESS, 0, nice)))
     if settings.cpus:
-        steps.append((f"processors {' '.join(map(str, settings.cpus))}", lambda: os.sched_setaffinity(0, settings.cpus)))
+        steps.append((f"set CPU affinity {' '.join(map(str, settings.cpus))}", lambda: os.sched_setaffinity(0, settings.cpus)))
     if settings.realtime_limit_us is not None:
         limit = (settings.realtime_limit_us, settings.realtime_limit_us)
-        steps.append(("limit of CPU time", lambda: resource.setrlimit(resource.RLIMIT_RTTIME, limit)))
+        steps.append(("set the real-time CPU time limit", lambda: resource.setrlimit(resource.RLIMIT_RTTIME, limit)))
     if settings.no_swap:
-        steps.append(("locking of memory", libc.lock_memory))
+        steps.append(("lock memory", libc.lock_memory))
     for what, step in steps:
         try:
             step()
         except (OSError, ValueError) as error:
-            refused.append(f"the system refuses {what}: {getattr(error, 'strerror', None) or error}")
+            refused.append(f"cannot {what}: {getattr(error, 'strerror', None) or error}")
     return refused
 
 

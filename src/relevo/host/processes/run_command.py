@@ -1,4 +1,4 @@
-"""Runs one command: as a given user, in a session of its own, within a time limit. No shell parses its words.
+"""Runs one command: as a given user, in its own session, with a timeout. No shell parses its arguments.
 
     run_command          returns how the command ended
     failure_of           returns why it failed, with the last line of its standard error
@@ -31,11 +31,11 @@ from relevo.host.processes.scripts import TO_CONNECT, TO_OPEN, Command, Identity
 from relevo.non_utf8 import bytes_of, in_one_line, text_of
 
 KILL_AFTER_S: Final = 2.0
-"""Seconds between TERM and KILL, as keepalived gives its scripts."""
+"""Seconds between SIGTERM and SIGKILL, as in keepalived."""
 NOTICED_S: Final = 0.05
-"""Seconds in which the event loop notices a command that has already ended."""
+"""Grace period in which the event loop can detect that a command has already exited."""
 MAX_OUTPUT: Final = 4 << 20
-"""Bytes that are read of a command's output."""
+"""Maximum number of bytes read from a command's output."""
 SHELL: Final = "/bin/sh"
 
 
@@ -49,9 +49,9 @@ class Outcome(enum.StrEnum):
 
 
 class CommandResult(msgspec.Struct, frozen=True):
-    """The end of a command. ``reason`` says it in words, and is empty after status 0.
+    """The result of a command. ``reason`` describes it, and is empty for exit status 0.
 
-    ``number`` is the exit status of EXITED, the signal of SIGNALLED, the errno of NOT_STARTED if it has one, else 0.
+    ``number`` is the exit status for EXITED, the signal for SIGNALLED, the errno (if any) for NOT_STARTED, and otherwise 0.
     """
 
     outcome: Outcome
@@ -72,10 +72,10 @@ async def run_command(
     starting: asyncio.Semaphore | None = None,
     stderr: int = asyncio.subprocess.DEVNULL,
 ) -> CommandResult:
-    """Run ``argv`` to its end; ``argv[0]`` is a path. Arguments reach the program as they are.
+    """Run ``argv`` to completion; ``argv[0]`` is a path. Arguments are passed unchanged.
 
-    Input and output are /dev/null. After ``limit_s`` seconds, or when the caller is cancelled, the session gets TERM and then
-    KILL. Processes that the command leaves behind when it ends in time go on. ``starting`` limits how many start at once.
+    Input and output are /dev/null. After ``limit_s`` seconds, or when the caller is cancelled, the session receives SIGTERM and
+    then SIGKILL. If the command exits in time, its background processes keep running. ``starting`` limits concurrent starts.
     """
     if target := re.fullmatch(TO_CONNECT, argv[0]):
         protocol, host, port = target.groups()
@@ -91,7 +91,7 @@ async def run_command(
 
 
 async def failure_of(command: Command, limit_s: float) -> str:
-    """Run a command; return why it failed, with the last line of its standard error, or nothing if it did not."""
+    """Run a command; return the failure reason with the last line of its standard error, or an empty string on success."""
     try:
         words = LastWords()
     except OSError as error:
@@ -116,15 +116,15 @@ async def output_of(command: Command, limit_s: float) -> bytes:
             while (piece := await process.stdout.read(1 << 16)) and len(output) <= MAX_OUTPUT:
                 output += piece
             if len(output) > MAX_OUTPUT:
-                raise HostError(f"it writes more than {MAX_OUTPUT >> 20} MB")
+                raise HostError(f"the output exceeds {MAX_OUTPUT >> 20} MB")
             status = await process.wait()
     except TimeoutError:
-        raise HostError(f"killed: it ran longer than {limit_s:g} s") from None
+        raise HostError(f"timed out after {limit_s:g} s and was killed") from None
     finally:
-        # Also children that the command leaves behind: the next run would leave more beside them.
+        # Also kill background children, which would otherwise accumulate with each run.
         await asyncio.shield(end_session(process))
     if status:
-        raise HostError(f"ended by signal {-status}" if status < 0 else f"exited with status {status}")
+        raise HostError(f"killed by signal {-status}" if status < 0 else f"exited with status {status}")
     return output
 
 
@@ -134,14 +134,14 @@ def not_started(reason: str, number: int = 0) -> CommandResult:
 
 
 def wait_by_descriptors() -> None:
-    """Have the running loop wait for commands by pidfds, not by a thread for each (Python 3.12 does so by itself)."""
+    """Make the running loop wait for children with pidfds instead of one thread each (the default from Python 3.12)."""
     if sys.version_info < (3, 12):
         watcher = asyncio.PidfdChildWatcher()
         watcher.attach_loop(asyncio.get_running_loop())
         asyncio.set_child_watcher(watcher)
 
 
-# -- starting and ending -----------------------------------------------------------------------------------------------
+# -- starting and stopping ---------------------------------------------------------------------------------------------
 
 
 async def start(
@@ -151,23 +151,23 @@ async def start(
     stdout: int = asyncio.subprocess.DEVNULL,
     stderr: int = asyncio.subprocess.DEVNULL,
 ) -> asyncio.subprocess.Process:
-    """Start a command; ``HostError`` says why that is not possible."""
+    """Start a command. Raises ``HostError`` on failure."""
     try:
         return await asyncio.create_subprocess_exec(
             *map(bytes_of, argv),
             stdin=asyncio.subprocess.DEVNULL,
             stdout=stdout,
             stderr=stderr,
-            start_new_session=True,  # and with it a process group of its own, by which ``end_session`` reaches its children
+            start_new_session=True,  # also a new process group, through which ``end_session`` reaches its children
             **credentials(identity),
         )
     except (OSError, ValueError) as error:  # ValueError: an argument has a NUL byte
         number = getattr(error, "errno", 0)
-        # The kernel is asked first: it knows whether the user may execute the file, and may have an interpreter for it.
+        # Try execve(2) first: the kernel checks the permissions, and may have an interpreter for the file.
         if number == errno.ENOEXEC and argv[0] != SHELL and needs_shell(argv[0]):
             return await start((SHELL, "--", *argv), identity, stdout=stdout, stderr=stderr)
         if identity is not None and number == errno.EPERM and not _may_change_groups():
-            reason = f"the daemon lacks CAP_SETGID and CAP_SETUID, so it cannot become user {identity.uid}"
+            reason = f"cannot switch to user {identity.uid}: the daemon needs CAP_SETGID and CAP_SETUID"
             raise HostError(reason) from error
         raise HostError(getattr(error, "strerror", None) or str(error)) from error
 
@@ -175,8 +175,8 @@ async def start(
 def credentials(identity: Identity | None) -> dict[str, Any]:
     """Return the arguments with which asyncio starts a process as ``identity``.
 
-    A container may have no right to change users; it needs none for scripts of its own. ``extra_groups`` would ask for it even
-    where nothing changes (setgroups(2)).
+    A container may not be permitted to change users, and does not need to for scripts that run as the daemon's user.
+    ``extra_groups`` would require the capability even if nothing changes (setgroups(2)).
     """
     if identity is None or (identity.uid == os.geteuid() and identity.gid == os.getegid() and not _may_change_groups()):
         return {}
@@ -194,16 +194,16 @@ async def _wait(process: asyncio.subprocess.Process, limit_s: float) -> CommandR
         await asyncio.shield(end_session(process))  # a second cancellation must not leave the command running
         raise
     if status is None:
-        fate = "killed" if await end_session(process) else "not killed, as the daemon lacks CAP_KILL"
-        return CommandResult(Outcome.TIMED_OUT, reason=f"{fate}: it ran longer than {limit_s:g} s")
+        fate = "and was killed" if await end_session(process) else "but was not killed: the daemon needs CAP_KILL"
+        return CommandResult(Outcome.TIMED_OUT, reason=f"timed out after {limit_s:g} s {fate}")
     if status < 0:
-        return CommandResult(Outcome.SIGNALLED, -status, f"ended by signal {-status}")
+        return CommandResult(Outcome.SIGNALLED, -status, f"killed by signal {-status}")
     return CommandResult(Outcome.EXITED, status, f"exited with status {status}" if status else "")
 
 
 async def _status(process: asyncio.subprocess.Process, limit_s: float) -> int | None:
-    """Return how a command ended, ``None`` if it still runs after its time."""
-    # Twice: if this process was kept waiting meanwhile, the time is over before the loop reads that the command has ended.
+    """Return the exit status of a command, or ``None`` if it is still running after the timeout."""
+    # Wait twice: if this process was stalled, the timeout fires before the loop has seen that the command exited.
     for patience_s in (limit_s, NOTICED_S):
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(patience_s):
@@ -212,13 +212,13 @@ async def _status(process: asyncio.subprocess.Process, limit_s: float) -> int | 
 
 
 async def end_session(process: asyncio.subprocess.Process) -> bool:
-    """Send TERM, then KILL, to the process group of a command, which may outlive it; return ``False`` if that is forbidden."""
+    """Send SIGTERM, then SIGKILL, to a command's process group, even if it has exited; return ``False`` if not permitted."""
     for number in (signal.SIGTERM, signal.SIGKILL):
         try:
-            os.killpg(process.pid, number)  # no other process gets this number while there is somebody in the group
+            os.killpg(process.pid, number)  # the PID is not reused while the group has members
         except ProcessLookupError:
             break
-        except PermissionError:  # they are another user's
+        except PermissionError:  # the processes belong to another user
             return False
         try:
             async with asyncio.timeout(KILL_AFTER_S):
@@ -228,12 +228,12 @@ async def end_session(process: asyncio.subprocess.Process) -> bool:
     return True
 
 
-# -- scripts that name no program: <FILE and </dev/tcp/HOST/PORT -------------------------------------------------------
+# -- scripts without a program: <FILE and </dev/tcp/HOST/PORT -------------------------------------------------------
 
 
 def _open_once(path: str) -> CommandResult:
     try:
-        os.close(os.open(bytes_of(path), os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC))  # a pipe without a writer would hang it
+        os.close(os.open(bytes_of(path), os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC))  # a FIFO without a writer would block
     except (OSError, ValueError) as error:
         return CommandResult(Outcome.EXITED, 1, f"{path}: {getattr(error, 'strerror', None) or error}")
     return CommandResult(Outcome.EXITED)
@@ -254,36 +254,37 @@ async def _connect_once(protocol: str, host: str, port: str, limit_s: float) -> 
                 except OSError as error:
                     reason = os.strerror(error.errno or 0)
     except TimeoutError:
-        return CommandResult(Outcome.TIMED_OUT, reason=f"{host} port {port}: no answer within {limit_s:g} s")
+        return CommandResult(Outcome.TIMED_OUT, reason=f"{host} port {port}: timed out after {limit_s:g} s")
     except (OSError, ValueError) as error:
         reason = getattr(error, "strerror", None) or str(error)
     return CommandResult(Outcome.EXITED, 1, f"{host} port {port}: {reason}")
 
 
 async def _addresses(host: str, port: str, kind: int) -> Sequence[tuple[Any, ...]]:
-    try:  # numbers need no thread, and do not wait behind names for which a name server is silent
+    try:  # numeric addresses need no thread, so they do not queue behind slow DNS lookups
         return socket.getaddrinfo(bytes_of(host), port, type=kind, flags=socket.AI_NUMERICHOST)
     except socket.gaierror:
         return await asyncio.get_running_loop().getaddrinfo(bytes_of(host), port, type=kind)
 
 
-# The last line that a command writes to its standard error: it says why the command failed.
-#
-# A script may leave a daemon behind, which has that pipe too, and would die of SIGPIPE when nobody reads it any more.
+# -- capturing the last line of standard error -------------------------------------------------------------------------
 
 
 MAX_KEPT: Final = 200
-"""Bytes of the end of the output."""
+"""Number of bytes kept from the end of the output."""
 _PIPE_SIZE: Final = 1 << 16
-"""What a pipe holds (pipe(7)): one read empties it."""
+"""Capacity of a pipe (pipe(7)): one read empties it."""
 
 
 class LastWords:
-    """A pipe that is read while the event loop runs. ``write_end`` becomes the command's standard error."""
+    """Captures the end of a command's standard error through a pipe; ``write_end`` is passed to the command.
+
+    A script may start a daemon that inherits the pipe, and that would die of SIGPIPE if the pipe had no reader.
+    """
 
     def __init__(self) -> None:
         self._read_end, self.write_end = os.pipe()
-        os.fchmod(self.write_end, 0o666)  # "> /dev/stderr" opens it anew, as the script's user
+        os.fchmod(self.write_end, 0o666)  # "> /dev/stderr" reopens it as the script's user
         os.set_blocking(self._read_end, False)
         self._kept = b""
         asyncio.get_running_loop().add_reader(self._read_end, self._read)
@@ -302,7 +303,7 @@ class LastWords:
         return in_one_line(text_of(self._kept).strip().rpartition("\n")[2])
 
     def _read(self) -> bool:
-        """Read what there is; return whether every writer has gone."""
+        """Read the available data; return whether all writers have closed the pipe."""
         try:
             data = os.read(self._read_end, _PIPE_SIZE)
         except BlockingIOError:
@@ -311,10 +312,10 @@ class LastWords:
         return not data
 
     async def _leave_to_cat(self) -> None:
-        """Leave the pipe to a ``cat`` that discards the output until the last writer ends, and is no child of this process."""
+        """Pass the pipe to a detached ``cat``, which discards the output until the last writer exits."""
         os.set_blocking(self._read_end, True)
         nothing = asyncio.subprocess.DEVNULL
-        with contextlib.suppress(OSError):  # where there is no shell, no script has left anything behind
+        with contextlib.suppress(OSError):  # without a shell, no script can have started a background process
             shell = await asyncio.create_subprocess_exec(
                 "/bin/sh",
                 "-c",

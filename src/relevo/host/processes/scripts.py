@@ -3,7 +3,7 @@
     command = prepare(script, global_defs)  # HostError if it cannot or must not run
     await run_command(command.argv, limit_s=…, identity=command.identity)
 
-With ``enable_script_security``, a script that would run as root is refused if any other user could change it.
+With ``enable_script_security``, a script that would run as root is rejected if any other user could change it.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ from relevo.model.script import DEFAULT_USER
 from relevo.non_utf8 import bytes_of, text_of
 
 DEFAULT_PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-"""Where programs without a path are looked for if the environment has no PATH."""
+"""Search path for programs if PATH is not set."""
 INTERPRETERS: Final = r"env|(ba|da|k|z)?sh|busybox|(python|perl|ruby|php|lua|node|tclsh)[0-9.]*"
 """The programs that run the file in their first argument, which the security check must therefore cover too."""
 TO_OPEN: Final = "<"
-"""A script that begins with this is a file name: it succeeds if the file can be opened (keepalived.conf(5), "script")."""
+"""Prefix of a script that is a file name: it succeeds if the file can be opened (keepalived.conf(5), "script")."""
 TO_CONNECT: Final = r"[<>]\s*/dev/(tcp|udp)/([^/]+)/([^/]+)"
 """A script that succeeds if a host and port can be connected to (bash(1), "REDIRECTION"), as in keepalived's samples."""
 FIRST_LINE: Final = 256
@@ -56,7 +56,7 @@ def prepare(script: Script, defaults: GlobalDefs) -> Command:
     """Find the program and the user of a script; ``HostError`` if it cannot or must not run."""
     identity = identity_of(script.user, script.group, defaults)
     program = script.argv[0]
-    if program in ("<", ">"):  # a blank may follow the sign
+    if program in ("<", ">"):  # a space may follow the operator
         program = "".join(script.argv[:2])
     if is_redirection(program):
         return Command((program,), identity)
@@ -75,7 +75,7 @@ def prepare(script: Script, defaults: GlobalDefs) -> Command:
 
 
 def identity_of(user: str, group: str, defaults: GlobalDefs) -> Identity | None:
-    """Return whose a script or a pipe is, or raise ``HostError``. A user on its line overrides all of ``script_user``."""
+    """Return the user and group of a script or FIFO, or raise ``HostError``. Its own user overrides all of ``script_user``."""
     if not user:
         user, group = defaults.script_user, group or defaults.script_group
     try:
@@ -85,7 +85,7 @@ def identity_of(user: str, group: str, defaults: GlobalDefs) -> Identity | None:
 
 
 def is_redirection(program: str) -> bool:
-    """Whether a script names no program, but something to open."""
+    """Whether a script is a redirection (``<FILE`` or ``</dev/tcp/HOST/PORT``) instead of a program."""
     return program.startswith(TO_OPEN) or re.fullmatch(TO_CONNECT, program) is not None
 
 
@@ -99,7 +99,7 @@ def problem_of(command: Command) -> str:
     except OSError as error:
         return f"{program}: {error.strerror}"
     if not stat.S_ISREG(file.st_mode):
-        return f"{program} is not a file"
+        return f"{program} is not a regular file"
     identity = command.identity or Identity(os.geteuid(), os.getegid(), tuple(os.getgroups()))
     # As in the kernel, the user's first matching class decides; for root any execute bit will do (path_resolution(7)).
     mask = stat.S_IXOTH
@@ -109,26 +109,26 @@ def problem_of(command: Command) -> str:
         mask = stat.S_IXUSR
     elif file.st_gid in (identity.gid, *identity.groups):
         mask = stat.S_IXGRP
-    return _problem_of_first_line(program) if file.st_mode & mask else f"{program} cannot be executed by the user of the script"
+    return _problem_of_first_line(program) if file.st_mode & mask else f"{program} is not executable by the script's user"
 
 
 def _problem_of_first_line(program: str) -> str:
     line = _first_line(program) or b""
     interpreter = line[2:].replace(b"\t", b" ").strip(b" ").partition(b" ")[0] if line.startswith(b"#!") else b""
-    # The kernel takes the CR for a part of the interpreter's name, and the shell for a part of each line's last word.
+    # The kernel treats the CR as part of the interpreter's name, and the shell as part of each line's last word.
     if (interpreter or line).endswith(b"\r"):
-        return f"{program} has the line ends of Windows"
+        return f"{program} has Windows (CRLF) line endings"
     return f"its interpreter {text_of(interpreter)} does not exist" if interpreter and not os.path.exists(interpreter) else ""
 
 
 def needs_shell(program: str) -> bool:
-    """Whether a file is text that names no interpreter. keepalived has the shell run such a one, as execvp(3) does."""
+    """Whether a file is text without a shebang line. keepalived runs such a file with the shell, as execvp(3) does."""
     line = _first_line(program)
     return line is not None and not (line.startswith(b"#!") and line[2:].strip())
 
 
 def _first_line(program: str) -> bytes | None:
-    """Return the first line of a text; ``None`` for a binary file, and for one that cannot be read."""
+    """Return the first line of a text file; ``None`` if the file is binary or unreadable."""
     beginning = read_beginning(os.fsdecode(bytes_of(program)), FIRST_LINE)
     if beginning is None:
         return None
@@ -165,20 +165,20 @@ def interpreted(argv: Sequence[str]) -> list[str]:
 
 
 def insecure(path: str, identity: Identity | None) -> str:
-    """Return how a user other than root could change a program that runs as root; empty if none can, or it is not run as root."""
+    """Return an error if a program would run as root and another user could modify it; otherwise an empty string."""
     if os.geteuid() != 0 or (identity is not None and identity.uid != 0):
         return ""
     part = os.path.realpath(bytes_of(path))
-    while True:  # the file, then each folder above it: write access to a folder allows replacing its entries
+    while True:  # the file, then each parent directory: write access to a directory allows replacing its entries
         try:
             status = os.stat(part)
         except OSError as error:
             return f"{text_of(part)}: {error.strerror}"
         writable = status.st_mode & stat.S_IWOTH or (status.st_mode & stat.S_IWGRP and status.st_gid != 0)
-        # In root's sticky folders, such as /tmp, other users cannot replace root's files.
+        # In root's sticky directories, such as /tmp, other users cannot replace root's files.
         sticky = stat.S_ISDIR(status.st_mode) and status.st_mode & stat.S_ISVTX
         if status.st_uid != 0 or (writable and not sticky):
-            return f"{text_of(part)} can be written by others than root"
+            return f"{text_of(part)} is writable by users other than root"
         if part == b"/":
             return ""
         part = os.path.dirname(part)

@@ -1,6 +1,6 @@
-"""System call filters by the distribution's ``libseccomp.so.2``: a process keeps the calls that it needs (seccomp(2)).
+"""System call filtering through the system's ``libseccomp.so.2``: only the required calls are allowed (seccomp(2)).
 
-A call that is not kept fails with EPERM, so that what was forgotten is an error message and no crash.
+Other calls fail with EPERM, so that a call missing from the list causes an error message instead of a crash.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ _ERRNO: Final = 0x00050000
 _EQUAL, _MASKED_EQUAL = 4, 7
 """SCMP_CMP_EQ: the argument is ``a``; SCMP_CMP_MASKED_EQ: it is ``b`` in the bits of the mask ``a``."""
 _UNKNOWN_CALL: Final = -1
-"""The library has numbers below it for calls of other architectures."""
+"""libseccomp returns numbers below this for calls of other architectures."""
 CLONE_THREAD: Final = 0x00010000
 
 
@@ -29,7 +29,7 @@ class _Compare(ctypes.Structure):
 
 
 def available() -> bool:
-    """Whether the library is there."""
+    """Whether libseccomp is installed."""
     return _library() is not None
 
 
@@ -49,7 +49,7 @@ def _library() -> ctypes.CDLL | None:
 
 
 class Filter:
-    """A filter that keeps nothing but the calls which are added."""
+    """A filter that allows only the calls that are added."""
 
     def __init__(self, library: ctypes.CDLL) -> None:
         self._library = library
@@ -58,7 +58,7 @@ class Filter:
             raise OSError(errno.ENOMEM, "seccomp_init")
 
     def add(self, name: str, *conditions: _Compare, action: int = _ALLOW) -> None:
-        """Add a rule; calls that this architecture does not have are left out."""
+        """Add a rule; calls that this architecture does not have are skipped."""
         number = self._library.seccomp_syscall_resolve_name(name.encode())
         if number <= _UNKNOWN_CALL:
             return
@@ -68,7 +68,7 @@ class Filter:
             raise OSError(-result, f"seccomp_rule_add({name}): {os.strerror(-result)}")
 
     def load(self) -> None:
-        """Use the filter for this thread and those that it makes. no_new_privs must have been set."""
+        """Apply the filter to this thread and the threads that it creates. no_new_privs must be set."""
         result = self._library.seccomp_load(self._context)
         self._library.seccomp_release(self._context)
         if result:
@@ -76,10 +76,11 @@ class Filter:
 
 
 def prepare(calls: Collection[str], families: Collection[int], ioctls: Collection[int], *, threads: bool) -> Filter | None:
-    """Return a filter that keeps ``calls``, sockets of ``families``, the requests ``ioctls``, and perhaps threads.
+    """Return a filter that allows ``calls``, sockets of ``families``, the requests ``ioctls``, and optionally threads.
 
-    ``None`` without the library: it is loaded now, while files can be read. A thread can be made by clone(2) alone: the flags of
-    clone3(2) are in memory, where no filter sees them, and glibc falls back when it is missing. Signals go to this process alone.
+    Returns ``None`` without libseccomp, which is loaded now while files are still readable. Threads must be created with
+    clone(2): the flags of clone3(2) are in memory, which a filter cannot inspect, and glibc falls back on ENOSYS. The process can
+    signal only itself.
     """
     library = _library()
     if library is None:
@@ -93,7 +94,7 @@ def prepare(calls: Collection[str], families: Collection[int], ioctls: Collectio
     for request in ioctls:
         # The kernel takes 32 bits for the request. The filter sees the whole register, whose upper half may be anything.
         filter_.add("ioctl", _Compare(1, _MASKED_EQUAL, 0xFFFFFFFF, request))
-    filter_.add("tgkill", _Compare(0, _EQUAL, os.getpid(), 0))  # by it a process ends itself: abort(3), raise(3)
+    filter_.add("tgkill", _Compare(0, _EQUAL, os.getpid(), 0))  # used by abort(3) and raise(3)
     filter_.add("clone3", action=_ERRNO | errno.ENOSYS)
     if threads:
         filter_.add("clone", _Compare(0, _MASKED_EQUAL, CLONE_THREAD, CLONE_THREAD))

@@ -1,6 +1,6 @@
-"""Counts processes by name (keepalived.conf(5), "vrrp_track_process"), by the events of the kernel's process connector.
+"""Counts processes by name (keepalived.conf(5), "vrrp_track_process"), using events from the kernel's process connector.
 
-Where the kernel has no connector, as in a network or PID namespace of one's own, ``sweep`` counts by reading /proc.
+Without the connector, for example in a separate network or PID namespace, ``sweep`` counts by reading /proc.
 """
 
 from __future__ import annotations
@@ -20,18 +20,18 @@ SOL_NETLINK: Final = 270
 NETLINK_ADD_MEMBERSHIP: Final = 1
 NETLINK_DROP_MEMBERSHIP: Final = 2
 INITIAL_PID_NAMESPACE: Final = "pid:[4026531836]"
-"""The first one of a kernel (PROC_PID_INIT_INO). The connector's numbers are those of processes there."""
+"""The kernel's initial PID namespace (PROC_PID_INIT_INO). The connector reports PIDs of this namespace."""
 BUFFER: Final = 1 << 20
-"""Receive buffer in bytes: some thousand events. When it overflows, all processes are counted anew."""
+"""Receive buffer in bytes, enough for a few thousand events. After an overflow, all processes are recounted."""
 MAX_COMMAND: Final = 4096
-"""Bytes of a command line that are read."""
+"""Maximum number of bytes read from a command line."""
 
 
 def connector() -> socket.socket | None:
-    """Return a socket to the process connector, which hears nothing yet; ``None`` where there is no connector.
+    """Return an unsubscribed process connector socket; ``None`` if the connector is unavailable.
 
-    The kernel sends events in the initial network namespace alone: a daemon that enters another one opens this before.
-    In a container the kernel refuses in silence, but events that a program outside asked for arrive, with PIDs from outside.
+    The kernel sends events only in the initial network namespace, so the daemon opens this before entering another one. In a
+    container the subscription fails silently, but events requested by a program on the host still arrive, with the host's PIDs.
     """
     if _pid_namespace() != INITIAL_PID_NAMESPACE:
         return None
@@ -42,12 +42,12 @@ def connector() -> socket.socket | None:
 
 
 class ProcessWatcher:
-    """Knows which processes belong to each of the declared kinds. ``opened`` is a ``connector`` that was opened before."""
+    """Tracks the processes that match each ``vrrp_track_process``. ``opened`` is a ``connector`` socket opened earlier."""
 
     def __init__(self, opened: socket.socket | None = None) -> None:
         self._opened = opened
         self._kinds: tuple[TrackProcess, ...] = ()
-        self._names: dict[int, frozenset[str]] = {}  # by process: the names of the kinds that it is of, if of any
+        self._names: dict[int, frozenset[str]] = {}  # names of the matching trackers, by PID
         self._socket: socket.socket | None = None
         self._connected = False
 
@@ -57,11 +57,11 @@ class ProcessWatcher:
         return self._connected
 
     def fileno(self) -> int | None:
-        """Return the descriptor that is readable when ``read_events`` has something to do; ``None`` if there is none."""
+        """Return the descriptor that is readable when events are pending; ``None`` without a connector."""
         return self._socket.fileno() if self._socket is not None else None
 
     def open(self) -> None:
-        """Ask the kernel for events; without them ``sweep`` has to be called every second."""
+        """Subscribe to process events. Without them, ``sweep`` must be called every second."""
         sock = connector() if self._opened is None else self._opened.dup()  # a copy: a later watcher needs it again
         if sock is None:
             return
@@ -76,7 +76,7 @@ class ProcessWatcher:
         self._socket = sock
 
     def close(self) -> None:
-        """Hear nothing more."""
+        """Unsubscribe and close the socket."""
         if self._socket is not None:  # closing a copy would leave the subscription in force
             with contextlib.suppress(OSError):
                 self._socket.setsockopt(SOL_NETLINK, NETLINK_DROP_MEMBERSHIP, proc_connector.CN_IDX_PROC)
@@ -84,12 +84,12 @@ class ProcessWatcher:
             self._socket, self._connected = None, False
 
     def watch(self, kinds: Iterable[TrackProcess]) -> None:
-        """Count these kinds from now on."""
+        """Replace the trackers and recount."""
         self._kinds = tuple(kinds)
         self.sweep()
 
     def counts(self) -> dict[str, int]:
-        """Return the number of processes of each kind."""
+        """Return the number of matching processes for each tracker."""
         counts = {kind.name: 0 for kind in self._kinds}
         for names in self._names.values():
             for name in names:
@@ -97,7 +97,7 @@ class ProcessWatcher:
         return counts
 
     def sweep(self) -> None:
-        """Look at every process."""
+        """Scan all processes in /proc."""
         self._names = {}
         for entry in os.listdir("/proc"):
             if entry.isdecimal():
@@ -118,7 +118,7 @@ class ProcessWatcher:
                 self._take(event)
 
     def _take(self, event: proc_connector.ProcessEvent) -> None:
-        self._connected = True  # only an event proves it: where the kernel does not listen, it refuses in silence
+        self._connected = True  # only an event confirms the subscription, which can fail silently
         match event.kind:
             case Kind.FORK:
                 if event.parent in self._names:  # until it executes something, a child has the name and arguments of its parent
@@ -137,8 +137,8 @@ class ProcessWatcher:
 
     @staticmethod
     def _alive(pid: int) -> bool:
-        """Whether a process is there and no zombie."""
-        state = _read(pid, "stat").rpartition(b")")[2].split()[:1]  # the name before it may have blanks, and ")"
+        """Whether a process exists and is not a zombie."""
+        state = _read(pid, "stat").rpartition(b")")[2].split()[:1]  # the process name may contain spaces and ")"
         return bool(state) and state != [b"Z"]
 
 
@@ -166,7 +166,7 @@ def _matches(kind: TrackProcess, pid: int) -> bool:
 
 
 def parameters_match(kind: TrackProcess, rest: bytes) -> bool:
-    """Whether the parameters of a process, each with a NUL byte behind it, are those of ``kind``."""
+    """Whether the NUL-terminated arguments of a process match those of ``kind``."""
     declared = b"".join(os.fsencode(parameter) + b"\0" for parameter in kind.parameters)
     match kind.match:
         case ParameterMatch.ANY:
@@ -176,4 +176,4 @@ def parameters_match(kind: TrackProcess, rest: bytes) -> bool:
         case ParameterMatch.PARTIAL:
             return rest.startswith(declared)
         case ParameterMatch.INITIAL:
-            return rest.startswith(declared[:-1])  # without the NUL: the last parameter may go on
+            return rest.startswith(declared[:-1])  # without the NUL: the last argument is matched as a prefix

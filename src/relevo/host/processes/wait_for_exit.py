@@ -1,4 +1,4 @@
-"""The end of a daemon, for a command that is not its parent. The kernel tells it, so that the daemon may be of any release."""
+"""Waits for a daemon to exit, from a command that is not its parent. It relies only on the kernel, so any release works."""
 
 from __future__ import annotations
 
@@ -19,33 +19,33 @@ CREDENTIALS: Final = struct.Struct("3i")
 
 
 class RunningDaemon:
-    """The daemon that listens in a folder. ``pid`` is 0 where this process cannot see it, as from another container."""
+    """The daemon that listens in a run directory. ``pid`` is 0 if it is not visible, for example from another container."""
 
     def __init__(self, folder: Path, pid: int) -> None:
         self.folder, self.pid = folder, pid
         try:
-            self._process: int | None = os.pidfd_open(pid)  # stays with this process, whoever gets its number afterwards
+            self._process: int | None = os.pidfd_open(pid)  # keeps referring to this process if the PID is reused
         except OSError:
             self._process = None
 
     @classmethod
     def at(cls, folder: Path) -> RunningDaemon | None:
-        """Return the daemon of a folder, whether it answers or not; ``None`` if nobody listens there."""
+        """Return the daemon of a run directory, even if it is unresponsive; ``None`` if no process is listening."""
         with socket.socket(socket.AF_UNIX) as sock:
             sock.settimeout(CONNECT_S)
             try:
                 sock.connect(str(folder / SOCKET_NAME))
             except (FileNotFoundError, ConnectionRefusedError):
                 return None
-            except OSError:  # such as a full queue: somebody listens
+            except OSError:  # such as a full backlog, which means that a process is listening
                 return cls(folder, 0)
             return cls(folder, CREDENTIALS.unpack(sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, CREDENTIALS.size))[0])
 
     def ends_within(self, limit_s: float) -> bool:
-        """Wait for the end; return whether it has come."""
+        """Wait for the daemon to exit; return whether it did before the timeout."""
         if self._process is not None:
             return bool(select.select([self._process], [], [], limit_s)[0])
-        # The socket goes before the PID files; the lock of the folder lasts to the end.
+        # The socket is removed before the PID files; the directory lock is held until the process exits.
         deadline = time.monotonic() + limit_s
         while is_taken(self.folder) or (self.folder / SOCKET_NAME).exists():
             if time.monotonic() >= deadline:
@@ -54,10 +54,10 @@ class RunningDaemon:
         return True
 
     def has_started_us(self) -> bool:
-        """Whether this process is of a script that the daemon runs."""
+        """Whether this process descends from the daemon, as a notify script does."""
         ancestor = os.getppid()
         while ancestor not in (0, self.pid):
-            try:  # proc(5): the name in parentheses may have blanks; state and parent follow it
+            try:  # proc(5): the name in parentheses may contain spaces; state and parent follow it
                 ancestor = int(Path(f"/proc/{ancestor}/stat").read_bytes().rpartition(b")")[2].split()[1])
             except OSError:
                 return False

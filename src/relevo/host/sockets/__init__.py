@@ -1,1 +1,1 @@
-"""Sockets of the protocols, each with what it needs of the kernel."""
+"""Sockets for each protocol, with the socket options and filters that they need."""

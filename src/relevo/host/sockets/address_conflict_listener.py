@@ -1,4 +1,4 @@
-"""Detects other hosts that claim a virtual address, on every interface: by ARP, neighbour advertisements or adverts."""
+"""Detects address conflicts on all interfaces: other hosts that claim a VIP by ARP, neighbour advertisement or advert."""
 
 from __future__ import annotations
 
@@ -15,29 +15,30 @@ from relevo.wire.ip import decode_ipv4
 from relevo.wire.vrrp import PROTOCOL, Envelope
 
 MAX_CLAIMS: Final = 16
-"""Messages read at once. More of them say nothing new, and anybody on the LAN can send them by the thousand."""
+"""Maximum messages per read. More add no information, and any host on the LAN can send thousands."""
 PAUSE_S: Final = 0.1
-"""Seconds between two readings; meanwhile the kernel keeps what comes, or drops it."""
+"""Seconds between two reads; meanwhile the kernel queues or drops incoming messages."""
 _ROOM: Final = 2048
-"""Bytes read of a message: more than an advert with 255 addresses."""
+"""Receive size in bytes: more than an advert with 255 addresses."""
 _EVERY_TYPE: Final = 3
-"""ETH_P_ALL. A socket for IPv4 or IPv6 alone would cost real servers on this node their clients (``PacketRules.cloned_at``).
-A raw socket would be behind the firewall, and firewalld drops IPv6 packets from an address that the host has itself."""
+"""ETH_P_ALL. An IPv4-only or IPv6-only packet socket would break real servers on this node (``PacketRules.cloned_at``). A raw
+socket would be behind the firewall, and firewalld drops IPv6 packets whose source is a local address.
+"""
 _SOL_PACKET, _IGNORE_OUTGOING = 263, 23
 _PROTOCOL_AT: Final = 9
 """The byte of an IPv4 header that names its protocol."""
 
 
 class _Listener:
-    """A packet socket for one type of frames; needs CAP_NET_RAW."""
+    """A packet socket for one EtherType; needs CAP_NET_RAW."""
 
     def __init__(self, ethertype: int) -> None:
         try:
             self._socket = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(ethertype))
         except OSError as error:
-            raise HostError(f"cannot hear who else has the virtual addresses: {error.strerror}") from error
+            raise HostError(f"cannot listen for VIP address conflicts: {error.strerror}") from error
         self._socket.setblocking(False)
-        with contextlib.suppress(OSError):  # before Linux 4.20 the kernel clones all that the host sends, for the filter to drop
+        with contextlib.suppress(OSError):  # before Linux 4.20 the kernel clones every outgoing packet, and the filter drops it
             self._socket.setsockopt(_SOL_PACKET, _IGNORE_OUTGOING, 1)
 
     def fileno(self) -> int:
@@ -48,10 +49,10 @@ class _Listener:
         try:
             attach_filter(self._socket, program)
         except OSError as error:
-            raise HostError(f"cannot hear who else has the virtual addresses: {error.strerror}") from error
+            raise HostError(f"cannot listen for VIP address conflicts: {error.strerror}") from error
 
     def _messages(self) -> Iterator[tuple[str, bytes]]:
-        """Yield what has come, each with the name of its interface, ``MAX_CLAIMS`` at most."""
+        """Yield up to ``MAX_CLAIMS`` pending messages, each with the name of its interface."""
         for _ in range(MAX_CLAIMS):
             try:
                 message, (interface, *_) = self._socket.recvfrom(_ROOM)
@@ -65,42 +66,42 @@ class _Listener:
 
 
 class ClaimListener(_Listener):
-    """Receives what others say of some addresses of one IP version."""
+    """Receives other hosts' claims to a set of addresses of one IP version."""
 
     def __init__(self, *, ipv6: bool) -> None:
         super().__init__(_EVERY_TYPE if ipv6 else arp.ETHERTYPE)
         self._ipv6 = ipv6
 
     def listen_for(self, addresses: Collection[str]) -> None:
-        """Receive what others say of these addresses from now on; ``HostError`` if the kernel refuses."""
+        """Set the addresses whose claims are received. Raises ``HostError`` on failure."""
         accept = accept_advertisements if self._ipv6 else accept_claims
         self._filter(accept(sorted(addresses)))
 
     def receive(self) -> list[tuple[str, arp.Claim]]:
-        """Return the claims that have come, each with the name of its interface."""
+        """Return the pending claims, each with the name of its interface."""
         read_claim = ndp.read_claim if self._ipv6 else arp.read_claim
         return [(interface, claim) for interface, message in self._messages() if (claim := read_claim(message)) is not None]
 
 
 class OwnerListener(_Listener):
-    """Receives the adverts of routers whose own IPv4 address is a virtual address here.
+    """Receives the adverts of routers whose own IPv4 address is a VIP on this node.
 
     While this host has that address, its kernel drops them as martians before any raw socket (``__fib_validate_source`` in
-    net/ipv4/fib_frontend.c). ``accept_local`` would let them in, and every other packet with a forged local source too.
+    net/ipv4/fib_frontend.c). ``accept_local`` would admit them, but every other packet with a forged local source too.
     """
 
     def __init__(self) -> None:
         super().__init__(_EVERY_TYPE)
 
     def listen_for(self, addresses: Collection[str]) -> None:
-        """Receive the adverts from these addresses from now on; ``HostError`` if the kernel refuses."""
+        """Set the source addresses whose adverts are received. Raises ``HostError`` on failure."""
         self._filter(accept_owners(sorted(addresses)))
 
     def receive(self) -> list[tuple[str, Arrived]]:
-        """Return the adverts that have come, each behind the name of its interface."""
+        """Return the pending adverts, each with the name of its interface."""
         adverts = []
         for interface, message in self._messages():
             packet = decode_ipv4(message)
-            if packet is not None and message[_PROTOCOL_AT] == PROTOCOL:  # others came before the filter was attached
+            if packet is not None and message[_PROTOCOL_AT] == PROTOCOL:  # other packets may predate the filter
                 adverts.append((interface, Arrived(packet.payload, Envelope(packet.source, packet.destination, packet.ttl))))
         return adverts

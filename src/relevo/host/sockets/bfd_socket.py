@@ -3,7 +3,7 @@
     our port 49152, the session's own  →  the neighbour's port 3784, or 4784 over several hops
     our port 3784, of all sessions     ←  the neighbour's port for this session
 
-One socket receives for all sessions of a port, and each session sends by its own.
+One socket receives for all sessions of a port, and each session has its own sending socket.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ from relevo.node.vrrp.inputs import BfdReceived
 PORT: Final = 3784
 MULTIHOP_PORT: Final = 4784
 SOURCE_PORTS: Final = range(49_152, 65_536)
-"""Packets leave by one of these ports, the same for a whole session (RFC 5881 §4)."""
+"""The source port is in this range, and is constant for a session (RFC 5881 §4)."""
 MAX_PACKET: Final = 512
-"""Bytes that are read of a packet, whose length field is a byte (RFC 5880 §4.1)."""
+"""Receive size in bytes; the packet's length field is one byte (RFC 5880 §4.1)."""
 MAX_AT_ONCE: Final = 64
-"""Packets that are read before timers are looked at again."""
+"""Maximum number of packets read before timers are serviced again."""
 _ANCILLARY: Final = 64
-"""Bytes for what the kernel says of a packet: its TTL."""
+"""Size of the ancillary data buffer, for the TTL."""
 _IP_RECVTTL: Final = 12  # linux/in.h
 _TTL: Final = struct.Struct("@i")
 
@@ -46,7 +46,7 @@ class BfdPort:
     """All sockets of a node's sessions. It becomes readable when a packet arrives."""
 
     def __init__(self) -> None:
-        self._epoll = select.epoll()  # one descriptor for the loop of the director, however many receivers there are
+        self._epoll = select.epoll()  # gives the event loop of the VRRP process one descriptor for all receivers
         self._receivers: dict[int, tuple[socket.socket, _Kind]] = {}  # by descriptor
         self._senders: dict[str, tuple[socket.socket, BfdEnd]] = {}  # by session
         self._next_port = 0  # the index in ``SOURCE_PORTS`` that the next sender tries first
@@ -56,9 +56,9 @@ class BfdPort:
         return self._epoll.fileno()
 
     def use(self, ends: Sequence[BfdEnd]) -> None:
-        """Open the sockets that these sessions need, and close all others. A session that goes on keeps its port.
+        """Open the sockets that these sessions need, and close all others. An existing session keeps its source port.
 
-        If some sockets cannot be opened, the rest are opened all the same, and ``HostError`` lists the failures.
+        If some sockets cannot be opened, the rest are still opened, and ``HostError`` lists the failures.
         """
         kinds = {_Kind(":" in end.neighbour, end.multihop) for end in ends}
         self._close_all_but(kinds, frozenset(ends))
@@ -72,8 +72,8 @@ class BfdPort:
         try:
             receiver = _receiver(MULTIHOP_PORT if kind.multihop else PORT, ipv6=kind.ipv6)
         except OSError as error:
-            hint = ": does another program speak BFD here?" if error.errno == errno.EADDRINUSE else ""
-            return f"BFD cannot receive: {error.strerror}{hint}"
+            hint = ": check whether another BFD daemon is running on this host" if error.errno == errno.EADDRINUSE else ""
+            return f"cannot open the BFD receive socket: {error.strerror}{hint}"
         self._receivers[receiver.fileno()] = (receiver, kind)
         self._epoll.register(receiver.fileno(), select.EPOLLIN)
         return ""
@@ -87,7 +87,7 @@ class BfdPort:
         return ""
 
     def send(self, session: str, payload: bytes) -> None:
-        """Send a packet. An error counts as packet loss, which the session detects by itself."""
+        """Send a packet. An error is treated as packet loss, which the session detects by itself."""
         if session in self._senders:
             sock, end = self._senders[session]
             with contextlib.suppress(OSError):
@@ -102,7 +102,7 @@ class BfdPort:
                     data, ancillary, _, (source, *_) = sock.recvmsg(MAX_PACKET, _ANCILLARY)
                 except OSError:
                     break
-                # Nothing but the TTL was asked for. A packet without it counts as one from far away, which ``max_hops`` refuses.
+                # Only the TTL was requested. A packet without it gets TTL 0, which ``max_hops`` rejects.
                 ttl = next((_TTL.unpack_from(value)[0] for _, _, value in ancillary if len(value) >= _TTL.size), 0)
                 yield BfdReceived(source, ttl, data, kind.multihop)
 
@@ -131,7 +131,7 @@ def _receiver(port: int, *, ipv6: bool) -> socket.socket:
     address = _any_address(ipv6=ipv6)
     with opening_udp(address) as sock:
         if ipv6:
-            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)  # else "::" is in the way of the receiver for IPv4
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)  # otherwise "::" conflicts with the IPv4 receiver
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVHOPLIMIT, 1)
         else:
             sock.setsockopt(socket.IPPROTO_IP, _IP_RECVTTL, 1)

@@ -1,4 +1,4 @@
-"""Tells the hosts of a link that a virtual address has moved here, and asks whether another host has it."""
+"""Announces a VIP on a link by gratuitous ARP or neighbour advertisement, and probes for address conflicts."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class NeighbourSender:
 
     def _send(self, link: Link, ethertype: int, frame: bytes) -> str:
         try:
-            if self._socket is None:  # opened late: a node with UDP adverts may lack CAP_NET_RAW, and still runs
+            if self._socket is None:  # opened lazily: a node with UDP adverts can run without CAP_NET_RAW
                 self._socket = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0)  # protocol 0: it receives nothing (packet(7))
             self._socket.sendto(frame, (link.name, ethertype))
         except OSError as error:

@@ -1,8 +1,7 @@
-"""The UDP sockets for beats, the messages by which directors tell each other that they are alive (``wire.heartbeat``).
+"""UDP sockets for the heartbeats between nodes (``wire.heartbeat``).
 
-One socket receives from all directors, and each director has its own socket for sending. That socket is connected, so it
-learns from ICMP when the other director's port is closed (udp(7)). Also, packets that wait for a dead neighbour then fill
-only that one socket's buffer.
+One socket receives from all peers, and each peer has its own sending socket. That socket is connected, so ICMP reports when the
+peer's port is closed (udp(7)). Also, packets queued for a dead peer then fill only that socket's buffer.
 """
 
 from __future__ import annotations
@@ -18,11 +17,11 @@ from relevo.wire import hello
 from relevo.wire.heartbeat import MAX_BEAT, PORT
 
 MAX_READ: Final = 16
-"""Datagrams that are read before timers are looked at again."""
+"""Maximum number of datagrams read before timers are serviced again."""
 
 
 class BeatPort:
-    """Exchanges beats between the address ``own`` and the directors at ``others``; ``HostError`` if it cannot be bound."""
+    """Exchanges heartbeats between the address ``own`` and the peers ``others``. Raises ``HostError`` if binding fails."""
 
     def __init__(self, own: str, others: Sequence[str]) -> None:
         try:
@@ -31,17 +30,17 @@ class BeatPort:
                 self._senders = {other: opened.enter_context(_bound(own, 0)) for other in others}
                 self._opened = opened.pop_all()
         except OSError as error:
-            raise HostError(f"cannot listen to beats at {own}:{PORT}: {error.strerror}") from error
+            raise HostError(f"cannot listen for heartbeats on {own}:{PORT}: {error.strerror}") from error
         self._own = own
-        self._connected: set[str] = set()  # the directors whose sender is connected
-        self._knockers: dict[str, socket.socket] = {}  # by director, from its first ``knock`` until it is heard again
+        self._connected: set[str] = set()  # the peers whose sending socket is connected
+        self._knockers: dict[str, socket.socket] = {}  # by peer, from the first ``knock`` until its next heartbeat
 
     def fileno(self) -> int:
         """Return the descriptor, for reading."""
         return self._receiver.fileno()
 
     def send(self, address: str, payload: bytes) -> bool:
-        """Send a beat; return True if the port has refused an earlier beat. Other errors count as packet loss."""
+        """Send a heartbeat; return True if an earlier one was refused (ICMP). Other errors are treated as packet loss."""
         sender = self._senders[address]
         try:
             if address not in self._connected:  # connecting needs a route, which may be missing at the start
@@ -53,9 +52,9 @@ class BeatPort:
         return False
 
     def knock(self, address: str) -> bool:
-        """Send an empty datagram to a director's port for hellos; return True if that port has refused an earlier one.
+        """Send an empty datagram to a peer's hello port; return True if an earlier one was refused.
 
-        A daemon that refuses beats but not knocks is alive, and is only replacing its director process.
+        If the heartbeat port is closed but the hello port is open, the peer is alive and only restarting its VRRP process.
         """
         try:
             if address not in self._knockers:

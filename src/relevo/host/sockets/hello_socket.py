@@ -1,4 +1,4 @@
-"""The UDP socket over which directors that work at the same time compare their virtual servers."""
+"""The UDP socket for hello messages, with which active-active nodes compare their virtual servers."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from relevo.wire.hello import MAX_HELLO, PORT, Hello
 from relevo.wire.signed_hello import decode, encode
 
 MAX_READ: Final = 64
-"""Messages that are read at once: there is one a second from each director."""
+"""Maximum messages per read; each peer sends one per second."""
 
 
 class DirectorPort:
     """Bound to this node's address among ``directors``; ``HostError`` if none of the addresses is this node's.
 
-    Messages are signed with the key in ``key_file``, if there is one. ``others`` are the addresses of the other directors.
+    Messages are signed with the key in ``key_file``, if there is one. ``others`` are the addresses of the peers.
     """
 
     def __init__(self, directors: Sequence[str], key_file: str) -> None:
@@ -30,7 +30,7 @@ class DirectorPort:
             self._socket.bind((self._address, PORT))
         except OSError as error:
             self._socket.close()
-            raise HostError(f"cannot listen to other directors at {self._address}:{PORT}: {error.strerror}") from error
+            raise HostError(f"cannot listen for hello messages from peers on {self._address}:{PORT}: {error.strerror}") from error
         self._socket.setblocking(False)
 
     def fileno(self) -> int:
@@ -38,20 +38,20 @@ class DirectorPort:
         return self._socket.fileno()
 
     def send(self, hello: Hello) -> None:
-        """Send a message to every other director, as far as it can be reached."""
+        """Send a message to every peer, ignoring send errors."""
         for address in self.others:
-            with contextlib.suppress(OSError):  # a director that misses our messages reports that itself
+            with contextlib.suppress(OSError):  # a peer that misses our messages reports that itself
                 self._socket.sendto(encode(hello, self._key, self._address, address), (address, PORT))
 
     def receive(self) -> list[tuple[str, Hello | str]]:
-        """Return messages, or why they are refused, with the addresses that they came from; those of strangers are dropped."""
+        """Return the source address and the message, or the reason for rejecting it. Unknown senders are ignored."""
         messages: list[tuple[str, Hello | str]] = []
         for _ in range(MAX_READ):
             try:
-                data, (source, *_) = self._socket.recvfrom(MAX_HELLO + 1)  # one more: a longer message is refused, not cut off
+                data, (source, *_) = self._socket.recvfrom(MAX_HELLO + 1)  # one extra byte detects oversized messages
             except OSError:
                 break
-            if data and source in self.others:  # an empty one asks whether this port is open (``beat_port``)
+            if data and source in self.others:  # an empty datagram is a port probe (``heartbeat_socket``)
                 messages.append((source, decode(data, self._key, source, self._address)))
         return messages
 
@@ -61,10 +61,13 @@ class DirectorPort:
 
 
 def own_and_others(directors: Sequence[str]) -> tuple[str, list[str]]:
-    """Return this node's address among ``directors``, and the others of its IP version; ``HostError`` if it has none."""
+    """Return this node's address among ``directors``, and the peers of the same IP version; ``HostError`` if none is local."""
     own = next(filter(_is_own, directors), None)
     if own is None:
-        raise HostError("no address of `directors` is one of this node", hint="write the addresses of all, this one's too")
+        raise HostError(
+            "none of the addresses in `directors` belongs to this node",
+            hint="list the addresses of all nodes, including this one",
+        )
     return own, [other for other in directors if other != own and _family(other) == _family(own)]
 
 
@@ -73,7 +76,7 @@ def _family(address: str) -> socket.AddressFamily:
 
 
 def _is_own(address: str) -> bool:
-    """Whether this node has an address, judged by its route. A bind would prove nothing: ``ip_nonlocal_bind`` allows any."""
+    """Whether an address is local, based on its route. A bind is not a valid test: ``ip_nonlocal_bind`` allows any."""
     try:
         with socket.socket(_family(address), socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as probe:
             if ":" not in address and not address.startswith("127."):

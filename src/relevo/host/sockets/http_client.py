@@ -1,10 +1,10 @@
-"""An HTTP/1.1 client for webhooks and for sources of real servers, on h11 and asyncio. Each request has its own connection.
+"""An HTTP/1.1 client for webhooks and service discovery, built on h11 and asyncio. Each request has its own connection.
 
     async with asyncio.timeout(10), request(url) as response:
         document = await response.read()
 
-A proxy from the environment (``web_proxy``) gets an http:// request with its whole URL, and tunnels an https:// one by CONNECT.
-Redirects are not followed.
+A proxy from the environment (``proxy_for``) receives an http:// request with its whole URL, and tunnels an https:// one by
+CONNECT. Redirects are not followed.
 """
 
 from __future__ import annotations
@@ -30,20 +30,20 @@ from relevo.host.sockets.tcp_connect import Address, connect, try_last, verifyin
 from relevo.model.endpoint import Endpoint
 
 MAX_BODY: Final = 16 << 20
-"""Longest answer that is read at once: ten thousand servers of a cluster's API."""
+"""Maximum size of a body that is read in one piece: enough for ten thousand servers from a cluster API."""
 IDLE_S: Final = 10
 """Seconds of silence before the first TCP keepalive probe, and between further ones."""
 NO_TLS: Final = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
-"""Reasons of OpenSSL for an answer that is no TLS; the second is that of newer versions."""
+"""OpenSSL's error reasons for a response that is not TLS; newer versions use the second."""
 REFUSED_S: Final = 180.0
-"""Seconds for which a proxy is not shown an account that it has refused: fail2ban allows five attempts in ten minutes."""
+"""Seconds before rejected credentials are sent to a proxy again: fail2ban allows five attempts in ten minutes."""
 _READ_SIZE: Final = 1 << 16
 
 _refused_until: dict[WebProxy, float] = {}
 
 
 class Response(msgspec.Struct, frozen=True):
-    """The head of an answer, and its body in pieces as they come. Names of ``headers`` are in lower case."""
+    """The status and headers of a response, and its streamed body. Names in ``headers`` are lower case."""
 
     status: int
     headers: Mapping[str, str]
@@ -55,7 +55,7 @@ class Response(msgspec.Struct, frozen=True):
         async for piece in self.body:
             content += piece
             if len(content) > MAX_BODY:
-                raise ValueError(f"an answer of more than {MAX_BODY >> 20} MB")
+                raise ValueError(f"the response is larger than {MAX_BODY >> 20} MB")
         return bytes(content)
 
 
@@ -63,16 +63,16 @@ class Response(msgspec.Struct, frozen=True):
 async def request(
     url: str, *, method: str = "GET", headers: Mapping[str, str] | None = None, body: bytes = b"", authority: str = ""
 ) -> AsyncIterator[Response]:
-    """Send a request; the connection lasts as long as the context. Whoever calls sets a time limit.
+    """Send a request; the connection stays open until the context exits. The caller must set a timeout.
 
-    ``authority`` is a file with the certificate that signs the server's, in place of the system's. ``OSError``, ``ValueError`` or
-    ``h11.ProtocolError`` if there is no answer.
+    ``authority`` is a CA file to use instead of the system's. Raises ``OSError``, ``ValueError`` or ``h11.ProtocolError`` if no
+    response is received.
     """
     parts = urlsplit(url)
     context = verifying_context(authority) if parts.scheme == "https" else None
     host, port = parts.hostname or "", parts.port or (443 if context else 80)
     proxy = proxy_for(parts.scheme, host, port, os.environ)
-    forwarder = None if context else proxy  # of a tunnel the proxy sees nothing, and the server must not see its account
+    forwarder = None if context else proxy  # a tunnelled request goes to the server, which must not see the proxy credentials
     reader, writer, address = await (_open_proxy(proxy, host, port, tunnel=bool(context)) if proxy else _open(host, port))
     try:
         connection = h11.Connection(h11.CLIENT)
@@ -82,7 +82,7 @@ async def request(
             writer.write(_request_bytes(connection, parts, method, headers or {}, body, forwarder))
             await writer.drain()
             head = await _response_head(connection, reader)
-        except BaseException:  # also the end of the time, which is a CancelledError here
+        except BaseException:  # includes a timeout, which is a CancelledError here
             try_last(address)
             raise
         if forwarder and head.status_code == HTTPStatus.PROXY_AUTHENTICATION_REQUIRED:
@@ -96,12 +96,12 @@ async def request(
 class _Stream(NamedTuple):
     reader: asyncio.StreamReader
     writer: asyncio.StreamWriter
-    address: Address  # of the several that a name may have
+    address: Address  # the resolved address that was connected
 
 
 async def _open(host: str, port: int) -> _Stream:
     sock, address = await connect(host, port)
-    # A watch may be silent for hours, so no time limit would notice that its server is gone.
+    # A watch may be idle for hours, so a timeout cannot detect a dead server.
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for option, value in ((socket.TCP_KEEPIDLE, IDLE_S), (socket.TCP_KEEPINTVL, IDLE_S), (socket.TCP_KEEPCNT, 3)):
         sock.setsockopt(socket.IPPROTO_TCP, option, value)
@@ -110,17 +110,17 @@ async def _open(host: str, port: int) -> _Stream:
 
 async def _start_tls(writer: asyncio.StreamWriter, context: ssl.SSLContext, host: str) -> None:
     try:
-        await writer.start_tls(context, server_hostname=host.rstrip("."))  # neither SNI nor a certificate has the last dot
+        await writer.start_tls(context, server_hostname=host.rstrip("."))  # SNI and certificates have no trailing dot
     except ssl.SSLError as error:
         if error.reason in NO_TLS:
-            raise ValueError("it speaks no TLS: is the URL one with http://?") from error
+            raise ValueError("the server did not respond with TLS: check whether the URL should use http://") from error
         raise
 
 
 async def _open_proxy(proxy: WebProxy, host: str, port: int, *, tunnel: bool) -> _Stream:
-    """Return a connection to a proxy, or through its ``tunnel`` to a server; ``ValueError`` that names the proxy if it fails."""
+    """Connect to a proxy, or through a ``tunnel`` to a server. On failure, raises a ``ValueError`` that names the proxy."""
     if time.monotonic() < _refused_until.get(proxy, 0.0):
-        raise ValueError(f"{proxy}: it refuses the account")
+        raise ValueError(f"{proxy}: credentials rejected")
     try:
         stream = await _open(proxy.host, proxy.port)
         try:
@@ -138,30 +138,30 @@ async def _open_proxy(proxy: WebProxy, host: str, port: int, *, tunnel: bool) ->
 
 
 async def _ask_for_tunnel(stream: _Stream, proxy: WebProxy, host: str, port: int) -> None:
-    """Have a proxy connect to a server, whose name it looks up itself (RFC 9110 §9.3.6)."""
+    """Request a tunnel to a server; the proxy resolves the name (RFC 9110 §9.3.6)."""
     target, connection = f"[{host}]:{port}" if ":" in host else f"{host}:{port}", h11.Connection(h11.CLIENT)
     head = h11.Request(method="CONNECT", target=target, headers=[("Host", target), *proxy.headers.items()])
     stream.writer.write(connection.send(head) + connection.send(h11.EndOfMessage()))
     status = (await _response_head(connection, stream.reader)).status_code
-    # The proxy's own words are left out: they may repeat the account. tinyproxy answers a wrong password with 401.
+    # The proxy's text is omitted because it may echo the credentials. tinyproxy returns 401 for a wrong password.
     if status in (HTTPStatus.PROXY_AUTHENTICATION_REQUIRED, HTTPStatus.UNAUTHORIZED):
         raise ValueError(_note_refusal(proxy))
     if not 200 <= status <= 299:
-        raise ValueError(f"status {status}: it does not connect to the server; no_proxy names those that need no proxy")
+        raise ValueError(f"CONNECT failed with status {status}: add the server to no_proxy if it needs no proxy")
 
 
 def _note_refusal(proxy: WebProxy) -> str:
-    """Remember that a proxy has not let us in; return the reason in words."""
+    """Record an authentication failure at a proxy; return the error text."""
     if not proxy.account:
-        return "it wants an account"
+        return "authentication required"
     _refused_until[proxy] = time.monotonic() + REFUSED_S
-    return "it refuses the account"
+    return "credentials rejected"
 
 
 def _request_bytes(
     connection: h11.Connection, parts: SplitResult, method: str, headers: Mapping[str, str], body: bytes, proxy: WebProxy | None
 ) -> bytes:
-    """Return the bytes of a request to a server, or to a ``proxy``; ``h11.LocalProtocolError`` for what no header can have."""
+    """Encode a request to a server or to a ``proxy``. Raises ``h11.LocalProtocolError`` for an invalid header."""
     fields = {"Host": parts.netloc.rpartition("@")[2], "User-Agent": f"Relevo/{__version__}", "Connection": "close"}
     fields["Accept-Encoding"] = "identity"  # without it a server may choose (RFC 9110 §12.5.3)
     if parts.username:
@@ -180,16 +180,18 @@ def _request_bytes(
 
 
 async def _response_head(connection: h11.Connection, reader: asyncio.StreamReader) -> h11.Response:
-    """Return the head of the answer; ``h11.RemoteProtocolError`` if there is none."""
+    """Return the status and headers of the response. Raises ``h11.RemoteProtocolError`` if there is no response."""
     try:
         while isinstance(head := await _next(connection, reader), h11.InformationalResponse):
-            pass  # 100 Continue, 103 Early Hints: the answer follows (RFC 9110 §15.2)
+            pass  # 100 Continue, 103 Early Hints: the final response follows (RFC 9110 §15.2)
     except h11.RemoteProtocolError as error:
-        if "status line" in str(error):  # h11 has no other sign of it
-            raise h11.RemoteProtocolError("it speaks no HTTP: is the URL one with https://?") from error
+        if "status line" in str(error):  # h11 has no specific exception for this
+            raise h11.RemoteProtocolError(
+                "the server did not respond with HTTP: check whether the URL should use https://"
+            ) from error
         raise
     if not isinstance(head, h11.Response):
-        raise h11.RemoteProtocolError("the server closed without an answer")
+        raise h11.RemoteProtocolError("the server closed the connection without a response")
     return head
 
 
@@ -204,7 +206,7 @@ async def _next(connection: h11.Connection, reader: asyncio.StreamReader) -> obj
     return event
 
 
-# The HTTP proxy that the environment names for a URL, as for curl and kubectl.
+# HTTP proxy selection from the environment, as in curl and kubectl.
 #
 #     https_proxy=http://name:password@proxy.example.com:3128
 #     no_proxy=.internal,10.0.0.0/8,consul:8500
@@ -215,11 +217,11 @@ async def _next(connection: h11.Connection, reader: asyncio.StreamReader) -> obj
 USUAL_PORTS: Final = {"http": 1080, "https": 443}
 """The port of a proxy whose URL has none (curl, ``CURLOPT_PROXYPORT``)."""
 THIS_HOST: Final = ("localhost", "127.0.0.0/8", "::1", "0.0.0.0", "::")  # noqa: S104 - nothing listens
-"""Entries that ``no_proxy`` always has: a proxy would take them for itself."""
+"""Implicit ``no_proxy`` entries: a proxy would resolve them to itself."""
 
 
 class WebProxy(msgspec.Struct, frozen=True):
-    """A proxy, and the ``variable`` that names it. ``tls``: the connection to the proxy itself is encrypted."""
+    """A proxy, and the environment ``variable`` that sets it. With ``tls``, the connection to the proxy is encrypted."""
 
     variable: str
     host: str
@@ -237,7 +239,7 @@ class WebProxy(msgspec.Struct, frozen=True):
 
 
 def proxy_for(scheme: str, host: str, port: int, environment: Mapping[str, str]) -> WebProxy | None:
-    """Return the proxy by which a server is reached, ``None`` if directly; ``ValueError`` if the variable names no usable one."""
+    """Return the proxy for a server, or ``None`` for a direct connection. Raises ``ValueError`` if the variable is invalid."""
     variable, url = _setting(f"{scheme}_proxy", environment)
     exceptions = _setting("no_proxy", environment)[1].lower().replace(",", " ").split()
     if not url or any(_covers(entry, host.lower().rstrip("."), port) for entry in (*THIS_HOST, *exceptions)):
@@ -246,23 +248,23 @@ def proxy_for(scheme: str, host: str, port: int, environment: Mapping[str, str])
 
 
 def _setting(name: str, environment: Mapping[str, str]) -> tuple[str, str]:
-    """Return the name and the value of a variable. Lower case comes first, even if it is empty."""
+    """Return the name and value of a variable. The lower-case name takes precedence, even if its value is empty."""
     variable = name if name in environment else name.upper()
     return variable, environment.get(variable, "").strip()
 
 
 def _covers(entry: str, host: str, port: int) -> bool:
-    """Whether an entry of ``no_proxy`` is for a server: ``*``, a network, or an address or a domain with or without a port."""
+    """Whether a ``no_proxy`` entry matches a server: ``*``, a network, or an address or domain with an optional port."""
     if entry == "*":
         return True
-    if entry.count(":") == 1 or entry.startswith("["):  # else the colons are those of IPv6
+    if entry.count(":") == 1 or entry.startswith("["):  # otherwise the colons belong to an IPv6 address
         entry = entry.removesuffix(f":{port}").strip("[]")
     with contextlib.suppress(ValueError):
         address = ip_address(host)
         try:
             return address in ip_network(entry, strict=False)
         except ValueError:
-            return False  # "0.1" is no domain of 10.0.0.1
+            return False  # "0.1" must not match 10.0.0.1 as a domain
     domain = entry.lstrip("*").strip(".")
     return host == domain or host.endswith(f".{domain}")
 
@@ -270,7 +272,7 @@ def _covers(entry: str, host: str, port: int) -> bool:
 def _parse(variable: str, url: str) -> WebProxy:
     scheme, _, rest = url.partition("://") if "://" in url else ("http", "", url)
     scheme = scheme.lower()
-    # Not by ``urlsplit``, which would take the beginning of a password with "/" or "#" for the host, and so into messages.
+    # Avoid ``urlsplit``: it would take the start of a password containing "/" or "#" as the host, and leak it into messages.
     account, _, place = rest.rpartition("@")
     with contextlib.suppress(ValueError):
         parts = urlsplit(f"//{place}")
@@ -278,4 +280,4 @@ def _parse(variable: str, url: str) -> WebProxy:
             account += ":" if account and ":" not in account else ""
             octets = unquote_to_bytes(account.encode("utf-8", "surrogateescape"))
             return WebProxy(variable, parts.hostname, parts.port or USUAL_PORTS[scheme], scheme == "https", octets)
-    raise ValueError(f"{variable} names no HTTP proxy: write http://HOST:PORT, or put the server into no_proxy")
+    raise ValueError(f"{variable} is not a valid HTTP proxy URL: use http://HOST:PORT, or add the server to no_proxy")

@@ -1,4 +1,4 @@
-"""Finds out which peers our adverts do not reach, and why, from the ICMP errors that come back (``IP_RECVERR``, ip(7))."""
+"""Uses ICMP errors to detect which peers our adverts do not reach, and why (``IP_RECVERR``, ip(7))."""
 
 from __future__ import annotations
 
@@ -23,20 +23,19 @@ _PROHIBITED: Final = {
     (_FROM_ICMP, 3): (9, 10, 13),  # network, host or communication prohibited (RFC 1812 §5.2.7.1)
     (_FROM_ICMPV6, 1): (1, 5, 6),  # prohibited, source failed a policy, reject route (RFC 4443 §3.1)
 }
-"""The codes with which firewalls answer, by origin and type. The errno does not tell a firewall from a dead host."""
+"""The ICMP codes that firewalls send, by origin and type. The errno does not distinguish a firewall from a dead host."""
 _ANCILLARY_SIZE: Final = 128
 MAX_ERRORS: Final = 16
-"""Errors read at once: more of them say nothing new."""
+"""Maximum errors per read; more add no information."""
 NO_PROGRAM: Final = (errno.ENOPROTOOPT, errno.EPROTO)
-"""What a host without a socket for the protocol answers: protocol unreachable, or in IPv6 an unknown next header."""
+"""Errors from a host with no socket for the protocol: protocol unreachable, or in IPv6 an unknown next header."""
 
 
 class UndeliveredListener:
-    """A raw socket that receives no packet, but the errors of those that this host sends; needs CAP_NET_RAW.
+    """A raw socket that receives only the errors for packets sent by this host; needs CAP_NET_RAW.
 
-    The kernel tells an error to every raw socket of the protocol, not only to the one that sent (raw_icmp_error() in
-    net/ipv4/raw.c). This socket is bound to no interface: it would miss the error that this host makes itself when nobody
-    answers ARP.
+    The kernel delivers an error to every raw socket of the protocol, not only to the sender (raw_icmp_error() in net/ipv4/raw.c).
+    This socket is not bound to an interface, because it would then miss the error that is generated locally when ARP fails.
     """
 
     def __init__(self, *, ipv6: bool, with_ah: bool) -> None:
@@ -48,7 +47,7 @@ class UndeliveredListener:
             attach_filter(self._socket, reject_all())
             self._socket.setsockopt(level, option, 1)
         except OSError as error:
-            raise HostError(f"cannot hear which peers take no adverts: {error.strerror}") from error
+            raise HostError(f"cannot listen for ICMP errors about undelivered adverts: {error.strerror}") from error
 
     def fileno(self) -> int:
         """Return the descriptor, which has an error pending when there is something to read."""
@@ -66,7 +65,7 @@ class UndeliveredListener:
                 if len(error) >= _EXTENDED_ERROR.size:
                     reasons[destination] = _reason(error)
                     break
-        # An error for which the kernel had no memory is in no queue, but wakes the reader until it is asked for here.
+        # An error that the kernel had no memory to queue keeps waking the reader until SO_ERROR is read.
         self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
         return reasons
 

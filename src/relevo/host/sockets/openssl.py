@@ -1,8 +1,8 @@
-"""The suites and versions of TLS that this system's OpenSSL allows, in place of Python's own choice.
+"""Reads the cipher suites and TLS versions that the system's OpenSSL allows, to use instead of Python's defaults.
 
-Debian's Python leaves them to OpenSSL and its ``openssl.cnf``. One that is built as it comes, as by pyenv, overwrites them
-in every context: TLS 1.2 at least, security level 2, and a short list of suites (``--with-ssl-default-suites``). The module
-``ssl`` cannot tell what it has overwritten, so this one asks the library that Python has loaded.
+Debian's Python leaves them to OpenSSL and its ``openssl.cnf``. A default build, such as pyenv's, overrides them in every context:
+at least TLS 1.2, security level 2, and a short cipher list (``--with-ssl-default-suites``). The ``ssl`` module does not expose
+the original values, so this module queries the library that Python has loaded.
 """
 
 from __future__ import annotations
@@ -24,39 +24,39 @@ _POINTER: Final = ctypes.c_void_p
 
 
 class Policy(msgspec.Struct, frozen=True):
-    """What a client offers. The defaults are those of an OpenSSL without a configuration."""
+    """The TLS parameters that a client offers. The defaults are those of an unconfigured OpenSSL."""
 
     suites: str = "DEFAULT"
     level: int = HIGHEST_BUILT_IN_LEVEL
     oldest: ssl.TLSVersion = ssl.TLSVersion.MINIMUM_SUPPORTED
 
     def apply(self, context: ssl.SSLContext) -> None:
-        """Make a context offer this."""
-        if self.suites:  # none: the system allows TLS 1.3 alone, whose suites Python leaves as they are
+        """Apply this policy to a context."""
+        if self.suites:  # if empty, the system allows only TLS 1.3, whose cipher suites Python does not change
             context.set_ciphers(f"{self.suites}:@SECLEVEL={self.level}")
-        with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # of a version that the administrator allows
+        with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # the administrator allows this version
             context.minimum_version = self.oldest if self.suites else ssl.TLSVersion.TLSv1_3
 
 
 def policy_of_checks() -> Policy:
-    """Return what health checks offer: at least what keepalived does, which does not read ``openssl.cnf``.
+    """Return the policy for health checks: at least as permissive as keepalived, which does not read ``openssl.cnf``.
 
-    A file that hardens the system must not take servers out of service. One that lowers the level lets older ones be checked.
+    A hardened system configuration must not take servers out of service. A lowered security level allows checking older servers.
     """
     return Policy(level=min(policy_of_system().level, HIGHEST_BUILT_IN_LEVEL))
 
 
 @cache
 def policy_of_system() -> Policy:
-    """Return what a C program such as curl offers here."""
+    """Return the policy that a C program such as curl uses on this host."""
     try:
         return _ask(ctypes.CDLL(getattr(_ssl, "__file__", None)))
-    except (OSError, AttributeError):  # this Python has an OpenSSL of its own, and hides its functions
+    except (OSError, AttributeError):  # this Python links OpenSSL statically and does not export its functions
         return Policy()
 
 
 def _ask(library: ctypes.CDLL) -> Policy:
-    """Read the settings of a context that nobody has changed."""
+    """Read the settings of an unmodified context."""
 
     def call(name: str, result: type | None, *arguments: object) -> Any:
         function = library[name]
@@ -65,7 +65,7 @@ def _ask(library: ctypes.CDLL) -> Policy:
 
     context = _POINTER(call("SSL_CTX_new", _POINTER, _POINTER(call("TLS_client_method", _POINTER))))
     if not context:
-        raise OSError("OpenSSL makes no context")
+        raise OSError("cannot create an OpenSSL context")
     try:
         stack = _POINTER(call("SSL_CTX_get_ciphers", _POINTER, context))
         count = call("OPENSSL_sk_num", ctypes.c_int, stack)
@@ -73,7 +73,7 @@ def _ask(library: ctypes.CDLL) -> Policy:
         names = [call("SSL_CIPHER_get_name", ctypes.c_char_p, suite).decode() for suite in suites]
         oldest = call("SSL_CTX_ctrl", ctypes.c_long, context, _GET_MIN_PROTO_VERSION, ctypes.c_long(0), None)
         return Policy(
-            ":".join(name for name in names if not name.startswith("TLS_")),  # those of TLS 1.3 are a list of their own
+            ":".join(name for name in names if not name.startswith("TLS_")),  # TLS 1.3 cipher suites are a separate list
             call("SSL_CTX_get_security_level", ctypes.c_int, context),
             ssl.TLSVersion(oldest or ssl.TLSVersion.MINIMUM_SUPPORTED),
         )

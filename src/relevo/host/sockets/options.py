@@ -1,4 +1,4 @@
-"""Steps that the sockets of VRRP, BFD, beats and connection synchronisation have in common when they are opened."""
+"""Socket setup shared by VRRP, BFD, heartbeats and connection sync."""
 
 from __future__ import annotations
 

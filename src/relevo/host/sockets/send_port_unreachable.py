@@ -1,4 +1,4 @@
-"""Refuses a datagram that a socket has taken already, as the kernel would have if there were none; needs CAP_NET_RAW."""
+"""Sends ICMP port unreachable for a datagram that a socket has already received; needs CAP_NET_RAW."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from relevo.wire.unreachable import port_unreachable
 
 
 def refuse_datagram(client: Endpoint, local: Endpoint) -> None:
-    """Tell ``client`` that nobody listens at ``local``, which must be an address of this node; ``OSError`` if that fails."""
+    """Send port unreachable for ``local``, which must be an address of this node, to ``client``. ``OSError`` on failure."""
     family, protocol = (socket.AF_INET6, socket.IPPROTO_ICMPV6) if ":" in local.address else (socket.AF_INET, socket.IPPROTO_ICMP)
     source, destination = (socket.inet_pton(family, end.address) for end in (client, local))
     with socket.socket(family, socket.SOCK_RAW | socket.SOCK_NONBLOCK, protocol) as sock:

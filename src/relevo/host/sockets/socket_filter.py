@@ -115,7 +115,7 @@ def accept_advertisements(addresses: Sequence[str]) -> list[Instruction]:
 def accept_owners(addresses: Sequence[str]) -> list[Instruction]:
     """Return a filter that passes IPv4 adverts with the priority of an owner whose source is one of ``addresses``.
 
-    They must come from the link, also by unicast: a packet socket has them before the host's firewall could keep others out.
+    They must originate on the link (TTL 255), even if unicast: a packet socket receives them before the host's firewall.
     """
     return [
         *_require(_LOAD_BYTE, _PROTOCOL_IN_IPV4, vrrp.PROTOCOL),  # first, and by the fast plain load: this sees every packet
@@ -174,7 +174,7 @@ def _accept_addresses(addresses: Sequence[str], offset: int) -> list[Instruction
 
 
 def attach_filter(sock: socket.socket, program: Sequence[Instruction]) -> None:
-    """Attach ``program`` to a socket, replacing any earlier filter; ``OSError`` if the kernel refuses it."""
+    """Attach ``program`` to a socket, replacing any earlier filter; ``OSError`` if the kernel rejects it."""
     code = ctypes.create_string_buffer(b"".join(struct.pack("=HBBI", *instruction) for instruction in program))
     sock.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER, struct.pack("@HP", len(program), ctypes.addressof(code)))
 

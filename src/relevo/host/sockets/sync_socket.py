@@ -1,7 +1,7 @@
-"""Sockets of connection synchronisation: UDP on one interface, to and from a multicast group or peers by address.
+"""Connection sync sockets: UDP on one interface, to and from a multicast group or unicast peers.
 
 No call blocks, because the same process runs the health checks. The messages are encoded and decoded in ``wire``. A socket stays
-bound to the index that its interface had, so the owner must open it anew when ``interface_index`` changes.
+bound to the index that its interface had, so the owner must reopen it when ``interface_index`` changes.
 """
 
 from __future__ import annotations
@@ -48,7 +48,8 @@ class SyncSender:
             elif sock.family == socket.AF_INET6:
                 sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_IF, index)
                 sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_HOPS, ttl)
-                sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_LOOP, 0)  # or this node would hear itself
+                # Otherwise this node would receive its own messages.
+                sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_LOOP, 0)
             else:
                 sock.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, _ip_mreqn(b"", index))
                 sock.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_TTL, ttl)
@@ -61,7 +62,7 @@ class SyncSender:
         for address in self._destinations:
             try:
                 self._socket.sendto(message, address)
-            except OSError as error:  # one peer may be unreachable: send to the others all the same
+            except OSError as error:  # one peer may be unreachable: still send to the others
                 failure = error
         if failure is not None:
             raise failure
@@ -114,9 +115,9 @@ class SyncReceiver:
                 yield message, source
 
     def limit(self, senders: Sequence[str] | None, sample: int) -> None:
-        """Have the kernel drop all but one in ``sample`` messages that are not from ``senders``; ``None`` ends that.
+        """Make the kernel drop all but one in ``sample`` messages that are not from ``senders``; ``None`` removes the filter.
 
-        A flood then costs this process next to nothing. ``OSError`` on failure.
+        A flood then costs this process very little. Raises ``OSError`` on failure.
         """
         limit_senders(self._socket, senders, sample)
 

@@ -77,7 +77,7 @@ def verifying_context(authority: str = "") -> ssl.SSLContext:
         context = ssl.create_default_context(cafile=authority or None)
     except OSError as error:  # includes ``SSLError``, for a file without a certificate
         raise ValueError(f"{authority or 'certificates'}: {error.strerror or error}") from error
-    # Since Python 3.13 the default refuses CAs without key identifiers, which curl and Go accept: those of EKS, of older
+    # Since Python 3.13 the default rejects CAs without key identifiers, which curl and Go accept: those of EKS, of older
     # clusters, and of many companies.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     policy_of_system().apply(context)

@@ -16,14 +16,14 @@ QUEUE: Final = 64
 
 
 def shared_listener(path: Path) -> socket.socket:
-    """Return a listening Unix socket to which every user can connect: who accepts must look who it is."""
+    """Return a listening Unix socket to which every user can connect. The server must check the peer's credentials."""
     return private_listener(path, 0o666)
 
 
 def private_listener(path: Path, mode: int = 0o600) -> socket.socket:
     """Return a listening Unix socket at ``path``; a stale socket file is replaced. ``HostError`` on failure."""
     if len(os.fsencode(path)) > MAX_PATH:
-        raise HostError(f"{path} is too long for a Unix socket", hint=f"at most {MAX_PATH} bytes: give a shorter --run-dir")
+        raise HostError(f"{path} is too long for a Unix socket", hint=f"the limit is {MAX_PATH} bytes: use a shorter --run-dir")
     try:
         _remove_stale(path)
         return _listen(path, mode)
@@ -32,20 +32,20 @@ def private_listener(path: Path, mode: int = 0o600) -> socket.socket:
 
 
 def _remove_stale(path: Path) -> None:
-    """Remove the socket that a killed daemon has left: bind(2) takes no path that exists."""
+    """Remove the stale socket of a killed daemon: bind(2) fails if the path exists."""
     if not path.exists():
         return
     if not path.is_socket():
-        raise FileExistsError("it exists, and is no socket")
+        raise FileExistsError("the path exists and is not a socket")
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as probe:
-        if probe.connect_ex(str(path)) in (0, errno.EAGAIN):  # EAGAIN: its queue is full
-            raise HostError(f"another Relevo is listening on {path}", hint="stop it, or give this one its own --run-dir")
+        if probe.connect_ex(str(path)) in (0, errno.EAGAIN):  # EAGAIN: its backlog is full
+            raise HostError(f"another Relevo daemon is listening on {path}", hint="stop it, or give this one its own --run-dir")
     path.unlink(missing_ok=True)
 
 
 def _listen(path: Path, mode: int) -> socket.socket:
     sock = socket.socket(socket.AF_UNIX)
-    before = os.umask(0o777 & ~mode)  # a chmod(2) after bind(2) would come too late for whoever connects between them
+    before = os.umask(0o777 & ~mode)  # a chmod(2) after bind(2) would leave a window in which any user can connect
     try:
         sock.bind(str(path))
         sock.listen(QUEUE)

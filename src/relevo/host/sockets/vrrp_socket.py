@@ -28,8 +28,9 @@ from relevo.wire.vrrp import PROTOCOL, TTL, Envelope
 MAX_PACKET: Final = 2048
 """Receive buffer in bytes: more than an advert with 255 IPv4 addresses and the IP header, or with 90 IPv6 ones."""
 QUEUE: Final = 1 << 21
-"""Bytes of the receive queue, for the adverts of a thousand routers at once: the kernel counts about 800 for each. After three
-lost adverts a live master is taken for dead."""
+"""Receive queue in bytes, for simultaneous adverts of a thousand routers at about 800 bytes each. After three lost adverts, a
+live master is considered dead.
+"""
 _ANCILLARY: Final = 256
 """Bytes for the ancillary data of an IPv6 packet: its destination and its hop limit."""
 _IN6_ADDRESS: Final = 16
@@ -63,7 +64,7 @@ class RawPort:
         receive4 = _receive_ah if spec.ah else _receive4
         self._receive = _receive6 if self._ipv6 else receive4
         # Two sockets: the sender is bound to ``spec.source``, and such a socket receives no multicast (raw_v4_match() in
-        # net/ipv4/raw.c). With a macvlan, adverts also leave and arrive by different links.
+        # net/ipv4/raw.c). With a macvlan, adverts also leave and arrive on different links.
         self._receiver = _raw_socket(spec, link)
         sending_link = spec.sender or link
         self._sending_index = sending_link.index
@@ -169,10 +170,10 @@ def _prepare_sender4(spec: PortSpec, sender: socket.socket) -> None:
     if spec.ah:
         # The digest covers the IP header with its identification field, so ``wire.ah`` builds the header instead of the kernel.
         sender.setsockopt(socket.IPPROTO_IP, socket.IP_HDRINCL, 1)
-    if spec.borrowed:  # IP_FREEBIND would let it bind, and the route look-up would still refuse the source
+    if spec.borrowed:  # IP_FREEBIND would allow the bind, but the route lookup would still reject the source
         sender.setsockopt(socket.IPPROTO_IP, socket.IP_TRANSPARENT, 1)
     sender.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_TTL, TTL)
-    sender.setsockopt(socket.IPPROTO_IP, socket.IP_TTL, spec.ttl or 1)  # ``unicast_ttl`` may be 0, which the kernel refuses
+    sender.setsockopt(socket.IPPROTO_IP, socket.IP_TTL, spec.ttl or 1)  # ``unicast_ttl`` may be 0, which the kernel rejects
     # Without this our receiver would get our own adverts. The option belongs to the sending socket (ip(7)).
     sender.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_LOOP, 0)
 
@@ -187,7 +188,7 @@ def _prepare_receiver6(spec: PortSpec, link: Link, receiver: socket.socket) -> N
 
 
 def _prepare_sender6(spec: PortSpec, sender: socket.socket) -> None:
-    if spec.sender is not None:  # a macvlan sends from an address of its base interface, which bind(2) would otherwise refuse
+    if spec.sender is not None:  # a macvlan sends from an address of its base interface, which bind(2) would otherwise reject
         sender.setsockopt(socket.IPPROTO_IPV6, _IPV6_FREEBIND, 1)
     sender.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_HOPS, TTL)
     sender.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_UNICAST_HOPS, spec.ttl or 1)

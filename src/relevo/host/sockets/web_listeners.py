@@ -1,4 +1,4 @@
-"""The sockets at which the web worker listens: opened by the supervisor, who may use any port and write into any folder."""
+"""Listening sockets of the web process. The supervisor opens them, because it can bind any port and write anywhere."""
 
 from __future__ import annotations
 
@@ -13,18 +13,18 @@ from relevo.model import Endpoint
 from relevo.model.web import Web
 
 IP_FREEBIND: Final = 15
-"""ip(7): the address may be one that this node does not have now, such as a virtual one. IPv6 sockets know it too."""
+"""Allows binding an address that this node does not currently have, such as a VIP (ip(7)). Also valid for IPv6 sockets."""
 QUEUE: Final = 128
 
 
 class WebSockets:
-    """What a ``web`` block asks for. A reload leaves the sockets open that it still wants, so that nobody is turned away."""
+    """The listeners of a ``web`` block. A reload keeps those that are still configured open, so no client is refused."""
 
     def __init__(self) -> None:
         self.present: dict[Endpoint | str, socket.socket] = {}  # by address and port, or by path
 
     def match(self, web: Web | None) -> list[str]:
-        """Open what is wanted and not open, and close the rest. Return why some cannot be opened: the next call tries again."""
+        """Open the missing listeners and close the obsolete ones. Return the errors; the next call retries."""
         problems = []
         declared: tuple[Endpoint | str, ...] = () if web is None else (*web.listen, *web.sockets)
         for place in [place for place in self.present if place not in declared]:
@@ -38,7 +38,7 @@ class WebSockets:
         return problems
 
     def elsewhere(self) -> list[Endpoint]:
-        """Return the places whose address this host does not have now, as far as it says (``ip_nonlocal_bind``)."""
+        """Return the listeners whose address this host does not currently have; ``ip_nonlocal_bind`` hides them."""
         return [place for place in self.present if isinstance(place, Endpoint) and not _is_here(place.address)]
 
     def _close(self, place: Endpoint | str) -> None:
@@ -58,16 +58,17 @@ def _is_here(address: str) -> bool:
 
 def _listen(endpoint: Endpoint) -> socket.socket:
     family = socket.AF_INET6 if ":" in endpoint.address else socket.AF_INET
-    # asyncio switches Nagle's algorithm off only where the protocol is named; with it, each answer waits 40 ms for an ACK.
+    # asyncio disables Nagle's algorithm only if the protocol is explicit; otherwise each response waits 40 ms for an ACK.
     sock = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
     try:
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # connections of a former daemon are in TIME_WAIT for a minute
+        # A previous daemon's connections stay in TIME_WAIT for a minute.
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         sock.setsockopt(socket.SOL_IP, IP_FREEBIND, 1)
         if family == socket.AF_INET6:
-            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)  # a file may name 0.0.0.0 and [::] with the same port
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)  # both 0.0.0.0 and [::] may be configured with one port
         sock.bind((endpoint.address, endpoint.port))
         sock.listen(QUEUE)
     except OSError as error:
         sock.close()
-        raise HostError(f"cannot listen at {endpoint}: {error.strerror}") from error
+        raise HostError(f"cannot listen on {endpoint}: {error.strerror}") from error
     return sock
