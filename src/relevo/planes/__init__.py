@@ -1,1 +1,1 @@
-"""Data planes, which move the connections. ``port`` is their interface to the rest of Relevo."""
+"""Data planes, which forward the connections. ``interface`` defines their API for the rest of Relevo."""

@@ -1,4 +1,4 @@
-"""Compiles the objects of data planes whose sources have changed. The modules ``build`` of the planes say how."""
+"""Compiles data plane objects whose sources have changed. Each data plane's ``build`` module defines the commands."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ Command = Sequence[str]
 
 
 class Target(NamedTuple):
-    """An object. The ``commands`` for a path make it there; they are an ``OSError`` where there is no compiler."""
+    """A build target. ``commands`` returns the commands that build it at a path, or raises ``OSError`` without a compiler."""
 
     path: Path
     sources: Iterable[Path]
@@ -26,9 +26,9 @@ class Target(NamedTuple):
         return not self.path.exists() or any(source.stat().st_mtime > self.path.stat().st_mtime for source in self.sources)
 
     def make(self) -> str:
-        """Make the object; return an empty string, or why that failed."""
+        """Build the object; return an error message, or an empty string on success."""
         self.path.parent.mkdir(exist_ok=True)
-        with tempfile.TemporaryDirectory(dir=self.path.parent) as folder:  # there, so that ``replace`` stays in a file system
+        with tempfile.TemporaryDirectory(dir=self.path.parent) as folder:  # same file system, as ``replace`` requires
             fresh = Path(folder, self.path.name)
             try:
                 for command in self.commands(fresh):
@@ -37,12 +37,12 @@ class Target(NamedTuple):
                         return done.stderr.strip()
             except (OSError, subprocess.TimeoutExpired) as error:
                 return str(error)
-            fresh.replace(self.path)  # atomic: nobody ever loads half an object
+            fresh.replace(self.path)  # atomic, so a partial object is never loaded
         return ""
 
 
 def build(targets: Iterable[Target]) -> int:
-    """Make the objects that are stale; return 0, or 1 after a message when one cannot be made."""
+    """Build the stale objects; return 0, or print the error and return 1."""
     for target in targets:
         if not target.is_stale():
             continue

@@ -1,15 +1,15 @@
-"""The data-plane port: the interface that every plane implements.
+"""The interface that every data plane implements.
 
-Everything above it is the same for every plane: the balancer observes the table, has ``reconcile`` compute the operations
-that lead to the desired one, and applies them. A plane refuses an operation it cannot do with a reason, and changes nothing.
-What it refused is tried again in the next round, and logged once.
+The layers above are the same for every data plane: the balancer observes the table, computes the operations that lead to the
+desired table with ``reconcile``, and applies them. A data plane rejects an unsupported operation with a reason, and changes
+nothing. A rejected operation is logged once and retried in the next round.
 
-A balancer calls a plane in this order::
+The balancer calls a data plane in this order::
 
-    prepare                                             once, before the process gives up its rights
+    prepare                                             once, before the process drops its privileges
     set_local, synchronise, observe, apply, events      each round
-    close                                               at the end, if the table stays for another balancer
-    synchronise(None), remove                           at the end, if it does not
+    close                                               at exit, if the table is kept for the next balancer
+    synchronise(None), remove                           at exit otherwise
 """
 
 from __future__ import annotations
@@ -40,70 +40,70 @@ from relevo.planes.errors import Refusal
 
 
 class PickRefusal(enum.StrEnum):
-    """Why a new connection got no server. The values are names in metrics; they do not change."""
+    """The reason why a new connection got no server. The values are stable metric labels."""
 
     NO_DESTINATION = "no_destination"
     """The service has no server, or all have weight 0 or are overloaded."""
     NO_SERVICE = "no_service"
     """No service has the address and port."""
     TOO_MANY = "too_many_connections"
-    """This node has no descriptor for it."""
+    """This node is out of file descriptors."""
     NO_PORT = "no_port"
     NO_MEMORY = "no_memory"
     NO_ROUTE = "no_route"
-    """These three are what this node lacks for its own connection to the server."""
+    """These three are local failures when connecting to the server."""
     TOO_BUSY = "too_busy"
-    """More datagrams came than the plane could read."""
+    """Datagrams arrived faster than the data plane could read them."""
     CONNECT_FAILED = "connect_failed"
-    """Every server that was tried refused, or did not answer."""
+    """Every server that was tried refused the connection or timed out."""
 
 
 class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
-    """What a plane can do; ``shortcomings.py`` compares it with what a configuration asks for."""
+    """The features of a data plane; ``unsupported_features.py`` compares them with the configuration."""
 
     name: str
     transports: frozenset[Transport]
     schedulers: frozenset[str]
     forwarding: frozenset[Forwarding]
     any_port: bool
-    """Whether a service can have port 0, and so serve every port."""
+    """Whether wildcard-port services (port 0) are supported."""
     any_address: bool = False
-    """Whether it serves addresses that this node does not have."""
+    """Whether addresses that are not assigned to this node can be served."""
     translates_versions: bool = False
     """Whether clients of one IP version can have servers of the other without a tunnel."""
     marks: bool
-    """Whether a service can be chosen by a firewall mark."""
+    """Whether a service can be selected by a firewall mark."""
     one_packet: bool
-    """Whether each datagram can be scheduled by itself (``ops``)."""
+    """Whether one-packet scheduling (``ops``) is supported."""
     tunnels: frozenset[TunnelKind]
     tunnel_checksums: frozenset[TunnelChecksum] = frozenset((TunnelChecksum.NONE,))
     keeps_connections: bool
-    """Whether connections can be handed over to another director."""
+    """Whether connections can be synced to another node."""
     shield: bool = False
-    """Whether unknown clients can be asked to prove their address, and prefixes be denied."""
+    """Whether SYN flood protection and deny lists are supported."""
     sync_keys: bool = False
-    """Whether messages of connection synchronisation can have a key."""
+    """Whether connection sync messages can be authenticated with a key."""
     sysctls: frozenset[str] = frozenset()
-    """Sysctls of IPVS (``net.ipv4.vs.*``) that the plane has."""
+    """The supported IPVS sysctls (``net.ipv4.vs.*``)."""
     timeouts: PlaneTimeouts = KERNEL_TIMEOUTS
-    """Those that the plane has unless others are set."""
+    """The default timeouts."""
     template_lag_s: float = 0.0
-    """How much longer than its time-out a persistence template may live after its last connection has ended."""
+    """How long a persistence template may exceed its timeout after its last connection has ended."""
     shared: bool = False
     """Whether the table may hold services of other programs; those are left alone."""
 
 
 class Refused(msgspec.Struct, frozen=True):
-    """An operation that the plane refused, and why."""
+    """An operation that the data plane rejected, and the reason."""
 
     operation: Operation
     reason: Refusal
 
 
 class PlaneEvent(msgspec.Struct, frozen=True):
-    """A line for the log, or something that is wrong: then ``about`` says with what, and ``felt`` whether clients feel it.
+    """A log message or, if ``about`` names a subject, a problem. ``felt`` is set if the problem affects traffic.
 
-    What is wrong comes again with each ``observe``, as long as it lasts.
+    A problem is reported again after each ``observe`` for as long as it lasts.
     """
 
     text: str
@@ -112,20 +112,20 @@ class PlaneEvent(msgspec.Struct, frozen=True):
 
 
 class ConnectionSync(Protocol):
-    """A plane's part in connection synchronisation."""
+    """The connection sync methods of a data plane."""
 
     async def synchronise(self, task: SyncTask | None, in_sync: Callable[[bool], None]) -> str:
-        """Synchronise connections as ``task`` says, or with ``None`` stop; return why it could not be done, or an empty string.
+        """Run connection sync as configured in ``task``, or stop it with ``None``; return an error message or an empty string.
 
-        Where the plane can know it, ``in_sync`` is called with True when it has received every connection of the other
-        directors' masters, and with False when that is no longer so.
+        If the data plane can detect it, ``in_sync`` is called with True once all connections of the masters on other nodes have
+        been received, and with False when that is no longer the case.
         """
 
     async def complete_sync(self) -> int:
-        """Send every connection to the peers at once, before a planned hand-over; return how many were sent."""
+        """Send all connections to the peers immediately, before a planned failover; return how many were sent."""
 
     async def sync_state(self, *, counted: bool) -> SyncState | None:
-        """Return the state of synchronisation; ``None`` where the plane does not synchronise.
+        """Return the state of connection sync; ``None`` if the data plane does not sync.
 
         With ``counted`` it includes the number of connections, which may take seconds.
         """
@@ -135,67 +135,68 @@ class Plane(ConnectionSync, Protocol):
     """A data plane."""
 
     def capabilities(self) -> Capabilities:
-        """What the plane can do."""
+        """Return the supported features."""
 
     def prepare(self, owner: tuple[int, int]) -> None:
-        """Do what needs root, for a process that will be ``owner``, a user and a group; ``PlaneError`` if that fails."""
+        """Do the setup that needs root, for a process that will run as ``owner`` (UID, GID). ``PlaneError`` on failure."""
 
     async def observe(self) -> list[ServiceState]:
         """Return the table with its counters."""
 
     async def apply(self, operations: Sequence[Operation], spared: Spared | None = None) -> list[Refused]:
-        """Carry operations out, in order; return those refused, the objects themselves: two may be equal.
+        """Apply operations in order; return the rejected ones, as the same objects, because two may be equal.
 
-        A removed server keeps its connections while it is ``spared``, and has them again when it is added. ``None``: as before.
+        A removed server keeps its connections while it is in ``spared``, and regains them when it is added again. ``None`` leaves
+        that set unchanged.
         """
 
     async def connections(self) -> list[Connection]:
         """Return connections and persistence templates."""
 
     async def drop(self, selection: ConnectionFilter) -> int:
-        """Drop connections and templates that match; return how many. ``PlaneError`` where the plane cannot."""
+        """Drop the matching connections and templates; return how many. Raises ``PlaneError`` if unsupported."""
 
     async def change_access(self, change: AccessChange, limit: int) -> Listings:
-        """Deny or always allow prefixes; return what is listed. ``PlaneError`` where the plane cannot, or if one is no prefix."""
+        """Deny or allow prefixes; return the lists. Raises ``PlaneError`` if unsupported, or if a prefix is invalid."""
 
     async def read_access(self, part: AccessPart) -> ListRead:
-        """Deny or allow what some lines of a file have; after the last ones return what it had."""
+        """Load one chunk of a deny or allow file; after the last chunk, return a summary of the file."""
 
     def access_counts(self) -> tuple[int, int]:
         """Return how many prefixes are denied, and how many allowed."""
 
     def everybody_denied(self) -> tuple[str, ...]:
-        """Return the IP versions of which no client is let in: ``IPv4``, ``IPv6``."""
+        """Return the IP versions for which all clients are denied: ``IPv4``, ``IPv6``."""
 
     async def trace(self, flow: Flow) -> Trace:
-        """Return which server the first packet of a connection would get now, and why. Nothing changes."""
+        """Return the server that a new connection would get now, and why, without changing any state."""
 
     async def set_local(self, local: frozenset[str], floating: frozenset[str]) -> None:
         """Set which of the ``floating`` addresses, those that VRRP moves, are on this node now (``local``)."""
 
     async def settings(self) -> PlaneSettings:
-        """Return the size of the connection table, and the time-outs."""
+        """Return the size of the connection table, and the timeouts."""
 
     async def set_timeouts(self, timeouts: PlaneTimeouts) -> str:
-        """Change time-outs; 0 leaves one as it is. Return why it could not be done, or an empty string."""
+        """Change the timeouts; 0 leaves one unchanged. Return an error message or an empty string."""
 
     async def set_sysctls(self, sysctls: Sequence[Sysctl]) -> list[str]:
-        """Set sysctls of IPVS, and restore those that are no longer wanted; return a line for each that failed."""
+        """Set IPVS sysctls, and restore those that are no longer configured; return a message for each failure."""
 
     def events(self) -> list[PlaneEvent]:
-        """Return what happened since the last call, as lines for the log."""
+        """Return the events since the last call."""
 
     def attachments(self) -> tuple[str, ...]:
-        """Return where the plane is attached, such as interfaces and hooks, a line each, for ``status``."""
+        """Return one line for ``status`` per attachment point, such as an interface or hook."""
 
     def drop_counters(self) -> dict[str, int]:
         """Return how many packets were dropped or treated specially, by reason."""
 
     async def close(self) -> None:
-        """Release the plane. Its table stays if the plane survives the daemon."""
+        """Release the data plane. Its table is kept if the data plane persists without the daemon."""
 
     async def remove(self, *, keep_connections: bool = False) -> None:
-        """Release the plane and remove its services, so that it forwards nothing any more.
+        """Release the data plane and remove its services, so that it stops forwarding.
 
-        With ``keep_connections`` established connections are kept, where the plane can, for a daemon that is started later.
+        With ``keep_connections``, established connections are kept, if supported, for a daemon that is started later.
         """

@@ -1,4 +1,4 @@
-"""The part of the port about clients that are denied or always let in, for planes that have no such lists."""
+"""Default access list methods for data planes that do not support deny and allow lists."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from relevo.model.access_lists import AccessChange, AccessPart, Listings, ListRe
 
 
 class NoLists:
-    """``relevo check`` reports keywords that have no effect."""
+    """Mixin without access lists. ``relevo check`` reports the keywords that have no effect."""
 
     async def change_access(self, change: AccessChange, limit: int) -> Listings:
-        """Refuse it."""
-        raise PlaneError("only the ebpf plane denies or allows prefixes", hint="deny them by the firewall of this machine")
+        """Raise ``PlaneError``."""
+        raise PlaneError("deny and allow lists require the ebpf data plane", hint="use the host's firewall instead")
 
     async def read_access(self, part: AccessPart) -> ListRead:
         """Do nothing."""

@@ -1,4 +1,4 @@
-"""Persistence for the planes in user space: a client's later connections go to the server that its first one got.
+"""Persistence for the user-space data planes: all connections of a client go to the server of its first one.
 
 As in IPVS, a *template* remembers that server. With ``persistence_granularity 24`` all clients of a /24 share one template, which
 is listed as a connection from their network and port 0::
@@ -17,7 +17,7 @@ from relevo.model.service_table import Connection, ServiceEntry
 from relevo.planes.servers import Server, client_address
 
 MAX_TEMPLATES: Final = 1_000_000
-"""The most templates of one service, about 200 MB. Further clients are scheduled without persistence."""
+"""Maximum templates per service, about 200 MB. Further clients are scheduled without persistence."""
 
 
 class Template(msgspec.Struct):
@@ -26,10 +26,10 @@ class Template(msgspec.Struct):
     server: Server
     expires_at: float = 0.0
     controlled: int = 0
-    """Its open connections. While there are any, it does not expire."""
+    """Number of open connections. The template does not expire while there are any."""
 
     def is_live(self, now: float) -> bool:
-        """Whether it still decides where its clients go."""
+        """Whether the template is still in effect."""
         # IPVS also keeps a template with connections, but extends it a minute at a time (ip_vs_conn_expire).
         return self.controlled > 0 or self.expires_at > now
 
@@ -38,7 +38,7 @@ class Templates(dict[int, Template]):
     """The templates of one service, by ``network_of``. Change it only by these methods, which update ``Server.templates``."""
 
     def usable(self, network: int, now: float, tried: tuple[Server, ...]) -> Template | None:
-        """Return the template of a network. One that has expired, or whose server was ``tried`` in vain, is removed."""
+        """Return the template of a network. It is removed if it has expired, or if its server is among the failed ``tried``."""
         template = self.get(network)
         # Weight 0 drains a server of its persistent clients too. An overloaded one keeps them (ip_vs_check_template).
         if template is not None and (not template.is_live(now) or template.server in tried or not template.server.weight):
@@ -91,7 +91,7 @@ def to_connection(service: ServiceEntry, network: int, template: Template, now: 
         client=Endpoint(client_address(network, service.key), 0),
         virtual=service.key.endpoint,
         server=template.server.entry.endpoint,
-        state="ASSURED",  # a template is made by a connection
+        state="ASSURED",  # templates are only created by connections
         expires_s=max(0.0, template.expires_at - now),
         template=True,
     )

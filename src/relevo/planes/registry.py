@@ -1,13 +1,13 @@
-"""The data planes by name: which exist, which one a configuration gets and why, and how each is made.
+"""The registry of data planes: selects one for a configuration, and creates it by name.
 
-No other module depends on a plane's name. A plane is imported when it is wanted: a daemon has only its own in memory.
+No other module depends on the name of a data plane. Each is imported on demand, so a daemon loads only its own.
 
-``data_plane auto`` takes the first that applies:
+``data_plane auto`` selects the first that applies:
 
-    proxy   the file asks for what only a proxy does, such as the PROXY protocol
-    ipvs    the kernel has it, and the file has no FULLNAT
-    ebpf    the kernel takes its programs
-    proxy   it needs nothing that a system may refuse
+    proxy   the configuration needs a proxy feature, such as the PROXY protocol
+    ipvs    the kernel supports it, and the configuration does not use FULLNAT
+    ebpf    the kernel accepts its programs
+    proxy   always available, because it needs no privileges
 """
 
 from __future__ import annotations
@@ -29,59 +29,59 @@ from relevo.planes.unsupported_features import shortcomings
 
 
 class Choice(msgspec.Struct, frozen=True):
-    """A plane's name, and why it was chosen."""
+    """The name of the selected data plane, and the reason for selecting it."""
 
     name: str
     reason: str
 
 
 def choose(configuration: Configuration, refused: Mapping[str, str] = MappingProxyType({})) -> Choice:
-    """Return the plane for a configuration; ``PlaneError`` when the one it names is unavailable.
+    """Select the data plane for a configuration. Raises ``PlaneError`` if the configured one is unavailable.
 
-    ``refused`` has the planes that the system did not accept when they were loaded, and why.
+    ``refused`` maps the data planes that failed to load to their errors.
     """
     named = configuration.global_defs.plane
     if named != "auto":
         if reason := refused.get(named) or _unavailable_reason(named):
-            raise PlaneError(f"data_plane {named}: {reason}", hint="write data_plane auto")
+            raise PlaneError(f"data_plane {named}: {reason}", hint="use data_plane auto")
         return Choice(named, "as configured")
-    # What the file asks comes first: it costs nothing, and asking for a plane may load a module.
+    # Check the configuration first: that is cheap, whereas probing a data plane may load a kernel module.
     if no_packets := _unfit_for_packets(configuration):
         return Choice("proxy", f"auto: {no_packets}")
     no_ipvs = _unfit_for_ipvs(configuration) or _unavailable_reason("ipvs")
     if not no_ipvs:
-        return Choice("ipvs", "auto: the kernel has it")
+        return Choice("ipvs", "auto: the kernel supports IPVS")
     no_ebpf = refused.get("ebpf") or _unavailable_reason("ebpf")
     if not no_ebpf:
         return Choice("ebpf", f"auto: {no_ipvs}")
-    return Choice("proxy", f"auto: {no_ipvs}; no ebpf: {no_ebpf}")
+    return Choice("proxy", f"auto: {no_ipvs}; ebpf is unavailable: {no_ebpf}")
 
 
 def _unfit_for_packets(configuration: Configuration) -> str:
-    """Return why no packet plane can serve these services; empty when one can."""
+    """Return why these services require the proxy; empty if a packet-forwarding data plane can serve them."""
     services = configuration.virtual_servers
     if services and all(ip_address(service.endpoint.address).is_loopback for service in services):
         return "every virtual server has a loopback address"
     if any(server.proxy_protocol for server in configuration.possible_servers()):
-        return "the PROXY protocol needs a proxy"
+        return "the PROXY protocol requires a proxy"
     crossing = (server.endpoint for service in services if service.translates_versions for server in service.real_servers)
     if any(ip_address(server.address).is_loopback for server in crossing):
-        # Unless other services would lose DR, SCTP or firewall marks by it. The plane then refuses this server, and says so.
+        # Unless other services would then lose DR, SCTP or firewall marks. In that case this server is rejected and logged.
         lost = {lacking.keyword for lacking in shortcomings(configuration, capabilities("proxy"))}
         if not lost & {"lb_kind", "protocol", "virtual_server"}:
-            return "a server at a loopback address of another IP version than its clients needs a proxy"
+            return "a server on a loopback address with a different IP version from its clients requires a proxy"
     return ""
 
 
 def _unfit_for_ipvs(configuration: Configuration) -> str:
     """Return why the kernel's IPVS cannot serve these services; empty when it can."""
     if any(server.forwarding is Forwarding.FULLNAT for server in configuration.possible_servers()):
-        return "lb_kind FULLNAT is not in ipvs"
+        return "ipvs does not support lb_kind FULLNAT"
     return ""
 
 
 def _unavailable_reason(name: str) -> str:
-    """Return why this system cannot have a plane; empty if it can."""
+    """Return why a data plane is unavailable on this host; empty if it is available."""
     match name:
         case "ipvs":
             from relevo.planes import ipvs
@@ -92,11 +92,11 @@ def _unavailable_reason(name: str) -> str:
 
             return ebpf.unavailable_reason()
         case _:
-            return ""  # user space needs nothing that a system may refuse
+            return ""  # the user-space data planes are always available
 
 
 def make(name: str, runtime: Path, configuration: Configuration) -> Plane:
-    """Return the port to plane ``name`` of the daemon whose run folder is ``runtime``."""
+    """Create the data plane ``name`` for the daemon whose run directory is ``runtime``."""
     settings = configuration.global_defs
     match name:
         case "memory":
@@ -141,22 +141,22 @@ def capabilities(name: str) -> Capabilities:
 
 
 def needs_process(name: str) -> bool:
-    """Whether the plane moves connections in a process of its own."""
+    """Whether the data plane forwards connections in a separate process."""
     return name == "proxy"
 
 
 def is_kernel_table(name: str) -> bool:
-    """Whether the plane's table is the kernel's IPVS, which other tools can read."""
+    """Whether the data plane's table is the kernel's IPVS, which other tools can read."""
     return name == "ipvs"
 
 
 def is_loaded(name: str) -> bool:
-    """Whether the plane is programs that the kernel has to accept first."""
+    """Whether the data plane consists of programs that must be loaded into the kernel first."""
     return name == "ebpf"
 
 
 def lacking_here(name: str, configuration: Configuration | None = None) -> list[str]:
-    """Return what the plane does not do on this host, for ``configuration`` or, without one, for any."""
+    """Return the limitations of a data plane on this host, for ``configuration`` or, without one, for any."""
     problem = ""
     if name == "ebpf":
         from relevo.planes.ebpf.requirements import why_unfiltered
@@ -166,14 +166,14 @@ def lacking_here(name: str, configuration: Configuration | None = None) -> list[
 
 
 def lacking_anywhere(name: str, configuration: Configuration) -> list[str]:
-    """Return what the plane does not do for a configuration on any host."""
+    """Return the configured features that a data plane does not support on any host."""
     return [shortcoming.message for shortcoming in shortcomings(configuration, capabilities(name))]
 
 
 def lacking(name: str, configuration: Configuration, anywhere: Sequence[str] | None = None) -> list[str]:
-    """Return what the plane does not do for a configuration, on any host and on this one.
+    """Return both the general and the host-specific limitations of a data plane for a configuration.
 
-    ``anywhere`` is what ``lacking_anywhere`` has returned, if it was asked before: with ten thousand services that takes a while.
+    ``anywhere`` is an earlier result of ``lacking_anywhere``, which is slow with ten thousand services.
     """
     if anywhere is None:
         anywhere = lacking_anywhere(name, configuration)
@@ -181,12 +181,12 @@ def lacking(name: str, configuration: Configuration, anywhere: Sequence[str] | N
 
 
 def pin_folder(runtime: Path) -> Path:
-    """Return the folder in which the eBPF plane of this daemon is pinned. The BPF file system takes no dots in names."""
+    """Return the directory in which this daemon's eBPF objects are pinned. The BPF file system allows no dots in names."""
     from relevo.planes.ebpf.pins import ROOT
 
     return ROOT / "relevo" / re.sub(r"[^A-Za-z0-9_-]+", "-", str(runtime.resolve())).strip("-")
 
 
 def proxy_socket(runtime: Path) -> Path:
-    """Return where the proxy listens for the balancer: in a folder of its own, which only the balancer's user can enter."""
+    """Return the path of the proxy's control socket, in a directory that only the balancer's user can enter."""
     return runtime / "proxy" / "control.sock"

@@ -1,4 +1,4 @@
-"""A real server as user space schedules it: what schedulers read, what is counted, and its connections."""
+"""The state of a real server in the user-space data planes: scheduler inputs, counters and connections."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class Server:
 
     def __init__(self, entry: ServerEntry) -> None:
         self.entry = entry
-        self.weight = entry.weight  # schedulers read it for every server at every pick: one attribute less to follow
+        self.weight = entry.weight  # cached, because schedulers read it for every server at every pick
         self.active = 0
         self.inactive = 0
         self.settled = 0  # inactive UDP sessions that have been answered; thresholds do not count them
@@ -41,10 +41,10 @@ class Server:
         self.total = 0
         self.bytes_in = 0
         self.bytes_out = 0
-        self.ended_at = -math.inf  # when the last of its connections has ended
-        self.needs_ack = False  # it has once spoken before its client, or waited for the end of a handshake in another way
-        self.sockaddr = b""  # its endpoint as the compiled relay takes it, from its first connection on
-        self.connections: set[object] = set()  # of the plane, to reset when the server is removed
+        self.ended_at = -math.inf  # when its most recent connection ended
+        self.needs_ack = False  # it has sent data before its client, or otherwise depends on the final handshake ACK
+        self.sockaddr = b""  # its endpoint in the native relay's format, set at the first connection
+        self.connections: set[object] = set()  # the data plane's connections, reset when the server is removed
 
     @property
     def place(self) -> tuple[int, int]:
@@ -59,7 +59,7 @@ class Server:
             self.overloaded = False
         elif connections >= upper:
             self.overloaded = True
-        # ip_vs_unbind_dest() asks for 4 * connections < 3 * upper, which is the same in whole numbers.
+        # ip_vs_unbind_dest() tests 4 * connections < 3 * upper, which is equivalent for integers.
         elif self.overloaded and connections < (lower or upper - upper // 4):
             self.overloaded = False
 
@@ -70,13 +70,13 @@ def folded(address: str) -> int:
 
 
 def address_number(address: str) -> int:
-    """Return an address as an integer. It is called for each new client of UDP, and ``ipaddress`` takes far longer."""
+    """Return an address as an integer. This runs for each new UDP client, and ``ipaddress`` is much slower."""
     if ":" in address:
         return int.from_bytes(socket.inet_pton(socket.AF_INET6, address.partition("%")[0]))
     return int.from_bytes(socket.inet_pton(socket.AF_INET, address))
 
 
 def client_address(number: int, key: ServiceKey) -> str:
-    """Return the address of a service's client from its number, which does not tell the IP version."""
+    """Convert a client's address from an integer; the service's key gives the IP version."""
     family, size = (socket.AF_INET6, 16) if key.is_ipv6 else (socket.AF_INET, 4)
     return socket.inet_ntop(family, number.to_bytes(size))

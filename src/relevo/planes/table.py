@@ -1,13 +1,13 @@
-"""The table of the planes that schedule in user space: services, servers, persistence, thresholds, counters.
+"""The table of the user-space data planes: services, servers, persistence, thresholds, counters.
 
-It picks the server of a connection and counts open connections; it moves no bytes. Time is an argument. The memory plane is
-this table alone, the proxy plane is this table with sockets::
+It picks the server of a connection and counts open connections; it forwards no data. Time is an argument. ``memory`` is
+this table alone, and ``proxy`` is this table with sockets::
 
     assignment = table.open(service, address_number("198.51.100.7"), 40_000, now)   # or a PickRefusal
     table.half_close(assignment)                                                    # one side has finished
     table.close(assignment)
 
-What IPVS does with the same operations and connections is the measure: the conformance suite compares them.
+IPVS is the reference: the conformance suite compares the two for the same operations and connections.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ from relevo.schedulers.base import Candidate, fold
 
 
 class Assignment(msgspec.Struct):
-    """The server that a connection was assigned to; ``close`` takes it when the connection ends."""
+    """The assignment of a connection to a server. Pass it to ``close`` when the connection ends."""
 
     service: Service
     server: Server
@@ -65,9 +65,9 @@ class Service(msgspec.Struct):
     templates: Templates = msgspec.field(default_factory=Templates)
     refused: Counter[str] = msgspec.field(default_factory=Counter)
     total: int = 0
-    """Connections. Servers count each try, so that theirs may be more."""
+    """Total connections. Servers count every attempt, so their sum may be higher."""
     former_in: int = 0
-    """Bytes to and from servers that are gone: the sums of a service never fall."""
+    """Bytes to and from removed servers, so that the totals of a service never decrease."""
     former_out: int = 0
     listening: str = ""
     places: dict[Endpoint, Server] = {}
@@ -83,7 +83,7 @@ Removed = Callable[[Server], None]
 
 
 class ServiceTable:
-    """Services by key. ``removed`` is called for every server whose connections are to end."""
+    """Services by key. ``removed`` is called for every server whose connections must be reset."""
 
     def __init__(self, removed: Removed = lambda server: None) -> None:
         self.services: dict[ServiceKey, Service] = {}
@@ -93,7 +93,7 @@ class ServiceTable:
     # -- operations --------------------------------------------------------------------------------------------
 
     def apply(self, operations: Sequence[Operation], spared: Spared | None = None) -> list[Refused]:
-        """Carry operations out in order; return those refused, which change nothing, with their reasons."""
+        """Apply operations in order; return the rejected ones, which change nothing, with their reasons."""
         spared_before = self._spared
         if spared is not None:
             self._spared = spared
@@ -101,7 +101,7 @@ class ServiceTable:
         for operation in operations:
             if reason := self._apply(operation):
                 refused.append(Refused(operation, reason))
-        for key, endpoint in spared_before - self._spared:  # afterwards: one that is back has been added
+        for key, endpoint in spared_before - self._spared:  # last, so that a returning server has already been added again
             service = self.services.get(key)
             if service is not None and endpoint in service.spared:
                 self._end_connections(service, service.spared.pop(endpoint))
@@ -139,11 +139,11 @@ class ServiceTable:
         if service is None:
             return Refusal(Kind.NO_SERVICE)
         former, service.entry = service.entry, entry
-        # A new scheduler begins its round anew, so one that only got another time-out keeps its own.
+        # A new scheduler restarts its round, so keep the scheduler if only other settings have changed.
         if (entry.scheduler, entry.scheduler_flags) != (former.scheduler, former.scheduler_flags):
             service.scheduler = _scheduler(entry)
             service.scheduler.changed(service.servers)
-        # Networks of another size have the same numbers: a template would take strangers to its server.
+        # Networks of different sizes can have the same key, so an old template would match unrelated clients.
         if entry.persistence_granularity != former.persistence_granularity or not entry.persistence_timeout_s:
             service.templates.clear()
         return None
@@ -166,7 +166,7 @@ class ServiceTable:
         server = service.places[entry.endpoint] = spared or Server(entry)
         server.entry, server.weight = entry, entry.weight
         server.update_overload()
-        service.servers.insert(0, server)  # at the head, as in __ip_vs_update_dest(): of equal servers schedulers take the first
+        service.servers.insert(0, server)  # at the head, as in __ip_vs_update_dest(): schedulers break ties by order
         service.scheduler.changed(service.servers)
         return None
 
@@ -185,7 +185,7 @@ class ServiceTable:
         server = service.find(endpoint) if service else None
         if service is None or server is None:
             return Refusal(Kind.NO_DESTINATION)
-        service.scheduler.changed(service.servers, removed=server)  # while it has neighbours: round robin goes on from there
+        service.scheduler.changed(service.servers, removed=server)  # before the removal: round robin continues from its position
         service.servers.remove(server)
         del service.places[endpoint]
         service.templates.forget(server)
@@ -196,7 +196,7 @@ class ServiceTable:
         return None
 
     def _end_connections(self, service: Service, server: Server) -> None:
-        self._removed(server)  # first: its connections then count their last bytes
+        self._removed(server)  # first, so that its connections add their last bytes
         service.former_in += server.bytes_in
         service.former_out += server.bytes_out
 
@@ -222,7 +222,7 @@ class ServiceTable:
         else:
             server = service.scheduler.pick(service.servers, fold(client), port)
         if not isinstance(server, Server):
-            if not tried:  # else the caller knows better why: servers are there, and refuse
+            if not tried:  # otherwise the caller counts the real reason: the servers exist but refuse connections
                 service.refused[PickRefusal.NO_DESTINATION] += 1
             return PickRefusal.NO_DESTINATION
         if persistent:
@@ -230,7 +230,7 @@ class ServiceTable:
             if template is not None:
                 template.expires_at = now + persistent
                 template.controlled += 1
-        if not tried:  # a client that is sent on to another server is still one connection
+        if not tried:  # a redispatched client is still one connection
             service.total += 1
         server.total += 1
         if active:
@@ -254,7 +254,7 @@ class ServiceTable:
         if template is not None and template.server.weight and template.is_live(now):
             expires_s = max(0.0, template.expires_at - now)
             return Trace(by=Traced.TEMPLATE, service=key, server=template.server.entry.endpoint, expires_s=expires_s)
-        # A pick replaces what a scheduler remembers, and changes none of it in place: a copy keeps the original as it is.
+        # A pick rebinds the scheduler's attributes and never mutates them, so a shallow copy protects the original.
         picked = copy(service.scheduler).pick(service.servers, fold(client), flow.client.port)
         if picked is None:
             return Trace(by=Traced.NO_SERVER, service=key)
@@ -271,7 +271,7 @@ class ServiceTable:
 
     @staticmethod
     def settle(assignment: Assignment, *, settled: bool) -> None:
-        """Mark a UDP session whose request has had its answer, so that thresholds do not count it; or as open again."""
+        """Mark a UDP session as answered, which excludes it from the thresholds, or as unanswered again."""
         server = assignment.server
         server.settled += settled - assignment.settled
         assignment.settled = settled
@@ -280,7 +280,7 @@ class ServiceTable:
 
     @staticmethod
     def close(assignment: Assignment) -> None:
-        """Count the connection out, of its server and its template."""
+        """Remove the connection from the counters of its server and its template."""
         server = assignment.server
         if assignment.inactive:
             server.inactive -= 1
@@ -333,7 +333,7 @@ def find_connection(flow: Flow, connections: Iterable[Connection]) -> Connection
 
 
 def _pick_another(service: Service, client: int, port: int, tried: tuple[Server, ...]) -> Candidate | None:
-    """Pick a server that was not tried. Every scheduler passes over overloaded servers: for this pick, those are some."""
+    """Pick a server that was not tried, by temporarily marking the tried ones as overloaded, which all schedulers skip."""
     overloaded = [server.overloaded for server in tried]
     for server in tried:
         server.overloaded = True
@@ -344,7 +344,7 @@ def _pick_another(service: Service, client: int, port: int, tried: tuple[Server,
 
 
 def _scheduler(entry: ServiceEntry) -> Scheduler:
-    """Return a new scheduler. For one that user space lacks it is wlc, which ``shortcomings`` has announced."""
+    """Return a new scheduler. An unsupported one is replaced by wlc, as ``shortcomings`` has reported."""
     return SCHEDULERS.get(entry.scheduler, SCHEDULERS["wlc"])(entry.scheduler_flags)
 
 

@@ -1,4 +1,4 @@
-"""Work of a plane in a thread, while the event loop goes on."""
+"""Runs blocking data plane work in a thread, so that the event loop is not blocked."""
 
 from __future__ import annotations
 
@@ -11,16 +11,16 @@ Result = TypeVar("Result")
 
 
 async def in_thread(work: Callable[P, Result], *args: P.args, **kwargs: P.kwargs) -> Result:
-    """Run ``work`` in a thread. A caller that is cancelled waits for its end all the same.
+    """Run ``work`` in a thread. A cancelled caller still waits for it to finish.
 
-    The lock that it holds would be free before: the next caller would talk to the kernel by the same socket, and each of the two
-    threads would read the other's answers.
+    Otherwise the caller's lock would be released early: the next caller would use the same netlink socket, and the two threads
+    would read each other's replies.
     """
     thread = asyncio.ensure_future(asyncio.to_thread(work, *args, **kwargs))
     try:
-        return await asyncio.shield(thread)  # without it, the future is cancelled at once, and the thread runs on unseen
+        return await asyncio.shield(thread)  # otherwise the future is cancelled immediately while the thread keeps running
     except asyncio.CancelledError:
         await asyncio.wait({thread})
         if not thread.cancelled():
-            thread.exception()  # nobody else will ask for it
+            thread.exception()  # mark it as retrieved
         raise

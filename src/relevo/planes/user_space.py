@@ -1,4 +1,4 @@
-"""What planes that schedule in user space have in common: they can do the same, and the port's defaults are theirs."""
+"""Capabilities and default methods shared by the user-space data planes."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from relevo.planes.no_access_lists import NoLists
 from relevo.schedulers import SCHEDULERS
 
 IDLE: Final = PlaneTimeouts(tcp_s=900, tcp_fin_s=900, udp_s=300)
-"""IPVS's time-outs, but for half-closed connections: who waits for a long answer is not cut off."""
+"""IPVS's timeouts, except for half-closed connections: a client that waits for a slow response must not be reset."""
 
 
 def capabilities_of_user_space(name: str) -> Capabilities:
-    """What a plane built on ``table.py`` can do."""
+    """Return the features of a data plane built on ``table.py``."""
     return Capabilities(
         name=name,
         transports=frozenset((Protocol.TCP, Protocol.UDP)),
@@ -33,13 +33,13 @@ def capabilities_of_user_space(name: str) -> Capabilities:
 
 
 class UserSpace(NoLists):
-    """The part of the port that planes of user space share. ``relevo check`` reports what a configuration asks for in vain."""
+    """Base class of the user-space data planes. ``relevo check`` reports the settings that they ignore."""
 
     def prepare(self, owner: tuple[int, int]) -> None:
         """Do nothing."""
 
     async def synchronise(self, task: SyncTask | None, in_sync: Callable[[bool], None]) -> str:
-        """Do nothing: a connection terminated here cannot be handed over."""
+        """Do nothing: a connection terminated here cannot be transferred to another node."""
         return ""
 
     async def complete_sync(self) -> int:
@@ -47,25 +47,25 @@ class UserSpace(NoLists):
         return 0
 
     async def sync_state(self, *, counted: bool) -> SyncState | None:
-        """Return ``None``: the plane does not synchronise."""
+        """Return ``None``: there is no connection sync."""
         return None
 
     async def settings(self) -> PlaneSettings:
-        """Return zeros: there is no table size and no time-out."""
+        """Return zeros: there is no table size and no timeout."""
         return PlaneSettings()
 
     async def set_timeouts(self, timeouts: PlaneTimeouts) -> str:
-        """Refuse any time-out."""
-        return "connections of user space have no time-outs to set" if timeouts != PlaneTimeouts() else ""
+        """Reject any timeout."""
+        return "this data plane has no configurable timeouts" if timeouts != PlaneTimeouts() else ""
 
     async def set_sysctls(self, sysctls: Sequence[Sysctl]) -> list[str]:
         """Do nothing: ``relevo check`` reports every sysctl as unsupported."""
         return []
 
     def attachments(self) -> tuple[str, ...]:
-        """Return nothing: the plane attaches to no interface."""
+        """Return nothing: the data plane attaches to no interface."""
         return ()
 
     def drop_counters(self) -> dict[str, int]:
-        """Return nothing: the plane sees no packets."""
+        """Return nothing: the data plane sees no packets."""
         return {}

@@ -1,4 +1,4 @@
-"""The kernel's IPVS as a data plane: its table by generic netlink, its connections by /proc."""
+"""The kernel's IPVS as a data plane: the table is managed over generic netlink, and connections are read from /proc."""
 
 from relevo.planes.ipvs.kernel import unavailable_reason
 

@@ -1,7 +1,7 @@
 """Conversion between the model's entries and the records of the kernel's IPVS.
 
-The kernel keeps less than an entry says. Whether it has what was declared is therefore asked of an entry that went there and
-back, ``entry_of(service_of(entry), entry.key)``: the two directions must agree on all that the kernel keeps.
+The kernel stores less than an entry contains. Its table is therefore compared with a round-tripped entry,
+``entry_of(service_of(entry), entry.key)``: the two directions must agree on everything that the kernel stores.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from relevo.wire.ipvs_proc import ConnectionLine
 
 PROTOCOLS: Final = {Protocol.TCP: wire.TCP, Protocol.UDP: wire.UDP, Protocol.SCTP: wire.SCTP}
 FULLNAT: Final = 5
-"""DPVS's number for it; the kernel has none. ``relevo-ipvsadm`` lists servers of other planes by these records too."""
+"""DPVS's number for FULLNAT; the kernel has none. ``relevo-ipvsadm`` also uses these records for other data planes."""
 METHODS: Final = {Forwarding.NAT: Method.MASQUERADE, Forwarding.DR: Method.ROUTE, Forwarding.TUN: Method.TUNNEL}
 TUNNELS: Final = {TunnelKind.IPIP: TunnelType.IPIP, TunnelKind.GUE: TunnelType.GUE, TunnelKind.GRE: TunnelType.GRE}
 CHECKSUMS: Final = {
@@ -35,12 +35,12 @@ FLAGS: Final = {
     "flag-2": _FLAG_2,
     "flag-3": _FLAG_3,
 }
-"""The kernel has three bits that mean something else to each scheduler."""
+"""The kernel has three flag bits, whose meaning depends on the scheduler."""
 
-# The way back.
+# Reverse mappings.
 _PROTOCOL_OF: Final = {number: protocol for protocol, number in PROTOCOLS.items()}
 _FORWARDING_OF: Final[dict[int, Forwarding]] = {
-    Method.LOCAL: Forwarding.NAT,  # of another program: the kernel gives this method to no server by itself
+    Method.LOCAL: Forwarding.NAT,  # set by another program: the kernel never assigns this method itself
     **{int(method): forwarding for forwarding, method in METHODS.items()},
 }
 _TUNNEL_OF: Final[dict[int, TunnelKind]] = {number: kind for kind, number in TUNNELS.items()}
@@ -57,7 +57,8 @@ def identity_of(key: ServiceKey) -> Identity:
 
 def service_of(entry: ServiceEntry) -> Service:
     """Return the kernel's record of a service."""
-    flags = sum({FLAGS[name] for name in entry.scheduler_flags if name in FLAGS})  # a set: two names may be one bit
+    # A set, because two names may map to the same bit.
+    flags = sum({FLAGS[name] for name in entry.scheduler_flags if name in FLAGS})
     flags |= wire.PERSISTENT if entry.persistence_timeout_s else 0
     flags |= wire.ONE_PACKET if entry.one_packet else 0
     return Service(
@@ -72,7 +73,7 @@ def service_of(entry: ServiceEntry) -> Service:
 def netmask(ipv6: bool, length: int) -> int:
     """Return a prefix length as the kernel stores it: a mask for IPv4, a length of at least 1 for IPv6."""
     if ipv6:
-        return max(1, length)  # 0 is EINVAL, though the service may not be persistent (ip_vs_add_service)
+        return max(1, length)  # 0 causes EINVAL, even for a non-persistent service (ip_vs_add_service)
     return int(IPv4Network((0, length)).netmask)
 
 
@@ -101,7 +102,7 @@ def key_of(identity: Identity) -> ServiceKey | None:
 
 
 def entry_of(service: Service, key: ServiceKey) -> ServiceEntry:
-    """Return the entry that makes this service."""
+    """Convert a kernel service record to an entry."""
     names = flag_names(service.scheduler)
     flags = tuple(name for name, bit in zip(names, wire.SCHEDULER_FLAGS, strict=True) if service.flags & bit)
     length = service.netmask if key.is_ipv6 else service.netmask.bit_count()
@@ -116,7 +117,7 @@ def entry_of(service: Service, key: ServiceKey) -> ServiceEntry:
 
 
 def server_of(destination: Destination) -> ServerEntry:
-    """Return the entry that makes this server."""
+    """Convert a kernel destination record to an entry."""
     tunnel = Tunnel()
     if destination.method == Method.TUNNEL:
         kind = _TUNNEL_OF.get(destination.tunnel_type, TunnelKind.IPIP)
@@ -132,7 +133,7 @@ def server_of(destination: Destination) -> ServerEntry:
 
 
 def traffic_of(counters: Counters) -> Traffic:
-    """Return counters as the port has them."""
+    """Convert the kernel's counters to the model's."""
     return Traffic(
         connections=counters.connections,
         packets_in=counters.packets_in,
@@ -150,7 +151,7 @@ def server_state(destination: Destination, entry: ServerEntry) -> ServerState:
         active=destination.active,
         inactive=destination.inactive,
         persistent=destination.persistent,
-        # A server that comes down from there stays overloaded for a while: that cannot be seen.
+        # Between the two thresholds a server may still be overloaded, which cannot be detected here.
         overloaded=bool(destination.upper_threshold) and connections >= destination.upper_threshold,
         traffic=traffic_of(destination.counters),
     )
@@ -161,9 +162,9 @@ def service_state(service: Service, entry: ServiceEntry, servers: tuple[ServerSt
 
 
 def connection_of(line: ConnectionLine) -> Connection | None:
-    """Return a line of ``/proc/net/ip_vs_conn``; ``None`` for a protocol that no configuration can declare."""
+    """Convert a line of ``/proc/net/ip_vs_conn``; ``None`` for a protocol that no configuration can declare."""
     try:
-        # The template of a firewall mark holds for every protocol; a ``ServiceKey.of_mark`` has TCP.
+        # The template of a firewall mark applies to every protocol; a ``ServiceKey.of_mark`` has TCP.
         protocol = Protocol.TCP if line.protocol == "IP" else Protocol(line.protocol)
     except ValueError:
         return None
@@ -184,4 +185,4 @@ def mark_of(line: ConnectionLine) -> int:
     if line.protocol != "IP":
         return 0
     address = ip_address(line.virtual)
-    return int(address) >> (address.max_prefixlen - 32)  # the first word of an IPv6 one
+    return int(address) >> (address.max_prefixlen - 32)  # for IPv6, the first 32 bits

@@ -1,4 +1,4 @@
-"""The commands of the kernel's IPVS: one method for each, with the records of ``wire.ipvs_netlink``."""
+"""The netlink commands of the kernel's IPVS, one method each, using the records of ``wire.ipvs_netlink``."""
 
 from __future__ import annotations
 
@@ -20,17 +20,17 @@ PROC: Final = Path("/proc/thread-self/net")
 """The files of this thread's network namespace; ``/proc/net`` is that of the process's first thread."""
 MODULE: Final = "ip_vs"
 UNANSWERED_S: Final = 1.0
-"""How long ``stop_daemon`` waits for an answer that the kernel may not send."""
+"""How long ``stop_daemon`` waits for a reply, which the kernel may not send."""
 
 
 class Kernel:
-    """IPVS of this network namespace. ``PlaneError`` when the kernel has none; commands raise ``OSError``."""
+    """IPVS in this network namespace. Raises ``PlaneError`` if it is unavailable; commands raise ``OSError``."""
 
     def __init__(self) -> None:
         try:
             self._netlink = _connect()
         except HostError as error:
-            raise PlaneError(str(error), hint=f"modprobe {MODULE}, or choose another data_plane") from error
+            raise PlaneError(str(error), hint=f"run modprobe {MODULE}, or choose another data_plane") from error
 
     def services(self) -> list[Service]:
         """Return every service, in the kernel's order."""
@@ -46,7 +46,7 @@ class Kernel:
         return [wire.read_destination(body, identity.family) for body in bodies]
 
     def daemons(self) -> list[Daemon]:
-        """Return the synchronisation daemons that run."""
+        """Return the running sync daemons."""
         return [wire.read_daemon(body) for body in self._netlink.dump(Command.GET_DAEMON)]
 
     def timeouts(self) -> Timeouts:
@@ -57,25 +57,25 @@ class Kernel:
         return wire.read_info(self._answer(Command.GET_INFO))
 
     def change(self, requests: Sequence[tuple[int, bytes]]) -> list[int]:
-        """Send commands with attributes; return the error number of each, 0 for done."""
+        """Send commands with attributes; return the error number of each, 0 for success."""
         return self._netlink.change(requests)
 
     def command(self, command: Command, body: bytes) -> None:
-        """Send one command with attributes; ``OSError`` with the kernel's reason."""
+        """Send one command with attributes. Raises ``OSError`` if the kernel rejects it."""
         self._netlink.ask(command, body)
 
     def set_timeouts(self, timeouts: Timeouts) -> None:
-        """Change time-outs; 0 leaves one as it is."""
+        """Change the timeouts; 0 leaves one unchanged."""
         self._netlink.ask(Command.SET_CONFIG, wire.encode_timeouts(timeouts))
 
     def start_daemon(self, daemon: Daemon) -> None:
         self._netlink.ask(Command.NEW_DAEMON, wire.encode_daemon(daemon))
 
     def stop_daemon(self, state: int) -> None:
-        """Stop a synchronisation daemon.
+        """Stop a sync daemon.
 
-        The kernel sends no answer when the daemon's thread has not run yet: ``kthread_stop`` returns EINTR, which netlink takes
-        for its own. After the time-out the running daemons are listed to find out.
+        The kernel does not reply if the daemon's thread has not run yet: ``kthread_stop`` returns EINTR, which netlink mistakes
+        for its own. After the timeout, the list of running daemons shows whether the daemon has stopped.
         """
         try:
             self._netlink.ask(Command.DEL_DAEMON, wire.encode_daemon_key(state), limit_s=UNANSWERED_S)
@@ -102,7 +102,7 @@ class Kernel:
 
 
 def _connect() -> GenericNetlink:
-    """Open the socket; where the kernel does not know the family, load the module and try once more."""
+    """Open the socket; if the netlink family is unknown, load the module and retry once."""
     try:
         return GenericNetlink(wire.FAMILY, wire.VERSION)
     except HostError:
@@ -112,13 +112,13 @@ def _connect() -> GenericNetlink:
 
 @cache
 def unavailable_reason() -> str:
-    """Return why this system cannot have the plane, or an empty string. Loads the kernel's module where it is missing."""
+    """Return why IPVS is unavailable on this host, or an empty string. Loads the kernel module if necessary."""
     try:
         kernel = Kernel()
     except PlaneError as error:
         return str(error)
     try:
-        kernel.info()  # everybody may open the socket: the kernel checks the right for each command (GENL_ADMIN_PERM)
+        kernel.info()  # any user can open the socket: the kernel checks permissions per command (GENL_ADMIN_PERM)
     except OSError as error:
         return str(Refusal(Kind.NO_RIGHT) if error.errno == errno.EPERM else error)
     finally:

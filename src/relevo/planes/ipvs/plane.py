@@ -1,11 +1,11 @@
-"""The data plane ``ipvs``: the kernel's IP Virtual Server, configured over netlink. Packets never pass this process.
+"""The ``ipvs`` data plane: the kernel's IP Virtual Server, configured over netlink. Packets never pass through this process.
 
-The table is shared with other programs, and outlives the daemon. Netlink blocks, so every call runs in a thread
+The table is shared with other programs, and persists after the daemon exits. Netlink blocks, so every call runs in a thread
 (``_with_kernel``).
 
-The kernel stores less than a configuration declares, and may lack a scheduler. If ``observe`` returned what the kernel has, every
-reconciliation would find the same difference and try to mend it. So this plane remembers the entries that it has applied, and
-reports them as long as the kernel's entries are their equivalents.
+The kernel stores less than a configuration declares, and a scheduler may be missing. If ``observe`` returned the kernel's
+entries, every reconciliation would find the same difference and try to fix it. This data plane therefore remembers the entries
+that it has applied, and reports them as long as the kernel's entries are equivalent.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ Result = TypeVar("Result")
 
 
 def capabilities_of_ipvs() -> Capabilities:
-    """Return what the kernel's IPVS can do."""
+    """Return the features of the kernel's IPVS."""
     return Capabilities(
         name="ipvs",
         transports=frozenset(Protocol),
@@ -97,7 +97,7 @@ class IpvsPlane(NoLists):
         self._servers: dict[ServiceKey, dict[Endpoint, ServerEntry]] = {}  # likewise their servers
         self._task: SyncTask | None = None
         self._sync_problem = ""
-        self._former_sysctls: dict[str, Sysctl] = {}  # the values from before we changed them
+        self._former_sysctls: dict[str, Sysctl] = {}  # the original values
 
     def capabilities(self) -> Capabilities:
         return capabilities_of_ipvs()
@@ -108,7 +108,7 @@ class IpvsPlane(NoLists):
     # -- the table ---------------------------------------------------------------------------------------------
 
     async def observe(self) -> list[ServiceState]:
-        """Return the kernel's services, including those of other programs, except for protocols that Relevo lacks."""
+        """Return the kernel's services, including those of other programs, except for unsupported protocols."""
         return await self._with_kernel(self._observe)
 
     def _observe(self, kernel: Kernel) -> list[ServiceState]:
@@ -121,7 +121,7 @@ class IpvsPlane(NoLists):
             declared = self._declared.get(key)
             if declared is not None and _matches(declared, entry):
                 if entry.scheduler == FALLBACK != declared.scheduler:
-                    text = f"the kernel has no scheduler '{declared.scheduler}': {key} is served by {FALLBACK}"
+                    text = f"scheduler '{declared.scheduler}' is not available in this kernel: {key} uses {FALLBACK} instead"
                     self._events.append(PlaneEvent(text, about=f"lb_algo {declared.scheduler}"))
                 entry = declared
             servers = tuple(
@@ -198,7 +198,7 @@ class IpvsPlane(NoLists):
         return await self._with_kernel(lambda kernel: list(_read_connections()))
 
     async def trace(self, flow: Flow) -> Trace:
-        """Work out from the table and the connections what the kernel would do with a packet."""
+        """Predict from the table and the connections what the kernel would do with a packet."""
         return await self._with_kernel(lambda kernel: self._trace(kernel, flow))
 
     def _trace(self, kernel: Kernel, flow: Flow) -> Trace:
@@ -209,20 +209,20 @@ class IpvsPlane(NoLists):
         """Raise ``PlaneError``: IPVS has no such command."""
         raise PlaneError(
             "the kernel's IPVS cannot drop connections",
-            hint="give their server weight 0, or set net.ipv4.vs.expire_nodest_conn and remove it",
+            hint="set their server's weight to 0, or set net.ipv4.vs.expire_nodest_conn and remove the server",
         )
 
     # -- synchronisation ---------------------------------------------------------------------------------------
 
     async def synchronise(self, task: SyncTask | None, in_sync: Callable[[bool], None]) -> str:
-        """Run exactly the kernel's sync daemons of the task. Until there has been a task, running daemons are left alone."""
+        """Make the kernel's sync daemons match the task. Until a task has been set, running daemons are left alone."""
         if task is not None or self._task is not None:
             self._task = task
             self._sync_problem = await self._with_kernel(lambda kernel: sync.match_daemons(kernel, task))
         return self._sync_problem
 
     async def complete_sync(self) -> int:
-        """Send all connections to the peers, before a hand-over; return their number.
+        """Send all connections to the peers, before a planned failover; return their number.
 
         The kernel's daemon would miss some: it buffers for two seconds, and sends a connection only after its third packet.
         """
@@ -232,7 +232,7 @@ class IpvsPlane(NoLists):
         return await self._with_kernel(lambda kernel: sync.send_connections(task))
 
     async def sync_state(self, *, counted: bool) -> SyncState | None:
-        """Return the state of the kernel's daemons, and how many connections came by synchronisation."""
+        """Return the state of the kernel's sync daemons, and how many connections were received by sync."""
         return await self._with_kernel(lambda kernel: sync.state(kernel, self._task, self._sync_problem, counted=counted))
 
     # -- settings and shutdown ---------------------------------------------------------------------------------
@@ -241,11 +241,11 @@ class IpvsPlane(NoLists):
         """Do nothing: the kernel serves the packets that reach this node."""
 
     async def settings(self) -> PlaneSettings:
-        """Return the size of the kernel's connection table, and its time-outs."""
+        """Return the size of the kernel's connection table, and its timeouts."""
         return await self._with_kernel(_settings)
 
     async def set_timeouts(self, timeouts: PlaneTimeouts) -> str:
-        """Change the time-outs, which hold for every service of the table, those of other programs included."""
+        """Change the timeouts. They apply to all services in the table, including those of other programs."""
         self._timeouts = timeouts
         await self._with_kernel(self._set_timeouts)
         return ""
@@ -293,7 +293,7 @@ class IpvsPlane(NoLists):
         await self.close()
 
     async def _with_kernel(self, work: Callable[[Kernel], Result]) -> Result:
-        """Run ``work`` in a thread, as ten thousand servers take 0.1 s; turn its errors into ``PlaneError``."""
+        """Run ``work`` in a thread, because ten thousand servers take 0.1 s; turn its errors into ``PlaneError``."""
         async with self._busy:
             try:
                 if self._kernel is None:
@@ -301,7 +301,7 @@ class IpvsPlane(NoLists):
                     await in_thread(self._set_timeouts, self._kernel)
                 return await in_thread(work, self._kernel)
             except Malformed as error:
-                raise PlaneError(f"ipvs: the kernel's answer cannot be read: {error}") from error
+                raise PlaneError(f"ipvs: malformed reply from the kernel: {error}") from error
             except OSError as error:
                 # Start over with a new socket: a reloaded module has another netlink family id (genl_register_family).
                 await self.close()
@@ -309,7 +309,7 @@ class IpvsPlane(NoLists):
 
 
 def _set_sysctl(sysctl: Sysctl) -> tuple[Sysctl | None, str]:
-    """Set a sysctl; return its former value if that was different, and the error or an empty string."""
+    """Set a sysctl; return its previous value if that was different, and the error or an empty string."""
     path = SYSCTLS / sysctl.name
     try:
         former = Sysctl(sysctl.name, tuple(map(int, path.read_text().split())))
@@ -317,9 +317,9 @@ def _set_sysctl(sysctl: Sysctl) -> tuple[Sysctl | None, str]:
             return None, ""
         path.write_text(" ".join(map(str, sysctl.values)))
     except FileNotFoundError:
-        return None, f"this kernel has no net.ipv4.vs.{sysctl.name}"
+        return None, f"net.ipv4.vs.{sysctl.name} does not exist in this kernel"
     except OSError as error:
-        return None, f"net.ipv4.vs.{sysctl}: {error.strerror}"
+        return None, f"cannot set net.ipv4.vs.{sysctl}: {error.strerror}"
     return former, ""
 
 
@@ -347,13 +347,11 @@ def _read_connections() -> Iterable[Connection]:
                 yield connection
 
 
-# An operation as a command of the kernel's IPVS, and what its error number then means.
-#
-# IPVS refuses little: some operations are refused here, since it would take them and serve nobody, or not say what is wrong.
+# -- operations as IPVS commands, and the meaning of their error numbers -------------------------------------------------
 
 
 MAX_WEIGHT: Final = 65_535
-"""ipvsadm's limit, as released. The kernel takes 2³¹ - 1, and overflows in its products (ip_vs_twos_schedule)."""
+"""The limit of released ipvsadm versions. The kernel accepts 2³¹ - 1, but its products overflow (ip_vs_twos_schedule)."""
 _SERVICE_REFUSALS: Final = {
     errno.EEXIST: Kind.SERVICE_EXISTS,
     errno.ESRCH: Kind.NO_SERVICE,
@@ -370,7 +368,7 @@ _SERVER_REFUSALS: Final = {
 
 
 def command_of(operation: Operation) -> tuple[Command, bytes]:
-    """Return the command that carries an operation out, and its attributes."""
+    """Return the command for an operation, and its attributes."""
     match operation:
         case AddService(service=entry):
             return Command.NEW_SERVICE, wire.encode_service(convert.service_of(entry))
@@ -387,8 +385,8 @@ def command_of(operation: Operation) -> tuple[Command, bytes]:
 
 
 def refusal_of(operation: Operation, error: int) -> Refusal:
-    """Return what an error number of the kernel means for this operation."""
-    # The service is missing, and the server with it. Other planes tell of the server, so this one does too.
+    """Translate a kernel error number for this operation."""
+    # The service is missing, and so is the server. Report the server, as the other data planes do.
     if isinstance(operation, EditServer | DeleteServer) and error == errno.ESRCH:
         return Refusal(Kind.NO_DESTINATION)
     kinds = _SERVER_REFUSALS if isinstance(operation, AddServer | EditServer | DeleteServer) else _SERVICE_REFUSALS
@@ -396,10 +394,10 @@ def refusal_of(operation: Operation, error: int) -> Refusal:
 
 
 def unfit(operation: Operation) -> Refusal | None:
-    """Return why an operation must not be sent to the kernel, or ``None``."""
+    """Return why an operation is invalid, or ``None``. IPVS would accept some that cannot work, or reject them unclearly."""
     match operation:
         case AddService(service=entry) | EditService(service=entry):
-            # ip_vs_schedule() gives connections of such a service no server.
+            # ip_vs_schedule() never assigns a server to connections of such a service.
             if not (entry.key.mark or entry.key.endpoint.port or entry.persistence_timeout_s):
                 return Refusal(Kind.NOT_PERSISTENT)
         case AddServer(server=server) | EditServer(server=server):
@@ -408,5 +406,5 @@ def unfit(operation: Operation) -> Refusal | None:
             if not 0 <= server.weight <= MAX_WEIGHT:
                 return Refusal(Kind.WRONG_WEIGHT, str(server.weight), MAX_WEIGHT)
             if server.tunnel.kind is TunnelKind.GUE and not server.tunnel.port:
-                return Refusal(Kind.NO_TUNNEL_PORT)  # the kernel says EINVAL, as for a wrong address
+                return Refusal(Kind.NO_TUNNEL_PORT)  # the kernel returns EINVAL, as for an invalid address
     return None

@@ -1,7 +1,7 @@
-"""Connection synchronisation on the IPVS plane, which the kernel's own sync daemons do (``ipvsadm --start-daemon``).
+"""Connection sync for the IPVS data plane, using the kernel's sync daemons (``ipvsadm --start-daemon``).
 
-``match_daemons`` starts and stops them, and ``state`` reports on them. The kernel sends a connection only when it sees packets of
-it, so ``send_connections`` sends the whole table in the kernel's protocol, for a peer that must have every connection now.
+``match_daemons`` starts and stops them, and ``state`` reports on them. The kernel sends a connection only when it sees its
+packets, so ``send_connections`` sends the whole table in the kernel's protocol when a peer needs all connections immediately.
 """
 
 from __future__ import annotations
@@ -79,7 +79,7 @@ def match_daemons(kernel: Kernel, task: SyncTask | None) -> str:
         try:
             kernel.start_daemon(daemon)
         except OSError as error:
-            return f"the kernel's {_ROLES[number]} daemon on {daemon.interface} does not start: {error.strerror or error}"
+            return f"cannot start the kernel's {_ROLES[number]} sync daemon on {daemon.interface}: {error.strerror or error}"
     return ""
 
 
@@ -97,7 +97,7 @@ def _daemon(task: SyncTask, number: int) -> Daemon:
 
 def _matches(running: Daemon, desired: Daemon) -> bool:
     """Whether a running daemon has the desired settings."""
-    if desired.max_length and running.max_length != desired.max_length:  # for 0, the kernel reports a length of its own choice
+    if desired.max_length and running.max_length != desired.max_length:  # for 0, the kernel reports the length that it chose
         return False
     return all(getattr(running, field) == getattr(desired, field) for field in ("interface", "sync_id", "group", "port", "ttl"))
 
@@ -116,7 +116,7 @@ def send_connections(task: SyncTask) -> int:
 def _sync_entry(line: ConnectionLine) -> ipvs_sync.Entry | None:
     """Return the sync entry for a line of /proc/net/ip_vs_conn; ``None`` if no peer would accept it.
 
-    The line lacks the forwarding method. The peer uses that of its own real server, as it does for the kernel's messages.
+    The line has no forwarding method. The peer uses that of its own real server, as it does for the kernel's messages.
     """
     template = line.client_port == 0  # a persistence template stands for all ports of a client
     states = _TEMPLATE_STATES if template else _STATES.get(line.protocol, {})
@@ -133,6 +133,6 @@ def _sync_entry(line: ConnectionLine) -> ipvs_sync.Entry | None:
         server_port=line.server_port,
         state=states[line.state],
         flags=(ipvs_sync.TEMPLATE if template else 0) | (ipvs_sync.INACTIVE if inactive else 0),
-        seconds=max(1, line.expires_s) if template else 0,  # 0: the peer gives it the time-out of its state (ip_vs_proc_conn)
+        seconds=max(1, line.expires_s) if template else 0,  # 0: the peer uses the timeout of the state (ip_vs_proc_conn)
         mark=convert.mark_of(line),
     )

@@ -1,4 +1,4 @@
-"""Predicts where IPVS would send a connection. The kernel cannot be asked, so this repeats its steps on the listed table."""
+"""Predicts where IPVS would send a connection. The kernel has no such query, so this repeats its steps on the table."""
 
 from __future__ import annotations
 
@@ -14,15 +14,15 @@ from relevo.schedulers import SCHEDULERS
 from relevo.schedulers.base import eligible
 
 PREDICTABLE: Final = frozenset(("lc", "wlc", "sed", "nq", "fo", "ovf", "sh"))
-"""Schedulers that pick by what the kernel shows. The others go on from the last pick, or look into a table of their own."""
+"""Schedulers whose choice follows from the visible table. The others depend on their last pick or on an internal table."""
 FTP_PORT: Final = 21
-"""For a service at this port, the kernel makes templates with port 0: they hold for every port."""
+"""For a service on this port, the kernel creates templates with port 0, which apply to every port."""
 CLOSED_STATES: Final = ("TIME_WAIT", "CLOSE")
-"""States in which a new connection may have the ports of the former one (conn_reuse_mode 1)."""
+"""States in which a new connection may reuse the ports of the previous one (conn_reuse_mode 1)."""
 
 
 def trace(flow: Flow, services: Sequence[ServiceState], connections: Sequence[Connection], *, keeps_quiesced: bool) -> Trace:
-    """Return what the kernel would do, by the order of ip_vs_in(): connection, service, template, scheduler.
+    """Return what the kernel would do, in the order of ip_vs_in(): connection, service, template, scheduler.
 
     With ``keeps_quiesced``, templates of a server with weight 0 are still used (``expire_quiescent_template`` 0).
     """
@@ -70,7 +70,7 @@ def _service(flow: Flow, services: dict[ServiceKey, ServiceState]) -> ServiceSta
 
 
 def _server_of(state: ServiceState, connection: Connection) -> ServerEntry | None:
-    """Return the server of a connection if the service still has it. A service of every port has it without a port."""
+    """Return the server of a connection if it is still in the service. In a wildcard-port service, servers have no port."""
     ends = (connection.server, Endpoint(connection.server.address))
     return next((present.server for present in state.servers if present.server.endpoint in ends), None)
 

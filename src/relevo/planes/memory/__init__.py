@@ -1,4 +1,4 @@
-"""The plane without packets, for tests, the simulator and dry runs."""
+"""An in-memory data plane that handles no packets, for tests, the simulator and dry runs."""
 
 from relevo.planes.memory.plane import MemoryPlane
 

@@ -21,7 +21,7 @@ from relevo.planes.user_space import UserSpace, capabilities_of_user_space
 
 
 class MemoryPlane(UserSpace):
-    """A plane without packets. ``clock`` is seconds; ``connect`` acts as a client."""
+    """A data plane without packets. ``clock`` returns seconds; ``connect`` acts as a client."""
 
     def __init__(self, clock: Callable[[], float] = lambda: 0.0) -> None:
         self._clock = clock
@@ -62,12 +62,12 @@ class MemoryPlane(UserSpace):
         """Do nothing."""
 
     async def remove(self, *, keep_connections: bool = False) -> None:
-        """Forget the table, and with it what is open: there is nobody to keep connections for."""
+        """Discard the table and all open connections; no later daemon could take them over."""
         self._open.clear()
         self.table = ServiceTable(self._reset)
 
     def connect(self, key: ServiceKey, client: Endpoint) -> tuple[int, Endpoint] | PickRefusal:
-        """Open a connection; return its handle and the server it went to, or why it was refused."""
+        """Open a connection; return its handle and server, or the reason why it was rejected."""
         service = self.table.services.get(key)
         if service is None:
             return PickRefusal.NO_SERVICE
@@ -80,7 +80,7 @@ class MemoryPlane(UserSpace):
         return handle, assignment.server.entry.endpoint
 
     def disconnect(self, handle: int) -> bool:
-        """Close a connection; False when it was closed before, or reset with its server."""
+        """Close a connection; return False if it was already closed, or reset when its server was removed."""
         if handle not in self._open:
             return False
         self.table.close(self._open.pop(handle)[0])

@@ -1,8 +1,8 @@
-"""The plane that needs no privilege: it terminates the client's connection and opens its own to the server.
+"""The unprivileged user-space data plane: it terminates the client's connection and opens its own to the server.
 
-``loop`` is the event loop, and ``listener`` has the sockets of services. ``mover`` is the interface to what accepts clients and
-moves the bytes of TCP connections: ``compiled`` with ``relay.c``, which ``build`` compiles, or ``relay`` in Python (bulk through
-``pipes``). ``udp`` moves datagrams. ``sessions`` and ``keepalive`` say how long silent clients are kept; ``ports`` and
-``shortages`` are about what this node lacks. ``engine`` joins them all to the table of services, ``worker`` is the process around
-the engine, and ``client`` the port to it, which sends it ``messages``.
+``loop`` is the event loop, and ``listener`` has the listening sockets. ``relay_interface`` defines the TCP relay backend, which
+accepts clients and copies data: either ``native_relay`` with ``relay.c`` (compiled by ``build``), or ``relay`` in Python (bulk
+data through ``splice_pipes``). ``udp`` forwards datagrams. ``udp_sessions`` and ``keepalive`` expire idle clients, and
+``resource_exhaustion`` reports local failures. ``engine`` connects all these to the service table, ``worker`` is the process that
+runs the engine, and ``client`` is the balancer's side, which sends it ``messages``.
 """

@@ -1,7 +1,7 @@
-"""Compiles ``relay.c`` for each machine of ``objects.py`` with the ``ziglang`` wheel's compiler.
+"""Compiles ``relay.c`` for each architecture in ``objects.py`` with the ``ziglang`` wheel's compiler.
 
-``make bpf`` and the build of the package run ``python -m relevo.planes.proxy.build``. The objects need no library: the
-process that loads them has its libc.
+``make bpf`` and the package build run ``python -m relevo.planes.proxy.build``. The objects link no library: they use
+the libc of the process that loads them.
 """
 
 from __future__ import annotations
@@ -21,15 +21,15 @@ LINK: Final = ("-shared", "-nostdlib", "-s", "-Wl,--build-id=none")
 
 def _commands(machine: str, target: Path) -> list[list[str]]:
     if importlib.util.find_spec("ziglang") is None:
-        raise FileNotFoundError("no compiler: pip install ziglang")
-    # For musl, whose functions have no versions: the object then loads into a process with glibc too.
+        raise FileNotFoundError("no compiler found: run pip install ziglang")
+    # Target musl, whose symbols are unversioned, so that the object also loads into a glibc process.
     compiler = [sys.executable, "-m", "ziglang", "cc", "-target", f"{machine}-linux-musl"]
     unlinked = str(target.with_name("relay.o"))
     return [[*compiler, *COMPILE, str(SOURCE), "-o", unlinked], [*compiler, *LINK, unlinked, "-o", str(target)]]
 
 
 def main() -> int:
-    """Build what is stale; return 0, or 1 after a message when something cannot be built."""
+    """Build the stale objects; return 0, or print the error and return 1."""
     return build(Target(object_file(machine), (SOURCE,), partial(_commands, machine)) for machine in MACHINES)
 
 

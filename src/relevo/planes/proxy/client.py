@@ -1,7 +1,7 @@
-"""The port to the proxy plane: requests of the balancer to the proxy's process.
+"""The balancer's client for the proxy data plane, which sends requests to the proxy process.
 
-The table and the connections are in that process, so they outlive a balancer. There is one request at a time on one connection,
-and replies have no numbers: after any failure the connection is closed, and the next request makes a new one.
+The table and the connections live in that process, so they survive a balancer restart. There is one request at a time on one
+connection, and replies have no IDs: after any failure the connection is closed, and the next request reconnects.
 """
 
 from __future__ import annotations
@@ -32,27 +32,28 @@ from relevo.planes.user_space import IDLE, UserSpace, capabilities_of_user_space
 from relevo.wire.framing import LENGTH_SIZE, body_size
 
 TIMEOUT_S: Final = 5.0
-"""A process that does not answer for this long counts as dead; the next call connects again."""
+"""Request timeout. After a timeout, the next call reconnects."""
 
 
 class ProxyPlane(UserSpace):
-    """The proxy's process behind the Unix socket at ``path``. Every call raises ``PlaneError`` when it does not answer."""
+    """The proxy process behind the Unix socket at ``path``. Every call raises ``PlaneError`` if it does not respond."""
 
     def __init__(self, path: str, timeouts: PlaneTimeouts = IDLE) -> None:
         self._path = path
         self._timeouts = _completed(timeouts, IDLE)
         self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
         self._lock = asyncio.Lock()
-        self._events: list[PlaneEvent] = []  # the process sends nothing unasked: they come with the answers to ``observe``
+        self._events: list[PlaneEvent] = []  # the process never pushes events: they arrive in the replies to ``observe``
 
     def prepare(self, owner: tuple[int, int]) -> None:
-        """Find the socket also when the folders above its own cannot be entered any more; ``PlaneError`` if there is none."""
+        """Keep the socket reachable after access to its parent directories is lost. Raises ``PlaneError`` on failure."""
         folder, name = os.path.split(self._path)
         try:
             descriptor = os.open(folder, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
         except OSError as error:
-            raise PlaneError(f"{folder}: {error.strerror}") from error
-        self._path = f"/proc/self/fd/{descriptor}/{name}"  # proc(5): leads there by the open folder, whatever is above it
+            raise PlaneError(f"cannot open {folder}: {error.strerror}") from error
+        # Resolves through the descriptor, bypassing the parent directories (proc(5)).
+        self._path = f"/proc/self/fd/{descriptor}/{name}"
 
     def capabilities(self) -> Capabilities:
         return capabilities_of_user_space("proxy")
@@ -75,33 +76,33 @@ class ProxyPlane(UserSpace):
         return (await self._ask(DropConnections(selection))).dropped
 
     async def trace(self, flow: Flow) -> Trace:
-        """Ask the process: it has the scheduler's state."""
+        """Query the proxy process, which has the scheduler's state."""
         trace = (await self._ask(TraceFlow(flow))).trace
         if trace is None:
-            raise PlaneError("the proxy plane cannot trace connections")
+            raise PlaneError("the proxy data plane cannot trace connections")
         return trace
 
     async def set_local(self, local: frozenset[str], floating: frozenset[str]) -> None:
-        """Send the process the virtual addresses that are on this node."""
+        """Send the proxy process the VIPs that are on this node."""
         await self._ask(SetLocal(local, floating - local))
 
     async def settings(self) -> PlaneSettings:
-        """Return the time-outs; there is no table size."""
+        """Return the timeouts; there is no table size."""
         return PlaneSettings(timeouts=self._timeouts)
 
     async def set_timeouts(self, timeouts: PlaneTimeouts) -> str:
-        """Set the time-outs that are not 0."""
+        """Set the timeouts that are not 0."""
         self._timeouts = _completed(timeouts, self._timeouts)
         await self._ask(SetTimeouts(self._timeouts))
         return ""
 
     def events(self) -> list[PlaneEvent]:
-        """Return what the process has lacked for new connections, as far as ``observe`` has heard of it."""
+        """Return the resource exhaustion events that ``observe`` has received."""
         events, self._events = self._events, []
         return events
 
     async def close(self) -> None:
-        """Close the connection; the process goes on."""
+        """Close the connection; the proxy process keeps running."""
         if self._streams is not None:
             self._streams[1].close()
             self._streams = None
@@ -117,15 +118,15 @@ class ProxyPlane(UserSpace):
                     return await self._exchange(request)
             except (OSError, EOFError, TimeoutError, ValueError) as error:
                 await self.close()
-                raise PlaneError(f"the proxy plane does not answer: {str(error) or 'no answer in time'}") from error
+                raise PlaneError(f"no response from the proxy data plane: {str(error) or 'timed out'}") from error
             except asyncio.CancelledError:
-                await self.close()  # the reply is still to come, and must not be read as that of the next request
+                await self.close()  # the pending reply must not be mistaken for that of the next request
                 raise
 
     async def _exchange(self, request: Request) -> Reply:
         if self._streams is None:
             self._streams = await asyncio.open_unix_connection(self._path)
-            if self._timeouts != IDLE:  # a process that was started again has the usual ones
+            if self._timeouts != IDLE:  # a restarted process has the default timeouts
                 await self._exchange(SetTimeouts(self._timeouts))
         reader, writer = self._streams
         writer.write(pack(request))
@@ -136,5 +137,5 @@ class ProxyPlane(UserSpace):
 
 
 def _completed(timeouts: PlaneTimeouts, former: PlaneTimeouts) -> PlaneTimeouts:
-    """Return ``timeouts``, with those of ``former`` where it has none."""
+    """Return ``timeouts``, with each 0 replaced by the value from ``former``."""
     return PlaneTimeouts(*(getattr(timeouts, name) or getattr(former, name) for name in timeouts.__struct_fields__))

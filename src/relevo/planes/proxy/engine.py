@@ -1,11 +1,12 @@
-"""The engine of the proxy plane: it owns the listeners and the connections, picks a server for each client, and times them out.
+"""The proxy engine: it owns the listeners and the connections, picks a server for each client, and times them out.
 
-The event loop is in ``loop``; ``relay`` and ``udp`` move the bytes. A TCP connection passes through these methods::
+The event loop is in ``loop``; ``relay`` and ``udp`` forward the data. A TCP connection passes through these methods::
 
     accepted ─▶ _connect ─▶ half_closed ─▶ forget
                   ▲   │
                   │   ▼
-               _retry ◀─ connect_failed          after MAX_TRIES it is refused; without a port it may wait in ``ports`` first
+               _retry ◀─ connect_failed          after MAX_TRIES it is rejected; without a source port it may wait in
+               ``PortQueue``
 """
 
 from __future__ import annotations
@@ -38,42 +39,43 @@ from relevo.planes.user_space import IDLE
 from relevo.wire.proxy_protocol import header
 
 CONNECT_TIMEOUT_S: Final = 5.0
-"""A connection to a server that is not established after this long is tried at another server."""
+"""If a connection to a server is not established within this time, another server is tried."""
 OVERDUE_S: Final = 0.1
-"""The least time between two searches for such connections."""
+"""Minimum interval between two scans for such connections."""
 AWAY_TCP_S: Final = 30.0
-"""The idle timeout of connections whose virtual address has moved to another node. That node resets any that a client uses; the
-idle ones can continue if the address comes back in time."""
+"""Idle timeout of connections whose VIP has moved to another node. That node resets any that a client uses; the idle ones can
+continue if the VIP returns in time.
+"""
 SWEEP_S: Final = 5.0
-"""Seconds between two searches for idle connections and expired persistence templates."""
+"""Seconds between two scans for idle connections and expired persistence templates."""
 SPARE_DESCRIPTORS: Final = 256
 """Descriptors kept free for the control socket, pipes and reconnects."""
 
 
 def room() -> int:
-    """Return how many connections a process like this one can hold: a relay takes two descriptors."""
+    """Return how many connections the descriptor limit allows: each relay takes two descriptors."""
     return max(16, (raise_descriptor_limit() - SPARE_DESCRIPTORS) // 2)
 
 
 class Engine(Loop):
-    """The proxy's event loop. With ``library``, the compiled relay moves the bytes; otherwise Python does."""
+    """The proxy's event loop. With ``library``, the native relay copies the data; otherwise Python does."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic, library: CDLL | None = None) -> None:
         super().__init__(clock)
         self.table = ServiceTable(self._reset_server)
         self.pipes = PipePool()
         self.sessions = Sessions(self, self.table)
-        self.unserved: Callable[[Address, Endpoint], None] = lambda client, virtual: None  # hears of datagrams without a server
+        self.unserved: Callable[[Address, Endpoint], None] = lambda client, virtual: None  # called for datagrams with no server
         self.shortages = Shortages()
         self._ports = PortQueue()
         self._keepalives = Keepalives()
         self.local: frozenset[str] | None = None
         self._elsewhere: frozenset[str] = frozenset()
         self.timeouts = IDLE
-        self._away: dict[str, float] = {}  # when each virtual address has left this node
+        self._away: dict[str, float] = {}  # when each VIP left this node
         self.max_connections = room()
         self._relays: set[Relay] = set()
-        # Our ``_poll`` delegates to the mover, so the Python mover gets the ``_poll`` of the base class.
+        # Our ``_poll`` delegates to the relay backend, so the Python backend gets the ``_poll`` of the base class.
         self.mover: Mover = (
             CompiledMover(self, library, self._epoll.fileno()) if library else PythonMover(self, self._relays, super()._poll)
         )
@@ -83,7 +85,7 @@ class Engine(Loop):
         self._next_bind = math.inf
         self._paused: list[TcpListener] = []
 
-    # -- the port's operations ---------------------------------------------------------------------------------
+    # -- data plane operations ---------------------------------------------------------------------------------
 
     def apply(self, operations: Sequence[Operation], spared: Spared | None = None) -> list[Refused]:
         """Change the table, then open and close listeners to match."""
@@ -92,9 +94,9 @@ class Engine(Loop):
         return refused
 
     def set_local(self, addresses: frozenset[str], elsewhere: frozenset[str]) -> None:
-        """Set the virtual addresses that are on this node, and those that VRRP has on another one.
+        """Set the VIPs that are on this node, and those that VRRP has placed on another one.
 
-        Nothing listens on a loopback address that is ``elsewhere``: two directors on one machine both have it.
+        No listener is opened on a loopback address that is ``elsewhere``: two daemons on one host both have that address.
         """
         departed = dict.fromkeys((self.local or frozenset()) - addresses, self.clock())
         self._away = {address: at for address, at in (self._away | departed).items() if address in elsewhere}
@@ -102,7 +104,7 @@ class Engine(Loop):
         self._match_listeners()
 
     def set_timeouts(self, timeouts: PlaneTimeouts) -> None:
-        """Set the idle timeouts, also for the present connections and sessions."""
+        """Set the idle timeouts, also for existing connections and sessions."""
         self.timeouts = timeouts
         self._next_sweep = self.now
         self.sessions.idle_s = timeouts.udp_s
@@ -176,13 +178,13 @@ class Engine(Loop):
         if self._next_bind <= self.now:
             self._match_listeners()
         if self._next_sweep <= self.now:
-            self._next_sweep = self.now + min(SWEEP_S, self.timeouts.tcp_s / 4)  # ``Keepalives`` needs sweeps within a time-out
+            self._next_sweep = self.now + min(SWEEP_S, self.timeouts.tcp_s / 4)  # ``Keepalives`` needs sweeps within a timeout
             self._sweep()
 
     def _end_overdue_attempts(self) -> None:
-        """Search for attempts to connect that have had their time. Nearly all succeed at once, so none has a timer of its own."""
+        """Fail the connection attempts that have timed out. Nearly all succeed immediately, so none has its own timer."""
         self.mover.count()
-        earliest = self.now + CONNECT_TIMEOUT_S  # of those that begin after this search
+        earliest = self.now + CONNECT_TIMEOUT_S  # deadline of attempts that start after this scan
         for relay in [relay for relay in self._relays if not relay.connected]:
             if relay.connect_by <= self.now:
                 relay.disconnect()
@@ -268,14 +270,14 @@ class Engine(Loop):
     # -- connections -------------------------------------------------------------------------------------------
 
     def room(self) -> int:
-        """Return how many more connections there are descriptors for. If none, sessions of UDP make room."""
+        """Return how many more connections the free descriptors allow. If there are none, UDP sessions are evicted."""
         limit = self.room_for_sessions()
         while self.sessions.count >= limit and self.sessions.make_room():
             self.sessions.close_spare()
         return (limit - self.sessions.count + 1) // 2
 
     def room_for_sessions(self) -> int:
-        """Return the descriptors that connections and listeners leave."""
+        """Return the number of descriptors not used by connections and listeners."""
         return 2 * (self.max_connections - len(self._relays) - len(self._ports.waiting)) - len(self._listeners)
 
     def accepted(self, service: Service, relays: Iterable[Relay]) -> None:
@@ -303,13 +305,13 @@ class Engine(Loop):
         relay.connect(server, preface)
 
     def connect_failed(self, relay: Relay, error: int = 0) -> None:
-        """Take a relay back whose attempt is over; none of the client's data has been sent yet."""
+        """Handle a failed connection attempt; none of the client's data has been sent yet."""
         relay.assignment.server.connections.discard(relay)
         self._relays.discard(relay)
         self._leave_server(relay, reason_of(error))
 
     def _leave_server(self, relay: Relay, reason: PickRefusal) -> None:
-        """Have a client that has not got its server wait for a port, or else try another one."""
+        """Queue a client whose attempt failed until a source port is free, or else try another server."""
         server = relay.assignment.server
         self.shortages.note(reason, server.entry.endpoint, refused=False)
         if reason is not PickRefusal.NO_PORT or not self._ports.keep(relay, self.now):
@@ -318,7 +320,7 @@ class Engine(Loop):
             self.later(lambda: self._retry(relay, reason))
 
     def _resume(self, relay: Relay) -> None:
-        """Connect a client that has waited for a port, unless its server has left meanwhile."""
+        """Connect a client that was queued for a source port, unless its server has been removed."""
         service, server = relay.assignment.service, relay.assignment.server
         if self._serves(service) and service.find(server.entry.endpoint) is server:
             self._connect(relay)
@@ -327,7 +329,7 @@ class Engine(Loop):
 
     def _retry(self, relay: Relay, reason: PickRefusal) -> None:
         former = relay.assignment
-        # Another server may still have free ports. But a shortage on this node must not cost a persistent client its server.
+        # Another server may still have free ports. But local resource exhaustion must not move a persistent client.
         may_move = reason in (PickRefusal.CONNECT_FAILED, PickRefusal.NO_ROUTE) or (
             reason is PickRefusal.NO_PORT and former.template is None
         )
@@ -375,26 +377,26 @@ def _client_of(relay: Relay) -> Endpoint:
     return Endpoint(client_address(relay.address, relay.assignment.service.entry.key), relay.port)
 
 
-# Servers towards which this node has used all its ports, and the clients that wait for one to come back.
+# -- source port exhaustion ----------------------------------------------------------------------------------------------
 
 
 RETRY_S: Final = 0.25
-"""Pause between two attempts. The kernel goes through all ports before it gives up, for milliseconds in which no byte moves."""
+"""Delay between two attempts. The kernel scans all ports before it fails, which stalls forwarding for milliseconds."""
 COMES_BACK_S: Final = 2.0
-"""With net.ipv4.tcp_tw_reuse, the port of a connection is free so long after its end at the latest (tcp_twsk_unique())."""
+"""With net.ipv4.tcp_tw_reuse, a port is reusable at most this long after its connection ends (tcp_twsk_unique())."""
 
 
 class PortQueue:
-    """``retry_at`` is when ``due`` must be called, which is never while every server has ports."""
+    """Servers with no free source port, and the queued clients. Call ``due`` at ``retry_at``, which is normally infinite."""
 
     def __init__(self) -> None:
         self.used_up: set[Endpoint] = set()
         self.retry_at = math.inf
-        self.waiting: dict[Relay, float] = {}  # since when
+        self.waiting: dict[Relay, float] = {}  # the time at which each was queued
         self._retried: dict[Relay, float] = {}
 
     def keep(self, relay: Relay, now: float) -> bool:
-        """Note that a relay has found no port; return whether it waits for one, as it does while one is about to come back."""
+        """Record that a relay found no source port; queue it and return True if a port will soon be free."""
         server = relay.assignment.server
         self.used_up.add(server.entry.endpoint)
         self.retry_at = min(self.retry_at, now + RETRY_S)
@@ -405,7 +407,7 @@ class PortQueue:
         return True
 
     def due(self) -> list[Relay]:
-        """Let all servers be tried again; return the relays that have waited, the earliest first."""
+        """Allow all servers to be tried again; return the queued relays, oldest first."""
         self.used_up.clear()
         self._retried, self.waiting, self.retry_at = self.waiting, {}, math.inf
         return list(self._retried)

@@ -18,23 +18,23 @@ from relevo.planes.proxy.resource_exhaustion import Shortages, reason_of
 from relevo.planes.table import Service
 
 ACCEPTS: Final = 64
-"""Connections accepted from one listener before the others get their turn."""
+"""Maximum connections accepted from one listener before the others are served."""
 BACKLOG: Final = 4096
 """Length of the accept queue; net.core.somaxconn caps it."""
 ROOM_PAUSE_S: Final = 0.01
 """A full proxy leaves new connections in the accept queue and tries again after this long."""
 QUEUED_S: Final = 1.0
-"""Once the proxy has been full for this long, new clients are refused instead of left in the queue."""
+"""Once the proxy has been full for this long, new clients are rejected instead of left in the queue."""
 _IP_FREEBIND: Final = 15  # the socket module has no names for these two
 _IPV6_FREEBIND: Final = 78
 _TRANSIENT: Final = (errno.EAGAIN, errno.ECONNABORTED, errno.EPROTO, errno.EINTR)
-"""Errors of accept(2) after which the next call may work. Others, such as a lack of descriptors, stay for a while."""
+"""Transient errors of accept(2). Others, such as descriptor exhaustion, persist for a while."""
 REBIND_S: Final = 1.0
 """Interval at which a listener that could not bind tries again."""
 
 
 class Acceptor(Protocol):
-    """What a listener needs of the engine that made it."""
+    """The engine methods that a listener uses."""
 
     mover: Mover
     shortages: Shortages
@@ -49,7 +49,7 @@ class Acceptor(Protocol):
         """Count a client that gets no server."""
 
     def accepted(self, service: Service, relays: Iterable[Relay]) -> None:
-        """Take new connections over."""
+        """Take ownership of new connections."""
 
 
 class TcpListener:
@@ -83,7 +83,7 @@ class TcpListener:
     def accept(self) -> None:
         """Accept a bounded number of connections."""
         if self.socket is None:
-            return  # closed later in the batch than the event
+            return  # closed after the event, in the same batch
         room = self.acceptor.room()
         if room > 0:
             self._full_since = None
@@ -107,21 +107,21 @@ class TcpListener:
             relay.turn_away()
 
     def _pause(self, reason: PickRefusal, pause_s: float) -> None:
-        """Note a shortage, and leave the clients in the accept queue for a while."""
+        """Record the resource exhaustion, and leave the clients in the accept queue for a while."""
         self.acceptor.shortages.note(reason, self.service.entry.key.endpoint, refused=False)
         self.acceptor.pause(self, pause_s)
 
 
 def bound_socket(key: ServiceKey) -> socket.socket:
-    """Return a non-blocking socket bound to a service's address, which need not be on this machine yet (IP_FREEBIND)."""
+    """Return a non-blocking socket bound to a service's address, which need not be on this host yet (IP_FREEBIND)."""
     family = socket.AF_INET6 if ":" in key.endpoint.address else socket.AF_INET
     kind = socket.SOCK_STREAM if key.protocol is Transport.TCP else socket.SOCK_DGRAM
     sock = socket.socket(family, kind | socket.SOCK_NONBLOCK)
     try:
         if kind == socket.SOCK_STREAM:
-            # Connections of a former process are in TIME_WAIT for a minute, and would keep the address taken.
+            # Connections of a previous process stay in TIME_WAIT for a minute, and would block the bind.
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            keepalive.probe(sock)  # a client may have ended its connection while another node had the address
+            keepalive.probe(sock)  # a client may have ended its connection while another node had the VIP
         if family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)  # [::]:80 and 0.0.0.0:80 are two services
             sock.setsockopt(socket.IPPROTO_IPV6, _IPV6_FREEBIND, 1)

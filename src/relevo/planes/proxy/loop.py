@@ -1,8 +1,8 @@
-"""The event loop of the proxy plane: one thread, one epoll, handlers by descriptor, tasks at the end of a batch.
+"""The event loop of the proxy data plane: one thread, one epoll, handlers by descriptor, tasks at the end of a batch.
 
-Within a batch of events file descriptors are only ever closed; whatever opens one (accepting, connecting anew) waits for the
-end of the batch, so that a stale event cannot reach a recycled descriptor. Only new services are listened for at once: a stale
-event has a listener look for clients, and find none. What runs at which time is left to the subclass.
+Within a batch of events, descriptors are only closed. Anything that opens one (accepting, reconnecting) is deferred to the end of
+the batch, so that a stale event cannot reach a recycled descriptor. The exception is the listener of a new service, for which a
+stale event only causes an empty accept. Timers are left to the subclass.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import Final
 EDGES: Final = select.EPOLLIN | select.EPOLLPRI | select.EPOLLOUT | select.EPOLLRDHUP | select.EPOLLET
 """Events of a relayed socket, edge-triggered."""
 BATCH: Final = 512
-"""Events fetched at once."""
+"""Maximum events per batch."""
 
 
 class Loop:
@@ -40,7 +40,7 @@ class Loop:
             self._epoll.unregister(descriptor)
 
     def closing(self, *descriptors: int) -> None:
-        """Forget descriptors that are closed at once, by which they leave the epoll set."""
+        """Remove the handlers of descriptors that are about to be closed; closing removes them from the epoll set."""
         for descriptor in descriptors:
             self._handlers.pop(descriptor, None)
 
@@ -62,9 +62,9 @@ class Loop:
         """Wait for events, at most ``limit_s``, and handle one batch."""
         for descriptor, mask in self._poll(self._wait_s(limit_s)):
             handler = self._handlers.get(descriptor)
-            if handler is not None:  # else an earlier event of this batch closed the descriptor
+            if handler is not None:  # otherwise an earlier event of this batch closed the descriptor
                 handler(mask)
-        tasks, self._later = self._later, []  # what a task adds has its turn after the next batch
+        tasks, self._later = self._later, []  # tasks added by these tasks run after the next batch
         for task in tasks:
             task()
         self._timers()
@@ -80,7 +80,7 @@ class Loop:
         return 0.0 if self._later else limit_s
 
     def _timers(self) -> None:
-        """Do what is due at ``now``; called after every batch."""
+        """Run the timers that are due at ``now``; called after every batch."""
 
     def close(self) -> None:
         """Close the loop's own descriptor."""

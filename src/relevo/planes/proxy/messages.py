@@ -1,4 +1,4 @@
-"""Requests of the balancer to the proxy's process, and its replies: frames of MessagePack."""
+"""Requests from the balancer to the proxy process, and its replies, as MessagePack frames."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from relevo.wire.framing import decoder, frame
 
 
 class Apply(msgspec.Struct, frozen=True, tag=True):
-    """Carry operations out."""
+    """Apply operations."""
 
     operations: tuple[Operation, ...]
     spared: Spared | None = None
 
 
 class Observe(msgspec.Struct, frozen=True, tag=True):
-    """Return the table, and what was lacking since the last time."""
+    """Return the table, and the resource exhaustion events since the last request."""
 
 
 class ListConnections(msgspec.Struct, frozen=True, tag=True):
@@ -39,7 +39,7 @@ class TraceFlow(msgspec.Struct, frozen=True, tag=True):
 
 
 class SetLocal(msgspec.Struct, frozen=True, tag=True):
-    """Set the virtual addresses that are on this node now, and those that VRRP has on another one."""
+    """Set the VIPs that are on this node, and those that VRRP has placed on another one."""
 
     addresses: frozenset[str]
     elsewhere: frozenset[str] = frozenset()
@@ -52,10 +52,10 @@ class SetTimeouts(msgspec.Struct, frozen=True, tag=True):
 
 
 class Reply(msgspec.Struct, frozen=True):
-    """Reply to any request, with the field of that request set. ``error`` says why there is none."""
+    """The reply to any request; only that request's field is set. ``error`` is set on failure."""
 
     refused: dict[int, Refusal] = {}
-    """Why an operation was refused, by its place among those to apply: a table may have two that are equal."""
+    """The rejected operations, by index in the request, because two operations may be equal."""
     services: list[ServiceState] = []
     events: list[PlaneEvent] = []
     connections: list[Connection] = []
@@ -65,7 +65,7 @@ class Reply(msgspec.Struct, frozen=True):
 
 
 class Unserved(msgspec.Struct, frozen=True, tag=True):
-    """To the supervisor: tell a client that its datagram has got no server."""
+    """Sent to the supervisor: send an ICMP error to a client whose datagram got no server."""
 
     client: Endpoint
     virtual: Endpoint

@@ -1,13 +1,13 @@
-"""The Python side of ``relay.c``, which moves the bytes of the proxy's TCP connections in this process and thread.
+"""The Python side of ``relay.c``, which copies the data of the proxy's TCP connections in this process and thread.
 
-``CompiledMover`` and ``CompiledRelay`` implement the interfaces of ``mover.py``; ``relay.py`` does the same in Python alone.
+``CompiledMover`` and ``CompiledRelay`` implement the interfaces of ``relay_interface.py``; ``relay.py`` does so in Python.
 So that one call of the library serves many connections, the two sides exchange three kinds of records:
 
     clients   C ─▶ Python   the connections that ``relevo_accept`` has accepted
-    orders    Python ─▶ C   the server that ``relevo_connect`` shall connect each client to
-    reports   C ─▶ Python   the state of relays that have changed or that ``count`` asks about, and the bytes moved
+    requests  Python ─▶ C   the server to which ``relevo_connect`` connects each client
+    reports   C ─▶ Python   the state of relays that have changed or that ``count`` queries, and the bytes moved
 
-A function that fills a buffer returns the number of records. Both sides name a relay by its client's descriptor.
+A function that fills a buffer returns the number of records. Both sides identify a relay by its client's descriptor.
 """
 
 from __future__ import annotations
@@ -50,18 +50,18 @@ _FUNCTIONS: Final = {
 
 
 def load() -> ctypes.CDLL:
-    """Return the compiled relay, with its functions declared; ``OSError`` says why this process cannot have it."""
+    """Load the native relay and declare its functions. Raises ``OSError`` if it is unavailable."""
     machine = platform.machine()
     path = object_file(machine)
     if machine not in MACHINES:
-        raise OSError(f"there is none for {machine}")
+        raise OSError(f"architecture {machine} is not supported")
     if not path.exists():
-        raise OSError("it was not built: make bpf")
+        raise OSError("the library has not been built: run make bpf")
     library = ctypes.CDLL(str(path))
     for name, (result, *arguments) in _FUNCTIONS.items():
         function = getattr(library, name, None)
         if function is None:
-            raise OSError(f"it has no {name}: make bpf")
+            raise OSError(f"symbol {name} is missing from the library: run make bpf")
         function.restype, function.argtypes = result, arguments
     return library
 
@@ -84,10 +84,10 @@ class CompiledRelay:
         self.connected = self.closed = False
 
     def connect(self, server: Server, preface: bytes) -> None:
-        """Have the next ``flush`` begin to connect to a server."""
+        """Queue a connection to a server; the next ``flush`` starts it."""
         if not server.sockaddr:
             server.sockaddr = _sockaddr(server.entry.endpoint)
-        delays_acks = server.bytes_out > 0 and not server.needs_ack  # all it has said so far were answers
+        delays_acks = server.bytes_out > 0 and not server.needs_ack  # so far the server has only sent responses
         eager = self.assignment.service.scheduler.counts_connections
         self.mover.relays[self.client] = self
         self.mover.orders.append(_ORDER.pack(self.client, server.sockaddr, delays_acks, eager, preface))
@@ -120,7 +120,7 @@ class CompiledMover:
         reports = ctypes.create_string_buffer(_MAX_REPORTS * _REPORT.size)
         clients = ctypes.create_string_buffer(_MAX_CLIENTS * _CLIENT.size)
         self._reports, self._clients = memoryview(reports).cast("B"), memoryview(clients).cast("B")
-        self.orders: list[bytes] = []  # they wait for ``flush``
+        self.orders: list[bytes] = []  # queued until ``flush``
         self.handle = _POINTER(library.relevo_open(epoll, reports, clients))
         if not self.handle:
             raise MemoryError
@@ -134,20 +134,20 @@ class CompiledMover:
         return [CompiledRelay(self, client, high << 64 | low if high else low, port, now) for client, port, high, low in clients]
 
     def flush(self) -> None:
-        """Begin to connect the relays that asked for it."""
+        """Start the queued connections."""
         while self.orders:
             orders, self.orders = self.orders[:_MAX_REPORTS], self.orders[_MAX_REPORTS:]  # each may have a report
             self.read_reports(self.library.relevo_connect(self.handle, b"".join(orders), len(orders)))
 
     def wait(self, limit_s: float) -> list[tuple[int, int]]:
-        """Let the library move bytes until it has something to report; return the events of Python's descriptors."""
+        """Let the library copy data until it has something to report; return the events of Python's descriptors."""
         owner = self.owner
         count = self._wait(self.handle, owner.clock(), limit_s)
         owner.now = owner.clock()
         return self.read_reports(count)
 
     def read_reports(self, count: int) -> list[tuple[int, int]]:
-        """Act on the first ``count`` reports; return the events of epoll among them, as descriptor and mask."""
+        """Process the first ``count`` reports; return the epoll events among them, as descriptor and mask."""
         events = []
         owner, now, relays = self.owner, self.owner.now, self.relays
         for client, state, needs_ack, detail, up, down, seen in _REPORT.iter_unpack(self._reports[: count * _REPORT.size]):
@@ -168,20 +168,20 @@ class CompiledMover:
             elif state == _FAILED:
                 owner.connect_failed(relay, detail)
             else:
-                relay.seen = seen if seen < now else now  # the library has a clock of its own; min() takes ten times as long
+                relay.seen = seen if seen < now else now  # the library has its own clock; min() is ten times slower
                 relay.connected = state != _CONNECTING
                 if state == _HALF_CLOSED:
                     owner.half_closed(relay)
         return events
 
     def count(self) -> None:
-        """Have the library report every relay that was used since its last report."""
-        cursor = ctypes.c_int(0)  # each call fills the buffer and moves this on; -1 after the last relay
+        """Collect a report for every relay that was active since its last report."""
+        cursor = ctypes.c_int(0)  # each call fills the buffer and advances this; -1 after the last relay
         while cursor.value >= 0:
             self.read_reports(self.library.relevo_review(self.handle, ctypes.byref(cursor)))
 
     def close(self) -> None:
-        """Free the memory of the library, whose relays have ended."""
+        """Free the library's memory. All relays must have ended."""
         self.library.relevo_close(self.handle)
 
 

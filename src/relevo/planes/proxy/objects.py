@@ -1,4 +1,4 @@
-"""Paths of the compiled relay and its source."""
+"""Paths of the native relay and its source."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ HERE: Final = Path(__file__).parent
 SOURCE: Final = HERE / "relay.c"
 OBJECTS: Final = HERE / "objects"
 MACHINES: Final = ("x86_64", "aarch64")
-"""Machines as uname(2) names them."""
+"""The supported architectures, as uname(2) names them."""
 
 
 def object_file(machine: str) -> Path:
-    """Return the path of the object for a machine."""
+    """Return the path of the object for an architecture."""
     return OBJECTS / f"relay-{machine}.elf"

@@ -1,11 +1,13 @@
-/* The relay of the proxy plane, compiled: it moves the bytes of connected pairs in its own epoll loop, as relay.py does.
+/*
+ * The native relay of the proxy data plane: it copies data between connected pairs in its own epoll loop, as relay.py does.
  *
- * Python accepts, schedules and times out; compiled.py has its side. Everything is in the caller's one thread.
- * Sockets are watched edge-triggered and registered once: a flow moves data until the kernel has no more, and an event is only
- * a hint to try. No descriptor is opened within a call to relevo_wait but those of pipes, which are in no set, so that a stale
- * event cannot reach a recycled descriptor.
+ * Python accepts, schedules and times out connections; see native_relay.py. Everything runs in the caller's thread. Sockets are
+ * registered once, edge-triggered: a flow copies data until the kernel has no more, and an event is only a hint to try.
+ * relevo_wait opens no descriptors except pipes, which are not in the epoll set, so a stale event cannot reach a recycled
+ * descriptor.
  *
- * The functions of libc that are used here are in every libc for Linux, and have no version: the process has them already. */
+ * The libc functions used here exist in every Linux libc and are unversioned, so the process already has them.
+ */
 #define _GNU_SOURCE
 #include <endian.h>
 #include <errno.h>
@@ -20,12 +22,12 @@
 #include <time.h>
 #include <unistd.h>
 
-#define CHUNK 32768 /* bytes read at once; two full chunks in a row are taken for bulk */
+#define CHUNK 32768 /* read size; two full chunks in a row indicate bulk transfer */
 #define SPLICE_SIZE (1 << 20)
-#define ROUNDS 16 /* chunks that one flow moves before the other connections get their turn */
+#define ROUNDS 16 /* chunks that one flow copies before other connections are served */
 #define MAX_PIPES 256 /* idle pipes kept for reuse */
-#define BATCH 256 /* events fetched at once */
-#define BUSY_S 0.1 /* Python gets its turn after this long: signals wait for it */
+#define BATCH 256 /* maximum events per batch */
+#define BUSY_S 0.1 /* return to Python after this long, so that it can handle signals */
 #define LATE_S 0.1 /* half of the time for which the kernel delays an ACK */
 #define REPORTS 1024
 #define CLIENTS 64
@@ -38,13 +40,13 @@
 #define READABLE (EPOLLIN | EPOLLRDHUP | EPOLLPRI | EPOLLHUP | EPOLLERR)
 #define UNCERTAIN (EPOLLPRI | EPOLLHUP | EPOLLERR) /* a short read may not be the last one */
 
-/* What a report is about: a descriptor that Python watches, or a pair in one of these states. */
+/* The subject of a report: a descriptor that Python watches, or a pair in one of these states. */
 enum state { EVENT, CONNECTING, CONNECTED, HALF_CLOSED, FAILED, ENDED };
 
 struct report {
 	int32_t descriptor; /* of a pair's client */
 	uint8_t state;
-	uint8_t needs_ack; /* the server cannot wait for the end of the handshake: see ``delay_acks`` */
+	uint8_t needs_ack; /* the server needs the final handshake ACK immediately: see ``delay_acks`` */
 	uint16_t detail; /* the mask of an EVENT, the errno of a pair that has FAILED */
 	uint64_t up, down; /* bytes since the last report */
 	double seen;
@@ -62,17 +64,17 @@ union address {
 	struct sockaddr_in6 v6;
 };
 
-/* A client to be connected, and what its server gets before the first byte. */
-struct order {
+/* A request to connect a client, with the preface that its server receives before the first byte. */
+struct connect_request {
 	int32_t client;
 	union address address;
 	uint8_t delays_acks;
-	uint8_t eager; /* report a half-close at once, as the next pick depends on it; else it waits for a review or the end */
+	uint8_t eager; /* report a half-close immediately, as the next pick depends on it; otherwise at a review or the end */
 	uint8_t length;
 	char preface[109];
 };
 
-/* One direction. What the sink did not take yet is in ``pending``, or in the pipe. */
+/* One direction. Data that the sink has not accepted yet is in ``pending``, or in the pipe. */
 struct flow {
 	int source, sink, pipe[2];
 	char *pending;
@@ -84,17 +86,17 @@ struct flow {
 struct pair {
 	struct flow up, down;
 	double seen, connected_at;
-	uint32_t client_mask; /* of the client's events before there was a server */
-	uint64_t call; /* the last one with a report of this pair, and which that is */
-	int32_t place;
+	uint32_t client_mask; /* the client's events before the server was connected */
+	uint64_t call; /* the last call that reported this pair, and the index of that report */
+	int32_t report_index;
 	uint8_t connected, used, watched, was_full, eager, delays_acks;
 };
 
 struct loop {
-	int32_t epoll, count, size, idle, lacks_ranges;
+	int32_t epoll, count, size, idle, no_port_range;
 	uint64_t call;
-	struct report *reports; /* of the caller, with room for REPORTS */
-	struct client *clients; /* of the caller, with room for CLIENTS */
+	struct report *reports; /* owned by the caller, REPORTS entries */
+	struct client *clients; /* owned by the caller, CLIENTS entries */
 	struct pair **pairs; /* by descriptor */
 	int pipes[MAX_PIPES][2];
 	char buffer[CHUNK];
@@ -134,15 +136,15 @@ static int watch(struct loop *loop, int operation, int descriptor, uint32_t mask
 	return epoll_ctl(loop->epoll, operation, descriptor, &(struct epoll_event){ .events = mask, .data.fd = descriptor });
 }
 
-/* Bring the report of a pair up to date, of which a call makes one at the most. */
+/* Update the report of a pair. Each call from Python produces at most one report per pair. */
 static struct report *report(struct loop *loop, struct pair *pair, enum state state)
 {
 	if (pair->call != loop->call) {
 		pair->call = loop->call;
-		pair->place = loop->count++;
-		loop->reports[pair->place] = (struct report){ .descriptor = pair->up.source };
+		pair->report_index = loop->count++;
+		loop->reports[pair->report_index] = (struct report){ .descriptor = pair->up.source };
 	}
-	struct report *made = &loop->reports[pair->place];
+	struct report *made = &loop->reports[pair->report_index];
 	made->state = state;
 	made->up += pair->up.moved;
 	made->down += pair->down.moved;
@@ -165,7 +167,7 @@ static int keep(struct flow *flow, const char *data, size_t size)
 	return 0;
 }
 
-/* Give the sink what it did not take before; return 1 when nothing is left, 0 when it is full. */
+/* Write pending data to the sink; return 1 when nothing is left, 0 when the sink is full. */
 static int flush(struct flow *flow)
 {
 	while (flow->pending) {
@@ -187,7 +189,7 @@ static int flush(struct flow *flow)
 	return 1;
 }
 
-/* Without a descriptor for a pipe, the flow goes on copying. */
+/* If no descriptors are free for a pipe, the flow continues to copy. */
 static void take_pipe(struct loop *loop, struct flow *flow)
 {
 	if (loop->idle) {
@@ -200,7 +202,7 @@ static void take_pipe(struct loop *loop, struct flow *flow)
 	}
 }
 
-/* Pass the end of a flow on, which has delivered everything. */
+/* Forward the EOF of a flow that has delivered all its data. */
 static int finish(struct loop *loop, struct pair *pair, struct flow *flow)
 {
 	if (flow->shut)
@@ -213,14 +215,14 @@ static int finish(struct loop *loop, struct pair *pair, struct flow *flow)
 	return shutdown(flow->sink, SHUT_WR);
 }
 
-/* Move what the source has. ``mask`` has its events: whether its end follows the data, and whether a short read is the last. */
+/* Forward the source's data. ``mask`` has its events, which show whether EOF follows and whether a short read is the last. */
 static int pump(struct loop *loop, struct pair *pair, struct flow *flow, uint32_t mask)
 {
 	int flushed = flush(flow);
 	if (flushed <= 0)
 		return flushed;
 	for (int round = 0; !flow->eof; round++) {
-		if (round == ROUNDS) /* a change makes the event anew, if there is more */
+		if (round == ROUNDS) /* modifying the registration raises the event again if data is left */
 			return watch(loop, EPOLL_CTL_MOD, flow->source, EDGES);
 		int piped = flow->pipe[0] >= 0;
 		ssize_t size = piped ? RETRY(splice(flow->source, NULL, flow->pipe[1], NULL, SPLICE_SIZE, SPLICE_F_MOVE | SPLICE_F_NONBLOCK))
@@ -240,14 +242,14 @@ static int pump(struct loop *loop, struct pair *pair, struct flow *flow, uint32_
 		if (!size)
 			break;
 		if (size < CHUNK && !(mask & UNCERTAIN))
-			flow->eof = !!(mask & EPOLLRDHUP); /* what was there before its end has been read */
-		int more = flow->eof ? MSG_MORE : 0; /* the end goes with the data, in one packet */
+			flow->eof = !!(mask & EPOLLRDHUP); /* all data before the EOF has been read */
+		int more = flow->eof ? MSG_MORE : 0; /* send the FIN in the same packet as the data */
 		ssize_t sent = RETRY(send(flow->sink, loop->buffer, size, MSG_NOSIGNAL | more));
 		if (sent < 0 && errno != EAGAIN)
 			return -1;
 		if (sent < size)
 			return keep(flow, loop->buffer + (sent < 0 ? 0 : sent), size - (sent < 0 ? 0 : sent));
-		if (flow->writes < 2 && ++flow->writes == 2) /* Nagle's algorithm would hold small messages back from here on */
+		if (flow->writes < 2 && ++flow->writes == 2) /* from here on, Nagle's algorithm would delay small messages */
 			setsockopt(flow->sink, IPPROTO_TCP, TCP_NODELAY, &(int){ 1 }, sizeof(int));
 		if (size < CHUNK) {
 			flow->full_reads = 0;
@@ -285,7 +287,7 @@ static void leave_server(struct loop *loop, struct pair *pair)
 	pair->up.pending = NULL;
 }
 
-/* Have close(2) reset the connection. */
+/* Make close(2) reset the connection. */
 static void reset(int descriptor)
 {
 	struct linger now = { 1, 0 };
@@ -297,7 +299,7 @@ static void end(struct loop *loop, struct pair *pair, int failed)
 	int client = pair->up.source;
 	if (failed) {
 		reset(client);
-		reset(pair->up.sink); /* perhaps there is none */
+		reset(pair->up.sink); /* may be -1 */
 	}
 	report(loop, pair, ENDED);
 	leave_server(loop, pair);
@@ -318,15 +320,17 @@ static int blocked(const struct flow *flow)
 	return flow->pending || flow->piped;
 }
 
-/* A socket that delays its ACKs keeps the last one of the handshake for the first bytes, or for 200 ms
- * (tcp_rcv_synsent_state_process()). That saves one of the sixteen packets of a short connection, and the server a wake-up. */
+/*
+ * A socket with delayed ACKs holds back the final ACK of the handshake until the first data, or for 200 ms
+ * (tcp_rcv_synsent_state_process()). That saves one of the sixteen packets of a short connection, and a wake-up on the server.
+ */
 static void delay_acks(struct pair *pair, int delays)
 {
 	setsockopt(pair->up.sink, IPPROTO_TCP, TCP_QUICKACK, &(int){ !delays }, sizeof(int));
 	pair->delays_acks = delays;
 }
 
-/* Whether a server has kept its window closed, as a proxy for SYNs does until it has that ACK alone. */
+/* Whether a server kept its window closed, as a SYN proxy does until it receives a bare final ACK. */
 static int had_no_window(int server)
 {
 	struct tcp_info info = { 0 };
@@ -334,13 +338,13 @@ static int had_no_window(int server)
 	return info.tcpi_rwnd_limited > LATE_S * 1e6;
 }
 
-/* Learn from a server's first bytes whether it can do without the ACK. */
-static void on_first_answer(struct loop *loop, struct pair *pair)
+/* Determine from a server's first bytes whether it needs the final ACK immediately. */
+static void on_first_response(struct loop *loop, struct pair *pair)
 {
 	int late = pair->delays_acks && pair->seen - pair->connected_at > LATE_S;
 	if (!pair->up.begun || (late && had_no_window(pair->up.sink)))
 		report(loop, pair, state_of(pair))->needs_ack = 1;
-	if (pair->delays_acks && !pair->down.eof) /* by Nagle's algorithm, the rest of its answer may wait for an ACK */
+	if (pair->delays_acks && !pair->down.eof) /* with Nagle's algorithm, the rest of its response may wait for an ACK */
 		delay_acks(pair, 0);
 }
 
@@ -349,7 +353,7 @@ static int on_event(struct loop *loop, struct pair *pair, int descriptor, uint32
 {
 	int is_client = descriptor == pair->up.source;
 	struct flow *from = is_client ? &pair->up : &pair->down, *to = is_client ? &pair->down : &pair->up;
-	int failed = 0, had_answer = pair->down.begun;
+	int failed = 0, had_response = pair->down.begun;
 	if (!pair->connected) {
 		if (is_client) {
 			pair->client_mask |= mask;
@@ -364,25 +368,25 @@ static int on_event(struct loop *loop, struct pair *pair, int descriptor, uint32
 			return 0;
 		pair->connected = 1;
 		pair->connected_at = pair->seen;
-		if (pair->client_mask & READABLE || blocked(to)) /* what the client sent meanwhile, and its end */
+		if (pair->client_mask & READABLE || blocked(to)) /* data and EOF that the client sent in the meantime */
 			failed = pump(loop, pair, to, pair->client_mask);
 	}
 	if (!failed && mask & READABLE)
 		failed = pump(loop, pair, from, mask);
 	if (!failed && mask & EPOLLOUT && blocked(to))
 		failed = pump(loop, pair, to, UNCERTAIN);
-	if (!failed && blocked(&pair->down) && !pair->was_full) { /* until then, that a client can be written to is no news */
+	if (!failed && blocked(&pair->down) && !pair->was_full) { /* only now is EPOLLOUT on the client needed */
 		pair->was_full = 1;
 		failed = watch(loop, EPOLL_CTL_MOD, pair->down.sink, EDGES);
 	}
-	if (pair->down.begun && !had_answer)
-		on_first_answer(loop, pair);
+	if (pair->down.begun && !had_response)
+		on_first_response(loop, pair);
 	if (failed || (pair->up.shut && pair->down.shut))
 		end(loop, pair, failed);
 	return 0;
 }
 
-/* -- what Python calls --------------------------------------------------------------------------------------------- */
+/* -- entry points for Python --------------------------------------------------------------------------------------- */
 
 struct loop *relevo_open(int epoll, struct report *reports, struct client *clients)
 {
@@ -395,7 +399,7 @@ struct loop *relevo_open(int epoll, struct report *reports, struct client *clien
 	return loop;
 }
 
-/* Move bytes for up to ``limit_s``, or until Python has to act; return the number of reports. ``now`` is the caller's time. */
+/* Copy data for up to ``limit_s``, or until Python has to act; return the number of reports. ``now`` is the caller's time. */
 int relevo_wait(struct loop *loop, double now, double limit_s)
 {
 	double begun = clock_s(), passed = 0;
@@ -452,14 +456,14 @@ int relevo_accept(struct loop *loop, int listener, int limit)
 		uint64_t words[2] = { 0, htobe64(ntohl(address.v4.sin_addr.s_addr)) };
 		if (address.any.sa_family == AF_INET6)
 			memcpy(words, &address.v6.sin6_addr, sizeof words);
-		uint16_t port = ntohs(address.v4.sin_port); /* at the same place in both */
+		uint16_t port = ntohs(address.v4.sin_port); /* at the same offset for IPv4 and IPv6 */
 		loop->clients[count++] = (struct client){ descriptor, port, be64toh(words[0]), be64toh(words[1]) };
 	}
 	return count;
 }
 
-/* Begin to connect a client to a server; return 0, or the number of the error. */
-static int begin(struct loop *loop, struct pair *pair, const struct order *order)
+/* Start connecting a client to a server; return 0, or the error number. */
+static int begin(struct loop *loop, struct pair *pair, const struct connect_request *order)
 {
 	int client = order->client, server = socket(order->address.any.sa_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
 	if (server < 0)
@@ -471,10 +475,12 @@ static int begin(struct loop *loop, struct pair *pair, const struct order *order
 	pair->up.sink = pair->down.source = server;
 	if (order->length && keep(&pair->up, order->preface, order->length))
 		return ENOMEM;
-	/* The kernel tries all even ports before an odd one, for milliseconds once half are used; from Linux 6.8 on not for a socket
-	 * with a range of its own (__inet_hash_connect()). This one is cut down to the host's. */
-	if (!loop->lacks_ranges && setsockopt(server, IPPROTO_IP, IP_LOCAL_PORT_RANGE, &(uint32_t){ 65535u << 16 }, sizeof(uint32_t)))
-		loop->lacks_ranges = errno == ENOPROTOOPT; /* before Linux 6.3 */
+	/*
+	 * The kernel tries all even ports before any odd one, which takes milliseconds once half are used. Since Linux 6.8 it does not
+	 * for a socket with its own port range (__inet_hash_connect()). This range is clamped to the host's.
+	 */
+	if (!loop->no_port_range && setsockopt(server, IPPROTO_IP, IP_LOCAL_PORT_RANGE, &(uint32_t){ 65535u << 16 }, sizeof(uint32_t)))
+		loop->no_port_range = errno == ENOPROTOOPT; /* before Linux 6.3 */
 	pair->eager = order->eager;
 	pair->delays_acks = 0;
 	if (order->delays_acks)
@@ -487,14 +493,14 @@ static int begin(struct loop *loop, struct pair *pair, const struct order *order
 	return 0;
 }
 
-/* Begin to connect up to REPORTS clients to servers; return the number of reports, which are of those that failed at once. */
-int relevo_connect(struct loop *loop, const struct order *orders, int count)
+/* Start connecting up to REPORTS clients to servers; return the number of reports, one for each immediate failure. */
+int relevo_connect(struct loop *loop, const struct connect_request *orders, int count)
 {
 	uint8_t no_port[REPORTS] = { 0 };
 	loop->call++;
 	loop->count = 0;
 	for (int i = 0; i < count; i++) {
-		const struct order *order = &orders[i];
+		const struct connect_request *order = &orders[i];
 		struct pair *pair = pair_of(loop, order->client);
 		if (!pair) {
 			pair = calloc(1, sizeof *pair);
@@ -511,7 +517,7 @@ int relevo_connect(struct loop *loop, const struct order *orders, int count)
 			continue;
 		leave_server(loop, pair);
 		report(loop, pair, FAILED)->detail = error;
-		if (error == EADDRNOTAVAIL && !no_port[i]) /* it takes the kernel milliseconds to find that out */
+		if (error == EADDRNOTAVAIL && !no_port[i]) /* the kernel takes milliseconds to detect this, so skip the repeats */
 			for (int next = i + 1; next < count; next++)
 				no_port[next] |= !memcmp(&orders[next].address, &order->address, sizeof order->address);
 	}
@@ -524,7 +530,7 @@ int relevo_server(struct loop *loop, int client)
 	return loop->pairs[client]->up.sink;
 }
 
-/* Give up the attempt to connect a client. */
+/* Abandon the attempt to connect a client. */
 void relevo_disconnect(struct loop *loop, int client)
 {
 	struct pair *pair = pair_of(loop, client);

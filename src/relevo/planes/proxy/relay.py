@@ -3,11 +3,11 @@
     client ──up──▶ server
     client ◀─down─ server
 
-Small messages are read and written; a flow that keeps filling its buffer changes to ``splice`` through a pipe, so that the
-bytes never enter this process. The end of one direction is passed on as a half-close, and the other direction goes on.
+Small messages are read and written; a flow that keeps filling its buffer switches to ``splice`` through a pipe, so that the
+bytes never enter this process. The end of one direction is passed on as a half-close, and the other stays open.
 
 Sockets are watched edge-triggered and registered once: a flow therefore moves data until the kernel returns EAGAIN, and an
-event is only a hint to try. ``relay.c`` does the same, and saves a packet, where it can be loaded: a change here is one there.
+event is only a hint to try. ``relay.c`` is used instead if it can be loaded, and saves a packet. Keep the two in step.
 """
 
 from __future__ import annotations
@@ -27,12 +27,12 @@ from relevo.planes.servers import Server, address_number
 from relevo.planes.table import Assignment
 
 CHUNK: Final = 32_768
-"""Bytes read at once. Requests and small answers fit; two full chunks in a row are taken for bulk."""
+"""Read size. Requests and small responses fit; two full chunks in a row indicate bulk transfer."""
 FULL_READS_BEFORE_SPLICE: Final = 2
 SPLICE_SIZE: Final = 1 << 20
-"""Bytes asked of one ``splice``; the size of the pipe (1 MiB, the unprivileged limit) bounds it."""
+"""Bytes requested per ``splice``, limited by the pipe size (1 MiB, the unprivileged maximum)."""
 ROUNDS: Final = 16
-"""Chunks that one flow moves before the other connections get their turn."""
+"""Chunks that one flow copies before other connections are served."""
 ENDED: Final = EPOLLPRI | EPOLLRDHUP | EPOLLHUP | EPOLLERR
 """Events after which a short read does not mean an empty socket: an end, an error or an urgent byte may follow."""
 READABLE: Final = EPOLLIN | ENDED
@@ -40,13 +40,13 @@ _SPLICE_FLAGS: Final = os.SPLICE_F_MOVE | os.SPLICE_F_NONBLOCK
 _RESET: Final = struct.pack("ii", 1, 0)  # SO_LINGER on, 0 s: close sends RST
 _IP_LOCAL_PORT_RANGE: Final = 51
 _ALL_PORTS: Final = struct.pack("I", 65_535 << 16)
-"""For a socket with a range of its own, the kernel finds a free port faster. It cuts this range down to the host's."""
+"""The kernel finds a free port faster for a socket with its own port range. It clamps this range to the host's."""
 
-_read, _write, _splice = os.read, os.write, os.splice  # one look-up less for each chunk
+_read, _write, _splice = os.read, os.write, os.splice  # saves one lookup per chunk
 
 
 class Owner(relay_interface.Owner, Protocol):
-    """What these relays need of the engine beyond ``mover.Owner``: its event loop and its pipes."""
+    """The engine members that these relays use in addition to ``relay_interface.Owner``: the event loop and the pipes."""
 
     pipes: PipePool
 
@@ -54,7 +54,7 @@ class Owner(relay_interface.Owner, Protocol):
         """Call ``handler`` with the mask of each event."""
 
     def closing(self, *descriptors: int) -> None:
-        """Forget descriptors that are closed at once."""
+        """Remove the handlers of descriptors that are about to be closed."""
 
     def later(self, task: Callable[[], None]) -> None:
         """Run ``task`` when the current batch of events is done."""
@@ -76,13 +76,13 @@ class Flow:
         self.full_reads = 0
         self.transferred = 0  # bytes since the last ``Relay.count``
         self.writes = 0
-        self.eof = False  # the source has ended
-        self.shut = False  # and the sink has been told so
+        self.eof = False  # the source has reached EOF
+        self.shut = False  # the sink has been shut down
 
     def pump(self, ended: bool) -> None:
-        """Move what the source has. With ``ended``, its end or an error follows the data."""
+        """Forward the source's data. With ``ended``, EOF or an error follows the data."""
         if self.eof or ((self.pending or self.piped) and not self.flush()):
-            return  # while the sink is full, the source is not read: its sender is held back by TCP
+            return  # backpressure: the source is not read while the sink is full
         if self.pipe is not None:
             self._splice()
             return
@@ -92,7 +92,7 @@ class Flow:
                 return
             if size < CHUNK:
                 if not ended:
-                    return  # a short read has emptied the socket (epoll(7)): what comes next is an event
+                    return  # a short read has emptied the socket (epoll(7)): new data raises an event
                 self.full_reads = 0
                 continue
             self.full_reads += 1
@@ -126,7 +126,7 @@ class Flow:
             self.pending = data[sent:]
             return 0
         self.writes += 1
-        if self.writes == 2:  # the first message goes at once anyway, and many connections have no other
+        if self.writes == 2:  # the first message is never delayed, and many connections have only one
             self.relay.no_delay(self)
         return size
 
@@ -178,7 +178,7 @@ class Flow:
         self.relay.owner.later(self._resume)
 
     def _resume(self) -> None:
-        """Go on where the flow stopped to let others have their turn: no new event will come for this data."""
+        """Continue a flow that yielded to other connections: no new event will arrive for this data."""
         if not self.relay.closed:
             self.pump(ended=True)
 
@@ -262,7 +262,7 @@ class Relay:
             with contextlib.suppress(BlockingIOError):
                 sock.connect((endpoint.address, endpoint.port))
             self.owner.watch(sock.fileno(), EDGES, self.on_server)
-            if not self.watched:  # else this is another server, after one that refused
+            if not self.watched:  # otherwise this is a retry with another server
                 self.owner.watch(self.client.fileno(), EDGES, self.on_client)
                 self.watched = True
         except OSError as error:
@@ -302,7 +302,7 @@ class Relay:
             if not mask & EPOLLOUT:
                 return
             self.connected = True
-            self.up.pump(ended=True)  # what the client sent meanwhile, and its end
+            self.up.pump(ended=True)  # data and EOF that the client sent in the meantime
             if self.closed:
                 return
         if mask & READABLE:
@@ -311,12 +311,12 @@ class Relay:
             self.up.pump(ended=True)
 
     def no_delay(self, flow: Flow) -> None:
-        """Turn Nagle's algorithm off: it would hold small messages back from the second one on, until an acknowledgement."""
+        """Disable Nagle's algorithm, which would delay small messages after the first until an ACK arrives."""
         sink = self.server if flow is self.up else self.client
         sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
     def finished(self, flow: Flow) -> None:
-        """Pass on the end of ``flow``, which has delivered everything; close when both directions have ended."""
+        """Forward the EOF of ``flow``, which has delivered all its data; close when both directions have ended."""
         if self.up.shut and self.down.shut:
             self.close()
             return
@@ -327,12 +327,12 @@ class Relay:
             self.abort()
 
     def count(self) -> None:
-        """Move the bytes that were counted since the last time into the counters of the server."""
+        """Add the bytes transferred since the last call to the server's counters."""
         self.assignment.server.bytes_in += self.up.transferred
         self.assignment.server.bytes_out += self.down.transferred
         self.up.transferred = self.down.transferred = 0
 
-    # -- the end -----------------------------------------------------------------------------------------------
+    # -- closing -----------------------------------------------------------------------------------------------
 
     def abort(self) -> None:
         """Reset both sides."""
@@ -345,7 +345,7 @@ class Relay:
             self.close()
 
     def close(self) -> None:
-        """Close both sides and count the connection out."""
+        """Close both sides and remove the connection from the counters."""
         if self.closed:
             return
         self.closed = True
@@ -361,12 +361,12 @@ class Relay:
         self.client.close()
         self.server.close()
         self.owner.forget(self)
-        # Flows refer to their relay. Without this, every connection would stay in memory until a collection of garbage.
+        # Break the reference cycle with the flows; otherwise each connection stays in memory until garbage collection.
         self.up = self.down = NO_FLOW
 
 
 class PythonMover:
-    """Relays whose bytes Python moves."""
+    """The relay backend that copies data in Python."""
 
     def __init__(
         self, owner: Owner, relays: Iterable[relay_interface.Relay], poll: Callable[[float], Sequence[tuple[int, int]]]

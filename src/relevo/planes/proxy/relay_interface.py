@@ -1,4 +1,4 @@
-"""What the engine asks of whoever accepts clients and moves bytes: Python (``relay``) or the compiled relay (``compiled``)."""
+"""The interface between the engine and its TCP relay backends: ``relay`` in Python, and ``native_relay`` in C."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ from relevo.planes.servers import Server
 from relevo.planes.table import Assignment
 
 MAX_TRIES: Final = 3
-"""Servers tried for one connection before the client is refused."""
+"""Servers tried for one connection before the client is rejected."""
 
 
 class Relay(Protocol):
     """A client, and its connection to a server once ``connect`` was called. It ends by itself, or by ``abort``."""
 
     address: int
-    """The client's, as a number: few connections ever need it as text."""
+    """The client's address as an integer: few connections ever need it as text."""
     port: int
     assignment: Assignment
     tried: tuple[Server, ...]
@@ -26,13 +26,13 @@ class Relay(Protocol):
     seen: float
 
     def connect(self, server: Server, preface: bytes) -> None:
-        """Begin to connect to a server, or have ``flush`` begin. The server gets ``preface`` before the client's first byte."""
+        """Start connecting to a server, now or at the next ``flush``. ``preface`` is sent before the client's first byte."""
 
     def disconnect(self) -> None:
-        """Give up an attempt to connect; another server may follow."""
+        """Abandon the connection attempt; another server may be tried next."""
 
     def turn_away(self) -> None:
-        """Reset a client that has no server; the owner hears nothing of it."""
+        """Reset a client that has no server, without notifying the owner."""
 
     def abort(self) -> None:
         """Reset both sides."""
@@ -42,15 +42,15 @@ class Relay(Protocol):
 
 
 class Owner(Protocol):
-    """What a relay reports to."""
+    """The callbacks through which a relay reports to the engine."""
 
     now: float
 
     def clock(self) -> float:
-        """Return the present time; ``now`` is that of the current batch."""
+        """Return the current time; ``now`` is that of the current batch."""
 
     def connect_failed(self, relay: Relay, error: int = 0) -> None:
-        """The attempt to connect is over, and its socket closed. ``error`` is the errno if it could not even begin."""
+        """The connection attempt failed, and its socket is closed. ``error`` is the errno if it failed immediately."""
 
     def half_closed(self, relay: Relay) -> None:
         """One direction has ended."""
@@ -60,19 +60,19 @@ class Owner(Protocol):
 
 
 class Mover(Protocol):
-    """Makes relays and waits for events."""
+    """A relay backend, which creates relays and waits for events."""
 
     def accept(self, listener: socket.socket, limit: int) -> Sequence[Relay]:
         """Accept up to ``limit`` clients; ``OSError`` when there is none, or the first cannot be accepted."""
 
     def flush(self) -> None:
-        """Begin the connections that relays were told to make."""
+        """Start the queued connections."""
 
     def wait(self, limit_s: float) -> Sequence[tuple[int, int]]:
-        """Wait for events, and set the owner's ``now``; return those that are not of relays, as descriptor and mask."""
+        """Wait for events, and set the owner's ``now``; return those of other descriptors, as descriptor and mask."""
 
     def count(self) -> None:
-        """Bring ``seen``, ``connected`` and the half-closes of all relays up to date, and the bytes of their servers."""
+        """Update ``seen``, ``connected`` and the half-close state of all relays, and the byte counters of their servers."""
 
     def close(self) -> None:
-        """Close what is kept for reuse."""
+        """Release the resources that are kept for reuse."""

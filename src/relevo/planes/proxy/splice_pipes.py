@@ -9,10 +9,10 @@ from typing import Final
 MAX_PIPES: Final = 256
 """Idle pipes kept for reuse; each holds two descriptors."""
 PIPE_SIZE: Final = 1 << 20
-"""What pipe-max-size allows everybody by default (pipe(7))."""
+"""The default of pipe-max-size, the limit for unprivileged processes (pipe(7))."""
 
 Pipe = tuple[int, int]
-"""The descriptors of a pipe: to read from, and to write to."""
+"""The read and write descriptors of a pipe."""
 
 
 class PipePool:
@@ -22,7 +22,7 @@ class PipePool:
         self._idle: list[Pipe] = []
 
     def take(self) -> Pipe | None:
-        """Return an empty pipe; ``None`` when no descriptor is left, and the flow goes on copying."""
+        """Return an empty pipe; ``None`` if no descriptor is free, in which case the flow continues to copy."""
         if self._idle:
             return self._idle.pop()
         try:
@@ -36,7 +36,7 @@ class PipePool:
         return pipe
 
     def put(self, pipe: Pipe, *, clean: bool) -> None:
-        """Take a pipe back; one with bytes in it (not ``clean``) is closed."""
+        """Return a pipe to the pool; one that still holds data (not ``clean``) is closed."""
         if clean and len(self._idle) < MAX_PIPES:
             self._idle.append(pipe)
         else:

@@ -1,10 +1,10 @@
-"""The proxy's UDP services. Each client has a session (``sessions.py``), with a socket that is connected to its server.
+"""The proxy's UDP services. Each client has a session (``udp_sessions.py``), with a socket that is connected to its server.
 
     client ─▶ the service's socket ─▶ _receive ─▶ _forward ─▶ _flush ─▶ the session's socket ─▶ server
     client ◀─ the service's socket ◀───────────── _reply ◀───────────── the session's socket ◀─ server
 
 A client keeps its server while its session lasts, as with IPVS. If a server's port turns out to be closed before its first
-answer, ``_pass_on`` sends the client's requests to another server. ``Host.unserved`` hears of every client that gets no server.
+reply, ``_pass_on`` resends the client's requests to another server. ``Host.unserved`` is called for clients with no server.
 
 A batch of datagrams is first read, then assigned, then sent, because the interpreter is slower right after a system call.
 """
@@ -33,20 +33,20 @@ from relevo.planes.table import Assignment, Service, ServiceTable
 from relevo.wire.proxy_protocol import header
 
 DATAGRAMS: Final = 64
-"""Datagrams read from one socket before the other sockets get their turn."""
+"""Maximum datagrams read from one socket before the others are served."""
 MAX_DATAGRAM: Final = 65_535
 RECEIVE_BUFFER: Final = 4 << 20
-"""Bytes of datagrams that may wait for a service; net.core.rmem_max caps it. The usual size is full after 256 small ones."""
+"""Receive buffer of a service, capped by net.core.rmem_max. The default size is full after 256 small datagrams."""
 KEPT_SIZE: Final = 1500
-"""Requests of up to this size are kept for another server."""
+"""Requests up to this size are kept, so that they can be resent to another server."""
 MANY_DROPS: Final = 100
-"""Drops between two sweeps that count as overload. A few are normal: the kernel also counts wrong checksums."""
+"""Drops between two sweeps that indicate overload. A few are normal: the kernel also counts bad checksums."""
 _SO_MEMINFO: Final = 55
 _DROPS: Final = struct.Struct("=32xI")  # the field SK_MEMINFO_DROPS of that option
 
 
 class Host(Protocol):
-    """What a listener needs of the engine that made it."""
+    """The engine members that a UDP listener uses."""
 
     table: ServiceTable
     sessions: Sessions
@@ -54,14 +54,14 @@ class Host(Protocol):
     unserved: Callable[[Address, Endpoint], None]
 
     def room_for_sessions(self) -> int:
-        """Return how many sessions there are descriptors for, with those that are open."""
+        """Return how many sessions the descriptors allow, including the open ones."""
 
     def refuse(self, service: Service, reason: PickRefusal, at: Endpoint) -> None:
         """Count a client that gets no server."""
 
 
 class UdpListener:
-    """The socket of a UDP service, and the way of its datagrams."""
+    """The socket of a UDP service, and the forwarding of its datagrams."""
 
     def __init__(self, loop: Loop, host: Host, service: Service) -> None:
         self.loop = loop
@@ -70,9 +70,9 @@ class UdpListener:
         self.socket: socket.socket | None = None
         self._sessions = host.sessions
         self._by_client: dict[Address, Session] = {}
-        self._readable: list[Session | None] = []  # in this turn of the loop; ``None`` is the service's own socket
+        self._readable: list[Session | None] = []  # in this loop iteration; ``None`` is the service's own socket
         self._unsent: list[tuple[Session, bytes]] = []
-        self._dropped = 0  # the kernel's counter at the last look
+        self._dropped = 0  # the kernel's counter when it was last read
 
     def open(self) -> None:
         """Bind; ``OSError`` when the address cannot be bound."""
@@ -91,7 +91,7 @@ class UdpListener:
             self.socket = None
 
     def _on_event(self, session: Session | None, mask: int) -> None:
-        """Note a readable socket for the end of the batch of events: only then may new sockets be opened (``loop.py``)."""
+        """Queue a readable socket until the end of the batch, when new sockets may be opened (``loop.py``)."""
         if not self._readable:
             self.loop.later(self._serve)
         self._readable.append(session)
@@ -99,14 +99,14 @@ class UdpListener:
     def _serve(self) -> None:
         readable, self._readable = self._readable, []
         if self.socket is not None:
-            # Replies first: ``_receive`` may give the socket of an answered session away.
+            # Replies first: ``_receive`` may reuse the socket of an answered session.
             self._reply(self.socket, filter(None, readable))
             if None in readable:
                 self._receive(self.socket)
 
     def _receive(self, listener: socket.socket) -> None:
         datagrams = []
-        with contextlib.suppress(OSError):  # as a rule EAGAIN: there are no more
+        with contextlib.suppress(OSError):  # normally EAGAIN: no more datagrams
             for _ in range(DATAGRAMS):
                 datagrams.append(listener.recvfrom(MAX_DATAGRAM))
         self._forward(datagrams)
@@ -142,7 +142,7 @@ class UdpListener:
                 pass  # the buffer is full: UDP may lose datagrams
 
     def _open(self, client: Address, tried: tuple[Server, ...], limit: int) -> Session | None:
-        """Return a new session with a server that was not ``tried``; ``None`` after counting why there is none."""
+        """Return a new session with a server that was not ``tried``; on failure, count the reason and return ``None``."""
         host, sessions, service = self.host, self._sessions, self.service
         while sessions.count >= limit:
             if not sessions.make_room():
@@ -151,7 +151,7 @@ class UdpListener:
                 return None
         assignment = host.table.open(service, address_number(client[0]), client[1], self.loop.now, active=False, tried=tried)
         if not isinstance(assignment, Assignment):
-            if tried:  # else the table has counted it
+            if tried:  # otherwise the table has counted it
                 service.refused[PickRefusal.CONNECT_FAILED] += 1
             return None
         server = assignment.server
@@ -176,7 +176,7 @@ class UdpListener:
         try:
             try:
                 sock.connect((server.address, server.port))
-            except BlockingIOError:  # no port is free, as other programs have too many: give up one of ours
+            except BlockingIOError:  # other programs have used up the ports: release one of ours
                 self._flush()
                 self._sessions.make_room()
                 self._sessions.close_spare()
@@ -187,14 +187,14 @@ class UdpListener:
         return sock
 
     def _reply(self, listener: socket.socket, sessions: Iterable[Session]) -> None:
-        """Send the clients what their servers have answered."""
+        """Forward the servers' replies to their clients."""
         answers, refused = [], []
         for session in sessions:
-            if session.has_ended:  # its next client must not get what has come for the last one
+            if session.has_ended:  # its next client must not receive replies meant for the previous one
                 self._sessions.close_spare()
                 continue
             try:
-                # A first answer seldom has more behind it. If it has, epoll reports the socket again.
+                # A first reply is rarely followed by more. If it is, epoll reports the socket again.
                 for _ in range(DATAGRAMS if session.from_server else 1):
                     data = session.socket.recv(MAX_DATAGRAM)
                     answers.append((session, len(data)))
@@ -205,7 +205,7 @@ class UdpListener:
                 pass  # nothing more, another ICMP error of an earlier datagram, or a full buffer
         for session, size in answers:
             session.from_server += 1
-            session.requests = ()  # this server works: no other will need them
+            session.requests = ()  # the server works, so they will not be resent
             self._sessions.used(session)
             session.assignment.server.bytes_out += size
         for session in refused:
@@ -218,7 +218,7 @@ class UdpListener:
             self.loop.later(lambda: self._pass_on(session))
 
     def _pass_on(self, session: Session) -> None:
-        """Send the requests of a refused session to another server, so that the client need not wait for its time-out."""
+        """Resend the requests of a refused session to another server, so that the client does not have to time out."""
         tried = (*session.tried, session.assignment.server)
         if self.socket is None or not session.requests or len(tried) == MAX_TRIES:
             self.service.refused[PickRefusal.CONNECT_FAILED] += 1
@@ -227,9 +227,9 @@ class UdpListener:
         self._forward([(request, session.client) for request in session.requests], tried)
 
     def count_dropped(self) -> None:
-        """Count the datagrams that the kernel has dropped since the last time, as this process did not read fast enough."""
+        """Count the datagrams that the kernel has dropped since the last call because this process read too slowly."""
         assert self.socket is not None
-        with contextlib.suppress(OSError, struct.error):  # a kernel in a sandbox may not tell
+        with contextlib.suppress(OSError, struct.error):  # a sandboxed kernel may not support this
             (dropped,) = _DROPS.unpack(self.socket.getsockopt(socket.SOL_SOCKET, _SO_MEMINFO, _DROPS.size))
             lately = (dropped - self._dropped) % 2**32  # the counter wraps around
             self._dropped = dropped

@@ -1,14 +1,14 @@
-"""The sessions of the proxy's UDP services: how long each lasts, and which one ends when there is no room for another.
+"""The sessions of the proxy's UDP services: idle timeouts, and eviction when the session limit is reached.
 
-Every session takes a port and a descriptor of this node, and UDP does not say when it is over. A DNS resolver uses a new port for
-each request: with IPVS's time-out of five minutes, a hundred requests a second would use up all ports. So each session is in one
-of three queues, by the datagrams that it has had, and ``make_room`` ends those first that are probably over:
+Every session uses a local port and a descriptor, and UDP does not signal its end. A DNS resolver uses a new port for each query:
+with IPVS's timeout of five minutes, a hundred queries per second would use up all ports. Each session is therefore in one of
+three queues, based on its datagram counts, and ``make_room`` first evicts those that have probably finished:
 
     unanswered   the client has sent more datagrams than the server
     answered     the server has sent at least as many as the client
-    streams      the server has answered, one side has sent more than ``BRIEF`` datagrams, and the service is not DNS
+    streams      the server has replied, one side has sent more than ``BRIEF`` datagrams, and the service is not DNS
 
-The eBPF plane has the same rules.
+The eBPF data plane uses the same rules.
 """
 
 from __future__ import annotations
@@ -26,25 +26,25 @@ from relevo.planes.table import Assignment, ServiceTable
 from relevo.planes.user_space import IDLE
 
 BRIEF: Final = 2
-"""Datagrams each way that still count as one request and its answer: resolvers ask for both IP versions at once."""
+"""Maximum datagrams each way in a short UDP flow: resolvers send their A and AAAA queries together."""
 DNS_PORT: Final = 53
-"""A session of DNS is never a stream, though a busy resolver comes from the same port again and again."""
+"""A DNS session is never a stream, although a busy resolver reuses the same port repeatedly."""
 DNS_S: Final = 10.0
-"""The idle time-out of DNS. Other sessions end early only for room: a telephone registers, and is called minutes later."""
+"""Idle timeout for DNS. Other sessions end early only by eviction: a SIP phone registers, and is called minutes later."""
 STREAM_S: Final = 120.0
-"""A stream is not ended for room until it has been silent for this long (RFC 4787 REQ-5)."""
+"""A stream is not evicted until it has been idle for this long (RFC 4787 REQ-5)."""
 MAX_SPARE: Final = 64
-"""Sockets that wait for their next client. Servers answer in bursts: sessions do not end in the order that new ones need."""
+"""Maximum sockets kept for reuse. Servers reply in bursts, so sessions do not end in the order that new ones need."""
 PORT_RANGE: Final = Path("/proc/sys/net/ipv4/ip_local_port_range")
 
 Address = tuple[str, int]
-"""As the socket module has it: one of IPv6 has two more parts."""
+"""A socket address as in the socket module; for IPv6 it has two more fields."""
 Queue = OrderedDict["Session", None]
-"""An ordered set, the session that has been silent longest first. A plain dict finds its first key slowly after deletions."""
+"""An ordered set, longest idle session first. A plain dict finds its first key slowly after deletions."""
 
 
 class Session:
-    """A socket connected to a server, and the client that has it. ``Sessions.begin`` gives it one, or its next one."""
+    """A socket connected to a server, and the client that uses it. ``Sessions.begin`` assigns the first or next client."""
 
     __slots__ = (
         "assignment", "by_client", "client", "from_client", "from_server", "has_ended", "queue", "requests", "seen", "socket",
@@ -56,16 +56,16 @@ class Session:
     tried: tuple[Server, ...]
     """The servers that have refused this client's requests."""
     requests: tuple[bytes, ...]
-    """The client's first datagrams, kept until the server answers: if it refuses, another server gets them."""
+    """The client's first datagrams, kept until the server replies: if it refuses them, they are resent to another server."""
     from_client: int  # datagrams
     from_server: int
-    seen: float  # when the last one passed
+    seen: float  # time of the last datagram
     queue: Queue
     has_ended: bool
 
     def __init__(self, sock: socket.SocketType, by_client: dict[Address, Session]) -> None:
         self.socket = sock
-        self.by_client = by_client  # the listener's index of its sessions, which holds this one for as long as it lasts
+        self.by_client = by_client  # the listener's session index, which contains this session while it is open
 
     @property
     def is_dns(self) -> bool:
@@ -77,7 +77,7 @@ class Sessions:
 
     def __init__(self, loop: Loop, table: ServiceTable) -> None:
         self.idle_s: float = IDLE.udp_s
-        self.max_sessions = 20_000  # if the kernel's range of ports cannot be read
+        self.max_sessions = 20_000  # fallback if the kernel's port range cannot be read
         self.count = 0
         self._loop = loop
         self._table = table
@@ -85,12 +85,13 @@ class Sessions:
         self._answered: Queue = OrderedDict()
         self._streams: Queue = OrderedDict()
         self.spare: defaultdict[Server | None, list[Session]] = defaultdict(list)
-        """Sessions that have made room, by server; under ``None`` those that must not be used again. A new client of the server
-        gets such a socket: to open, watch and close one is a third of what a request costs."""
+        """Evicted sessions by server; those under ``None`` must not be reused. A new client of the same server reuses the socket:
+        opening, registering and closing one is a third of the cost of a request.
+        """
         self._follow_port_range()
 
     def begin(self, session: Session, client: Address, assignment: Assignment, tried: tuple[Server, ...]) -> None:
-        """Give a new or a spare session to a client, whose first datagram is counted."""
+        """Assign a new or reused session to a client, and count its first datagram."""
         session.client = client
         session.assignment = assignment
         session.tried = tried
@@ -105,10 +106,11 @@ class Sessions:
         self.count += 1
 
     def trim_spare(self) -> None:
-        """Close the spare sockets that nobody may get, and all if they are too many. Their datagrams must have been sent."""
+        """Close the unusable spare sockets, or all of them if there are too many. Their datagrams must have been sent."""
         for session in self.spare.pop(None, ()):
             self._close_socket(session)
-        if sum(map(len, self.spare.values())) > min(MAX_SPARE, self.count // 16):  # a few sessions may be all that has ports
+        # Ports may be available for only a few sessions.
+        if sum(map(len, self.spare.values())) > min(MAX_SPARE, self.count // 16):
             self.close_spare()
 
     def close_spare(self) -> None:
@@ -117,7 +119,7 @@ class Sessions:
                 self._close_socket(session)
 
     def used(self, session: Session) -> None:
-        """Move a session whose datagram was counted to the end of the queue that it belongs in."""
+        """Move a session to the end of its queue, after its datagram has been counted."""
         session.seen = self._loop.now
         if session.from_server and (session.from_client > BRIEF or session.from_server > BRIEF) and not session.is_dns:
             queue = self._streams
@@ -134,10 +136,10 @@ class Sessions:
         self._table.settle(session.assignment, settled=queue is self._answered)
 
     def make_room(self) -> bool:
-        """End the session that is least likely to be used again, which becomes ``spare``; return whether there was one.
+        """Evict the session that is least likely to be used again into ``spare``; return whether there was one.
 
-        Of ``answered`` and ``unanswered`` the longer queue gives way. So a flood of answered requests leaves slow servers their
-        time, and a flood that nobody answers, as of syslog, does not cut handshakes short. Streams come last.
+        It is taken from the longer of ``answered`` and ``unanswered``. A flood of answered requests then leaves slow servers time
+        to reply, and a one-way flood, such as syslog, does not interrupt handshakes. Streams are evicted last.
         """
         longer = self._answered if len(self._answered) >= len(self._unanswered) else self._unanswered
         queue = longer or self._streams
@@ -145,20 +147,20 @@ class Sessions:
         if oldest is None or (queue is self._streams and self._loop.now - oldest.seen < STREAM_S):
             return False
         self._end(oldest)
-        # No other client may get a socket on which an answer may come, or a datagram of this batch is yet to be sent.
+        # Do not reuse a socket on which a reply may still arrive, or that has an unsent datagram from this batch.
         is_reusable = queue is self._answered and oldest.seen < self._loop.now
         self.spare[oldest.assignment.server if is_reusable else None].append(oldest)
         return True
 
     def ends_at(self, session: Session) -> float:
-        """Return when a session ends if it stays idle."""
+        """Return when a session expires if it stays idle."""
         return session.seen + (min(DNS_S, self.idle_s) if session.is_dns else self.idle_s)
 
     def expire(self, now: float) -> None:
         """Close the sessions that were idle for too long."""
         self._follow_port_range()  # an administrator may widen the range while this runs
         self.close_spare()
-        # Only the front of each queue can have ended. Going through all sessions would delay a busy DNS service.
+        # Only the front of each queue can have expired. Scanning all sessions would delay a busy DNS service.
         silent_since = now - min(DNS_S, self.idle_s)
         for queue in (self._streams, self._answered, self._unanswered):
             for session in list(takewhile(lambda session: session.seen <= silent_since, queue)):

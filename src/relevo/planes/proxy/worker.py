@@ -1,7 +1,7 @@
-"""The process of the proxy plane: an engine, and the socket on which it takes the balancer's requests.
+"""The proxy process: an engine, and the control socket on which it receives the balancer's requests.
 
-It outlives the balancer: when the balancer dies, connections go on and the next balancer finds the table as it was. It listens
-on a Unix socket that the supervisor made, so that a restarted process keeps the same address.
+It survives the balancer: if the balancer dies, connections stay open and the next balancer finds the table unchanged. The
+supervisor creates the Unix socket, so that a restarted proxy process keeps the same address.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from relevo.wire.framing import Deframer
 
 READ_SIZE: Final = 1 << 16
 REFUSALS_PER_S: Final = 200
-"""Further datagrams without a server are dropped in silence, as the kernel limits its own refusals."""
+"""Rate limit for ICMP errors, like the kernel's. Further datagrams without a server are dropped silently."""
 
 
 class ControlConnection:
@@ -50,7 +50,7 @@ class ControlConnection:
         engine.watch(connection.fileno(), select.EPOLLIN | select.EPOLLOUT | select.EPOLLRDHUP | select.EPOLLET, self.on_event)
 
     def on_event(self, mask: int) -> None:
-        """Read requests, reply to complete ones, send what is unsent."""
+        """Read requests, reply to the complete ones, and flush pending output."""
         try:
             if mask & select.EPOLLOUT and self.unsent:
                 self._flush()
@@ -61,7 +61,7 @@ class ControlConnection:
             self.close()  # the balancer has closed its end
         except BlockingIOError:
             return
-        except (OSError, ValueError):  # ValueError: no request that this release knows
+        except (OSError, ValueError):  # ValueError: unknown request type
             self.close()
 
     def _handle(self, body: bytes) -> Reply:
@@ -99,7 +99,7 @@ class ControlConnection:
 
 
 class Refuser:
-    """Asks the supervisor to answer unserved datagrams with ICMP errors, which need a right that this process must not have."""
+    """Requests ICMP errors for unserved datagrams from the supervisor: this process must not have CAP_NET_RAW."""
 
     def __init__(self, engine: Engine, alive: socket.socket) -> None:
         self._engine = engine
@@ -112,16 +112,17 @@ class Refuser:
             self._second, self._sent = int(self._engine.now), 0
         if self._sent < REFUSALS_PER_S:
             self._sent += 1
-            with contextlib.suppress(OSError):  # no frame is cut: a Unix socket takes so few bytes whole, or not at all
+            # Frames are never split: a Unix socket accepts such small writes whole or not at all.
+            with contextlib.suppress(OSError):
                 self._alive.send(pack(Unserved(Endpoint(*client), virtual)), socket.MSG_DONTWAIT)
 
 
 def serve(
     commands: socket.socket, alive: socket.socket, ready: Callable[[], None] = lambda: None, library: CDLL | None = None
 ) -> None:
-    """Run the plane until the supervisor's end of ``alive`` closes. ``commands`` listens for balancers.
+    """Run the proxy until the supervisor's end of ``alive`` closes. ``commands`` listens for balancers.
 
-    ``library`` is the compiled relay; without it, Python moves the bytes.
+    ``library`` is the native relay; without it, Python copies the data.
     """
     engine = Engine(library=library)
     engine.unserved = Refuser(engine, alive)
@@ -132,7 +133,7 @@ def serve(
             connection, _ = commands.accept()
         except OSError:
             return  # the balancer has closed it, or no descriptor is left: it connects again
-        ControlConnection(engine, connection)  # the engine keeps it, by its handler
+        ControlConnection(engine, connection)  # the engine keeps it alive through its handler
 
     engine.watch(commands.fileno(), select.EPOLLIN, lambda mask: engine.later(accept_balancer))
     engine.watch(alive.fileno(), select.EPOLLIN | select.EPOLLRDHUP, lambda mask: engine.stop())
