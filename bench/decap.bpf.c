@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* At a server: takes the outer header off an IPv4 packet in an IPv4 tunnel. */
+/* Runs on a real server: removes the outer header of an IPv4-in-IPv4 packet. */
 #include "kernel.h"
 
 SEC("tc")

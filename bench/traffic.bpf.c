@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A generator of small UDP packets and a sink, in XDP, so that the balancer takes nearly all of the time. */
+/* An XDP generator and sink for small UDP packets. Both are cheap, so the load balancer accounts for nearly all CPU time. */
 #define RELEVO_XDP
 #include "checksum.h"
 
@@ -27,7 +27,7 @@ INLINE struct plan *the_plan(void)
 	return bpf_map_lookup_elem(&plans, &key);
 }
 
-/* The kernel recycles live frames, and the last use has changed their content. */
+/* Restores the frame's content, because the kernel recycles live frames that an earlier run has modified. */
 INLINE int restore(struct xdp_md *frame, struct plan *plan)
 {
 	__u64 *to = (void *)(long)frame->data, *from = (void *)plan->frame;
@@ -41,9 +41,9 @@ INLINE int restore(struct xdp_md *frame, struct plan *plan)
 	return 1;
 }
 
-#define PORTS 32768 /* of each source address */
+#define PORTS 32768 /* per source address */
 
-/* Run on live frames: gives each the next flow's source address and port, and sends it. The UDP checksum is 0 (none). */
+/* Runs on live frames: sets the next flow's source address and port, and sends the frame. The UDP checksum is 0 (none). */
 SEC("xdp")
 int traffic_send(struct xdp_md *frame)
 {
@@ -63,7 +63,7 @@ int traffic_send(struct xdp_md *frame)
 	return bpf_redirect(plan->interface, 0);
 }
 
-/* At the server: counts and drops. */
+/* Runs on the real server: counts and drops packets. */
 SEC("xdp")
 int traffic_receive(struct xdp_md *frame)
 {
@@ -78,7 +78,7 @@ int traffic_receive(struct xdp_md *frame)
 	return XDP_DROP;
 }
 
-/* The same at TC, for paths that arrive as socket buffers: drops them before the stack. */
+/* The TC version of the sink, for traffic that arrives as socket buffers. It drops packets before the stack. */
 SEC("tc")
 int traffic_receive_tc(struct __sk_buff *skb)
 {
@@ -90,7 +90,7 @@ int traffic_receive_tc(struct __sk_buff *skb)
 	return TC_ACT_SHOT;
 }
 
-/* Lets frames through: a veth takes frames from XDP only where its other end has a program. */
+/* Passes all frames. A veth accepts frames from XDP only if its peer has an XDP program. */
 SEC("xdp")
 int traffic_pass(struct xdp_md *frame)
 {

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * What a packet of an established flow costs in the XDP program. The packet is restored before every run, with one flow or with
- * many in turn. `cost_restore` measures restoring alone, `cost_empty` an empty program.
+ * Measures the XDP program's cost per packet of an established flow. The packet is restored before every run, for one flow or for
+ * many in turn. `cost_restore` measures only the restoring, and `cost_empty` an empty program.
  *
- * A tunnel's packet has grown: the next run takes its outer header off again. `cost_room` makes and removes that room alone.
+ * With a tunnel the packet grows, so the next run removes its outer header. `cost_room` only adds and removes that headroom.
  */
 #define RELEVO_XDP
 #include "balance.h"
@@ -14,7 +14,7 @@
 struct plan {
 	__u32 flows;            /* number of flows used in turn */
 	__u32 next;
-	__u32 step;             /* from one flow to the next: coprime to `flows`, so that flows next to each other in memory do not follow each other */
+	__u32 step;             /* stride between flows; coprime to `flows`, to avoid sequential memory access */
 	__u32 server;
 	__u32 generation;
 	__u8 frame[FRAME];        /* Ethernet, IPv4, UDP */
@@ -138,7 +138,7 @@ int cost_fill(struct xdp_md *frame)
 	return insert(now, 1) == NOWHERE ? XDP_PASS : XDP_DROP;
 }
 
-/* Renews the server's entry in `neighbours`, which nothing else does here. */
+/* Refreshes the server's entry in `neighbours`, because no TC program does so in this benchmark. */
 SEC("xdp")
 int cost_neighbour(struct xdp_md *frame)
 {

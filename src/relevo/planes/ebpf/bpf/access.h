@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * Addresses and prefixes that an administrator denies or always allows. They are looked up for packets without connection alone: whoever
- * is denied loses his connections at the same time.
+ * The deny and allow lists. They are consulted only for packets without a connection, because denying a client also deletes its
+ * connections.
  */
 #pragma once
 #include "count.h"
 
-/* What is listed for the packet's source, an enum access. It is counted if this packet goes no further, or if `last`. */
+/* Returns the enum access of the packet's source. The match is counted if the source is denied, or if `last` is set. */
 GLOBAL int access_of_source(__u32 last)
 {
 	struct scratch *work = the_scratch(0);

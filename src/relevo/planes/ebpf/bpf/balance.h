@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * The packet path: parse, find the connection (or open one), find the route, check the MTU, then rewrite and send. A packet
- * is not changed before it is certain that it can be sent, so a packet that XDP passes on reaches TC unchanged.
+ * The packet path: parse, find or open the connection, find the route, check the MTU, then rewrite and send. A packet is modified
+ * only once it is certain that it can be sent, so a packet that XDP passes on reaches TC unchanged.
  *
- * Each of these steps returns a `reason`: GO_ON, or why the packet is not forwarded. The hook's program turns it into its own
+ * Each step returns an enum reason: GO_ON, or why the packet is not forwarded. The hook's program converts that into its own
  * return value. This file is compiled twice, for XDP (RELEVO_XDP) and for TC.
  */
 #pragma once
@@ -18,7 +18,7 @@
 #include "syn_challenge.h"
 #include "tcp_state.h"
 #ifdef RELEVO_XDP
-#define RARE NOINLINE /* the way of known connections is shorter without it */
+#define RARE NOINLINE /* keeps the fast path for existing connections short */
 #else
 #define RARE INLINE /* TC has no stack left for one more call */
 #include "nat64.h"
@@ -33,7 +33,7 @@ struct job {
 	struct connection *entry; /* null under one-packet scheduling */
 	__u32 place;            /* the entry's slot */
 	__u32 server;
-	__u32 draining;         /* only the answers of its server keep the connection alive */
+	__u32 draining;         /* only replies from the server refresh the connection's timeout */
 };
 
 /* The client's address and port as the server sees them: with FULLNAT, a local address and port. */
@@ -54,7 +54,7 @@ INLINE void client_at_server(const struct connection *e, struct address *address
 		*address = *local;
 }
 
-/* The route to a program of this node. */
+/* Sets up the route to a local process. */
 INLINE enum reason route_home(struct route *route)
 {
 #ifdef RELEVO_XDP
@@ -68,7 +68,7 @@ INLINE enum reason route_home(struct route *route)
 
 #ifndef RELEVO_XDP
 
-/* The route between ends of the other IP version; `is_here` if it leads to a program of this node. */
+/* Finds the route between addresses of the other IP version. `is_here` means that the destination is a local process. */
 INLINE enum reason route_across(frame_t *frame, struct job *job, const struct address *from, const struct address *to, int is_here)
 {
 	enum reason reason = is_here ? route_home(&job->route) : find_route(frame, job->packet, from, to, &job->route);
@@ -78,7 +78,7 @@ INLINE enum reason route_across(frame_t *frame, struct job *job, const struct ad
 
 #endif
 
-/* Finds the route to the ends `t` of the other IP version, and rewrites the packet for it. */
+/* Finds the route to the endpoints `t`, which are of the other IP version, and translates the packet. */
 INLINE enum reason forward_across(frame_t *frame, struct job *job, const struct translation *t, int is_here)
 {
 #ifdef RELEVO_XDP
@@ -112,12 +112,12 @@ INLINE enum reason forward(frame_t *frame, struct job *job, const struct server 
 	if (unlikely(reason != GO_ON))
 		return reason == PASS_LOCAL && !s->is_local ? DROP_NO_ROUTE : reason;
 	if (s->forwarding == FORWARDING_DR)
-		job->route.through_kernel = 0; /* the packet still has the virtual address: the kernel would keep it */
+		job->route.through_kernel = 0; /* the destination is still the VIP, so the kernel would deliver it locally */
 	overhead = s->forwarding == FORWARDING_TUN ? tunnel_overhead(s) : 0;
 	if (unlikely(overhead && job->settings->path_mtus))
 		job->route.mtu = path_mtu(job->server, job->route.mtu);
 	if (unlikely(!fits_mtu(frame, p, &job->route, overhead))) {
-		job->route.mtu -= overhead; /* what the client may send */
+		job->route.mtu -= overhead; /* the MTU to report to the client */
 		return p->dont_fragment ? REFUSED_TOO_BIG : AGAIN_CUT;
 	}
 #ifdef RELEVO_XDP
@@ -132,7 +132,7 @@ INLINE enum reason forward(frame_t *frame, struct job *job, const struct server 
 	return reason;
 }
 
-/* A client's packet, to the server of its connection. */
+/* Forwards a client's packet to the server of its connection. */
 INLINE enum reason to_server(frame_t *frame, struct job *job)
 {
 	struct packet *p = job->packet;
@@ -163,7 +163,7 @@ INLINE enum reason to_server(frame_t *frame, struct job *job)
 	return reason;
 }
 
-/* Finds the route to a client, and rewrites the packet to the ends `t`. */
+/* Finds the route to a client, and rewrites the packet to the endpoints `t`. */
 INLINE enum reason forward_back(frame_t *frame, struct job *job, const struct translation *t, int is_here)
 {
 	struct packet *p = job->packet;
@@ -180,7 +180,7 @@ INLINE enum reason forward_back(frame_t *frame, struct job *job, const struct tr
 	return translate(frame, p, t);
 }
 
-/* A server's packet, to the client, from the virtual address. */
+/* Forwards a server's packet to the client, with the VIP as its source. */
 INLINE enum reason to_client(frame_t *frame, struct job *job)
 {
 	struct packet *p = job->packet;
@@ -207,7 +207,7 @@ INLINE enum reason to_client(frame_t *frame, struct job *job)
 	return GO_ON;
 }
 
-/* Makes the entry in slot `place` that of the job. Returns false when there is none. */
+/* Loads the entry in slot `place` into the job. Returns false if the slot is empty. */
 INLINE int take(struct job *job, __u32 place)
 {
 	job->place = place;
@@ -217,7 +217,7 @@ INLINE int take(struct job *job, __u32 place)
 
 #ifdef RELEVO_XDP
 
-/* Makes the connection of a client's or of a server's packet that of the job. Returns false when there is none. */
+/* These load the connection of a client's or a server's packet into the job. They return false if there is none. */
 INLINE int take_client(struct job *job)
 {
 	job->place = find_forward(job->settings, job->packet, &job->entry);
@@ -233,8 +233,8 @@ INLINE int take_server(struct job *job)
 #else
 
 /*
- * The slots of a client's and of a server's packet, or NOWHERE. A number from a global function is any number to the verifier: it
- * checks what follows once, not once for every slot and way that leads here. There is too much of that to be checked so often.
+ * These return the slot for a client's or a server's packet, or NOWHERE. The verifier treats the result of a global function as
+ * unknown, so it checks the following code once, instead of once per slot and path. That code is too large for repeated checks.
  */
 GLOBAL __u32 place_of_client(void)
 {
@@ -269,23 +269,24 @@ INLINE int take_server(struct job *job)
 #endif
 
 /*
- * Whether a flow is to leave a server that takes nothing new (weight 0). UDP has no end, and a client that sends without a pause would
- * stay for ever: from now on only the server's answers keep the flow.
+ * Whether a UDP flow is being drained from a server with weight 0. UDP has no close, so a client that sends continuously would
+ * stay forever. Only replies from the server therefore keep a draining flow alive.
  */
 INLINE int is_draining(const struct packet *p, const struct connection *e)
 {
 	return e->state == STATE_UDP && p->flags & SETTING_EXPIRE_QUIESCENT;
 }
 
-/* Whether the server of a draining flow answers no more. */
+/* Whether the server of a draining flow has stopped replying. */
 INLINE int is_unanswered(const struct settings *settings, const struct packet *p, const struct connection *e)
 {
 	return !(e->flags & CONNECTION_ASSURED) || !is_recent(settings, e, p->now);
 }
 
 /*
- * Whether a SYN on a connection's port is a new one, to be scheduled. By DR and TUN only the client's FIN passes, and the entry never
- * looks closed: a proxy that uses its ports again would stay with a server that takes nothing new.
+ * Whether a SYN that matches an existing entry starts a new connection, which must be scheduled. With DR and TUN, only the
+ * client's FIN is visible, so the entry never looks closed. A proxy that reuses its ports would otherwise stay on a drained
+ * server.
  */
 INLINE int begins_anew(const struct connection *e, const struct server *s)
 {
@@ -293,8 +294,8 @@ INLINE int begins_anew(const struct connection *e, const struct server *s)
 }
 
 /*
- * Finds the connection of a client's packet. A SYN that begins anew deletes it, so that a new one opens at once (port reuse).
- * A connection whose server was removed is deleted, and a TCP client gets a reset, unless orphans are kept.
+ * Finds the connection of a client's packet. If a SYN reuses the port, the entry is deleted, so that a new connection opens at
+ * once. If the server was removed, the entry is deleted and a TCP client gets a reset, unless SETTING_KEEP_ORPHANS is set.
  */
 INLINE enum reason find_connection(struct job *job)
 {
@@ -311,8 +312,8 @@ INLINE enum reason find_connection(struct job *job)
 		if (likely(s->weight))
 			return GO_ON;
 		/*
-		 * The server takes nothing new. A TCP connection stays with it in any case. A UDP flow leaves a server that has failed
-		 * (spared) at once, and a drained one when that no longer answers it.
+		 * The server has weight 0. A TCP connection always stays on it. A UDP flow leaves a failed server (`is_spared`) at once, and
+		 * leaves a drained server when that server stops replying.
 		 */
 		job->draining = is_draining(p, e);
 		if (s->is_spared ? e->state != STATE_UDP : !job->draining || !is_unanswered(job->settings, p, e))
@@ -340,7 +341,7 @@ INLINE void swap_ends(struct packet *p)
 
 #ifndef RELEVO_XDP
 
-/* The addresses of the frame's IP header; `p` has those of the quoted packet. */
+/* Reads the addresses of the frame's IP header; `p` has those of the quoted packet. */
 INLINE int outer_addresses(frame_t *frame, const struct packet *p, struct translation *t)
 {
 	if (p->family == 4) {
@@ -361,7 +362,7 @@ INLINE int outer_addresses(frame_t *frame, const struct packet *p, struct transl
 	return 1;
 }
 
-/* An error, to the sender of a packet with the ends `quoted` of the other IP version. */
+/* Forwards an ICMP error to the sender of a packet with the endpoints `quoted`, which are of the other IP version. */
 INLINE enum reason error_across(frame_t *frame, struct job *job, const struct translation *quoted, int is_here)
 {
 	enum reason reason = route_across(frame, job, &quoted->destination, &quoted->source, is_here);
@@ -369,7 +370,7 @@ INLINE enum reason error_across(frame_t *frame, struct job *job, const struct tr
 	return reason == GO_ON ? cross_error(frame, job->packet) : reason;
 }
 
-/* An error from the client's side, to the server whose packet it quotes. `p` has source and destination as in a client's packet. */
+/* Forwards a client-side ICMP error to the server whose packet it quotes. `p` is oriented like a client's packet. */
 INLINE enum reason error_to_server(frame_t *frame, struct job *job)
 {
 	struct packet *p = job->packet;
@@ -396,7 +397,7 @@ INLINE enum reason error_to_server(frame_t *frame, struct job *job)
 	return reason == GO_ON && s->forwarding == FORWARDING_TUN ? encapsulate(frame, p, s) : reason;
 }
 
-/* An error from the server's side, to the client whose packet it quotes. `p` has source and destination as in a server's packet. */
+/* Forwards a server-side ICMP error to the client whose packet it quotes. `p` is oriented like a server's packet. */
 INLINE enum reason error_to_client(frame_t *frame, struct job *job)
 {
 	struct packet *p = job->packet;
@@ -421,7 +422,7 @@ INLINE enum reason error_to_client(frame_t *frame, struct job *job)
 	return rewrite_icmp(frame, p, &r->outer, &r->inner);
 }
 
-/* Sends an ICMP error on to the sender of the packet that it quotes. */
+/* Forwards an ICMP error to the sender of the packet that it quotes. */
 NOINLINE enum reason balance_error(frame_t *frame, struct job *job)
 {
 	struct packet *p = job->packet;
@@ -437,7 +438,8 @@ NOINLINE enum reason balance_error(frame_t *frame, struct job *job)
 }
 
 /*
- * Whether the packet may open a connection to `service`: GO_ON, or why not. What the host's filters have not seen yet goes to them.
+ * Returns GO_ON if the packet may open a connection to service `number`, or the reason why not. A packet that the host's firewall
+ * has not checked yet is passed to it.
  */
 NOINLINE enum reason admit(frame_t *frame, struct job *job, __u32 number)
 {
@@ -446,7 +448,7 @@ NOINLINE enum reason admit(frame_t *frame, struct job *job, __u32 number)
 	enum reason reason;
 
 	if (p->fragment == LATER_FRAGMENT)
-		return service && !p->scheduled ? PASS_FILTERS : GO_ON; /* another CPU is about to show them the first one */
+		return service && !p->scheduled ? PASS_FILTERS : GO_ON; /* another CPU is passing the first one to the firewall */
 	if (service) {
 		reason = may_open(p, service);
 		if (reason != GO_ON)
@@ -456,7 +458,7 @@ NOINLINE enum reason admit(frame_t *frame, struct job *job, __u32 number)
 		return PASS_NOT_OURS;
 	}
 	if (!is_for_here(frame, p))
-		return GO_ON; /* the filters of input are for this node's addresses */
+		return GO_ON; /* the input chain applies only to local addresses */
 	return ask_filters(frame, p, service ? COPY : UNSEEN_COPY);
 }
 
@@ -464,7 +466,7 @@ NOINLINE enum reason admit(frame_t *frame, struct job *job, __u32 number)
 
 #ifndef RELEVO_XDP
 
-/* Has the listings, and then the shield of a service, see a packet without connection. */
+/* Applies the access lists, and then the service's SYN challenge, to a packet without a connection. */
 NOINLINE int meet_shield(frame_t *frame, struct packet *p, __u32 service)
 {
 	__be32 sequence = 0;
@@ -495,8 +497,8 @@ NOINLINE int meet_shield(frame_t *frame, struct packet *p, __u32 service)
 #ifdef RELEVO_XDP
 
 /*
- * Whether a frame is for this host. While somebody listens to the whole network, the card takes the others too, and the kernel does not
- * say yet which they are. An interface with partial checksums is left to TC.
+ * Whether a frame is addressed to this host. In promiscuous mode the NIC also receives frames for other hosts, and the kernel has
+ * not classified them yet at XDP. An interface with partial checksums is left to TC.
  */
 INLINE int is_addressed_here(frame_t *frame)
 {
@@ -509,7 +511,7 @@ INLINE int is_addressed_here(frame_t *frame)
 
 #endif
 
-/* GO_ON if the packet may open a connection to `service`, as far as anything but the service itself has a say. */
+/* Returns GO_ON if the access lists, the SYN challenge and the firewall allow the packet to open a connection to `service`. */
 INLINE enum reason may_enter(frame_t *frame, struct job *job, __u32 *service)
 {
 #ifdef RELEVO_XDP
@@ -519,7 +521,7 @@ INLINE enum reason may_enter(frame_t *frame, struct job *job, __u32 *service)
 	return is_addressed_here(frame) ? meet_early(*service, sender_of(frame), frame->ingress_ifindex) : PASS_SLOW;
 #else
 	struct packet *p = job->packet;
-	int asks = unlikely(p->flags & SETTING_FILTERS) && p->origin == OUTSIDE; /* what this node sends, they have seen */
+	int asks = unlikely(p->flags & SETTING_FILTERS) && p->origin == OUTSIDE; /* local packets have passed the firewall */
 	enum reason reason = GO_ON;
 
 	if (asks && p->fragment != LATER_FRAGMENT && has_pass()) {
@@ -564,7 +566,7 @@ RARE enum reason begin_connection(frame_t *frame, struct job *job)
 	job->packet->mark = 0;
 #else
 	job->packet->mark = job->packet->flags & SETTING_MARKS ? frame->mark : 0;
-	/* A rule for ports marks answers too, and a bridge shows them to the rules first (br_netfilter). They are no new clients. */
+	/* A port-based mark rule also marks replies, and br_netfilter applies it before TC. Replies must not open connections. */
 	if (unlikely(job->packet->mark) && place_of_server() != NOWHERE)
 		return PASS_NOT_OURS;
 #endif
@@ -588,7 +590,7 @@ RARE enum reason begin_connection(frame_t *frame, struct job *job)
 	return reason;
 }
 
-/* GO_ON for a packet of a connection, unless it is time for the host's filters to see one. */
+/* Returns GO_ON for a packet of an existing connection, unless a firewall recheck is due. */
 INLINE enum reason review(frame_t *frame, struct job *job)
 {
 	struct packet *p = job->packet;
@@ -607,7 +609,7 @@ INLINE enum reason review(frame_t *frame, struct job *job)
 #endif
 }
 
-/* Whether the packet may be to a virtual address or from a server. */
+/* Whether the packet may be addressed to a VIP or come from a real server. */
 INLINE int is_ours(const struct settings *s, const struct packet *p)
 {
 	return maybe_virtual(s, &p->destination) || maybe_server(s, &p->source);
@@ -651,7 +653,7 @@ INLINE enum reason balance(frame_t *frame, struct job *job)
 			reason = to_server(frame, job);
 #ifdef RELEVO_XDP
 			if (unlikely(opened && reason != GO_ON && job->entry))
-				job->entry->packets = 0; /* TC sends the packet, and counts it */
+				job->entry->packets = 0; /* TC sends and counts the packet */
 #endif
 			if (likely((reason == GO_ON || reason == PASS_LOCAL) && !opened && !job->draining))
 				advance(job->settings, p, job->place, job->entry, TO_SERVER);

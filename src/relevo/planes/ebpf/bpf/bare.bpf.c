@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * The program of devices without Ethernet header: tunnels, VPNs, PPP. It brings what concerns the balancer to lo, with such a header,
- * where the TC program has it. Everything else goes up the stack.
+ * The TC program for layer-3 devices, which have no Ethernet header: tunnels, VPNs and PPP. It adds an Ethernet header to
+ * load-balanced packets and redirects them to lo, where the main TC program handles them. All other packets go to the stack.
  */
 #define ETHERNET 0
 #define RELEVO_BARE
@@ -11,7 +11,7 @@
 
 #define HEADER 14
 
-/* Puts an Ethernet header before the packet: signed, or that of a copy, which is not addressed to lo. */
+/* Prepends an Ethernet header: a signed one with `signs`, otherwise the header of a copy, which is not addressed to lo. */
 INLINE int add_header(frame_t *frame, int signs)
 {
 	__be16 protocol = (__be16)frame->protocol;
@@ -32,7 +32,7 @@ INLINE int bring(frame_t *frame)
 	return add_header(frame, 1) ? bpf_redirect(LOOPBACK, BPF_F_INGRESS) : TC_ACT_SHOT;
 }
 
-/* Where a packet goes. The filters see it from here: by lo, their rules for this interface would not apply. */
+/* A packet's next step. The firewall must check it on this interface, because rules for this interface do not match on lo. */
 enum way { TO_STACK, TO_LO, TO_FILTERS };
 
 INLINE enum way way_of_later(const struct packet *p)
@@ -85,7 +85,7 @@ INLINE enum way way_of(frame_t *frame, const struct settings *s, const struct pa
 		return TO_LO;
 	if (to_virtual)
 		return way_of_new(frame, p);
-	return p->fragment ? TO_LO : TO_STACK; /* the later fragments wait there for the first one */
+	return p->fragment ? TO_LO : TO_STACK; /* later fragments wait on lo for the first one */
 }
 
 SEC("tc")
@@ -101,7 +101,7 @@ int relevo_bare(struct __sk_buff *frame)
 	way = way_of(frame, s, p);
 	if (way != TO_FILTERS)
 		return way == TO_LO ? bring(frame) : TC_ACT_UNSPEC;
-	/* The header stays on the packet that the filters see: the stack begins after it. */
+	/* The header can stay on the packet that goes to the firewall, because the stack starts parsing after it. */
 	if (!add_header(frame, 0))
 		return TC_ACT_SHOT;
 	count(ask_filters(frame, p, UNSEEN_COPY));

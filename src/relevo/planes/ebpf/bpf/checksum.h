@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Internet checksums by difference (RFC 1624): sums grow in 64 bits and are folded once. */
+/* Incremental Internet checksums (RFC 1624). Sums accumulate in 64 bits and are folded once. */
 #pragma once
 #include "packet.h"
 
-/* The upper half gets the sum of both, and the carry of that sum from the lower one. */
+/* The upper half receives the sum of both halves, plus the carry from the same sum in the lower half. */
 INLINE __u32 fold_32(__u64 sum)
 {
 	return (sum + ROTATE(sum, 32)) >> 32;
@@ -16,7 +16,7 @@ INLINE __u16 fold_16(__u64 sum)
 	return (s + (s << 16 | s >> 16)) >> 16;
 }
 
-/* What replacing one address by another adds to a sum. IPv4 addresses differ in their last 32 bits only. */
+/* The change in a sum when one address replaces another. IPv4 addresses differ only in their last 32 bits. */
 INLINE __u64 address_difference(const struct address *from, const struct address *to)
 {
 	__u64 sum = (__u32)~(__u32)(from->half[1] >> 32);
@@ -51,7 +51,7 @@ INLINE __u64 sum_address(const struct address *a)
 	return (a->half[0] & 0xffffffff) + (a->half[0] >> 32) + (a->half[1] & 0xffffffff) + (a->half[1] >> 32);
 }
 
-/* The pseudo-header of TCP, UDP and ICMPv6. */
+/* The sum of the pseudo-header of TCP, UDP and ICMPv6. */
 INLINE __u64 sum_pseudo(const struct address *source, const struct address *destination, __u8 protocol, __u16 length)
 {
 	return sum_address(source) + sum_address(destination) + be16(protocol) + be16(length);

@@ -2,7 +2,7 @@
 /*
  * The connection table: 2^n buckets of eight slots. Both directions of a NAT connection hash by the client's address and
  * port, so that one entry serves both. A connection is stored in its first-choice bucket, or in its second choice when the
- * first is full; `spilled` says whether a look-up must read the second. Readers take no lock; writers of a slot's tuple,
+ * first is full; `spilled` indicates whether a lookup must read the second. Readers take no lock; writers of a slot's tuple,
  * state or tag hold the bucket's lock.
  *
  * A new connection may reuse the slot of an expired entry. The sweep (control.bpf.c) only keeps the counters exact.
@@ -24,7 +24,7 @@ INLINE __u64 connection_hash(const struct settings *s, const struct address *cli
 	return sip_end(&sip, last);
 }
 
-/* Templates hash by client and service: no look-up from the server's side needs them. */
+/* Templates are hashed by client and service, because they are never looked up from the server side. */
 INLINE __u64 template_hash(const struct settings *s, const struct connection *t)
 {
 	struct sip sip;
@@ -61,7 +61,7 @@ INLINE __u8 tag_of(__u64 hash)
 	return (__u8)(hash >> 56) | 1;
 }
 
-/* Time-outs may be weeks, so the sign decides. The sweep sees to it that no entry's time is left behind by as much. */
+/* Timeouts can be weeks long, so this is a signed comparison. The sweep keeps expired times from wrapping around. */
 INLINE int has_run_out(const struct connection *e, __u32 now)
 {
 	return (__s32)(e->expires - now) <= 0;
@@ -178,7 +178,7 @@ INLINE struct connection *at_place(__u32 number)
 	return &b->slot[slot];
 }
 
-/* The template that `master` names for `c`, or null. Another entry may have taken its slot since. */
+/* The template of `c` in slot `master` - 1, or null. Another entry may have reused that slot. */
 INLINE struct connection *template_of(const struct connection *c, __u32 master)
 {
 	struct connection *t = master ? at_place(master - 1) : 0;
@@ -225,8 +225,8 @@ INLINE __u32 find_translation(const struct packet *p)
 }
 
 /*
- * Corrects counters, reserved ports and the template after an entry was deleted. The scratch's `former` is a copy of the
- * entry; `number` is the slot that it had.
+ * Updates the counters, reserved ports and template after an entry was deleted. The scratch's `former` is a copy of the entry,
+ * and `number` is its slot.
  */
 GLOBAL int on_delete(__u32 number, __u32 which)
 {
@@ -279,7 +279,7 @@ INLINE void put(struct bucket *b, int slot, struct scratch *work, __u8 tag)
 	b->tag[slot] = tag;
 }
 
-/* In order of preference for a new entry, the best last. */
+/* Slot states, in ascending order of preference for a new entry. */
 enum vacancy { TAKEN, EXPIRED, FREE };
 
 /* Writes `work->fresh` into bucket `b`: into a free slot, else over an expired entry. Returns the slot, or BUCKET_SLOTS. */
@@ -309,7 +309,7 @@ INLINE int claim(struct bucket *b, struct scratch *work, __u8 tag, __u32 now)
 	return slot;
 }
 
-/* Jiffies since the last packet that counted for the entry. That of another CPU may be later than `now`. */
+/* Jiffies since the last packet that refreshed the entry. A packet on another CPU may have a later time than `now`. */
 INLINE __u32 idle(const struct settings *s, const struct connection *e, __u32 now)
 {
 	__s32 jiffies = now + s->timeout[e->state & (TIMEOUTS - 1)] - e->expires;
@@ -317,8 +317,8 @@ INLINE __u32 idle(const struct settings *s, const struct connection *e, __u32 no
 	return jiffies > 0 ? jiffies : 0;
 }
 
-#define ANSWER_LIFE 10  /* seconds for which an answer by UDP may still come */
-#define STREAM_LIFE 120 /* seconds of silence that a UDP flow outlasts in any case (RFC 4787 REQ-5) */
+#define ANSWER_LIFE 10  /* seconds within which a UDP reply is expected */
+#define STREAM_LIFE 120 /* idle seconds that a UDP flow always survives (RFC 4787 REQ-5) */
 
 INLINE int is_recent(const struct settings *s, const struct connection *e, __u32 now)
 {
@@ -339,29 +339,29 @@ INLINE int is_over(const struct connection *e)
 
 #define DNS be16(53)
 
-/* Whether a UDP flow has had two datagrams each way at most: a resolver asks for both kinds of address from one port. */
+/* Whether a UDP flow has had at most two datagrams each way. Resolvers send A and AAAA queries from one port. */
 INLINE int is_brief(const struct connection *e)
 {
 	return e->state == STATE_UDP && e->packets <= 2 && !(e->flags & (CONNECTION_STREAM | CONNECTION_FOREIGN | CONNECTION_TEMPLATE));
 }
 
-/* Whether a UDP flow is a question and its answer. Those of DNS all are: a busy resolver comes from each port again and again. */
+/* Whether this is a short UDP flow (request and reply). All DNS flows qualify, because a busy resolver reuses its ports. */
 INLINE int is_question(const struct connection *e)
 {
 	return is_brief(e) || (e->state == STATE_UDP && e->virtual_port == DNS && !(e->flags & CONNECTION_TEMPLATE));
 }
 
-/* Whether a question needs its entry no more: the answer has passed, or takes another way. */
+/* Whether a short UDP flow no longer needs its entry, because the reply has passed or bypasses this node. */
 INLINE int is_answered(const struct connection *e)
 {
 	return is_question(e) && e->flags & (CONNECTION_ASSURED | CONNECTION_NO_OUTPUT);
 }
 
 /*
- * Entries that yield to a new connection when a bucket is full, the first to go last. A closed connection yields after a second, when
- * Linux itself uses its ports again (net.ipv4.tcp_tw_reuse). A question counts as a handshake, and as closed once it is answered. Imports
- * are those that no packet has used here: whoever can send sync messages can make such entries without end. What has just begun or just
- * ended outlasts them.
+ * Eviction classes for a full bucket; the highest value is evicted first. A closed connection becomes OVER after one second, when
+ * Linux itself reuses ports (net.ipv4.tcp_tw_reuse). A short UDP flow is treated as a handshake, and as closed once it is
+ * answered. UNUSED_IMPORT is a synced entry that no packet has used on this node. Any host that can send sync messages can create
+ * unlimited numbers of those, so they are evicted before connections that have just opened or closed.
  */
 enum yielding { STAYS, SILENT_STREAM, IN_HANDSHAKE, JUST_OVER, UNUSED_IMPORT, HALF_OPEN, OVER, VACANT };
 
@@ -380,7 +380,7 @@ INLINE enum yielding yielding_of(const struct settings *s, const struct connecti
 
 #define IDLE_BITS 24
 
-/* How readily the entry in slot `place` yields: by its enum yielding, and below that by how long it is idle. 0 if it stays. */
+/* The eviction rank of the entry in slot `place`: by its enum yielding, then by its idle time. 0 means never evict. */
 GLOBAL __u32 rank_of(__u32 place, __u32 now)
 {
 	const struct settings *s = the_settings();
@@ -394,13 +394,13 @@ GLOBAL __u32 rank_of(__u32 place, __u32 now)
 	return yielding == STAYS ? 0 : yielding << IDLE_BITS | (jiffies >> IDLE_BITS ? (1 << IDLE_BITS) - 1 : jiffies);
 }
 
-/* The highest rank in a bucket << 32 | the slot that has it. */
+/* Returns the highest eviction rank in a bucket << 32 | the slot that has it. */
 INLINE __u64 weakest_in(__u32 bucket, __u32 now)
 {
 	__u64 weakest = 0;
 	__u32 slot;
 
-#pragma nounroll /* else every rank is kept on the stack */
+#pragma nounroll /* otherwise every rank is kept on the stack */
 	for (slot = 0; slot < BUCKET_SLOTS; slot++) {
 		__u32 place = bucket * BUCKET_SLOTS + slot;
 		__u64 candidate = (__u64)rank_of(place, now) << 32 | place;
@@ -411,7 +411,7 @@ INLINE __u64 weakest_in(__u32 bucket, __u32 now)
 	return weakest;
 }
 
-/* Writes the scratch's `fresh` over the entry of two full buckets that yields first. Returns its slot, or NOWHERE. */
+/* Replaces the highest-ranked entry of two full buckets with the scratch's `fresh`. Returns its slot, or NOWHERE. */
 GLOBAL __u32 evict(__u64 hash, __u32 now, __u32 which)
 {
 	struct settings *settings = the_settings();
@@ -435,7 +435,7 @@ GLOBAL __u32 evict(__u64 hash, __u32 now, __u32 which)
 		return NOWHERE;
 	work->former.server = 0;
 	bpf_spin_lock(&b->lock);
-	if (b->slot[slot].expires == expires) /* else another CPU has used or replaced it meanwhile */
+	if (b->slot[slot].expires == expires) /* otherwise another CPU has just used or replaced it */
 		put(b, slot, work, tag_of(hash));
 	else
 		place = NOWHERE;
@@ -470,10 +470,10 @@ GLOBAL __u32 insert(__u32 now, __u32 which)
 		b = bpf_map_lookup_elem(&buckets, &bucket);
 		if (!b)
 			return NOWHERE;
-		ADD(first->spilled, 1); /* before the entry is written: a look-up must not miss it */
+		ADD(first->spilled, 1); /* before the entry is written, so that no lookup misses it */
 		slot = claim(b, work, tag_of(hash), now);
 		number = slot == BUCKET_SLOTS ? NOWHERE : bucket * BUCKET_SLOTS + slot;
-		if (number == NOWHERE && !(work->fresh.flags & CONNECTION_FOREIGN)) { /* an import takes nobody's place */
+		if (number == NOWHERE && !(work->fresh.flags & CONNECTION_FOREIGN)) { /* synced entries never evict */
 			number = evict(hash, now, which);
 			if (number == NOWHERE) /* another CPU may have chosen the same entry */
 				number = evict(hash, now, which);

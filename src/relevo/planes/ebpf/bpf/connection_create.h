@@ -100,16 +100,16 @@ GLOBAL __u32 insert_template(__u32 service_number, __u32 server_number)
 }
 
 /*
- * Whether the packet repeats the SYN of `former`, whose entry it has just ended: the client has sent that SYN and a reset, nothing else.
- * It does so when the server still has an earlier connection of the local port in TIME_WAIT, and acknowledges that one (RFC 9293
- * §3.5.1). The reset has ended it, so this port of this server is the one that is sure to work.
+ * Whether the packet retries the SYN of the just-deleted entry `former`, for which the client sent only that SYN and a reset.
+ * This happens when the server still has an earlier connection from the local port in TIME_WAIT, and acknowledges that one (RFC
+ * 9293 §3.5.1). The reset has ended the earlier connection, so the same port and server are now certain to work.
  */
 INLINE int repeats(const struct packet *p, const struct connection *former)
 {
 	return former->flags & CONNECTION_FULLNAT && former->state == STATE_CLOSE && former->packets == 2 && matches_forward(former, p);
 }
 
-/* Gives the scratch's `fresh` and `translation` a local address and port, by the upper and the lower half of `choice`. */
+/* Sets the local address (upper half of `choice`) and port (lower half) in the scratch's `fresh` and `translation`. */
 GLOBAL int name_port(__u32 choice)
 {
 	struct settings *settings = the_settings();
@@ -128,8 +128,9 @@ GLOBAL int name_port(__u32 choice)
 }
 
 /*
- * How readily the connection that has a port gives it up, as `rank_of` says; its slot is left in the scratch. TCP keeps its port until a
- * second after its end. A question keeps it for a second or until it is answered: else the answer would go to another client.
+ * The eviction rank of the connection that uses a port, as in `rank_of`; its slot is stored in the scratch. TCP keeps its port
+ * until one second after it has closed. A short UDP flow keeps it for one second or until it is answered, because the reply would
+ * otherwise go to another client.
  */
 GLOBAL __u32 rank_of_port(__u32 choice)
 {
@@ -150,7 +151,7 @@ GLOBAL __u32 rank_of_port(__u32 choice)
 enum taking { REFUSED, RESERVED, MAP_FULL };
 #define E2BIG 7
 
-/* Reserves a port for the scratch's `fresh`, and ends the connection that gives it up. Returns an enum taking. */
+/* Reserves a port for the scratch's `fresh`, and deletes any connection that is evicted from it. Returns an enum taking. */
 GLOBAL int take_port(__u32 choice)
 {
 	struct scratch *work = the_scratch(0);
@@ -162,7 +163,7 @@ GLOBAL int take_port(__u32 choice)
 		return REFUSED;
 	if (rank != VACANT << IDLE_BITS) {
 		e = at_place(work->place);
-		if (!e || !delete(work->place, e->client_port, 0) || !name_port(choice)) /* deleting uses `translation` too */
+		if (!e || !delete(work->place, e->client_port, 0) || !name_port(choice)) /* `delete` overwrites `translation` */
 			return REFUSED;
 	}
 	error = bpf_map_update_elem(&translations, &work->translation, &nowhere, BPF_NOEXIST);
@@ -171,7 +172,7 @@ GLOBAL int take_port(__u32 choice)
 
 #define ROOM_TRIES 16 /* random buckets */
 
-/* Deletes a connection with a local port that has ended. `translations` is full long before the table, which has twice the room. */
+/* Deletes a closed FULLNAT connection. `translations` fills up long before the table, which has twice its capacity. */
 GLOBAL int free_translation(__u32 now)
 {
 	struct settings *settings = the_settings();
@@ -187,11 +188,11 @@ GLOBAL int free_translation(__u32 now)
 	return 0;
 }
 
-#define PORT_TRIES 24 /* random ports tried at a time: with nine of ten in use, one time in thirteen none of them is unused */
+#define PORT_TRIES 24 /* random ports per attempt: at 90 % usage, one attempt in thirteen finds no unused port */
 
 /*
- * Chooses an unused port if it meets one, else the one that has rested longest: the server keeps a closed connection in TIME_WAIT for a
- * minute, and may take a SYN from its port for an old segment.
+ * Chooses an unused port if it finds one, otherwise the port that has been idle longest. The server keeps a closed connection in
+ * TIME_WAIT for a minute, and may treat a SYN from the same port as an old segment.
  */
 GLOBAL __u32 choose_port(void)
 {
@@ -209,8 +210,8 @@ GLOBAL __u32 choose_port(void)
 }
 
 /*
- * Reserves a port towards its server for the scratch's `fresh`: of one of the server's SNAT addresses or, with CONNECTION_OWN_ADDRESS, of
- * the client. Returns 0 when none is free.
+ * Reserves a source port towards the server for the scratch's `fresh`, on one of the server's SNAT addresses or, with
+ * CONNECTION_OWN_ADDRESS, on the client's address. Returns 0 if no port is free.
  */
 INLINE int reserve_port(const struct settings *settings, const struct packet *p, const struct server *s, const struct connection *former)
 {
@@ -226,8 +227,8 @@ INLINE int reserve_port(const struct settings *settings, const struct packet *p,
 }
 
 /*
- * Whether the scratch's `fresh` would look to its server like another connection: the client uses one port for two virtual addresses
- * or ports that share a server. The server's packets could not be told apart.
+ * Whether the scratch's `fresh` would collide with another connection at its server. This happens if the client uses one source
+ * port for two VIPs or ports that share a server. The server's replies would then be ambiguous.
  */
 GLOBAL int has_double(__u32 server_number)
 {
@@ -261,7 +262,7 @@ INLINE void describe(const struct settings *settings, const struct packet *p, co
 	c->server = number;
 	c->generation = s->generation;
 	c->packets = 1;
-	/* A socket of this node takes a client's packets as they are, unless it is one of the other IP version. */
+	/* A local socket receives the client's packets untranslated, unless it uses the other IP version. */
 	if (s->forwarding == FORWARDING_DR || s->forwarding == FORWARDING_TUN || (s->is_local && !crosses(p, &s->address)))
 		c->flags |= CONNECTION_NO_OUTPUT;
 	else if (s->forwarding == FORWARDING_FULLNAT)
@@ -320,7 +321,7 @@ GLOBAL int insert_connection(__u32 service_number, __u32 server_number, __u32 ma
 	return GO_ON;
 }
 
-/* The server of the SYN that the packet repeats, if it still takes connections of the service; else 0. */
+/* The server of the SYN that the packet retries, if it still accepts connections for the service; otherwise 0. */
 GLOBAL __u32 former_server(__u32 service_number)
 {
 	struct scratch *work = the_scratch(0);
@@ -351,7 +352,7 @@ INLINE __u32 choose(const struct packet *p, struct service *service, __u32 servi
 	number = pick(service, service_number, p);
 	*master = 0;
 	if (!number) {
-#ifndef RELEVO_XDP /* TC sends the refusal, and so it sees the packet too */
+#ifndef RELEVO_XDP /* count once: TC also handles the packet, to send the refusal */
 		ADD(service->refused, 1);
 #endif
 		return 0;

@@ -1,13 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * Programs that the loader runs by BPF_PROG_TEST_RUN: changes that need the locks of the table are made in the kernel. The
- * request is the packet; the program writes its result into it, and the loader reads it back.
+ * Control programs, which the daemon runs with BPF_PROG_TEST_RUN, because changes that need the table's locks must be made in the
+ * kernel. The request is the packet. The program writes its result into the packet, and the daemon reads it back.
  */
 #include "source_limit.h"
 #include "connection_create.h"
 #include "sync_export.h"
 
-#define SWEEP_BUCKETS 64 /* per run; the loader repeats the run until the whole table is done */
+#define SWEEP_BUCKETS 64 /* per run; the daemon repeats the run until the whole table is done */
 
 struct sweep_request {
 	__u8 ethernet[ETHERNET];
@@ -16,15 +16,15 @@ struct sweep_request {
 	__u32 deleted;          /* entries deleted so far */
 };
 
-#define LONG_AGO (1U << 30) /* jiffies: half of the way after which a time would seem to be ahead */
+#define LONG_AGO (1U << 30) /* jiffies: half the age at which a past time would wrap into the future */
 
-/* Whether the entry is a query of DNS that nobody waits for any more. Other protocols may go on after minutes of silence. */
+/* Whether the entry is a DNS query whose reply is no longer expected. Other protocols may resume after idle minutes. */
 INLINE int is_finished(const struct settings *s, const struct connection *e, __u32 now)
 {
 	return is_brief(e) && e->virtual_port == DNS && !is_recent(s, e, now);
 }
 
-/* Deletes the entry in slot `place` if it has ended, else counts it for the limits. Returns whether it was deleted. */
+/* Deletes the entry in slot `place` if it has ended, otherwise counts it for the limits. Returns whether it was deleted. */
 GLOBAL __u32 sweep_entry(__u32 place, __u32 now)
 {
 	struct settings *settings = the_settings();
@@ -34,7 +34,7 @@ GLOBAL __u32 sweep_entry(__u32 place, __u32 now)
 		return 0;
 	if (is_expired(e, now) || is_finished(settings, e, now))
 		return delete(place, e->client_port, 1);
-	if (has_run_out(e, now - LONG_AGO) && has_run_out(e, now)) /* a template that one connection has kept for weeks */
+	if (has_run_out(e, now - LONG_AGO) && has_run_out(e, now)) /* a template that a connection has held for weeks */
 		e->expires = now;
 	if (unlikely(settings->flags & SETTING_LIMITS))
 		count_open(place, now);
@@ -124,7 +124,7 @@ int relevo_delete(struct __sk_buff *frame)
 	return TC_ACT_OK;
 }
 
-#define INSERT_MAX 32 /* per run: a request may be one page long at most */
+#define INSERT_MAX 32 /* per run: a request must fit in one page */
 
 enum outcome { NO_ROOM, INSERTED, UPDATED, IGNORED };
 
@@ -248,16 +248,16 @@ struct sync_export_request {
 	__u8 reserved[2];
 	__u32 next;             /* bucket to continue with */
 	__u32 exported;         /* entries written to the ring so far */
-	__u32 limit;            /* a run does nothing once so many are exported */
+	__u32 limit;            /* a run does nothing once this many are exported */
 	__u32 which;            /* enum sync_export_flag */
 };
 
 enum sync_export_flag {
 	EXPORT_HALF_OPEN = 1 << 0,  /* also connections in SYN_RECV, for a peer that takes over */
-	EXPORT_UNSYNCED = 1 << 1,   /* only entries that the peers lack, or would expire much earlier than this node */
+	EXPORT_UNSYNCED = 1 << 1,   /* only entries that the peers do not have, or would expire much earlier than this node */
 };
 
-/* Whether the peers lack an entry. They have what came from another director, as long as no packet used it since. */
+/* Whether the peers need an entry. An entry received from a peer is in sync until a packet uses it on this node. */
 INLINE int is_unsynced(const struct settings *s, const struct connection *e, __u32 now)
 {
 	__u32 timeout, left = e->expires - now, idle = 0;
@@ -311,7 +311,7 @@ GLOBAL __u32 export_bucket(__u32 bucket, __u32 now, __u32 which)
 	return exported;
 }
 
-/* Exports every entry, for a peer that has none or that is about to take over. */
+/* Exports all entries, for a peer that has an empty table or is about to take over. */
 SEC("tc")
 int relevo_sync_export(struct __sk_buff *frame)
 {
@@ -361,13 +361,13 @@ struct trace_request {
 	__be16 client_port;
 	__be16 virtual_port;
 	__u32 mark;
-	__u32 traced;           /* from here on the answer */
+	__u32 traced;           /* this and the following fields are the result */
 	__u32 service;
 	__u32 server;
 	__u32 left;             /* jiffies until the connection or the template expires */
 };
 
-/* Whether the server of an entry is still there. */
+/* Whether the server of an entry still exists. */
 INLINE int has_server(const struct packet *p, const struct connection *e)
 {
 	__u32 number = e->server;
@@ -378,7 +378,7 @@ INLINE int has_server(const struct packet *p, const struct connection *e)
 	return !(e->flags & CONNECTION_TEMPLATE) || usable(p, e, s);
 }
 
-/* What the scheduler would pick now. Its place in the list is put back: the next connection gets this server. */
+/* Returns the scheduler's next pick. The scheduler state is restored, so that the next connection gets this server. */
 GLOBAL __u32 next_pick(__u32 service_number)
 {
 	struct service *service = service_at(service_number);
@@ -395,7 +395,7 @@ GLOBAL __u32 next_pick(__u32 service_number)
 	return number;
 }
 
-/* Finds the server of the packet as the packet path does, but changes nothing. The entry's or the pick's server is left in the scratch. */
+/* Finds the packet's server like the packet path, but without side effects. The server is stored in the scratch. */
 GLOBAL int trace(__u32 service_number)
 {
 	struct settings *settings = the_settings();
@@ -439,8 +439,8 @@ GLOBAL int trace(__u32 service_number)
 }
 
 /*
- * Says where a connection's first packet would go. An interrupt may bring a packet that uses the same per-CPU maps: then the answer
- * is wrong, and that packet is not affected.
+ * Reports where a connection's first packet would go. A real packet may interrupt this program and use the same per-CPU maps. The
+ * result is then wrong, but the real packet is not affected.
  */
 SEC("tc")
 int relevo_trace(struct __sk_buff *frame)

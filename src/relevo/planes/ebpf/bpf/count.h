@@ -38,8 +38,8 @@ INLINE void count_connection(__u32 server)
 }
 
 /*
- * Set at the upper threshold, cleared below the lower one, or below three quarters of the upper if there is no lower one
- * (IPVS). It is checked when a connection is added or removed, so two CPUs at once may exceed the limit by one.
+ * Sets the overload flag at the upper threshold. Clears it below the lower threshold or, without one, below three quarters of the
+ * upper threshold, as IPVS does. This runs when a connection is added or removed, so two CPUs may exceed the limit by one.
  */
 INLINE void update_overload(struct server *s)
 {
@@ -59,8 +59,8 @@ INLINE void update_overload(struct server *s)
 }
 
 /*
- * Whether `s` counts the connections that were made in `generation`: it is that server, or the free slot that it left. A server
- * that returns to its slot finds the number of its connections right.
+ * Whether the counters of `s` include the connections of `generation`. That is true for the server itself and for the free slot
+ * that it left, so that the counters are correct if the server returns to its slot.
  */
 INLINE int counts_for(const struct server *s, __u32 generation)
 {

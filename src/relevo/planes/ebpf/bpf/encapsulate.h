@@ -54,7 +54,7 @@ struct outer {
 	__u8 traffic_class;
 	__u8 ttl;
 	__be16 source_port;     /* of GUE */
-	__be16 identification;  /* of an IPv4 packet that may be cut: that of the inner one, by client */
+	__be16 identification;  /* of a fragmentable IPv4 packet: the inner ID, mixed with the client's port */
 };
 
 INLINE void write_gue(struct gue *g, const struct outer *o, const struct server *s)
@@ -62,14 +62,14 @@ INLINE void write_gue(struct gue *g, const struct outer *o, const struct server 
 	g->udp.source = o->source_port;
 	g->udp.dest = s->tunnel_port;
 	g->udp.len = be16((__u16)(o->length + sizeof(*g)));
-	g->udp.check = 0; /* the inner packet has its own; RFC 6935 allows it for tunnels over IPv6 too */
+	g->udp.check = 0; /* the inner packet has a checksum; RFC 6935 also allows 0 for tunnels over IPv6 */
 	g->control = 0;
 	g->protocol = o->inner_protocol;
 	g->flags = 0;
 }
 
 /*
- * Writes an IPv4 header. Its words are made in registers: the checksum would have to wait for bytes that were written one by one.
+ * Writes an IPv4 header. The words are built in registers, because reading back single-byte stores for the checksum would stall.
  */
 INLINE int write_outer_v4(frame_t *frame, const struct packet *p, const struct outer *o, const struct server *s)
 {
@@ -78,7 +78,7 @@ INLINE int write_outer_v4(frame_t *frame, const struct packet *p, const struct o
 	struct gue *g = (void *)(word + 5);
 	__u32 protocol = s->tunnel == TUNNEL_GUE ? IPPROTO_UDP : o->inner_protocol;
 	__u32 length = be32(0x45000000U | (__u32)o->traffic_class << 16 | (__u16)(o->length + tunnel_overhead(s)));
-	__u32 fragment = p->dont_fragment ? be32(0x4000) : o->identification; /* which reassembly needs (RFC 6864) */
+	__u32 fragment = p->dont_fragment ? be32(0x4000) : o->identification; /* reassembly needs an ID (RFC 6864) */
 	__u32 last = be32((__u32)o->ttl << 24 | protocol << 16);
 	__u32 sum = (__u16)~fold_16((__u64)length + fragment + last + source + destination);
 
@@ -124,7 +124,7 @@ INLINE int write_outer_v6(frame_t *frame, const struct outer *o, const struct se
 	return 1;
 }
 
-/* 49152…65535, by the flow (RFC 7510 §3). */
+/* A port in 49152…65535, derived from the flow (RFC 7510 §3). */
 INLINE __be16 gue_source_port(const struct packet *p)
 {
 	__u32 flow = fold_address(&p->source) ^ ((__u32)p->source_port << 16 | p->destination_port);

@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * The program behind the host's filters, at netfilter's hooks for packets to this node and through it, where IPVS has its own. It keeps
- * from the stack what is the balancer's: packets that TC has shown to the filters (netfilter_admit.h), and those that TC has not seen, as of an
- * interface that is too new to have a program. It needs Linux 6.4 and the type information of the running kernel.
+ * The netfilter program. It runs after the host's firewall at the input and forward hooks, like IPVS. It takes load-balanced
+ * packets out of the stack: those that TC has passed to the firewall (netfilter_admit.h), and those that bypassed TC, for example
+ * on a new interface that has no program yet. It requires Linux 6.4 and the running kernel's BTF.
  *
- * After a queue to user space it runs in that process, where a packet may interrupt it: it uses no map of the CPU for its work.
+ * After NFQUEUE it runs in process context, where a packet can interrupt it. It therefore uses no per-CPU scratch maps.
  */
 #define RELEVO_FILTERS
 #include "netfilter_admit.h"
@@ -53,7 +53,7 @@ static long (*bpf_dynptr_write)(const struct bpf_dynptr *to, __u32 offset, void 
 static long (*bpf_ringbuf_reserve_dynptr)(void *ring, __u32 size, __u64 flags, struct bpf_dynptr *record) = (void *)BPF_FUNC_ringbuf_reserve_dynptr;
 static void (*bpf_ringbuf_submit_dynptr)(struct bpf_dynptr *record, __u64 flags) = (void *)BPF_FUNC_ringbuf_submit_dynptr;
 
-/* Returns the offset of the transport header, or 0 for what has none. */
+/* Returns the offset of the transport header, or 0 if the packet has none. */
 INLINE __u32 read_network(const struct bpf_dynptr *bytes, struct packet *p)
 {
 	struct extension extension = {};
@@ -86,7 +86,7 @@ INLINE __u32 read_network(const struct bpf_dynptr *bytes, struct packet *p)
 	return at;
 }
 
-/* Fills in addresses, ports and flags. Returns false for what is neither TCP nor UDP. */
+/* Fills in addresses, ports and flags. Returns false if the packet is neither TCP nor UDP. */
 NOINLINE int read_packet(struct sk_buff *skb, struct packet *p)
 {
 	struct bpf_dynptr bytes;
@@ -100,20 +100,20 @@ NOINLINE int read_packet(struct sk_buff *skb, struct packet *p)
 	return p->protocol == IPPROTO_UDP || (p->protocol == IPPROTO_TCP && !bpf_dynptr_read(&p->tcp_flags, 1, &bytes, at + 13, 0));
 }
 
-/* Whether the frame was addressed to this host alone. `pkt_type` is the lowest three bits of its byte. */
+/* Whether the frame was unicast to this host. `pkt_type` is the lowest three bits of its byte. */
 INLINE int is_unicast(const struct sk_buff *skb)
 {
 	return !(*((const __u8 *)skb + FIELD_OFFSET(skb->pkt_type)) & 7);
 }
 
-/* Bytes of the largest fragment that the kernel has put the packet together from, or 0. */
+/* The size of the largest fragment from which the kernel reassembled the packet, or 0. */
 INLINE __u16 largest_fragment(const struct sk_buff *skb, const struct packet *p)
 {
 	const char *notes = skb->cb;
 
 	if (p->family == 4)
 		return *(const __u16 *)(notes + FIELD_OFFSET(((struct inet_skb_parm *)0)->frag_max_size));
-	barrier(); /* one load for both would be at an offset that the verifier does not know */
+	barrier(); /* a merged load for both cases would have an offset that the verifier cannot determine */
 	return *(const __u16 *)(notes + FIELD_OFFSET(((struct inet6_skb_parm *)0)->frag_max_size));
 }
 
@@ -140,7 +140,7 @@ NOINLINE void send_late(struct sk_buff *skb, const struct packet *p, enum origin
 			bpf_dynptr_write(&record, sizeof(header) + at, chunk, LENGTH(size, CHUNK - 1), 0);
 		}
 	}
-	bpf_ringbuf_submit_dynptr(&record, 0); /* also without room: the verifier asks for it */
+	bpf_ringbuf_submit_dynptr(&record, 0); /* the verifier requires this even if the reservation failed */
 }
 
 NOINLINE void issue_pass(const struct packet *p, int personal)
@@ -152,12 +152,12 @@ NOINLINE void issue_pass(const struct packet *p, int personal)
 	bpf_map_update_elem(&passes, &key, &pass, BPF_ANY);
 }
 
-/* Takes a packet from the stack, for TC to send it on. Returns whether it is too late for a copy. */
+/* Returns a packet from the stack to TC, by admitting its copy or through the ring. Returns true if it used the ring. */
 INLINE int take_back(struct sk_buff *skb, const struct packet *p, struct admission *admission)
 {
 	if (admission && !admission->copy_dropped) {
 		admission->mark = p->mark;
-		barrier(); /* the copy may come in on another CPU */
+		barrier(); /* the copy may arrive on another CPU */
 		admission->admitted = 1;
 		return 0;
 	}
@@ -166,7 +166,7 @@ INLINE int take_back(struct sk_buff *skb, const struct packet *p, struct admissi
 	return 1;
 }
 
-/* Whether the connection's server is on this node: its packets are meant to be in the stack. */
+/* Whether the connection's server is local, so that its packets belong in the stack. */
 INLINE int ends_here(const struct connection *e)
 {
 	__u32 number = e->server;
@@ -175,7 +175,7 @@ INLINE int ends_here(const struct connection *e)
 	return s && s->is_local;
 }
 
-/* The verdict on a client's packet without connection. */
+/* Returns the netfilter verdict for a client's packet that has no connection. */
 INLINE int judge_first(struct sk_buff *skb, const struct packet *p, struct admission *admission)
 {
 	struct service *service = service_at(service_of(p));
@@ -183,12 +183,12 @@ INLINE int judge_first(struct sk_buff *skb, const struct packet *p, struct admis
 
 	if (!service || may_open(p, service) != GO_ON) {
 		if (admission)
-			admission->origin = FINISHED; /* the host's own, which the filters have not dropped: TC ignores the copy */
+			admission->origin = FINISHED; /* host traffic that the firewall accepted: TC ignores the copy */
 		return NF_ACCEPT;
 	}
 	single = service->flags & SERVICE_ONE_PACKET && p->protocol == IPPROTO_UDP;
 	if (single && !(p->flags & SETTING_FILTERS))
-		return NF_ACCEPT; /* TC has scheduled it to this node, and made no entry */
+		return NF_ACCEPT; /* TC has scheduled it to this node without creating an entry */
 	if (service->family && service->flags & SERVICE_SYN_PROOF)
 		issue_pass(p, 0);
 	if (take_back(skb, p, admission) && !single)
@@ -225,11 +225,11 @@ int relevo_filters(struct bpf_nf_ctx *context)
 	if (maybe_virtual(s, &p.destination))
 		admission = bpf_map_lookup_elem(&admissions, &ticket);
 	if (!admission && skb->skb_iif == LOOPBACK)
-		return NF_ACCEPT; /* TC has had the last word */
+		return NF_ACCEPT; /* TC has already processed it */
 	if (!is_input && skb->skb_iif != context->state->in->ifindex)
-		return NF_ACCEPT; /* a bridge shows its frames to this hook too (br_netfilter): they are for another host */
+		return NF_ACCEPT; /* a bridged frame for another host (br_netfilter) */
 	if (is_answer(s, &p))
-		return NF_DROP; /* it would leave with the server's own address, or be reset; its sender repeats it */
+		return NF_DROP; /* it would leave with the server's own address, or be reset; the sender retransmits */
 	e = at_place(place_of_client(s, &p));
 	if (e && !admission && ends_here(e))
 		return NF_ACCEPT;

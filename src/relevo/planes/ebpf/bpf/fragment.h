@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * Fragments (TC only). Only the first fragment has ports; `fragments` keeps them for the later ones. A fragment that arrives
- * before its first one is copied into `held`. When the first one arrives, it is sent to the interface's ingress again,
- * followed by the held ones: the programs see them a second time, in order. So no fragment is lost, and no server's fragment
- * is forwarded by the kernel, with the server's own source address, because its first one was late.
+ * IP fragments (TC only). Only the first fragment has ports, so `fragments` stores them for the later ones. A fragment that
+ * arrives before the first is copied into `held`. When the first fragment arrives, it is reinjected at the interface's ingress,
+ * followed by the held ones, so that the programs process them again in order. Reordering therefore loses no fragment, and never
+ * lets the kernel forward a server's fragment with the server's own source address.
  *
- * A packet that exceeds the MTU and may be fragmented is fragmented here, as a router would (RFC 791 §3.2). Its fragments
- * are sent to the ingress in the same way.
+ * A packet that exceeds the MTU and may be fragmented is fragmented here, as a router would do (RFC 791 §3.2). Its fragments are
+ * reinjected in the same way.
  */
 #pragma once
 #include "count.h"
@@ -14,9 +14,9 @@
 #include "rewrite.h"
 
 #define FRAGMENT_LIFE 2 /* seconds; the sender may soon reuse an identification (RFC 4963) */
-#define HELD_PIECES 64  /* of one datagram: 64 KiB in frames of 1500 bytes are 45 */
+#define HELD_PIECES 64  /* per datagram: 64 KiB takes 45 frames of 1500 bytes */
 #define CUT_PIECES 16
-#define CUT_MOST 8192   /* bytes of one */
+#define CUT_MOST 8192   /* bytes per fragment */
 #define LEAST_CUT 68    /* the smallest MTU (RFC 791 §3.2) */
 #define MORE_FRAGMENTS 0x2000
 
@@ -71,7 +71,9 @@ NOINLINE int hold(frame_t *frame)
 	}
 	if (i == HELD_PIECES)
 		return DROP_FRAGMENT;
-	/* The first fragment stores its ports before it looks for held ones: either it finds this one, or its ports are here now. */
+	/*
+	 * The first fragment stores its ports before it looks for held ones, so either it finds this one or its ports are here.
+	 */
 	if (find_first(p, &key.datagram) && !bpf_map_delete_elem(&held, &key))
 		return GO_ON;
 	return AGAIN_HELD;
@@ -87,8 +89,8 @@ INLINE int load_held(frame_t *frame, const struct held_frame *h)
 }
 
 /*
- * If fragments of this first one's datagram are held, sends it and then them to the interface's ingress. Returns true then,
- * and the caller drops the frame. Only the CPU that deletes an entry sends it, so no fragment is duplicated.
+ * If later fragments of this datagram are held, reinjects this first fragment and then the held ones at the interface's ingress.
+ * It then returns true, and the caller drops the frame. Only the CPU that deletes an entry sends it, so there are no duplicates.
  */
 NOINLINE int release(frame_t *frame)
 {
@@ -159,7 +161,7 @@ INLINE enum reason later_fragment(frame_t *frame, struct packet *p)
 		if (!found)
 			return DROP_FRAGMENT;
 	}
-	if (found->filtered) /* also if the flow has a connection by now: the kernel waits for the rest */
+	if (found->filtered) /* even if the flow has a connection by now, because the kernel is reassembling the datagram */
 		return PASS_FILTERS;
 	p->source_port = found->source;
 	p->destination_port = found->destination;
@@ -175,7 +177,7 @@ NOINLINE enum reason follow_fragments(frame_t *frame, const struct settings *s, 
 	return p->fragment == FIRST_FRAGMENT ? first_fragment(frame, s, p) : later_fragment(frame, p);
 }
 
-/* One-packet scheduling makes no connection entry: stores the server for the later fragments. */
+/* Stores the server for the later fragments, because one-packet scheduling creates no connection entry. */
 GLOBAL int record_scheduled(__u32 server)
 {
 	struct server *s = bpf_map_lookup_elem(&servers, &server);
@@ -194,7 +196,7 @@ GLOBAL int record_scheduled(__u32 server)
 	return 0;
 }
 
-/* The first fragment goes to the host's filters: stores that the later ones follow it. */
+/* Records that the first fragment was passed to the firewall, so that the later ones follow it. */
 GLOBAL int record_filtered(void)
 {
 	struct fragment_ports ports = {.filtered = 1};

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * Hashes, keyed with random bytes when the instance is made: without the key, an attacker cannot aim connections at one
- * bucket. SipHash-1-3 hashes keys longer than a word; the kernel's `hsiphash` is the same function on 64-bit machines, which
- * `mh` needs with fixed keys. An IPv4 address and port fit one pair of words and get a hash that takes a tenth of the
- * instructions; most packets are of this kind.
+ * Hash functions. They get a random key when the instance is created, so that an attacker cannot direct connections to one
+ * bucket. SipHash-1-3 hashes inputs longer than a word. It equals the kernel's `hsiphash` on 64-bit machines, which `mh` needs
+ * with fixed keys. An IPv4 address and port, the most common case, fit in two words and use a hash with a tenth of the
+ * instructions.
  */
 #pragma once
 #include "kernel.h"
@@ -48,8 +48,8 @@ INLINE __u64 sip_end(struct sip *s, __u64 last)
 }
 
 /*
- * NH (of UMAC, RFC 4418 §5.2.2) over one pair of words: two different pairs collide for one key in 2^32. The steps after it
- * are one to one, so they add no collisions, and spread every bit over the whole word.
+ * NH (from UMAC, RFC 4418 §5.2.2) over one pair of words: two different pairs collide for one key in 2^32. The following steps
+ * are bijective, so they add no collisions, and they spread every bit over the whole word.
  */
 INLINE __u64 hash_pair(__u32 one, __u32 other, __u64 key0, __u64 key1)
 {

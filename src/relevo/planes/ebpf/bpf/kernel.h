@@ -17,8 +17,8 @@
 #define SEC(name) __attribute__((section(name), used))
 #define INLINE static __attribute__((always_inline)) inline
 /*
- * A function that the verifier checks once. Its arguments are numbers: kernels before 5.12 allow no pointers, and a kernel
- * without BTF of its own rejects a context argument.
+ * A function that the verifier checks only once. Its arguments must be scalars: kernels before 5.12 allow no pointers, and a
+ * kernel without its own BTF rejects a context argument.
  */
 #define GLOBAL __attribute__((noinline))
 #define NOINLINE static __attribute__((noinline))

@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * Map values, shared by the programs and their loader. `layout.py` mirrors this file field by field, and a test compares
- * the two through the type information in the object. Every change here needs a new LAYOUT_VERSION: the loader adopts
- * pinned maps of another version only as far as `former.py` says that they have the same values.
+ * Map values, shared by the programs and the daemon. `layout.py` mirrors this file field by field, and a test compares the two by
+ * name through the object's BTF. Every change here needs a new LAYOUT_VERSION. The daemon adopts pinned maps of another version
+ * only if `loading.py` lists them as unchanged.
  *
- * Addresses are 16 bytes; IPv4 addresses are mapped (::ffff:a.b.c.d), so that one table, one hash and one comparison serve
- * both families. Ports are in network order. Times are in jiffies, 32 bits, compared with wrap-around.
+ * Addresses are 16 bytes; IPv4 addresses are mapped (::ffff:a.b.c.d), so that one table, one hash and one comparison serve both
+ * families. Ports are in network order. Times are 32-bit jiffies, compared with wrap-around.
  */
 #pragma once
 #include <linux/bpf.h>
@@ -24,17 +24,17 @@ struct address {
 enum connection_flag {
 	CONNECTION_TEMPLATE = 1 << 0,  /* a persistence template: `client` is masked, no port */
 	CONNECTION_ACTIVE = 1 << 1,    /* counted as active at its server, else as inactive */
-	CONNECTION_NO_OUTPUT = 1 << 2, /* replies do not pass here (DR, TUN): the input-only state table applies */
-	CONNECTION_FULLNAT = 1 << 3,   /* `local` and `local_port` stand for the client at the server */
+	CONNECTION_NO_OUTPUT = 1 << 2, /* replies bypass this node (DR, TUN): the input-only state table applies */
+	CONNECTION_FULLNAT = 1 << 3,   /* `snat_address` and `local_port` replace the client's address and port */
 	CONNECTION_ASSURED = 1 << 4,   /* UDP: the server has answered; template: one of its connections was established or answered */
-	CONNECTION_FOREIGN = 1 << 5,   /* created or updated by sync from another director */
-	CONNECTION_KEEP_PORT = 1 << 6, /* packets go to the virtual port, whatever port the server has */
+	CONNECTION_FOREIGN = 1 << 5,   /* created or updated by connection sync from a peer */
+	CONNECTION_KEEP_PORT = 1 << 6, /* packets keep the virtual port, regardless of the server's port */
 	CONNECTION_OWN_ADDRESS = 1 << 7, /* with FULLNAT: only the client's port is replaced, its address stays */
-	CONNECTION_FROM_HERE = 1 << 8, /* the client is a program of this node */
-	CONNECTION_ANSWERED_TWICE = 1 << 9, /* UDP */
-	CONNECTION_STREAM = 1 << 10,   /* UDP: the server has sent more than the answers to a question */
-	CONNECTION_ODD = 1 << 14,      /* UDP: the host's filters have last let a datagram pass in an odd period (netfilter_admit.h) */
-	CONNECTION_DOUBTED = 1 << 15,  /* UDP: they were shown one since */
+	CONNECTION_FROM_HERE = 1 << 8, /* the client is a local process */
+	CONNECTION_ANSWERED_TWICE = 1 << 9, /* UDP: the server has sent at least two datagrams */
+	CONNECTION_STREAM = 1 << 10,   /* UDP: the server has sent more than two datagrams, so this is not a short flow */
+	CONNECTION_ODD = 1 << 14,      /* UDP: the firewall last accepted a datagram in an odd period (netfilter_admit.h) */
+	CONNECTION_DOUBTED = 1 << 15,  /* UDP: a firewall recheck has started, and no datagram has passed it yet */
 };
 
 struct connection {
@@ -52,7 +52,7 @@ struct connection {
 	__u16 last_sync;         /* time of the last sync in ticks (14 bits) and its retry number (2 bits); 0: never synced */
 	__be16 local_port;
 	__u16 snat_address;      /* index in `snat_addresses` */
-	__u32 generation;        /* of the server when the connection was made; if it differs now, that server was removed */
+	__u32 generation;        /* the server's generation at creation; a mismatch means that the server was removed */
 };
 
 struct bucket {
@@ -79,14 +79,14 @@ enum scheduler {
 
 enum service_flag {
 	SERVICE_USED = 1 << 0,
-	SERVICE_CLOSED = 1 << 1,      /* another node has its address: do not balance its packets */
+	SERVICE_CLOSED = 1 << 1,      /* another node holds its VIP: do not balance its packets */
 	SERVICE_FALLBACK = 1 << 2,    /* sh-fallback, mh-fallback */
 	SERVICE_HASH_PORT = 1 << 3,   /* sh-port, mh-port */
 	SERVICE_ONE_PACKET = 1 << 4,  /* UDP: every datagram is scheduled on its own; no connection entry */
 	SERVICE_ANY_PORT = 1 << 5,    /* port 0, or a persistent mark: servers keep the packet's port */
 	SERVICE_RESET = 1 << 6,       /* without a server, TCP clients get a reset instead of an ICMP error */
-	SERVICE_SYN_PROOF = 1 << 7,   /* TCP: strangers prove that they have their address */
-	SERVICE_LIMITED = 1 << 8,     /* each source has limits */
+	SERVICE_SYN_PROOF = 1 << 7,   /* TCP: the SYN challenge is configured (syn_challenge) */
+	SERVICE_LIMITED = 1 << 8,     /* per-source limits are configured */
 };
 
 struct counters {
@@ -143,8 +143,8 @@ struct server {
 	__u32 overloaded;
 	__u32 active, inactive;      /* connections */
 	__u32 templates;
-	__u32 is_local;              /* its address is this node's: bpf_fib_lookup reports a local address and a missing route alike */
-	__u32 is_spared;            /* no service has it, but its connections stay: it may be back soon */
+	__u32 is_local;              /* a local address; bpf_fib_lookup cannot distinguish that from a missing route */
+	__u32 is_spared;            /* removed from its service, with its connections retained because it may return soon */
 };
 
 /* -- FULLNAT -------------------------------------------------------------------------------------------------------- */
@@ -163,21 +163,21 @@ struct neighbour {
 	struct address source;   /* the route may depend on it; 0 for a packet to a server that keeps its client's address */
 	__u32 interface;
 	__u32 expires;
-	__u32 life;              /* jiffies; `expires` is further ahead only when the clock has lapped it */
-	__u32 addressee;         /* of the frames that it is for, as in `struct packet` */
-	__u16 mtu;               /* 0: not known */
-	__u8 destination_mac[6], source_mac[6]; /* in the order of a frame */
+	__u32 life;              /* lifetime in jiffies; if `expires` is further ahead, the clock has wrapped around */
+	__u32 addressee;         /* the destination MAC of the frames that may use it, as in `struct packet` */
+	__u16 mtu;               /* 0: unknown */
+	__u8 destination_mac[6], source_mac[6]; /* in Ethernet header order */
 	__u8 flags;              /* enum device_flag, of the interface */
 	__u8 reserved;
 };
 
 enum device_flag {
 	DEVICE_PEER = 1 << 0,    /* a veth whose peer is in another namespace: frames are redirected straight to the peer */
-	THROUGH_KERNEL = 1 << 1, /* of a neighbour: the kernel sends to it, for what only its stack can do, such as IPsec */
-	PARTIAL_CHECKSUMS = 1 << 2, /* of an interface with XDP: such frames came in by it; of a neighbour: its frames come by one */
-	DEVICE_ADDRESS = 8,      /* from this bit on, of an interface with XDP: the last three bytes of its hardware address */
+	THROUGH_KERNEL = 1 << 1, /* neighbour: send through the kernel's stack, for features such as IPsec */
+	PARTIAL_CHECKSUMS = 1 << 2, /* XDP interface: has received partial checksums; neighbour: its frames arrive on one */
+	DEVICE_ADDRESS = 8,      /* XDP interface: bit offset of the last three bytes of its MAC address */
 };
-#define NEIGHBOURS 2048 /* per CPU, chosen by a hash of both addresses: a collision costs a route look-up */
+#define NEIGHBOURS 2048 /* per CPU, chosen by a hash of both addresses: a collision costs a route lookup */
 
 struct fragment_key {
 	struct address source, destination;
@@ -191,7 +191,7 @@ struct fragment_ports {      /* of a first fragment, used for the later ones */
 	__u32 expires;
 	__u32 server, generation; /* one-packet scheduling: server of the first fragment; else 0: the connection has it */
 	__u8 protocol;
-	__u8 filtered;           /* it went to the host's filters */
+	__u8 filtered;           /* the first fragment was passed to the firewall */
 	__u8 reserved[2];
 };
 
@@ -215,21 +215,21 @@ struct path_mtu {
 	__u16 reserved;
 };
 
-/* -- the host's own say --------------------------------------------------------------------------------------------- */
+/* -- host firewall ---------------------------------------------------------------------------------------------------- */
 
-struct admission {           /* of a packet that was shown to the host's filters, by its ticket */
-	__u32 mark;              /* the firewall mark that it had behind them */
+struct admission {           /* the state of a packet that was passed to the firewall, keyed by its ticket */
+	__u32 mark;              /* its firewall mark after all rules */
 	__u8 admitted;
-	__u8 copy_dropped;       /* its copy came before their verdict */
+	__u8 copy_dropped;       /* its copy arrived before the firewall's verdict */
 	__u8 origin;             /* of its copy */
 	__u8 reserved;
 };
 
-struct late_packet {         /* in the ring `late`, before the packet: as long as an Ethernet header, whose place it takes */
+struct late_packet {         /* header of a record in the ring `late`; it has the size of an Ethernet header, which replaces it */
 	__u32 mark;
 	__u32 admitted;          /* jiffies */
 	__u16 origin;
-	__u16 largest;           /* bytes of the largest fragment that it came in, or 0 */
+	__u16 largest;           /* size of the largest fragment from which it was reassembled, or 0 */
 	__be16 protocol;
 } __attribute__((packed));
 
@@ -250,20 +250,20 @@ struct policy_key {
 	struct address address;
 } __attribute__((packed));
 
-/* -- the shield ----------------------------------------------------------------------------------------------------- */
+/* -- flood protection ------------------------------------------------------------------------------------------------- */
 
 struct shield_keys {
-	__u64 key[2];            /* of the numbers that strangers send back: random, replaced now and then */
+	__u64 key[2];            /* key for the SYN challenge cookies: random, rotated every hour */
 };
 
-struct guard {               /* of a service, by its index */
-	__u32 above;             /* SYNs of strangers a second from which on they prove themselves; 0: always */
-	__u32 up;
-	__u32 since, until;      /* jiffies: when the shield went up, and when it goes down */
-	__u32 began;             /* jiffies: the second that is being counted */
-	__u32 rate;              /* SYNs of strangers in the last whole second */
-	__u64 strangers, before; /* SYNs of strangers, and how many there were when the second began */
-	__u64 asked, proven;     /* answers that ask for a proof, and resets that were one */
+struct guard {               /* the SYN challenge state of a service, by service index */
+	__u32 above;             /* threshold in unverified SYNs per second; 0: always active */
+	__u32 up;                /* whether the challenge is active */
+	__u32 since, until;      /* jiffies: when the challenge became active, and when it ends */
+	__u32 began;             /* jiffies: start of the current one-second window */
+	__u32 rate;              /* unverified SYNs in the last complete window */
+	__u64 strangers, before; /* total unverified SYNs: now, and at the start of the window */
+	__u64 asked, proven;     /* challenges sent, and challenges passed */
 };
 
 enum standing { STRANGER, HALF_PROVEN, PROVEN };
@@ -273,9 +273,9 @@ struct proof {
 	__u32 standing;
 };
 
-struct limit {               /* of each source of a service, by its index; 0: none */
-	struct address mask;     /* what counts as one source */
-	__u32 rate, burst;       /* new connections a second, and how many at once after a time of quiet */
+struct limit {               /* the per-source limits of a service, by service index; 0: no limit */
+	struct address mask;     /* addresses that are equal under this mask are one source */
+	__u32 rate, burst;       /* token bucket: new connections per second, and burst size */
 	__u32 open;              /* open connections */
 	__u32 refused_at;        /* jiffies */
 	__u64 refused;
@@ -287,35 +287,35 @@ struct source_key {
 	__u32 reserved;
 };
 
-struct share {
-	__u32 census;            /* its number; another one: the numbers below are 0 */
-	__u32 open;              /* connections that it has counted */
-	__u32 opened, ended;     /* since it began */
+struct share {               /* a source's connection counts in one census */
+	__u32 census;            /* the census number; for any other census, the counts below are treated as 0 */
+	__u32 open;              /* open connections that the census has counted */
+	__u32 opened, ended;     /* since the census began */
 };
 
 struct source {
-	__u64 tokens;            /* for new connections, in jiffies: one costs `hz` of them */
+	__u64 tokens;            /* token bucket for new connections; one connection costs `hz` tokens */
 	__u32 refilled;          /* jiffies */
 	__u32 refused;
 	struct share even, odd;  /* of the last two censuses */
 };
 
-struct census {              /* of open connections, by the sweep */
-	__u32 begun, done;       /* numbers of the last one that began, and of the last whole one */
-	__u32 at;                /* jiffies: when that was done */
+struct census {              /* progress of the sweep's periodic count of open connections */
+	__u32 begun, done;       /* numbers of the last started census and of the last completed one */
+	__u32 at;                /* jiffies: when the last census completed */
 	__u32 reserved;
 };
 
 enum access {
 	ACCESS_UNLISTED,
 	ACCESS_DENIED,
-	ACCESS_ALLOWED,          /* the shield lets its clients in */
+	ACCESS_ALLOWED,          /* exempt from flood protection */
 };
 
-struct listing {             /* of an address or prefix, whose key is a `policy_key` */
+struct listing {             /* a deny or allow list entry; its key is a `policy_key` */
 	__u32 access;
-	__u32 source;            /* 0: an administrator's command; else the reading of a file that had it */
-	__u64 packets;           /* without connection, which it has decided on */
+	__u32 source;            /* 0: added by a command; otherwise read from a file */
+	__u64 packets;           /* matching packets without a connection */
 };
 
 /* -- synchronisation ------------------------------------------------------------------------------------------------ */
@@ -329,7 +329,7 @@ struct sync_entry {
 	__be16 state;
 	__be16 client_port, virtual_port, server_port;
 	__be32 mark;
-	__be32 seconds;          /* the full time-out */
+	__be32 seconds;          /* the full timeout */
 	__u8 addresses[48];      /* client, virtual, server; IPv4 ones take the first 12 */
 };
 
@@ -346,32 +346,32 @@ enum setting_flag {
 	SETTING_SYNC = 1 << 1,        /* connections are exported to `sync_ring` */
 	SETTING_MARKS = 1 << 2,           /* there are firewall-mark services */
 	SETTING_KEEP_ORPHANS = 1 << 3,    /* connections of a removed server stay until they time out (expire_nodest_conn 0) */
-	SETTING_EXPIRE_QUIESCENT = 1 << 4,/* a server of weight 0 gets nothing new from persistent clients and by old UDP flows either */
+	SETTING_EXPIRE_QUIESCENT = 1 << 4,/* persistence and old UDP flows no longer select a server with weight 0 */
 	SETTING_SECURE_TCP = 1 << 5,
-	SETTING_SYNC_TEMPLATES_ONLY = 1 << 6, /* of persistent connections, only templates are synced */
+	SETTING_SYNC_TEMPLATES_ONLY = 1 << 6, /* for persistent services, only templates are synced */
 	SETTING_SERVES_ITSELF = 1 << 7,   /* this node is a real server */
-	SETTING_FILTERS = 1 << 8,         /* the host has filters, and a program behind them: they see each connection's first packet */
-	SETTING_LATE_MARKS = 1 << 9,      /* that program also sees firewall marks, which nftables and iptables set after TC */
-	SETTING_SHIELD = 1 << 10,         /* some service has a shield */
-	SETTING_LISTINGS = 1 << 11,       /* there are listings */
-	SETTING_LIMITS = 1 << 12,         /* some service has limits */
+	SETTING_FILTERS = 1 << 8,         /* the firewall and the netfilter program check each connection's first packet */
+	SETTING_LATE_MARKS = 1 << 9,      /* that program also reads firewall marks, which nftables and iptables set after TC */
+	SETTING_SHIELD = 1 << 10,         /* some service has a SYN challenge */
+	SETTING_LISTINGS = 1 << 11,       /* the deny or allow list has entries */
+	SETTING_LIMITS = 1 << 12,         /* some service has per-source limits */
 };
 
 #define FILTER_BITS 15
 struct settings {
 	__u32 version;           /* LAYOUT_VERSION */
 	__u32 flags;
-	__u32 hz;                /* jiffies a second */
+	__u32 hz;                /* jiffies per second */
 	__u32 replies_per_second; /* ICMP errors and resets that each CPU may send */
 	__u32 timeout[TIMEOUTS]; /* jiffies, by state */
 	__u64 key[2];            /* of the connection hash: random, set once */
 	__u32 bucket_mask;       /* number of buckets - 1 */
 	__u32 path_mtus;         /* `path_mtus` has entries */
-	__u16 sync_threshold, sync_period; /* a connection is synced at this packet, and again every so many packets (0: never again) */
-	__u32 sync_refresh;      /* jiffies; least time between two syncs of a connection, 0: the packet count alone decides */
+	__u16 sync_threshold, sync_period; /* sync a connection at this packet count, then once per period (0: never again) */
+	__u32 sync_refresh;      /* jiffies: minimum interval between syncs of a connection; 0: use only the packet count */
 	__u16 sync_retries;      /* retries within that time, each an eighth of it after the last */
 	__u16 tick_shift;        /* `last_sync` counts jiffies >> tick_shift: a tick is about a quarter of a second, the range about an hour */
 	__u16 local_port_first, local_port_count; /* FULLNAT: below the system's ephemeral port range */
-	__u8 virtual_filter[1 << (FILTER_BITS - 3)]; /* addresses that may be virtual, one bit per hash value; false positives are harmless */
+	__u8 virtual_filter[1 << (FILTER_BITS - 3)]; /* Bloom filter of the VIPs; false positives are harmless */
 	__u8 server_filter[1 << (FILTER_BITS - 3)];
 };

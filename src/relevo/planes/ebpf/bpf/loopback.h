@@ -1,18 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * lo is where the programs and the kernel's stack hand packets to each other. What comes in there is told apart by its Ethernet header,
- * which nothing else uses on lo. A copy (netfilter_admit.h) is not addressed to lo: the stack drops it before any filter or route sees it, so
- * that a program can leave it to that of another daemon.
+ * The programs and the kernel's stack exchange packets through lo. The Ethernet header, which is otherwise unused on lo, carries
+ * a signature and the packet's origin. A copy (netfilter_admit.h) is not addressed to lo, so the stack drops it before filtering
+ * or routing. A program can therefore safely pass a copy on to another daemon's program.
  */
 #pragma once
 #include "packet.h"
 
 #define SIGNATURE 0x766c6572 /* "relv": the end of a source MAC that only the programs write */
-#define LOCAL_MAC 0x02       /* the first byte of an address that no card has from its maker */
+#define LOCAL_MAC 0x02       /* first byte of a locally administered MAC address */
 #define PACKET_HOST 0
 #define PACKET_OTHERHOST 3
 
-/* Writes into the frame's header what it is when it comes in by lo. */
+/* Writes the signature and the origin into the Ethernet header of a frame that will arrive on lo. */
 INLINE int sign(frame_t *frame, enum origin origin)
 {
 	__u16 *words = frame_begin(frame);
@@ -27,7 +27,7 @@ INLINE int sign(frame_t *frame, enum origin origin)
 	return 1;
 }
 
-/* Where a frame on lo comes from. The copy of a first packet is still addressed to the interface that it came in by. */
+/* The origin of a frame on lo. The copy of a first packet is still addressed to its original interface. */
 INLINE enum origin origin_on_lo(frame_t *frame)
 {
 	__u16 *words = frame_begin(frame);
@@ -39,8 +39,8 @@ INLINE enum origin origin_on_lo(frame_t *frame)
 }
 
 /*
- * Has the kernel send a rewritten packet: it comes in by lo, and is routed, filtered, encrypted and accounted like one of this node. lo
- * accepts any source for that (forwarding.py).
+ * Sends a rewritten packet through the kernel's stack. It arrives on lo, and is routed, filtered, encrypted and accounted like a
+ * local packet. For this, lo must accept any source address (loopback_sysctls.py).
  */
 INLINE int hand_over(frame_t *frame)
 {

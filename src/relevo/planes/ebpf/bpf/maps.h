@@ -92,7 +92,7 @@ struct {
 	TYPE(value, struct neighbour);
 } neighbours SEC(".maps");
 
-/* What is to be known of some interfaces, by index: enum device_flag. */
+/* Interface flags (enum device_flag), by interface index. */
 struct {
 	NUMBER(type, BPF_MAP_TYPE_HASH);
 	NUMBER(map_flags, BPF_F_NO_PREALLOC);
@@ -101,7 +101,7 @@ struct {
 	TYPE(value, __u32);
 } devices SEC(".maps");
 
-/* Packets that are with the host's filters (netfilter_admit.h). */
+/* Packets that are waiting for the firewall's verdict (netfilter_admit.h). */
 struct {
 	NUMBER(type, BPF_MAP_TYPE_LRU_HASH);
 	NUMBER(max_entries, 16384);
@@ -121,7 +121,7 @@ struct {
 	TYPE(value, struct pass);
 } passes SEC(".maps");
 
-/* Networks that only the kernel's stack may send to: those of IPsec policies. */
+/* The destination networks of IPsec policies. Packets to them must go through the kernel's stack. */
 struct {
 	NUMBER(type, BPF_MAP_TYPE_LPM_TRIE);
 	NUMBER(map_flags, BPF_F_NO_PREALLOC);
@@ -147,9 +147,9 @@ struct {
 /* Buffer for a frame's bytes while the frame is rebuilt. */
 #define DRAFT_BYTES 9216     /* the largest: a jumbo frame */
 struct draft {
-	struct iphdr whole, piece;   /* fragmenting: the packet's header, and the next fragment's … */
-	__u32 at, length;            /* … offset and length in the payload, which is in `bytes` */
-	__u8 bytes[24576];           /* larger than needed: the verifier sees bounds that are powers of two */
+	struct iphdr whole, piece;   /* for fragmentation: the packet's header, and the next fragment's header */
+	__u32 at, length;            /* the next fragment's offset and length in the payload, which is in `bytes` */
+	__u8 bytes[24576];           /* larger than needed, because the verifier works with power-of-two bounds */
 };
 
 struct {
@@ -182,7 +182,7 @@ struct {
 	TYPE(value, struct guard);
 } guards SEC(".maps"); /* by service */
 
-/* Clients that have proven their address. Only they get an entry; the least recently used are evicted. */
+/* Clients that have passed the SYN challenge. Only they get an entry; the least recently used are evicted. */
 struct {
 	NUMBER(type, BPF_MAP_TYPE_LRU_HASH);
 	NUMBER(max_entries, 1);
@@ -213,7 +213,7 @@ struct {
 	TYPE(value, struct census);
 } censuses SEC(".maps");
 
-/* Who is let in and who is not; the longest prefix counts. */
+/* The deny and allow lists; the longest matching prefix wins. */
 struct {
 	NUMBER(type, BPF_MAP_TYPE_LPM_TRIE);
 	NUMBER(map_flags, BPF_F_NO_PREALLOC);
@@ -222,7 +222,7 @@ struct {
 	TYPE(value, struct listing);
 } listings SEC(".maps");
 
-/* Resets with a wrong number in the current second: jiffies of its start << 32 | resets. */
+/* Resets with an invalid SYN challenge cookie in the current second: jiffies of its start << 32 | resets. */
 struct {
 	NUMBER(type, BPF_MAP_TYPE_PERCPU_ARRAY);
 	NUMBER(max_entries, 1);

@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * FULLNAT between IPv4 and IPv6 (RFC 7915; TC only). The connection is found as any other, and its packet gets a new IP header in place
- * of its own. Options and extension headers are left out, but for that of a fragment.
+ * FULLNAT between IPv4 and IPv6 (RFC 7915; TC only). The connection is looked up as usual, and the packet's IP header is
+ * replaced. Options and extension headers are discarded, except for the fragment header.
  *
- * The new ends are in `the_icmp_rewrite()` and the new header is made in the draft: the stack has room for neither. Headers are stored
- * by a helper, which keeps the sum right that a network card may have made of the packet.
+ * The new endpoints are in `the_icmp_rewrite()` and the new header is built in `the_draft()`, because neither fits on the stack.
+ * Headers are stored with a helper, which also updates any packet checksum that the NIC has computed.
  */
 #pragma once
 #include "reply_headers.h"
@@ -14,11 +14,11 @@
 #define GROWTH (sizeof(struct ipv6hdr) - sizeof(struct iphdr))
 #define DONT_FRAGMENT 0x4000
 
-/* What both versions have in their headers, besides addresses. */
+/* The header fields that both IP versions have, apart from the addresses. */
 struct header {
 	__u32 payload;          /* bytes */
 	__be16 identification;
-	__u16 fragment;         /* flags and offset, as IPv4 has them */
+	__u16 fragment;         /* flags and offset, in IPv4 format */
 	__u8 protocol, ttl, traffic_class;
 };
 
@@ -46,7 +46,7 @@ INLINE void draft_v6(struct ipv6hdr *ip, const struct address *from, const struc
 	put_v6(&ip->daddr, to);
 }
 
-/* Has the kernel take the frame for one of the other version, with a header of that one's length. */
+/* Changes the frame's protocol to the other IP version, and resizes its IP header. */
 INLINE int change_version(frame_t *frame, const struct packet *p)
 {
 	__be16 type = p->family == 4 ? be16(ETH_P_IPV6) : be16(ETH_P_IP);
@@ -71,11 +71,11 @@ GLOBAL __u32 sum_payload(__u32 length)
 
 	if (!draft || length > DRAFT_BYTES)
 		return 0;
-	__builtin_memset(draft->bytes + length, 0, 3); /* the helper takes whole words */
+	__builtin_memset(draft->bytes + length, 0, 3); /* the helper requires whole words */
 	for (at = 0; at < DRAFT_BYTES; at += SUM_STEP) {
 		__s32 left = length - at;
 
-		__asm__ volatile("" : "+r"(left)); /* else the compiler ends the loop by `length` alone, which Linux 6.1 cannot follow */
+		__asm__ volatile("" : "+r"(left)); /* keeps the compiler from bounding the loop by `length`, which Linux 6.1 rejects */
 		if (left <= 0)
 			break;
 		sum = bpf_csum_diff(0, 0, draft->bytes + at, LENGTH(left >= SUM_STEP ? SUM_STEP : (left + 3) & ~3, SUM_STEP - 1), sum);
@@ -83,7 +83,7 @@ GLOBAL __u32 sum_payload(__u32 length)
 	return sum;
 }
 
-/* Gives a datagram of IPv4 a checksum if it has none, which IPv6 does not allow. That of a fragment cannot be known (§4.5). */
+/* Adds a checksum to an IPv4 datagram without one, because IPv6 requires it. This is impossible for a fragment (§4.5). */
 NOINLINE enum reason complete_checksum(frame_t *frame, const struct packet *p, const struct translation *t, struct draft *draft)
 {
 	__u32 at = p->l4 + checksum_offset(IPPROTO_UDP), length = p->length - (p->l4 - ETHERNET);
@@ -100,7 +100,7 @@ NOINLINE enum reason complete_checksum(frame_t *frame, const struct packet *p, c
 	return bpf_skb_store_bytes(frame, at, &check, sizeof(check), BPF_F_RECOMPUTE_CSUM) ? DROP_REWRITE : GO_ON;
 }
 
-/* Ports and checksum. Length and protocol count the same in both pseudo-headers. */
+/* Rewrites the ports and the checksum. Length and protocol contribute equally to both pseudo-headers. */
 NOINLINE int cross_transport(frame_t *frame, const struct packet *p, const struct translation *t)
 {
 	__u64 addresses = (__u32)~fold_32(sum_address(&p->source) + sum_address(&p->destination));
@@ -111,7 +111,7 @@ NOINLINE int cross_transport(frame_t *frame, const struct packet *p, const struc
 	       write_ports(frame, p, t);
 }
 
-/* Makes the header of IPv6 for the one of IPv4 that the draft has (§4.1). */
+/* Converts the IPv4 header in the draft to an IPv6 header (§4.1). */
 GLOBAL int draft_as_v6(void)
 {
 	struct icmp_rewrite *r = the_icmp_rewrite();
@@ -137,7 +137,7 @@ GLOBAL int draft_as_v6(void)
 	return 1;
 }
 
-/* The reverse (§5.1). A sender of IPv6 cannot be told to go below 1280 bytes: routers may cut what is no longer. */
+/* Converts IPv6 to IPv4 (§5.1). An IPv6 sender never goes below 1280 bytes, so packets up to that size may be fragmented. */
 GLOBAL int draft_as_v4(void)
 {
 	struct icmp_rewrite *r = the_icmp_rewrite();
@@ -171,7 +171,7 @@ NOINLINE enum reason cross_header(frame_t *frame, const struct packet *p, struct
 	int is_v6_fragment = p->family == 6 && p->fragment;
 
 	if (is_v6_fragment && further != sizeof(struct extension))
-		return DROP_FRAGMENT; /* without the other headers, the offsets of its fellows would be wrong */
+		return DROP_FRAGMENT; /* removing other extension headers would invalidate the fragment offsets */
 	if (bpf_skb_load_bytes(frame, ETHERNET, draft->bytes, is_v6_fragment ? sizeof(struct ipv6hdr) + sizeof(struct extension) : 8))
 		return DROP_REWRITE;
 	if ((further && bpf_skb_adjust_room(frame, -further, BPF_ADJ_ROOM_NET, BPF_F_ADJ_ROOM_FIXED_GSO)) || !change_version(frame, p))
@@ -183,13 +183,13 @@ NOINLINE enum reason cross_header(frame_t *frame, const struct packet *p, struct
 	return store_draft(frame, draft, sizeof(struct ipv6hdr) + (p->fragment ? sizeof(struct extension) : 0));
 }
 
-/* GO_ON if the packet fits its route with the other header. Otherwise the route's MTU becomes what the sender may send. */
+/* Returns GO_ON if the translated packet fits its route. Otherwise, sets the route's MTU to the sender's maximum. */
 INLINE enum reason fit_other_version(frame_t *frame, const struct packet *p, struct route *route)
 {
 	__u32 header = p->family == 6 ? sizeof(struct iphdr) : sizeof(struct ipv6hdr) + (p->fragment ? sizeof(struct extension) : 0);
 	__u32 growth = header - (p->l4 - ETHERNET);
 
-	/* No router of IPv6 cuts them further, and an error about one would name no connection: they are made to fit every link. */
+	/* Use the minimum MTU: IPv6 routers do not fragment, and an error about a fragment would match no connection. */
 	if (p->fragment && !p->dont_fragment)
 		route->mtu = LEAST_MTU_V6;
 	if (fits_mtu(frame, p, route, growth))
@@ -202,11 +202,11 @@ INLINE enum reason fit_other_version(frame_t *frame, const struct packet *p, str
 	if (p->family == 4 || route->mtu >= LEAST_MTU_V6)
 		return REFUSED_TOO_BIG;
 	route->mtu = LEAST_MTU_V6;
-	route->through_kernel = 1; /* which cuts it */
+	route->through_kernel = 1; /* the kernel fragments it */
 	return fits_mtu(frame, p, route, 0) ? GO_ON : REFUSED_TOO_BIG;
 }
 
-/* Rewrites the packet to the ends `outer` of the other version, if it fits its route then. */
+/* Translates the packet to the endpoints `outer` of the other IP version, if the result fits its route. */
 NOINLINE enum reason cross(frame_t *frame, const struct packet *p, struct route *route)
 {
 	struct icmp_rewrite *r = the_icmp_rewrite();
@@ -228,7 +228,7 @@ NOINLINE enum reason cross(frame_t *frame, const struct packet *p, struct route 
 
 /* -- ICMP errors ---------------------------------------------------------------------------------------------------- */
 
-/* An error is made anew, and quotes what its receiver needs to find the socket: the IP header and eight bytes. */
+/* An error is rebuilt. It quotes only the IP header and eight bytes, which the receiver needs to find the socket. */
 struct error_v4 {
 	struct iphdr ip;
 	struct icmp_header icmp;
@@ -245,7 +245,7 @@ struct error_v6 {
 	__be32 sequence;
 };
 
-/* The error of ICMPv6 for one of ICMP (§4.2); type 0 if there is none. */
+/* Converts an ICMP error to ICMPv6 (§4.2). The type is 0 if there is no equivalent. */
 INLINE struct icmp_header as_icmp_v6(const struct icmp_header *icmp)
 {
 	__u32 mtu = be16(icmp->mtu) + GROWTH;
@@ -257,8 +257,8 @@ INLINE struct icmp_header as_icmp_v6(const struct icmp_header *icmp)
 	switch (icmp->code) {
 	case 4: /* fragmentation needed */
 		return (struct icmp_header){.type = 2, .mtu = be16(mtu > LEAST_MTU_V6 ? mtu : LEAST_MTU_V6)};
-	case 2: /* no such protocol */
-	case 3: /* or port */
+	case 2: /* protocol unreachable */
+	case 3: /* port unreachable */
 		return (struct icmp_header){.type = 1, .code = 4};
 	case 9: /* prohibited */
 	case 10:
@@ -268,7 +268,7 @@ INLINE struct icmp_header as_icmp_v6(const struct icmp_header *icmp)
 	return (struct icmp_header){.type = 1}; /* no route */
 }
 
-/* The reverse (§5.2). */
+/* Converts an ICMPv6 error to ICMP (§5.2). */
 INLINE struct icmp_header as_icmp_v4(const struct icmp_header *icmp)
 {
 	__u32 mtu = be16(icmp->mtu);
@@ -280,19 +280,19 @@ INLINE struct icmp_header as_icmp_v4(const struct icmp_header *icmp)
 	if (icmp->type != 1)
 		return (struct icmp_header){};
 	switch (icmp->code) {
-	case 4: /* no such port */
+	case 4: /* port unreachable */
 		return (struct icmp_header){.type = 3, .code = 3};
 	case 1: /* prohibited */
 	case 5:
 	case 6:
 		return (struct icmp_header){.type = 3, .code = 10};
 	}
-	return (struct icmp_header){.type = 3, .code = 1}; /* no way to the host */
+	return (struct icmp_header){.type = 3, .code = 1}; /* host unreachable */
 }
 
-#define FORMER_ERROR 128 /* where the draft has the error that came, from its ICMP header on: behind the new one */
+#define FORMER_ERROR 128 /* draft offset of the received error's ICMP header, after the new error */
 
-/* Makes the error of ICMPv6 for the one of ICMP that the draft has. Returns false if there is none. */
+/* Builds the ICMPv6 error for the ICMP error in the draft. Returns false if there is no equivalent. */
 GLOBAL int draft_error_v6(void)
 {
 	struct icmp_rewrite *r = the_icmp_rewrite();
@@ -318,7 +318,7 @@ GLOBAL int draft_error_v6(void)
 	return error->icmp.type;
 }
 
-/* The reverse. */
+/* Builds the ICMP error for the ICMPv6 error in the draft. */
 GLOBAL int draft_error_v4(void)
 {
 	struct icmp_rewrite *r = the_icmp_rewrite();
@@ -344,8 +344,9 @@ GLOBAL int draft_error_v4(void)
 }
 
 /*
- * Turns an error into one of the other version, about a packet with the ends `inner`. It comes from where that packet went: the router
- * that sent it has no address that the receiver could read. One that the other version does not know is left to the stack, unchanged.
+ * Translates an ICMP error to the other IP version, quoting a packet with the endpoints `inner`. Its source is that packet's
+ * destination, because the reporting router has no address of the receiver's IP version. An error that has no equivalent is
+ * passed to the stack unchanged.
  */
 NOINLINE enum reason cross_error(frame_t *frame, const struct packet *p)
 {

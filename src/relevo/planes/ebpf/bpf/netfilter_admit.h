@@ -1,21 +1,21 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * The host's filters (nftables, iptables) have their say about every new connection, and about a UDP flow once a second. The packet
- * goes up the kernel's stack as it came, where a program behind the filters (filters.bpf.c) takes it. That program can send nothing, so
- * the packet comes back to TC in one of two ways, never in both:
+ * The host's firewall (nftables, iptables) checks every new connection, and rechecks a UDP flow about once a second. The packet
+ * goes up the kernel's stack unchanged, and a program after the firewall (filters.bpf.c) takes it out again. That program cannot
+ * send packets, so the packet returns to TC in exactly one of two ways:
  *
- *   at once   A copy is queued for lo, and comes in next. It goes on if the program has admitted its original by then.
- *   late      Else the program writes the packet into a ring, from which the daemon sends it to lo (late.py): what a filter has held
- *             back, and what the kernel has put together from fragments.
+ *   at once   A copy is queued on lo and arrives next. It is forwarded if the program has admitted the original by then.
+ *   late      Otherwise the program writes the packet to a ring, and the daemon reinjects it on lo (netfilter.py). This
+ *             applies to packets that the firewall delayed, and to packets that the kernel reassembled from fragments.
  *
- * Original and copy have the same ticket, a random number in place of their hash. Each packet of a batch so has its own verdict.
+ * The original and the copy share a ticket, a random number stored as their hash, so each packet of a batch gets its own verdict.
  */
 #pragma once
 #include "connection.h"
 
-#define PASS_LIFE 4 /* seconds: RADIUS and SIP repeat a request after three at most */
+#define PASS_LIFE 4 /* seconds: RADIUS and SIP retransmit a request within three */
 
-/* Describes the pass of the packet's client or, without `personal`, of anybody who sends to its address and port. */
+/* Builds the key of a firewall pass: for the packet's client or, without `personal`, for all clients of its destination. */
 INLINE void describe_pass(const struct packet *p, struct pass_key *key, int personal)
 {
 	__builtin_memset(key, 0, sizeof(*key));
@@ -28,15 +28,15 @@ INLINE void describe_pass(const struct packet *p, struct pass_key *key, int pers
 	}
 }
 
-/* CONNECTION_ODD in every other period of about a second. It is no whole second, which a client's timer would keep step with. */
+/* CONNECTION_ODD in every other period. A period is about a second, but not exactly, to avoid aligning with client timers. */
 INLINE __u16 parity_of(const struct settings *s, __u32 now)
 {
 	return now >> (s->tick_shift + 2) & 1 ? CONNECTION_ODD : 0;
 }
 
 /*
- * Whether the filters shall see this packet of a connection. UDP has no end, so that a ban would never hold: they see the first datagram
- * of each period, and every one after it until one passes.
+ * Whether the firewall must recheck this packet of a connection. UDP has no close, so a ban would otherwise never take effect.
+ * The firewall checks the first datagram of each period, and every following one until it accepts one.
  */
 INLINE int is_due(const struct settings *s, const struct packet *p, const struct connection *e)
 {
@@ -44,7 +44,7 @@ INLINE int is_due(const struct settings *s, const struct packet *p, const struct
 	       ((e->flags & (CONNECTION_ODD | CONNECTION_DOUBTED)) != parity_of(s, p->now) || has_rested(s, e, p->now));
 }
 
-/* Leaves a flow alone for the rest of this period. */
+/* Exempts a flow from firewall rechecks for the rest of this period. */
 INLINE void clear_doubt(const struct settings *s, const struct packet *p, struct connection *e)
 {
 	e->flags = (e->flags & ~(CONNECTION_ODD | CONNECTION_DOUBTED)) | parity_of(s, p->now);
@@ -57,12 +57,12 @@ INLINE void clear_doubt(const struct settings *s, const struct packet *p, struct
 GLOBAL __u32 issue_ticket(__u32 origin)
 {
 	struct admission admission = {.origin = origin};
-	__u32 ticket = bpf_get_prandom_u32() | 1; /* 0 is the hash of a packet that has none */
+	__u32 ticket = bpf_get_prandom_u32() | 1; /* a hash of 0 means that the packet has none */
 
 	return bpf_map_update_elem(&admissions, &ticket, &admission, BPF_ANY) ? 0 : ticket;
 }
 
-/* Has the filters see a packet. Of a fragment no copy is made: they see the datagram whole. */
+/* Passes a packet to the firewall. Fragments are not copied, because the firewall checks the reassembled datagram. */
 INLINE enum reason ask_filters(frame_t *frame, const struct packet *p, enum origin copy)
 {
 	__u32 ticket;
@@ -73,7 +73,7 @@ INLINE enum reason ask_filters(frame_t *frame, const struct packet *p, enum orig
 	}
 	ticket = issue_ticket(copy);
 	if (!ticket)
-		return PASS_FILTERS; /* it comes back late */
+		return PASS_FILTERS; /* it returns through the ring */
 	bpf_set_hash(frame, ticket);
 	if (bpf_clone_redirect(frame, LOOPBACK, BPF_F_INGRESS))
 		bpf_map_delete_elem(&admissions, &ticket);
@@ -81,9 +81,9 @@ INLINE enum reason ask_filters(frame_t *frame, const struct packet *p, enum orig
 }
 
 /*
- * Whether the filters need not see the packet, which then gets the firewall mark that they have given. While no daemon runs, nobody
- * sends on what they admit late: its client's next try passes instead. A reset opens nothing, and may be a proof for the shield of a
- * service by mark; the filters would take it for invalid.
+ * Whether the packet may skip the firewall; it then gets the mark that the firewall set earlier. While no daemon runs, packets
+ * that are admitted late are not reinjected, so the client's retransmission is accepted instead. A reset opens no connection, and
+ * may be the SYN challenge response for a firewall-mark service, which the firewall would drop as invalid.
  */
 GLOBAL int has_pass(void)
 {

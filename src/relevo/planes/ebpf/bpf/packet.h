@@ -23,11 +23,11 @@ enum fragment_kind { WHOLE, FIRST_FRAGMENT, LATER_FRAGMENT };
 
 enum origin {
 	OUTSIDE,
-	HERE,     /* a program of this node */
-	FINISHED, /* rewritten, and handed to the kernel's stack */
-	UNDECIDED, /* the copy of a packet that the host's filters see: netfilter_admit.h */
-	COPY,     /* … which they have admitted */
-	UNSEEN_COPY, /* … and which no shield has seen before them */
+	HERE,     /* sent by a local process */
+	FINISHED, /* rewritten, and passed to the kernel's stack */
+	UNDECIDED, /* the copy of a packet that the firewall is checking: netfilter_admit.h */
+	COPY,     /* a copy that the firewall has admitted */
+	UNSEEN_COPY, /* an admitted copy that has not been through flood protection yet */
 };
 
 struct packet {
@@ -44,15 +44,15 @@ struct packet {
 	__u8 dont_fragment;
 	__u8 l4_length;         /* bytes of the transport header */
 	__u8 origin;
-	__u8 allowed;           /* its source is always let in */
-	__u8 standing;          /* of its source, once a shield has asked for it */
+	__u8 allowed;           /* its source is exempt from flood protection */
+	__u8 standing;          /* the SYN challenge status of its source, once that has been looked up */
 	__u32 addressee;        /* the last four bytes of the frame's destination MAC */
 	__u32 identification;   /* of a fragment */
 	__u32 scheduled;        /* of a later fragment under one-packet scheduling: the server of the first one, or 0 */
 	__u32 now;              /* jiffies */
 	__u32 flags;            /* of the settings */
 	__u32 mark;             /* firewall mark, if there are services with one */
-	/* Of a packet that is not simply forwarded: */
+	/* Only for a packet that is not forwarded normally: */
 	__u16 reason;
 	__u16 mtu;              /* of its route, or 0 */
 	__u8 icmp_type, icmp_code; /* of the ICMP error sent in reply */
@@ -127,7 +127,7 @@ INLINE void *frame_end(frame_t *frame)
 	return FRAME_POINTER(frame, data_end);
 }
 
-/* The frame's bytes from the IP header on; a GSO packet counts whole. */
+/* The frame's length from the IP header on. For a GSO packet, this is the total length. */
 INLINE __u32 frame_length(frame_t *frame)
 {
 #ifdef RELEVO_XDP
@@ -138,8 +138,8 @@ INLINE __u32 frame_length(frame_t *frame)
 }
 
 /*
- * Makes the frame's first `length` bytes directly readable. Returns false if it is shorter. At TC, payload may be apart from
- * the headers, so ask only for what is read. Pointers into the frame are invalid afterwards.
+ * Makes the frame's first `length` bytes directly readable. Returns false if it is shorter. At TC, the payload may be non-linear,
+ * so request only the bytes that are needed. Pointers into the frame are invalid afterwards.
  */
 INLINE int ensure_readable(frame_t *frame, __u32 length)
 {
@@ -204,11 +204,11 @@ INLINE int in_filter(const __u8 *filter, const struct address *a)
 	return filter[(bit >> 3) & ((1 << (FILTER_BITS - 3)) - 1)] >> (bit & 7) & 1;
 }
 
-#define LONGEST_LIFE (1 << 20) /* jiffies: more than the ten minutes of a proof or a path MTU, at 1000 Hz */
+#define LONGEST_LIFE (1 << 20) /* jiffies: exceeds the ten minutes of a verified client or a path MTU at 1000 Hz */
 
 /*
- * Whether the time of an entry that nobody removes is over. What is further ahead than any of them lives is an old one that the clock
- * has lapped: by its sign alone, it would be valid again after 25 days.
+ * Whether the expiry time of an entry that is never swept has passed. A time further ahead than the longest lifetime is an old
+ * one that has wrapped around. A signed comparison would make it valid again after 25 days.
  */
 INLINE int past(__u32 time, __u32 now)
 {

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Parses a frame into `struct packet`. The kernel's stack gets what cannot be parsed, and counts and drops it. */
+/* Parses a frame into `struct packet`. Unparsable frames are passed to the kernel's stack, which counts and drops them. */
 #pragma once
 #include "packet.h"
 
-#define IPV6_EXTENSIONS 6 /* most extension headers that are parsed; legitimate traffic has fewer */
+#define IPV6_EXTENSIONS 6 /* maximum number of extension headers to parse; legitimate traffic has fewer */
 #define ICMP_ERROR_HEADER 8
 
 struct icmp_header {
@@ -171,7 +171,7 @@ INLINE enum reason parse_transport(frame_t *frame, struct packet *p)
 #define LEAST_MTU_V4 552  /* the kernel's ip_rt_min_pmtu: a forged error cannot make packets smaller */
 #define LEAST_MTU_V6 1280
 
-/* Stores the MTU of a "too big" error about a tunnel's packet to a server. The client's next packet above it gets an error. */
+/* Stores the MTU from a "too big" error about a tunnelled packet. The client's next larger packet then gets an error. */
 GLOBAL int learn_path_mtu(__u32 type, __u32 code, __u32 mtu)
 {
 	struct settings *s = the_settings();

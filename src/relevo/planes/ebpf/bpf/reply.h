@@ -1,19 +1,19 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * Replies of the balancer itself: ICMP errors and TCP resets, built in place of the packet that caused them.
- * TC only: XDP passes such packets on to TC. Each CPU sends a limited number per second, as the kernel does,
- * so that forged packets cannot turn the balancer into a flood source.
+ * Replies that the load balancer generates itself: ICMP errors and TCP resets, built in place of the packet that caused them. TC
+ * only: XDP passes such packets on to TC. Each CPU sends a limited number per second, as the kernel does, so that forged packets
+ * cannot turn the load balancer into a flood source.
  *
- * A packet from a neighbour on the same machine may carry a partial checksum (offload); the kernel completes it after this
- * program, over the bytes that the program leaves. The programs detect a partial checksum by bpf_l4_csum_replace, which
- * ignores a change of anything but the pseudo-header then.
+ * A packet from a container or VM on the same host may carry a partial checksum (offload). The kernel completes it after this
+ * program, over the bytes that the program has written. The programs detect a partial checksum with bpf_l4_csum_replace, which
+ * then ignores all changes except those to the pseudo-header.
  */
 #pragma once
 #include "count.h"
 #include "parse.h"
 #include "syn_challenge_reply.h"
 
-#define REPLY_READY TC_ACT_REDIRECT /* the frame is the reply now; else the functions return TC_ACT_SHOT */
+#define REPLY_READY TC_ACT_REDIRECT /* the frame now holds the reply; on failure the functions return TC_ACT_SHOT */
 
 INLINE int may_reply(const struct settings *s, const struct packet *p)
 {
@@ -47,7 +47,7 @@ INLINE void write_reset(struct tcphdr *tcp, const struct packet *p)
 	tcp->ack_seq = p->tcp_flags & TCP_ACK ? 0 : be32(sequence + sent);
 }
 
-/* Turns a TCP segment into a reset or, for a stranger's SYN, into a question. */
+/* Turns a TCP segment into a reset or, for a SYN from an unverified client, into a SYN challenge. */
 NOINLINE int reply_segment(frame_t *frame)
 {
 	struct packet *p = the_packet();
@@ -83,7 +83,7 @@ NOINLINE int reply_segment(frame_t *frame)
 #define ERROR_MOST_V6 1280 /* (RFC 4443 §2.4) */
 #define SUM_CHUNK 256
 #define QUOTED_ROOM (5 * SUM_CHUNK)
-_Static_assert(QUOTED_ROOM >= ERROR_MOST_V6, "a whole error");
+_Static_assert(QUOTED_ROOM >= ERROR_MOST_V6, "the buffer must hold a whole error");
 
 /* The checksum of the draft's bytes from `from` on; the bytes after the quoted ones are zero. */
 GLOBAL __u32 sum_draft(__u32 from)
@@ -115,8 +115,8 @@ GLOBAL int clear_draft(void)
 }
 
 /*
- * What completing a partial checksum will add to the sum of the quoted packet: the kernel completes it after this program,
- * over the bytes from the transport header to the end.
+ * The amount that completing a partial checksum will add to the sum of the quoted packet. The kernel completes it after this
+ * program, over the bytes from the transport header to the end.
  */
 INLINE __u64 sum_of_finishing(frame_t *frame, const struct packet *p, __u32 begin)
 {
@@ -176,7 +176,7 @@ NOINLINE int reply_icmp(frame_t *frame)
 	return REPLY_READY;
 }
 
-/* Builds the reply that belongs to the packet's `reason`. */
+/* Builds the reply for the packet's `reason`. */
 NOINLINE int reply(frame_t *frame)
 {
 	struct settings *s = the_settings();
@@ -186,7 +186,7 @@ NOINLINE int reply(frame_t *frame)
 	if (!s || !p)
 		return TC_ACT_SHOT;
 	v4 = p->family == 4;
-	if (p->reason == REFUSED_STRANGER) /* no more bytes than the SYN had, and no limit: clients are among the strangers */
+	if (p->reason == REFUSED_STRANGER) /* not rate-limited: it is no larger than the SYN, and real clients need it */
 		return reply_segment(frame);
 	if (!may_reply(s, p)) {
 		count(DROP_REPLY_LIMIT);

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Headers of what the balancer answers itself, written over those of the packet that it answers. */
+/* Writes the headers of a reply that the load balancer generates, in place of those of the received packet. */
 #pragma once
 #include "checksum.h"
 #include "packet.h"

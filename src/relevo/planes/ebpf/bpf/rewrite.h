@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * Address and port translation. Checksums are corrected by difference: a packet that arrives with a wrong checksum leaves
- * with a wrong one, and its receiver drops it. A UDP checksum of 0 (none) stays 0, and a computed 0 becomes 0xffff.
+ * Address and port translation. Checksums are updated incrementally, so a packet that arrives with a wrong checksum leaves with a
+ * wrong one, and its receiver drops it. A UDP checksum of 0 (none) stays 0, and a computed 0 becomes 0xffff.
  */
 #pragma once
 #include "checksum.h"
@@ -56,7 +56,7 @@ INLINE int correct_checksum(frame_t *frame, const struct packet *p, __u64 addres
 #else
 	__u64 flags = p->protocol == IPPROTO_UDP ? BPF_F_MARK_MANGLED_0 : 0;
 
-	/* A partial checksum (offload) covers only the pseudo-header so far; the flag says that this change is part of it. */
+	/* A partial checksum (offload) covers only the pseudo-header so far. The flag marks this as a pseudo-header change. */
 	if (bpf_l4_csum_replace(frame, at, 0, fold_32(addresses), flags | BPF_F_PSEUDO_HDR))
 		return 0;
 	return ports == 0xffff || !bpf_l4_csum_replace(frame, at, 0, fold_32(ports), flags);
@@ -77,7 +77,7 @@ INLINE int checksum_begun(frame_t *frame, const struct packet *p)
 	bpf_skb_load_bytes(frame, at, &after, 2);
 	if (before == after)
 		return 1;
-	bpf_skb_store_bytes(frame, at, &before, 2, 0); /* to subtract again would make 0, none, of a datagram's 0xffff */
+	bpf_skb_store_bytes(frame, at, &before, 2, 0); /* subtracting again would turn a UDP checksum of 0xffff into 0 (none) */
 	return 0;
 }
 

@@ -29,7 +29,7 @@ INLINE struct icmp_rewrite *the_icmp_rewrite(void)
 	return bpf_map_lookup_elem(&icmp_rewrites, &key);
 }
 
-/* Bounds the place of the quoted packet for the verifier: it follows an IP header of 60 bytes at most. */
+/* Bounds the offset of the quoted packet for the verifier. It follows an IP header of at most 60 bytes. */
 #define MAX_PLACE 0x3ff
 
 /*

@@ -1,12 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * Routes and neighbours. They come from the kernel's tables and are cached per CPU for a tenth of a second, during which a
- * packet needs no look-up. The packet that renews an entry is sent through the kernel's neighbour code, so that neighbours
- * in use are probed. XDP does no route look-up: without a cached entry it passes the packet to TC, which fills the cache for
- * both.
+ * Routes and neighbours. They come from the kernel's tables, and are cached per CPU for 0.1 s. The packet that refreshes an entry
+ * is sent through the kernel's neighbour code, so that neighbours in use are probed. XDP does no route lookup: without a cached
+ * entry it passes the packet to TC, which fills the cache for both.
  *
- * An entry is for frames to one hardware address. While somebody listens to the whole network, a card takes those of other hosts too,
- * and only TC is told which they are: it makes no entry for them, and so XDP forwards none.
+ * An entry applies only to frames with one destination MAC address. In promiscuous mode a NIC also receives frames for other
+ * hosts, which only TC can identify. TC creates no entry for them, so XDP never forwards them.
  */
 #pragma once
 #include "count.h"
@@ -23,7 +22,7 @@ INLINE struct neighbour *neighbour_of(const struct packet *p, const struct addre
 	__u32 key = (__u32)(both ^ both >> 32) + p->addressee;
 
 	key = hash_32(key, 11);
-	_Static_assert(NEIGHBOURS == 1 << 11, "the hash has as many bits");
+	_Static_assert(NEIGHBOURS == 1 << 11, "the hash width must match NEIGHBOURS");
 	return bpf_map_lookup_elem(&neighbours, &key);
 }
 
@@ -34,7 +33,7 @@ INLINE int is_current(const struct neighbour *neighbour, const struct packet *p,
 	       neighbour->addressee == p->addressee && neighbour->expires - p->now <= neighbour->life;
 }
 
-/* Makes the entry that of these addresses, for a tenth of a second. */
+/* Assigns the cache entry to these addresses for 0.1 s. */
 INLINE void renew(struct neighbour *neighbour, const struct settings *s, const struct packet *p, const struct address *source,
 		  const struct address *destination)
 {
@@ -45,7 +44,7 @@ INLINE void renew(struct neighbour *neighbour, const struct settings *s, const s
 	neighbour->expires = p->now + neighbour->life;
 }
 
-static const struct address anyone; /* the source of what a client sends to its server, for a route */
+static const struct address anyone; /* the unspecified source address, for routing a client's packet to its server */
 
 /* Writes destination and source MAC into the Ethernet header. */
 INLINE void write_macs(void *ethernet, const struct neighbour *neighbour)
@@ -53,9 +52,9 @@ INLINE void write_macs(void *ethernet, const struct neighbour *neighbour)
 	const __u16 *macs = (const void *)neighbour->destination_mac;
 	__u16 *to = ethernet;
 
-	_Static_assert(__builtin_offsetof(struct neighbour, source_mac) == __builtin_offsetof(struct neighbour, destination_mac) + 6, "in a row");
+	_Static_assert(__builtin_offsetof(struct neighbour, source_mac) == __builtin_offsetof(struct neighbour, destination_mac) + 6, "adjacent");
 	to[0] = macs[0];
-	*(__u32 *)&to[1] = *(const __u32 *)&macs[1]; /* both begin two bytes after a word */
+	*(__u32 *)&to[1] = *(const __u32 *)&macs[1]; /* both are two bytes past a word boundary */
 	*(__u32 *)&to[3] = *(const __u32 *)&macs[3];
 	to[5] = macs[5];
 }
@@ -124,8 +123,8 @@ INLINE __u8 flags_of(__u32 interface)
 }
 
 /*
- * PARTIAL_CHECKSUMS if the frame's interface has XDP, and has ever brought a checksum that was left to a device, as those of a container
- * are. XDP cannot tell such a frame from others, and would send it on with a wrong one. Segments that were merged here all look so.
+ * Returns PARTIAL_CHECKSUMS if the frame's interface has XDP and has ever received an offloaded checksum, as containers send. XDP
+ * cannot detect such frames, and would forward them with a wrong checksum. GRO packets always look partial, so they are ignored.
  */
 INLINE __u8 checksums_of(frame_t *frame, const struct packet *p)
 {
@@ -139,9 +138,9 @@ INLINE __u8 checksums_of(frame_t *frame, const struct packet *p)
 }
 
 /*
- * Looks up the route in the kernel. bpf_fib_lookup works only for interfaces that forward. Where the frame's interface does
- * not (ip_forward=0), the look-up is repeated for lo, as for a packet of this node, which is how IPVS sends too; the loader
- * enables forwarding on lo.
+ * Looks up the route in the kernel. bpf_fib_lookup works only for interfaces with forwarding enabled. If it is disabled on the
+ * frame's interface (ip_forward=0), the lookup is repeated for lo, as for a local packet, which is also how IPVS sends. The
+ * daemon enables forwarding on lo.
  */
 INLINE long look_up_route(frame_t *frame, const struct packet *p, const struct address *source, const struct address *destination,
 			  struct bpf_fib_lookup *fib)
@@ -190,14 +189,14 @@ NOINLINE enum reason look_up_neighbour(frame_t *frame, const struct packet *p, c
 	if (result == BPF_FIB_LKUP_RET_FRAG_NEEDED)
 		result = BPF_FIB_LKUP_RET_NO_NEIGH; /* a route with an MTU of 1: only the MTU is needed here */
 	route->through_kernel = has_policy(destination);
-	if (result == BPF_FIB_LKUP_RET_UNSUPP_LWT) { /* the route adds a header: MPLS, a tunnel, segments */
+	if (result == BPF_FIB_LKUP_RET_UNSUPP_LWT) { /* the route adds a header: MPLS, a tunnel or segment routing */
 		route->through_kernel = 1;
 		result = BPF_FIB_LKUP_RET_NO_NEIGH;
 	}
 	if (result != BPF_FIB_LKUP_RET_SUCCESS && result != BPF_FIB_LKUP_RET_NO_NEIGH)
 		return fib_failure(result);
 	route->interface = fib.ifindex;
-	route->mtu = fib.mtu_result == 1 ? 0 : fib.mtu_result; /* kernels before 5.12 leave it as it was */
+	route->mtu = fib.mtu_result == 1 ? 0 : fib.mtu_result; /* kernels before 5.12 leave the field unchanged */
 	route->renewed = 1;
 	route->next.nh_family = fib.family;
 	if (fib.family == 2)
@@ -216,8 +215,8 @@ NOINLINE enum reason look_up_neighbour(frame_t *frame, const struct packet *p, c
 }
 
 /*
- * Finds the route to `destination`, before anything of the packet is changed. `source` is what rules of policy routing see: an address
- * of this node, or none for a client's packet to a server. IPVS looks up the same.
+ * Finds the route to `destination`, before the packet is modified. `source` is the address that policy routing rules match: an
+ * address of this node, or unspecified for a client's packet to a server. IPVS does the same lookup.
  */
 INLINE enum reason find_route(frame_t *frame, const struct packet *p, const struct address *source, const struct address *destination,
 			    struct route *route)
@@ -296,7 +295,7 @@ INLINE int leave(frame_t *frame, struct route *route)
 	if (ethernet + ETHERNET > frame_end(frame) || !route->neighbour)
 		return TC_ACT_SHOT;
 	write_macs(ethernet, route->neighbour);
-	/* Straight to the peer: no queue, no second interrupt. Programs at this end's egress do not see the frame. */
+	/* Redirecting to the veth peer avoids a queue and a second softirq, but skips this end's egress programs. */
 	if (route->neighbour->flags & DEVICE_PEER)
 		return bpf_redirect_peer(route->interface, 0);
 	return bpf_redirect(route->interface, 0);

@@ -11,11 +11,11 @@
 #include "hash.h"
 #include "service.h"
 
-/* The verifier checks every iteration of a loop, but a global function only once: long lists are walked in parts. */
+/* The verifier checks every iteration of a loop, but a global function only once, so long lists are scanned in chunks. */
 #define PART 32
-/* Of one service. */
+/* Maximum servers per service. */
 #define MAX_SERVERS 4096
-_Static_assert(MAX_SERVERS % PART == 0, "a list is walked in whole parts");
+_Static_assert(MAX_SERVERS % PART == 0, "a list is scanned in whole chunks");
 #define MAGLEV_KEY_1 2654435761ULL /* both words of the key, as in the kernel */
 
 struct server_list {

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * Finds a packet's service: by firewall mark, then address and port, then FTP's, then address alone (the order of IPVS). A persistent
- * service on port 21 also has the connections to unprivileged ports of its address that no other service wants: a passive client's
- * data connection goes to the server that it speaks to.
+ * Finds a packet's service, in the same order as IPVS: by firewall mark, by address and port, by the FTP rule, then by address
+ * alone. The FTP rule: a persistent service on port 21 also receives connections to unprivileged ports of its address that match
+ * no other service, so that a passive-mode data connection reaches the same server as its control connection.
  */
 #pragma once
 #include "packet.h"
@@ -12,7 +12,7 @@ INLINE struct service *service_at(__u32 number)
 	return bpf_map_lookup_elem(&services, &number);
 }
 
-/* Whether a service may have this address. A false positive costs a look-up. */
+/* Whether a service may have this address. A false positive costs a lookup. */
 INLINE int maybe_virtual(const struct settings *s, const struct address *a)
 {
 	return (s->flags & SETTING_MARKS) || in_filter(s->virtual_filter, a);

@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Limits for each source of a service: new connections a second, by a bucket of tokens, and open ones (source_state.h). */
+/* Per-source limits of a service: new connections per second (token bucket), and open connections (source_state.h). */
 #pragma once
 #include "connection_create.h"
 #include "source_state.h"
 
-#define CENSUS_LIFE 30 /* seconds after which a count is no longer believed: the daemon does not run */
+#define CENSUS_LIFE 30 /* seconds after which a census is stale, because the daemon is not running */
 
 /* Takes a token. Returns whether there was one. */
 INLINE int take_token(struct source *s, const struct limit *l, __u32 now, __u32 hz)
@@ -18,7 +18,7 @@ INLINE int take_token(struct source *s, const struct limit *l, __u32 now, __u32 
 	return tokens >= hz;
 }
 
-/* Open connections of a source: those of the last whole census, and what was opened and ended since that began. */
+/* A source's open connections: the last completed census, adjusted for connections opened and closed since it began. */
 INLINE __u32 open_connections(struct source *s, const struct census *c)
 {
 	struct share *last = share_of(s, c->done);
@@ -63,7 +63,7 @@ GLOBAL int exceeds_limit(__u32 service_number)
 	return reason;
 }
 
-/* Counts the connection in slot `place` in the present census, if it is open. */
+/* Counts the connection in slot `place` in the current census, if it is open. */
 GLOBAL int count_open(__u32 place, __u32 now)
 {
 	const struct connection *e = at_place(place);

@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * What is known of each source of a service that has limits. The sweep, which sees the whole table every few seconds, counts the open
- * connections anew; what was opened and closed since is added and subtracted. So no entry that vanishes can leave a source with a
- * connection too many for longer. Without a sweep for a while, nothing is refused for what is open.
+ * Per-source state of services that have limits. Every few seconds, the sweep scans the whole table and recounts the open
+ * connections (a census). Connections opened and closed since then are added and subtracted. An entry that disappears without
+ * being subtracted therefore inflates the count only until the next census. Without a recent census, the limit on open
+ * connections is not enforced.
  */
 #pragma once
 #include "connection.h"
@@ -22,7 +23,7 @@ INLINE void describe_source(__u32 service, const struct limit *l, const struct a
 	key->reserved = 0;
 }
 
-/* What is known of a client's source for a service; null if there is no memory for it. */
+/* Finds or creates the state of a client's source for a service. Returns null if there is no memory for it. */
 INLINE struct source *source_of(__u32 service, const struct limit *l, const struct address *client, __u32 now, __u32 hz)
 {
 	struct source fresh = {};
@@ -39,7 +40,7 @@ INLINE struct source *source_of(__u32 service, const struct limit *l, const stru
 	return bpf_map_lookup_elem(&sources, &key);
 }
 
-/* The source's part in a census, empty if it has none yet. */
+/* The source's counts in census `number`, which start at 0. */
 INLINE struct share *share_of(struct source *s, __u32 number)
 {
 	struct share *share = number & 1 ? &s->odd : &s->even;
@@ -51,7 +52,7 @@ INLINE struct share *share_of(struct source *s, __u32 number)
 	return share;
 }
 
-/* Whether a connection counts as open. A question does while its client may wait for the answer. */
+/* Whether a connection is counted as open. A short UDP flow is open while its client may still be waiting for the reply. */
 INLINE int is_open(const struct settings *s, const struct connection *c, __u32 now)
 {
 	if (is_question(c))
@@ -59,7 +60,7 @@ INLINE int is_open(const struct settings *s, const struct connection *c, __u32 n
 	return !(c->flags & CONNECTION_TEMPLATE) && (c->flags & CONNECTION_ACTIVE || c->state == STATE_UDP);
 }
 
-/* The limits that concern a connection, null if its service does not limit open ones; `service` is then its number. */
+/* A connection's limits, or null if its service does not limit open connections. Stores the service index in `service`. */
 INLINE struct limit *limit_of(const struct connection *c, __u32 *service)
 {
 	__u32 number = c->server;
@@ -73,7 +74,7 @@ INLINE struct limit *limit_of(const struct connection *c, __u32 *service)
 	return l && l->open ? l : 0;
 }
 
-/* Notes that a connection was closed, or a question answered. */
+/* Records that a connection was closed, or that a short UDP flow was answered. */
 NOINLINE int note_end(const struct connection *c)
 {
 	struct census *census = the_census();

@@ -1,26 +1,26 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * The shield: a client whom nobody knows proves that it has the address that it sends from, before it costs an entry or reaches a
- * server. Its SYN is answered with a SYN-ACK that acknowledges a number which it never sent. Only whoever has sent the SYN sees that
- * number, and a TCP stack sends it back in a reset (RFC 9293 §3.10.7.3). The address is then known for a while, and the client's next
- * SYN passes. Nothing is stored before the reset, and no sequence number is translated after it.
+ * The SYN challenge: an unverified client must show that it owns its source address before it gets a table entry or reaches a
+ * server. Its SYN is answered with a SYN-ACK whose acknowledgement number is invalid and contains a cookie. Only the real owner
+ * of the address receives that number, and its TCP stack returns it in a reset (RFC 9293 §3.10.7.3). The address is then verified
+ * for a while, and the client's next SYN passes. No state is stored before the reset, and no sequence numbers are translated.
  */
 #pragma once
 #include "access.h"
 #include "route.h"
 #include "service.h"
 
-#define PROOF_LIFE 600   /* seconds for which an address is known */
-#define SHIELD_HOLD 60   /* seconds for which a shield stays up after the last second above its rate */
-#define COOKIE_LIFE 8    /* seconds: a number is taken in the period in which it was sent, and in the next one */
-#define GUESSES 10000    /* wrong resets a second and CPU from which on strangers get two questions */
+#define PROOF_LIFE 600   /* seconds for which an address stays verified */
+#define SHIELD_HOLD 60   /* seconds for which the challenge stays active after the rate last exceeded the threshold */
+#define COOKIE_LIFE 8    /* seconds per period: a cookie is valid in its own period and in the next one */
+#define GUESSES 10000    /* invalid resets per second and CPU at which clients must pass two challenges */
 
 INLINE struct guard *guard_at(__u32 service)
 {
 	return bpf_map_lookup_elem(&guards, &service);
 }
 
-/* What counts as one client: an IPv4 address, or the 64 bits of an IPv6 address that are its network's. */
+/* Builds the key that identifies a client: its IPv4 address, or the /64 prefix of its IPv6 address. */
 INLINE void describe_client(const struct packet *p, struct address *client)
 {
 	*client = p->source;
@@ -28,7 +28,7 @@ INLINE void describe_client(const struct packet *p, struct address *client)
 		client->half[1] = 0;
 }
 
-/* The number that proves, in one period of time, that the packet's sender has its address and port. */
+/* The cookie for the packet's addresses and ports in one time period. */
 GLOBAL __u32 cookie_of(__u32 period)
 {
 	struct shield_keys *keys = the_shield_keys();
@@ -50,7 +50,7 @@ INLINE __u32 period_of(const struct settings *s, const struct packet *p)
 	return p->now / (COOKIE_LIFE * s->hz);
 }
 
-/* Resets with a wrong number that this CPU has seen in the present second, and one more if `wrong`. */
+/* Returns the number of invalid resets on this CPU in the current second, after adding one if `wrong` is set. */
 INLINE __u32 guesses(const struct settings *s, const struct packet *p, int wrong)
 {
 	__u32 key = 0;
@@ -65,9 +65,10 @@ INLINE __u32 guesses(const struct settings *s, const struct packet *p, int wrong
 }
 
 /*
- * The number that the answer to a SYN acknowledges. Firewalls between here and the client let an answer pass that acknowledges at most
- * 66 000 bytes less than was sent, and drop others. So the number is the last one up to the client's own whose lower 16 bits are the
- * cookie's. Who guesses finds one in 32 768 of these; so while somebody does, a second question has the cookie's other 16 bits.
+ * The acknowledgement number of a challenge. Stateful firewalls on the path drop a reply that acknowledges more than 66,000 bytes
+ * below the sent sequence number. This is therefore the highest number up to the client's sequence number whose lower 16 bits
+ * equal the cookie's. One guess in 32,768 succeeds, so during a guessing attack a second challenge uses the cookie's other 16
+ * bits.
  */
 INLINE __u32 number_for(const struct settings *s, const struct packet *p, __u32 sequence)
 {
@@ -78,7 +79,7 @@ INLINE __u32 number_for(const struct settings *s, const struct packet *p, __u32 
 	return sequence - ((sequence - cookie) & 0xffff);
 }
 
-/* Whether the packet's sender has proven its address lately. The packet gets its standing. */
+/* Whether the packet's sender has recently passed the challenge. Stores the sender's status in the packet. */
 GLOBAL int is_known(void)
 {
 	struct packet *p = the_packet();
@@ -95,7 +96,7 @@ GLOBAL int is_known(void)
 
 #ifndef RELEVO_XDP
 
-/* The standing that a reset gives its sender: STRANGER unless it has a number that the sender was sent. */
+/* Validates a reset, and returns the sender's new status: STRANGER unless `number` matches a challenge sent to it. */
 GLOBAL int accept_proof(__u32 number)
 {
 	struct settings *s = the_settings();
@@ -114,7 +115,7 @@ GLOBAL int accept_proof(__u32 number)
 	describe_client(p, &client);
 	if (!second && number != (present & 0xffff) && number != (former & 0xffff)) {
 		guesses(s, p, 1);
-		if (p->standing == HALF_PROVEN) /* both in a row: else who guesses would try all numbers twice, not all pairs */
+		if (p->standing == HALF_PROVEN) /* require both in a row, so that an attacker must guess the pair */
 			bpf_map_delete_elem(&proofs, &client);
 		return STRANGER;
 	}
@@ -127,9 +128,10 @@ GLOBAL int accept_proof(__u32 number)
 #endif
 
 /*
- * A card takes the tag of a VLAN off before XDP sees the frame, and a question from there would go back without it. So XDP asks only
- * where TC has just asked: on this interface, for this virtual address, and of the same neighbour, whose MAC is `sender`. TC has frames
- * of a VLAN on the VLAN's interface. The note is an entry of `neighbours` with a multicast address, which no client or server has.
+ * A NIC strips the VLAN tag before XDP runs, so a challenge sent from XDP would leave untagged. XDP therefore sends challenges
+ * only where TC has just sent one: on this interface, for this VIP, and to the neighbour whose MAC address is `sender`. TC
+ * receives VLAN frames on the VLAN interface. The marker is an entry of `neighbours` with a multicast address, which no client or
+ * server has.
  */
 INLINE struct neighbour *note_of(const struct packet *p, __u64 sender, __u32 interface, struct address *way)
 {
@@ -174,12 +176,12 @@ INLINE int was_asked(const struct packet *p, __u64 sender, __u32 interface)
 
 #endif
 
-/* Counts a stranger's SYN to a service. Returns whether its shield is up. CPUs that count at once may lose a few. */
+/* Counts an unverified SYN to a service, and returns whether its challenge is active. Concurrent CPUs may lose a few counts. */
 INLINE int is_up(const struct settings *s, const struct packet *p, struct guard *g)
 {
 	__u32 passed = p->now - g->began;
 
-	if (p->origin == COPY) /* the packet was counted before the host's filters saw it */
+	if (p->origin == COPY) /* the packet was already counted before it went to the firewall */
 		return !g->above || (g->up && !past(g->until, p->now));
 	if (passed >= s->hz) {
 		g->rate = (g->strangers - g->before) * s->hz / passed;
@@ -203,9 +205,9 @@ INLINE int is_up(const struct settings *s, const struct packet *p, struct guard 
 #ifdef RELEVO_XDP
 
 /*
- * GO_ON for a packet that may open its connection here, DROP_DENIED, or REFUSED_STRANGER for a SYN to a service whose shield is up.
- * PASS_SLOW for what is TC's: it counts the SYNs that put a shield up, takes proofs, and schedules single packets, since one that cannot
- * be sent from here would be scheduled again.
+ * Returns GO_ON if XDP may open the packet's connection, DROP_DENIED for a denied source, or REFUSED_STRANGER for a SYN that gets
+ * a challenge. Returns PASS_SLOW for work that TC does: counting the SYNs that activate the challenge, validating responses, and
+ * one-packet scheduling, because a packet that XDP cannot send would be scheduled twice.
  */
 GLOBAL int meet_early(__u32 service_number, __u64 sender, __u32 interface)
 {
@@ -222,7 +224,7 @@ GLOBAL int meet_early(__u32 service_number, __u64 sender, __u32 interface)
 		if (access != ACCESS_UNLISTED)
 			return access == ACCESS_DENIED ? DROP_DENIED : PASS_SLOW;
 	}
-	if (p->flags & (SETTING_MARKS | SETTING_LATE_MARKS)) /* a mark may give the packet another service */
+	if (p->flags & (SETTING_MARKS | SETTING_LATE_MARKS)) /* a mark may select another service */
 		return PASS_SLOW;
 	if (service->flags & SERVICE_SYN_PROOF && p->protocol == IPPROTO_TCP && !(service->flags & SERVICE_CLOSED)) {
 		if ((p->tcp_flags & (TCP_SYN | TCP_ACK | TCP_RST)) != TCP_SYN)
@@ -240,8 +242,8 @@ GLOBAL int meet_early(__u32 service_number, __u64 sender, __u32 interface)
 #else
 
 /*
- * GO_ON for a segment without connection that may go on to the service, REFUSED_STRANGER for a SYN whose sender shall prove itself, or
- * DROP_PROOF for the reset by which one did. `sequence` is the segment's.
+ * Checks a segment that has no connection. Returns GO_ON if it may continue to the service, REFUSED_STRANGER for a SYN that gets
+ * a challenge, or DROP_PROOF for a reset that is a valid response. `sequence` is the segment's sequence number.
  */
 GLOBAL int shield(__u32 service_number, __u32 sequence)
 {
@@ -261,7 +263,7 @@ GLOBAL int shield(__u32 service_number, __u32 sequence)
 	}
 	if (!(p->tcp_flags & TCP_SYN) || is_known() || !is_up(s, p, g))
 		return GO_ON;
-	if (p->tcp_flags & TCP_ACK) /* no client's: it may be the answer of another shield, and must not get one */
+	if (p->tcp_flags & TCP_ACK) /* a SYN-ACK may be another node's challenge, and must not get one in return */
 		return PASS_NO_CONNECTION;
 	ADD(g->asked, 1);
 	return REFUSED_STRANGER;

@@ -1,13 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * The question by which a stranger proves its address. At XDP it is the answer to a SYN before the kernel allocates anything; TC has
- * those that XDP does not see.
+ * Builds the SYN challenge for an unverified client. XDP sends it before the kernel allocates anything, and TC sends it for the
+ * SYNs that XDP does not handle.
  */
 #pragma once
 #include "reply_headers.h"
 #include "syn_challenge.h"
 
-/* A SYN-ACK that acknowledges what was not sent. Its window is that of an ordinary one: firewalls measure later segments by it. */
+/* Writes a SYN-ACK with an invalid acknowledgement. It has a normal window, which firewalls use to check later segments. */
 INLINE int write_question(struct tcphdr *tcp, const struct packet *p)
 {
 	struct settings *s = the_settings();
@@ -17,7 +17,7 @@ INLINE int write_question(struct tcphdr *tcp, const struct packet *p)
 	if (!s)
 		return 0;
 	number = number_for(s, p, sequence);
-	if (number - sequence - 1 < p->length) /* once in 2^32: the client would take it for a right one */
+	if (number - sequence - 1 < p->length) /* once in 2^32: the client would accept it as a valid acknowledgement */
 		return 0;
 	tcp->source = p->destination_port;
 	tcp->dest = p->source_port;
@@ -31,15 +31,15 @@ INLINE int write_question(struct tcphdr *tcp, const struct packet *p)
 
 #ifdef RELEVO_XDP
 
-#define LEAST_FRAME 60 /* of Ethernet: the card may not fill up what XDP sends */
+#define LEAST_FRAME 60 /* minimum Ethernet frame: the NIC may not pad frames that XDP sends */
 
-/* Turns a stranger's SYN into a question, and sends it back. Returns the program's return value. */
+/* Turns an unverified client's SYN into a challenge, and sends it back. Returns the XDP action. */
 NOINLINE int ask(frame_t *frame, const struct packet *p)
 {
 	__u32 header = ip_header(p), length = ETHERNET + header + sizeof(struct tcphdr), present = frame_length(frame) + ETHERNET;
 	struct tcphdr *tcp;
 
-	if (p->l4 != ETHERNET + header) /* as at TC: with options, the TCP header has no fixed place */
+	if (p->l4 != ETHERNET + header) /* as at TC: with IP options, the TCP header has no fixed offset */
 		return XDP_DROP;
 	if (length < LEAST_FRAME)
 		length = LEAST_FRAME;

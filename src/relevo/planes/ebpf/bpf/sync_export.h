@@ -1,10 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * Sync export: connections for other directors. The programs write entries in wire format into a ring; the loader puts
- * them into messages. IPVS's rule decides when a connection is synced (by packet count, by time since the last sync, or
- * both), with three differences. A connection in use is synced again at the first packet after half of its time-out, so
- * that peers do not expire it. A connection that was never synced from here, because the ring was full or because it came
- * from another director, is synced at its next packet. A template is synced once a second at most.
+ * Exports connections for connection sync. The programs write entries in wire format to a ring, and the daemon packs them into
+ * messages. A connection is synced by IPVS's rule (by packet count, by time since the last sync, or both), with three
+ * differences:
+ *
+ * - A connection in use is synced again at the first packet after half of its timeout, so that peers do not expire it.
+ * - A connection that this node has never synced, because the ring was full or it came from a peer, is synced at its next packet.
+ * - A template is synced at most once a second.
  */
 #pragma once
 #include "connection.h"
@@ -21,8 +23,8 @@
 
 #define LAST_SYNC_RETRIES 3
 #define LAST_SYNC_TICK_BITS 14
-#define TICKS_MAX (1 << (LAST_SYNC_TICK_BITS - 1)) /* half of the range: longer times are cut to it */
-#define TICKS_ASKEW 4                     /* another CPU's clock may be ahead by so much */
+#define TICKS_MAX (1 << (LAST_SYNC_TICK_BITS - 1)) /* half of the range: longer times are clamped to it */
+#define TICKS_ASKEW 4                     /* another CPU's clock may be ahead by this much */
 
 /* Returns the time `now` as `last_sync` stores it; never 0. */
 INLINE __u16 last_sync_time(const struct settings *s, __u32 now)
@@ -84,7 +86,7 @@ INLINE void write_ends(struct sync_entry *entry, const struct connection *e, con
 	}
 }
 
-/* Persistence time-out of the entry's service in jiffies; 0 when it has none. */
+/* Persistence timeout of the entry's service in jiffies; 0 when it has none. */
 INLINE __u32 persistence_of(const struct connection *e)
 {
 	__u32 key = e->server;
@@ -155,14 +157,14 @@ GLOBAL int export_connection(__u32 number, __u32 scratch)
 	return EXPORTED;
 }
 
-/* States that other directors hear of; a connection that is not established yet may still be nothing. */
+/* The states that are synced to peers. A half-open connection is not, because it may never be established. */
 INLINE int is_synced_state(__u8 state)
 {
 	return state == STATE_ESTABLISHED || state == STATE_FIN_WAIT || state == STATE_CLOSE || state == STATE_CLOSE_WAIT ||
 	       state == STATE_TIME_WAIT || state == STATE_UDP;
 }
 
-/* FULLNAT connections are not synced: the server knows them by an address and a port of this node. */
+/* FULLNAT connections are not synced, because the server identifies them by an address and a port of this node. */
 INLINE int can_sync(const struct connection *e)
 {
 	return !(e->flags & CONNECTION_FULLNAT) && ((e->flags & CONNECTION_TEMPLATE) || is_synced_state(e->state));
@@ -172,8 +174,8 @@ INLINE int can_sync(const struct connection *e)
 #define NOT_DUE (-1)
 
 /*
- * By the time since the last sync (sync_refresh_period, sync_retries): due after the period or half of the time-out,
- * whichever is shorter. Within that time there are `sync_retries` retries, in case a message was lost.
+ * The time-based rule (sync_refresh_period, sync_retries): a sync is due after the period or half of the timeout, whichever is
+ * shorter. Within that time there are `sync_retries` retries, in case a message was lost.
  */
 INLINE int due_by_time(const struct settings *s, __u16 last_sync, __u32 since, __u32 timeout)
 {
@@ -211,7 +213,7 @@ INLINE int connection_due(const struct settings *s, const struct connection *e, 
 	return due_by_count(s, e->packets, e->last_sync) ? due : NOT_DUE;
 }
 
-/* A template one of whose connections was just synced (`with_connection`), or passed a packet. */
+/* The rule for a template. One of its connections has just passed a packet, and was also synced if `with_connection`. */
 INLINE int template_due(const struct settings *s, const struct connection *t, __u16 time, int with_connection)
 {
 	__u32 since = ticks_since(t->last_sync, time), timeout;
@@ -226,7 +228,7 @@ INLINE int template_due(const struct settings *s, const struct connection *t, __
 	return with_connection || since > in_ticks(s, timeout) / 2 ? 0 : NOT_DUE;
 }
 
-/* Exports the entry in slot `number` as retry `due`. When the ring is full, the entry is counted as lost and left for its next packet. */
+/* Exports the entry in slot `number` as retry `due`. If the ring is full, counts a loss; the next packet tries again. */
 INLINE void export_due(__u32 number, struct connection *e, int due)
 {
 	int result = export_connection(number, 0);

@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The TC program, at ingress. It handles everything, on every Ethernet device, and forwards GSO packets whole. */
+/* The TC ingress program. It handles all cases on every Ethernet device, and forwards GSO packets without segmenting them. */
 #include "balance.h"
 #include "reply.h"
 
-#define TCP_LISTEN 10 /* the kernel's number of the state */
+#define TCP_LISTEN 10 /* the kernel's value for this state */
 
-/* Fills in `tuple` for a socket look-up. Returns its length. */
+/* Fills in `tuple` for a socket lookup. Returns its length. */
 INLINE __u32 describe_ends(struct bpf_sock_tuple *tuple, const struct packet *p, const struct address *to, __be16 port)
 {
 	if (is_v4(to)) {
@@ -22,7 +22,7 @@ INLINE __u32 describe_ends(struct bpf_sock_tuple *tuple, const struct packet *p,
 	return sizeof(tuple->ipv6);
 }
 
-/* Whether a socket of this node expects the TCP segment as it is: that of its connection or, for a SYN, a listening one. */
+/* Whether a local socket matches the untranslated TCP segment: a connected socket or, for a SYN, a listening one. */
 NOINLINE int is_expected(frame_t *frame, const struct packet *p)
 {
 	struct bpf_sock_tuple tuple = {};
@@ -39,9 +39,9 @@ NOINLINE int is_expected(frame_t *frame, const struct packet *p)
 }
 
 /*
- * A service whose address another node has is closed: its packets only pass through. If the address is already on this node,
- * the node is taking over right now. The local stack would reply with a reset, so the packet is dropped and the client
- * retransmits it. A node that is also a real server has the address always: what the active director sends it is served.
+ * Handles a packet to a closed service, whose VIP another node holds. Such packets normally pass through. If the VIP is already
+ * local, this node is taking over. The local stack would reply with a reset, so the packet is dropped and the client retransmits
+ * it. A node that is also a real server always has the VIP, and must accept the packets that the master forwards to it.
  */
 NOINLINE enum reason closed(frame_t *frame, struct job *job)
 {
@@ -55,9 +55,9 @@ NOINLINE enum reason closed(frame_t *frame, struct job *job)
 }
 
 /*
- * Assigns a segment to a server on this node to the socket that listens at the server's address and port; nothing is translated.
- * The kernel's connection then has the virtual address, so replies are sent from it and later segments reach it without help. Until
- * there is a connection, every segment needs the listener: a SYN cookie comes back in an ACK.
+ * For a local real server, assigns the segment to the socket that listens on the server's address and port, without translating
+ * it. The kernel's connection then uses the VIP, so replies come from the VIP and later segments find their socket directly.
+ * Until the connection exists, every segment needs the listener, because a SYN cookie returns in an ACK.
  */
 NOINLINE void deliver(frame_t *frame, struct job *job)
 {
@@ -93,8 +93,8 @@ NOINLINE int refuse(frame_t *frame)
 }
 
 /*
- * Sends a reply to where the packet came from. For a packet that came by lo, that is by the route: given to the kernel, the reply would
- * count as forwarded, which many firewalls forbid.
+ * Sends a reply back to the packet's source. If the packet arrived on lo, the reply is routed directly, because the kernel would
+ * treat it as forwarded traffic, which many firewalls drop.
  */
 NOINLINE int send_back(frame_t *frame, struct job *job)
 {
@@ -116,7 +116,7 @@ INLINE int finish(frame_t *frame, struct job *job, enum reason reason)
 		deliver(frame, job);
 	if (reason < REFUSED_NO_DESTINATION) {
 		count(reason);
-		if (job->packet->origin >= COPY && reason != PASS_LOCAL) /* it may be another daemon's, and is not the stack's */
+		if (job->packet->origin >= COPY && reason != PASS_LOCAL) /* the copy may be for another daemon, never for the stack */
 			bpf_skb_change_type(frame, PACKET_OTHERHOST);
 		return TC_ACT_UNSPEC;
 	}
@@ -128,15 +128,15 @@ INLINE int finish(frame_t *frame, struct job *job, enum reason reason)
 
 #define VLAN_NUMBER 0xfff
 
-/* A tag of VLAN 0 only has a priority (802.1p), and the kernel ignores it. Returns false for other tags. */
+/* Removes a VLAN 0 tag, which carries only a priority (802.1p) and which the kernel ignores. Returns false for other tags. */
 INLINE int drop_priority_tag(frame_t *frame)
 {
 	return !(frame->vlan_tci & VLAN_NUMBER) && !bpf_skb_vlan_pop(frame);
 }
 
 /*
- * The origin of a copy whose original the filters have admitted; FINISHED for any other, also for that of another daemon. The copy is
- * signed, and gets the firewall mark: so do the fragments that may be cut from it.
+ * Returns the origin of a copy whose original the firewall has admitted, or FINISHED for any other copy, including another
+ * daemon's. An admitted copy is signed and gets the firewall mark, and any fragments that are created from it inherit both.
  */
 INLINE enum origin redeem(frame_t *frame)
 {
@@ -158,7 +158,7 @@ INLINE enum origin redeem(frame_t *frame)
 	return origin != FINISHED && sign(frame, origin) ? origin : FINISHED;
 }
 
-/* The origin of a frame on lo; FINISHED for one to leave alone. */
+/* The origin of a frame on lo; FINISHED if the frame must not be processed. */
 NOINLINE enum origin receive(frame_t *frame)
 {
 	enum origin origin = origin_on_lo(frame);
@@ -170,7 +170,7 @@ NOINLINE enum origin receive(frame_t *frame)
 	return origin;
 }
 
-/* Whether to leave a frame to the stack at once: one for another host, and one of a VLAN, which comes again by the VLAN's interface. */
+/* Whether to pass a frame on at once: it is for another host, or it is tagged and will arrive again on the VLAN interface. */
 INLINE int is_foreign(frame_t *frame)
 {
 	return frame->pkt_type || (frame->vlan_present && !drop_priority_tag(frame));
@@ -191,9 +191,9 @@ int relevo_tc(struct __sk_buff *frame)
 	return finish(frame, &job, balance(frame, &job));
 }
 
-#define LATE_LIFE 30 /* seconds: after an older packet nobody asks any more */
+#define LATE_LIFE 30 /* seconds: older packets are dropped, because the client has given up */
 
-/* The daemon runs this on a record of the ring `late`, or on a fragment of it: it comes in by lo as an admitted copy (netfilter_admit.h). */
+/* Reinjects a record of the ring `late`, or a fragment of it, on lo as an admitted copy. The daemon runs this program. */
 SEC("tc")
 int relevo_resume(struct __sk_buff *frame)
 {
@@ -209,8 +209,10 @@ int relevo_resume(struct __sk_buff *frame)
 	return TC_ACT_OK;
 }
 
-/* Never called. The compiler lists the types that __sk_buff only points to in the order of their places in its own memory, which is
- * another one now and then. With one of the two described here, the same source gives the same object. */
+/*
+ * Never called. The compiler emits the types that __sk_buff only points to in the order of their addresses in its own memory,
+ * which varies between runs. Using one of those two types here fixes the order, so that the build is reproducible.
+ */
 int name_types(struct bpf_sock *socket)
 {
 	return 0;

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * The TCP states of IPVS. A balancer sees packets, not sockets, and with DR or TUN only the client's packets, so there are
- * three tables: for the client's packets, for the server's, and for connections of which only the client's pass.
+ * The TCP state machine of IPVS. A load balancer tracks packets rather than sockets, and with DR or TUN only the client's
+ * packets. There are therefore three tables: for the client's packets, for the server's, and for connections whose replies bypass
+ * this node.
  */
 #pragma once
 #include "source_state.h"
@@ -98,9 +99,9 @@ INLINE __u32 expiry(const struct settings *s, __u8 state, __u32 now)
 }
 
 /*
- * States after the end of the connection, where the entry remains only for stray segments. Such an entry no longer keeps its
- * template, though it does in IPVS: the template expires one persistence time-out after the client's last connection has
- * begun, or now if that time is over.
+ * The states after a connection has closed, in which the entry remains only for stray segments. Unlike in IPVS, such an entry no
+ * longer holds its template. The template expires one persistence timeout after the client's last connection began, or
+ * immediately if that time has passed.
  */
 INLINE int is_closed_state(__u8 state)
 {
@@ -187,7 +188,7 @@ GLOBAL int count_answer(__u32 place)
 	return 0;
 }
 
-/* Updates state, time-out and counters for a packet of an existing connection, and exports the connection if due. */
+/* Updates state, timeout and counters for a packet of an existing connection, and exports the connection if due. */
 INLINE void advance(const struct settings *s, const struct packet *p, __u32 place, struct connection *e, enum direction direction)
 {
 	__u8 state = e->state, next = state;
@@ -207,7 +208,7 @@ INLINE void advance(const struct settings *s, const struct packet *p, __u32 plac
 	}
 	expires = expiry(s, next, p->now);
 	if (e->expires != expires)
-		e->expires = expires; /* at most once a jiffy: the cache line stays shared in between */
+		e->expires = expires; /* write at most once per jiffy, so that the cache line stays shared */
 	if (unlikely(next != state))
 		change_state(place, state, next);
 	if (unlikely(p->flags & SETTING_SYNC) && (direction == TO_SERVER || next != state))

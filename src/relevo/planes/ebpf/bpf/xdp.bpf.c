@@ -1,13 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * The XDP program: it forwards, and opens connections, before the kernel allocates anything for a frame. What it cannot send, and what
- * needs an answer, is passed unchanged to the TC program on the same interface, which shares every map.
+ * The XDP program. It forwards packets and opens connections before the kernel allocates anything for a frame. Packets that it
+ * cannot send, or that need a reset or an ICMP error, are passed unchanged to the TC program, which shares all maps.
  */
 #define RELEVO_XDP
 #include "balance.h"
 #include "syn_challenge_reply.h"
 
-/* Whether a packet ends here. Of other drops TC has the last word. */
+/* Whether XDP finishes the packet itself. For all other reasons, TC decides. */
 INLINE int is_final(enum reason reason)
 {
 	return reason == DROP_REWRITE || reason == DROP_TABLE_FULL || reason == DROP_NO_LOCAL_PORT || reason == DROP_DENIED ||
@@ -34,7 +34,7 @@ int relevo_xdp(struct xdp_md *frame)
 	return XDP_PASS;
 }
 
-/* What stays at a network card when the balancer stops: some cards reset their link when they lose a program. */
+/* The pass-through program that stays on a NIC after a stop, because some NICs reset their link when XDP is detached. */
 SEC("xdp")
 int relevo_pass(struct xdp_md *frame)
 {
