@@ -1,4 +1,4 @@
-"""Command lines for ipvsadm, each with the table before it and its standard input."""
+"""ipvsadm test cases: the initial table, the command line and the standard input."""
 
 from __future__ import annotations
 

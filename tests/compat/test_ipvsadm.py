@@ -1,4 +1,4 @@
-"""Our ipvsadm compared with the original, on the same table of the same kernel: output, exit status, and the table afterwards."""
+"""Compares relevo-ipvsadm with ipvsadm on the same kernel table: output, exit status, and the resulting table."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ LISTINGS = (
 SETTLED_S = 30.0
 """How long to retry: counters change every two seconds and listed times every second, so outputs of two runs may differ."""
 COUNTED, COUNTED_S = r"UDP +10\.99\.0\.1:53 +1 +1500 ", 10.0
-"""What is listed once the kernel has updated the counters, and how long that may take."""
+"""The output once the kernel has updated the counters, and how long that may take."""
 Outcome = tuple[int, str, str]
 """Exit status, standard output, standard error."""
 Side = Callable[[str, str], Outcome]
@@ -44,7 +44,7 @@ Side = Callable[[str, str], Outcome]
 
 @pytest.fixture(scope="module")
 def kernel() -> Iterator[Kernel]:
-    """The table of a namespace of its own: that of this machine may be in use."""
+    """The IPVS table of a private namespace, because the host's table may be in use."""
     subprocess.run(["modprobe", "ip_vs_pe_sip"], check=False)
     spaces = NetworkNamespaces()
     spaces.make("compat")
@@ -94,7 +94,7 @@ def run(kernel: Kernel, side: Side, table: tuple[str, ...], line: str, text: str
 
 
 @pytest.mark.parametrize(("table", "line", "text"), CASES, ids=lambda value: value if isinstance(value, str) else "")
-def test_the_outcome_equals_the_originals(kernel: Kernel, table: tuple[str, ...], line: str, text: str) -> None:
+def test_output_status_and_table_match_ipvsadm(kernel: Kernel, table: tuple[str, ...], line: str, text: str) -> None:
     wanted = run(kernel, theirs, table, line, text)
     (status, out, err), *held = run(kernel, ours, table, line, text)
     if line.startswith("-S"):  # a documented difference: the original does not save thresholds
@@ -102,12 +102,12 @@ def test_the_outcome_equals_the_originals(kernel: Kernel, table: tuple[str, ...]
     assert [(status, out, err), *held] == wanted
 
 
-def test_the_original_answers_as_in_the_session_that_machines_without_ipvs_replay(kernel: Kernel) -> None:
+def test_recorded_session_matches_real_ipvsadm(kernel: Kernel) -> None:
     clear(kernel)
     assert replayed(lambda line: theirs(line, "")) == SESSION
 
 
-def test_a_saved_table_is_restored_by_both_programs(kernel: Kernel) -> None:
+def test_saved_table_is_restored_by_both_programs(kernel: Kernel) -> None:
     many = next(table for table, line, _ in CASES if line == "-Sn")
     saved = run(kernel, ours, many, "-Sn", "")[0][1]
     assert "-x 10 -y 5" in saved, "the original omits thresholds"
@@ -116,8 +116,8 @@ def test_a_saved_table_is_restored_by_both_programs(kernel: Kernel) -> None:
     assert ours("-Sn", "")[1] == saved
 
 
-def test_both_commands_behave_as_the_original(kernel: Kernel) -> None:
-    """Both names of the command, as processes."""
+def test_both_entry_points_match_ipvsadm(kernel: Kernel) -> None:
+    """Runs ``relevo-ipvsadm`` and ``relevo ipvsadm`` as processes."""
     wanted = run(kernel, theirs, (), "-Ln --nonsense", "")
     folder = Path(sys.executable).parent
     for command in ([str(folder / "relevo-ipvsadm")], [str(folder / "relevo"), "ipvsadm"]):
@@ -169,7 +169,7 @@ def busy(kernel: Kernel) -> Iterator[None]:
 
 
 @pytest.mark.parametrize("line", LISTINGS)
-def test_counters_and_connections_are_listed_as_by_the_original(busy: None, line: str) -> None:
+def test_counters_and_connections_are_listed_like_ipvsadm(busy: None, line: str) -> None:
     deadline = time.monotonic() + SETTLED_S
     while True:
         before, found, after = theirs(line, ""), ours(line, ""), theirs(line, "")

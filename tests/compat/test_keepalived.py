@@ -1,4 +1,4 @@
-"""``relevo-keepalived`` beside keepalived: the same statuses and messages for the same options, and the same life as a daemon."""
+"""Compares ``relevo-keepalived`` with keepalived: exit statuses, messages, and the daemon's life cycle."""
 
 from __future__ import annotations
 
@@ -39,13 +39,13 @@ def keepalived() -> tuple[str, ...]:
 
 
 @pytest.mark.parametrize("name", ["STOP", "RELOAD", "DATA", "STATS", "NOPE", "stop"])
-def test_numbers_of_signals(keepalived: tuple[str, ...], name: str) -> None:
+def test_signum_matches_keepalived(keepalived: tuple[str, ...], name: str) -> None:
     theirs, ours = run(keepalived, f"--signum={name}"), run(OURS, f"--signum={name}")
     assert (ours.returncode, ours.stdout, ours.stderr) == (theirs.returncode, theirs.stdout, theirs.stderr)
 
 
 @pytest.mark.parametrize("options", [("-Z",), ("-nZ",), ("--nope",), ("-f",), ("--use-file=",), ("-i",), ("--log-detail", "-k")])
-def test_wrong_options(keepalived: tuple[str, ...], options: tuple[str, ...]) -> None:
+def test_invalid_option_error_matches_keepalived(keepalived: tuple[str, ...], options: tuple[str, ...]) -> None:
     theirs, ours = run(keepalived, *options), run(OURS, *options)
     assert (ours.returncode, ours.stderr.splitlines()[:1]) == (theirs.returncode, theirs.stderr.splitlines()[:1])
 
@@ -62,10 +62,12 @@ def test_version_and_help_go_to_standard_error_with_status_0(keepalived: tuple[s
 @pytest.mark.parametrize(
     ("text", "status"),
     [(GOOD, 0), (WRONG, 5), ("", 0), (f"{GOOD}include /no/such.conf\n", 0), ("global_defs {\n}\ninclude /no/such/*.conf\n", 0)],
-    ids=["good", "wrong", "empty", "before its include", "before all of it"],
+    ids=["valid", "invalid", "empty", "missing include", "include matches nothing"],
 )
 @pytest.mark.parametrize("option", ["-t", "--config-test"])
-def test_a_file_is_checked(keepalived: tuple[str, ...], tmp_path: Path, text: str, status: int, option: str) -> None:
+def test_config_test_exit_status_matches_keepalived(
+    keepalived: tuple[str, ...], tmp_path: Path, text: str, status: int, option: str
+) -> None:
     file = tmp_path / "k.conf"
     file.write_text(text)
     theirs, ours = run(keepalived, option, "-f", str(file)), run(OURS, option, "-f", str(file))
@@ -125,7 +127,7 @@ def files(place: Path) -> tuple[str, ...]:
     return ("-f", str(place / "k.conf"), "-p", str(place / "main"), "-r", str(place / "vrrp"), "-c", str(place / "check"))
 
 
-def test_it_goes_into_the_background_writes_its_pid_files_reloads_and_stops(place: Path) -> None:
+def test_daemonises_writes_pid_files_reloads_and_stops(place: Path) -> None:
     begun = run(OURS, *files(place))
     assert begun.returncode == 0
     wait_until(lambda: all((place / name).exists() for name in ("main", "vrrp", "check")))
@@ -141,7 +143,7 @@ def test_it_goes_into_the_background_writes_its_pid_files_reloads_and_stops(plac
     assert not any((place / name).exists() for name in ("main", "vrrp", "check"))
 
 
-def test_several_run_beside_each_other_by_their_pid_files(place: Path) -> None:
+def test_daemons_with_different_pid_files_run_side_by_side(place: Path) -> None:
     """OpenStack starts one for each router."""
     pids = []
     try:
@@ -162,7 +164,7 @@ def test_several_run_beside_each_other_by_their_pid_files(place: Path) -> None:
 
 
 @pytest.mark.parametrize(("option", "missing"), [("-P", "check"), ("--check", "vrrp")])
-def test_only_one_part_may_run(place: Path, option: str, missing: str) -> None:
+def test_vrrp_and_check_options_start_only_one_worker(place: Path, option: str, missing: str) -> None:
     assert run(OURS, option, *files(place)).returncode == 0
     present = ({"vrrp", "check"} - {missing}).pop()
     wait_until((place / present).exists)
@@ -171,7 +173,7 @@ def test_only_one_part_may_run(place: Path, option: str, missing: str) -> None:
     wait_until(lambda: not (place / "main").exists())
 
 
-def test_a_dead_worker_is_a_stop_if_it_must_not_be_started_again(place: Path) -> None:
+def test_dont_respawn_stops_daemon_when_worker_dies(place: Path) -> None:
     assert run(OURS, "-P", "-R", *files(place)).returncode == 0
     wait_until((place / "vrrp").exists)
     main = int((place / "main").read_text())

@@ -1,4 +1,4 @@
-"""Short ways to a compiled value, for the tests of the language."""
+"""Helpers that compile configuration snippets for the tests of the language."""
 
 import textwrap
 from pathlib import Path
@@ -73,7 +73,7 @@ def corpus_text(path: Path) -> str:
 
 
 def read_corpus(pattern: str, including: str) -> list[Included]:
-    """The reader of the corpus: names are relative to its folder, and one file is always locked."""
+    """The include reader for the corpus: names are relative to its directory, and one file is always unreadable."""
     folder = (CORPUS / including).parent
     if pattern.endswith("locked.conf"):
         return [Included("parts/locked.conf", error="Permission denied")]

@@ -1,5 +1,5 @@
-"""Meanings that no manual gives, as keepalived's dump has them. tests/interop/config_differential has the judge; these need no
-keepalived.
+"""Undocumented keepalived semantics, taken from its configuration dump. These tests run without keepalived;
+tests/interop/config_differential compares with the real program.
 """
 
 import pytest
@@ -11,7 +11,7 @@ GROUP = "vrrp_sync_group G {\ngroup {\nVI\n}\nnotify_priority_changes\n}\n"
 
 
 @pytest.mark.parametrize(("own", "expected"), [("", True), ("notify_priority_changes off", False)])
-def test_an_instance_has_notify_priority_changes_from_its_group(own: str, expected: bool) -> None:
+def test_instance_inherits_notify_priority_changes_from_its_group(own: str, expected: bool) -> None:
     assert instance(own, GROUP).notify_priority_changes is expected
 
 
@@ -42,12 +42,12 @@ def test_an_owner_starts_as_master_unless_it_is_declared_backup(state: str, as_m
     assert instance(f"{state}\npriority 255").starts_as_master is as_master
 
 
-def test_reverse_outlasts_a_second_weight() -> None:
+def test_reverse_persists_after_a_second_weight() -> None:
     script = "vrrp_script s {\nscript /bin/true\nweight 1 reverse\nweight 2\n}\n"
     assert [(tracked.weight, tracked.reverse) for tracked in instance("track_script {\ns\n}", script).tracked] == [(2, True)]
 
 
-def test_a_server_has_the_method_above_it_or_else_the_last() -> None:
+def test_server_uses_the_preceding_lb_kind_or_else_the_last() -> None:
     first, second, third = (f"real_server 10.0.0.{number} 80 {{\n}}" for number in (1, 2, 3))
     lines = ("virtual_server 192.0.2.1 80 {", first, "lb_kind TUN", second, "sorry_server 10.0.0.9 80", "lb_kind DR", third, "}")
     (built,) = compiled("\n".join(lines)).configuration.virtual_servers
@@ -55,31 +55,31 @@ def test_a_server_has_the_method_above_it_or_else_the_last() -> None:
     assert built.sorry_forwarding is Forwarding.TUN
 
 
-def test_a_weight_counts_in_spite_of_a_wrong_word_behind_it() -> None:
+def test_weight_applies_despite_an_invalid_word_after_it() -> None:
     script = "vrrp_script s {\nscript /bin/true\nweight 5 noreverse\n}\n"
     assert [tracked.weight for tracked in instance("track_script {\ns\n}", script).tracked] == [5]
 
 
-def test_strict_mode_makes_a_backup_that_keeps_nopreempt() -> None:
+def test_strict_mode_forces_backup_and_keeps_nopreempt() -> None:
     assert not instance("strict_mode\nstate MASTER\npriority 100\nnopreempt").preempt
 
 
-def test_a_prefix_length_counts_in_spite_of_what_follows_it() -> None:
+def test_prefix_length_applies_despite_trailing_text() -> None:
     assert instance("virtual_ipaddress_excluded {\n10.0.0.1/24;\n}").excluded_addresses[0].prefix_length == 24
 
 
 @pytest.mark.parametrize("line", ["", "misc_timeout 0", "delay_loop 2"])
-def test_a_script_has_the_interval_of_the_service_as_its_limit(line: str) -> None:
+def test_misc_check_timeout_defaults_to_the_service_delay_loop(line: str) -> None:
     (check,) = server(f"delay_loop 3\nMISC_CHECK {{\nmisc_path /bin/true\n{line}\n}}", "delay_loop 9").checks
     assert check.limit_s == 9
 
 
-def test_a_word_behind_misc_path_is_no_user() -> None:
+def test_word_after_misc_path_is_not_a_user() -> None:
     (check,) = server("MISC_CHECK {\nmisc_path /bin/true 10.0.0.1\n}").checks
     assert check.script == Script(("/bin/true",))
 
 
-def test_a_whole_url_is_asked_for_as_it_is() -> None:
+def test_absolute_url_is_requested_unchanged() -> None:
     (check,) = server("HTTP_GET {\nurl {\npath http://example.com/health\n}\n}").checks
     assert check.urls[0].path == "http://example.com/health"
 
@@ -89,18 +89,18 @@ def test_a_ping_needs_no_port() -> None:
 
 
 @pytest.mark.parametrize(("kind", "port"), [("NAT", 8080), ("DR", 80)])
-def test_a_sorry_server_has_another_port_with_nat_alone(kind: str, port: int) -> None:
+def test_sorry_server_keeps_its_own_port_only_with_nat(kind: str, port: int) -> None:
     assert service(f"lb_kind {kind}\nsorry_server 10.0.0.9 8080").sorry_server == Endpoint("10.0.0.9", port)
 
 
-def test_a_mistake_behind_tun_leaves_a_tunnel() -> None:
+def test_invalid_tunnel_option_falls_back_to_ipip() -> None:
     result = with_server("lvs_method TUN gre csum")
     (real,) = result.configuration.virtual_servers[0].real_servers
     assert (real.forwarding, real.tunnel) == (Forwarding.TUN, Tunnel())
-    assert messages(result) == ["error: 'gre' is not an option of a tunnel: a tunnel of type ipip is used"]
+    assert messages(result) == ["error: 'gre' is not a tunnel option: using a tunnel of type ipip"]
 
 
-def test_a_mark_of_a_group_has_the_ip_version_of_its_servers_and_no_address_to_suspend_by() -> None:
+def test_group_fwmark_uses_server_ip_version_and_disables_ha_suspend() -> None:
     text = "virtual_server_group G {\nfwmark 1\n}\nvirtual_server group G {\nha_suspend\nreal_server fd00::1 80 {\n}\n}"
     (pool,) = compiled(text).configuration.virtual_servers
     assert (str(pool.keys[0]), len(pool.real_servers), pool.ha_suspend) == ("FWM 1 IPv6", 1, False)

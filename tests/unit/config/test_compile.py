@@ -33,7 +33,7 @@ WORDS = sorted(
 
 
 def check_places(result: Compiled) -> None:
-    """Every finding lies inside the text, and can be shown."""
+    """Assert that every diagnostic points inside the text and can be rendered."""
     for finding in result.findings:
         lines = result.sources[finding.place.file]
         assert 1 <= finding.place.line <= len(lines)
@@ -43,10 +43,10 @@ def check_places(result: Compiled) -> None:
         assert str(finding.place) in render(finding, result.sources)
 
 
-# -- the article ------------------------------------------------------------------------------------------------------
+# -- the two-node NAT example -----------------------------------------------------------------------------------------
 
 
-def test_the_article_s_master_means_what_its_author_meant():
+def test_example_master_compiles_to_the_expected_model():
     configuration = compile_corpus(CORPUS / "two-node-nat-master.conf").configuration
     (instance,) = configuration.vrrp_instances
     web, mail = configuration.virtual_servers
@@ -61,7 +61,7 @@ def test_the_article_s_master_means_what_its_author_meant():
     assert {check.name for service in (web, mail) for server in service.real_servers for check in server.checks} == {"TCP_CHECK"}
 
 
-def test_the_article_s_backup_differs_in_three_directives():
+def test_example_backup_differs_in_three_directives():
     master, backup = (compile_corpus(CORPUS / f"two-node-nat-{name}.conf").configuration for name in ("master", "backup"))
     (instance,) = backup.vrrp_instances
     assert (instance.priority, instance.starts_as_master, backup.global_defs.router_id) == (100, False, "LVS_EXAMPLE_02")
@@ -73,7 +73,7 @@ def test_the_article_s_backup_differs_in_three_directives():
 
 
 @pytest.mark.parametrize("text", ["", "\n\n", "# a\n", "global_defs {\n}"])
-def test_a_file_may_come_before_what_runs_from_it(text):
+def test_file_with_nothing_to_run_yet_is_only_a_note(text):
     result = compiled(text)
     assert messages(result) == ["note: nothing to run yet: no vrrp_instance and no virtual_server"]
     assert exit_status(result.findings) == 0
@@ -88,7 +88,7 @@ def test_a_file_may_come_before_what_runs_from_it(text):
         (INSTANCE[: INSTANCE.rindex("}")], "test.conf:1:1: block 'vrrp_instance' is never closed"),
     ],
 )
-def test_a_file_without_its_end_is_known(text, torn):
+def test_truncated_file_is_detected(text, torn):
     assert compiled(text).findings.torn == torn
 
 
@@ -100,14 +100,14 @@ def test_a_file_of_which_nothing_can_run_is_fatal(text):
     assert exit_status(result.findings) == 4
 
 
-def test_a_clean_file_has_no_findings():
+def test_valid_file_has_no_diagnostics():
     result = with_instance("", "virtual_server 192.0.2.1 80 {\nprotocol TCP\nreal_server 10.0.0.1 80 {\nTCP_CHECK {\n}\n}\n}")
     assert messages(result) == []
     assert exit_status(result.findings) == 0
 
 
 @pytest.mark.parametrize("word", ["prioriti", "virtual_sever", "vrrp_instanse"])
-def test_a_typo_outside_any_block_is_named_as_such(word):
+def test_top_level_typo_is_reported_as_unknown_keyword(word):
     assert f"warning: unknown keyword '{word}' outside any block: ignored" in messages(compiled(f"{word} x\n{INSTANCE}"))
 
 
@@ -120,12 +120,12 @@ def test_a_typo_outside_any_block_is_named_as_such(word):
         ("no_preempt", "nopreempt"),
     ],
 )
-def test_a_typo_is_answered_with_the_word_meant(typo, meant):
+def test_typo_gets_a_suggestion(typo, meant):
     (finding,) = with_instance(f"{typo} 1").findings
     assert finding.hint == f"did you mean '{meant}'?"
 
 
-def test_a_hint_prefers_a_word_that_works_here():
+def test_suggestion_prefers_a_supported_keyword():
     (finding,) = with_instance("virtual_router 1").findings
     assert finding.hint == "did you mean 'virtual_router_id'?"
 
@@ -134,13 +134,13 @@ def test_a_block_without_a_keyword_is_reported_once():
     assert len(with_instance("{\npriority 3\n}").findings) == 1
 
 
-def test_a_missing_argument_is_graver_than_anything_but_fatal():
+def test_missing_argument_determines_the_exit_status():
     result = with_instance("priority\nbogus\nnotify /x")
     assert {found.severity for found in result.findings} == {Severity.MISSING, Severity.WARNING, Severity.SECURITY}
     assert exit_status(result.findings) == 2
 
 
-UNSAFE = "security: scripts run without enable_script_security: a user who can write to one becomes root"
+UNSAFE = "security: scripts run without enable_script_security: any user who can modify a script can gain root"
 
 
 @pytest.mark.parametrize(
@@ -154,17 +154,17 @@ UNSAFE = "security: scripts run without enable_script_security: a user who can w
         (with_service("", "global_defs {\nstartup_script /s\n}"), "test.conf:8:1"),
     ],
 )
-def test_scripts_without_script_security_are_named_once(result, place):
-    (unsafe,) = [found for found in result.findings.items if "has one member" not in found.message]
+def test_scripts_without_script_security_are_reported_once(result, place):
+    (unsafe,) = [found for found in result.findings.items if "has only one member" not in found.message]
     assert (f"security: {unsafe.message}", str(unsafe.place)) == (UNSAFE, place)
     assert exit_status(result.findings) == 6
 
 
-def test_script_security_may_stand_anywhere_in_the_file():
+def test_script_security_may_appear_anywhere_in_the_file():
     assert messages(with_instance("notify /n", SECURED)) == []
 
 
-def test_included_text_is_compiled_with_its_own_places():
+def test_diagnostics_of_included_text_point_into_its_file():
     reader = {"a.conf": "vrrp_instance A {\n  prioritty 5\n}\n", "b.conf": INSTANCE}
     result = compile_text("include a.conf\ninclude b.conf", "main", lambda name, by: [Included(name, reader[name])])
     assert [str(found.place) for found in result.findings] == ["a.conf:2:3", "a.conf:1:15"]
@@ -186,7 +186,7 @@ def test_a_file_of_a_hundred_thousand_lines_is_compiled_whole():
 
 
 def test_the_tree_is_freed_with_the_compiler():
-    """No cycle keeps the statements: a daemon would hold megabytes of them until its garbage collector comes by."""
+    """No reference cycle keeps the statements alive: a daemon would hold megabytes until the next garbage collection."""
     text = corpus_text(CORPUS / "every-service.conf") + corpus_text(CORPUS / "every-vrrp.conf")
     gc.collect()
     gc.disable()
@@ -199,7 +199,7 @@ def test_the_tree_is_freed_with_the_compiler():
     assert left == 0
 
 
-def test_a_hundred_thousand_comments_blanks_and_surplus_braces_are_survived():
+def test_hundred_thousand_comments_empty_lines_and_extra_braces_compile():
     result = compiled("# x\n\n}\n" * 33_334 + INSTANCE)
     assert len(result.findings) == MAX_FINDINGS + 1
     assert "32334 more" in list(result.findings)[-1].message
@@ -210,7 +210,7 @@ def test_a_hundred_thousand_comments_blanks_and_surplus_braces_are_survived():
 
 
 @pytest.mark.parametrize("path", corpus_files(), ids=lambda path: path.stem)
-def test_findings_of_the_corpus_lie_in_the_text(path):
+def test_corpus_diagnostics_point_inside_the_text(path):
     check_places(compile_corpus(path))
 
 
@@ -252,7 +252,7 @@ def mutated(mutations: list[tuple[str, int, int]]) -> str:
 
 
 @given(MUTATIONS)
-def test_any_mutation_of_the_article_compiles(mutations):
+def test_any_mutation_of_the_example_compiles(mutations):
     result = compile_text(mutated(mutations), "f")
     check_places(result)
     encoded = msgspec.json.encode(result.configuration, enc_hook=str)
@@ -260,7 +260,7 @@ def test_any_mutation_of_the_article_compiles(mutations):
 
 
 @given(MUTATIONS)
-def test_what_is_left_of_a_mutation_is_in_range(mutations):
+def test_model_of_a_mutated_file_has_values_in_range(mutations):
     for instance in compile_text(mutated(mutations), "f").configuration.vrrp_instances:
         assert 1 <= instance.virtual_router_id <= 255
         assert 1 <= instance.priority <= 255
@@ -299,19 +299,19 @@ def test_white_space_does_not_change_the_model(name, data):
 
 
 def respaced(line: str, blank: str) -> str:
-    """``line`` with every run of blanks outside quotes replaced."""
+    """Return ``line`` with all whitespace outside quotes replaced."""
     return line if '"' in line else blank.join(words(line))
 
 
 @pytest.mark.parametrize("name", CLEAN)
-def test_braces_may_be_glued_or_stand_on_lines_of_their_own(name):
+def test_brace_placement_does_not_change_the_model(name):
     text, model = corpus_text(CORPUS / f"{name}.conf"), compile_corpus(CORPUS / f"{name}.conf").configuration
     for changed in (text.replace(" {\n", "{\n"), text.replace(" {\n", "\n{\n"), re.sub(r"\n\s*}(?=\n)", " }", text)):
         assert compile_text(changed, "f").configuration == model
 
 
 @given(st.dictionaries(st.sampled_from("abc"), st.sampled_from(["include a", "include b", "include c", "x", ""]), min_size=1))
-def test_includes_end_for_any_files(texts):
+def test_include_expansion_terminates_for_any_files(texts):
     def reader(name: str, including: str) -> list[Included]:
         return [Included(name, texts[name])] if name in texts else []
 

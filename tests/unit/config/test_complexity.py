@@ -1,4 +1,4 @@
-"""Compiling takes as many steps for each part of a large file as for each of a small one."""
+"""The number of compilation steps grows linearly with the size of the file."""
 
 from functools import partial
 
@@ -110,14 +110,14 @@ def compile_it(text: str) -> None:
     ],
     ids=lambda text: text.__name__,
 )
-def test_each_part_of_a_file_costs_the_same(text):
+def test_compilation_cost_is_linear(text):
     assert grows_evenly(lambda count: partial(compile_it, SECURED + text(count)))
 
 
-def test_each_instance_of_a_pair_of_files_costs_the_same():
+def test_pair_check_cost_is_linear_in_the_number_of_instances():
     def comparing(count):
         places = [Places(), Places()]
-        texts = (instances(count), instances(count).replace("VI_", "V"))  # found by their numbers alone
+        texts = (instances(count), instances(count).replace("VI_", "V"))  # matched only by virtual router id
         found = [compile_text(SECURED + text, name, places=at) for text, name, at in zip(texts, "ab", places, strict=True)]
         nodes = [Node(name, each, at) for name, each, at in zip("ab", found, places, strict=True)]
         return partial(look_at_pair, *nodes)

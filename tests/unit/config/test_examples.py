@@ -1,4 +1,4 @@
-"""Each block has an example in the file that declares it, and what the example says is understood."""
+"""Every block has an example in the module that declares it, and every example compiles."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ ALL = {block.name: block for block in blocks(ROOT)}
 
 
 def examples() -> Iterator[tuple[str, str]]:
-    """Yield the examples in comments and in docstrings of pages, with the name of their file."""
+    """Yield the examples in comments and module docstrings, with the name of their file."""
     files = [path for folder in CONCERNS for path in (SOURCE / folder).rglob("*.py")]
     for file in sorted((*files, SOURCE / "language" / "no_effect_keywords.py")):
         text = file.read_text()
@@ -45,7 +45,7 @@ def read(example: str) -> tuple[Block, list[Statement], Findings]:
 
 
 @pytest.mark.parametrize(("file", "example"), list(examples()))
-def test_an_example_is_understood(file, example):
+def test_example_compiles_without_warnings(file, example):
     _, _, findings = read(example)
     assert [finding.message for finding in findings if finding.severity is not Severity.NOTE] == []
 

@@ -1,4 +1,4 @@
-"""Configurations as people save them: the same meaning as in plain UTF-8. ``fmt`` and ``pair`` give the bytes back."""
+"""File encodings and line endings do not change the meaning, and ``fmt`` and ``pair`` preserve them."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ vrrp_instance VI_1 {
 PEER = TEXT.replace("MASTER", "BACKUP").replace("150", "100")
 WAYS = {
     "plain": str.encode,
-    "with a mark": lambda text: codecs.BOM_UTF8 + text.encode(),
+    "with BOM": lambda text: codecs.BOM_UTF8 + text.encode(),
     "Windows": lambda text: text.replace("\n", "\r\n").encode(),
     "old Mac": lambda text: text.replace("\n", "\r").encode(),
     "UTF-16": lambda text: codecs.BOM_UTF16_LE + text.replace("\n", "\r\n").encode("utf-16-le"),
@@ -50,7 +50,7 @@ ways = pytest.mark.parametrize("saved", WAYS.values(), ids=WAYS)
 
 
 @ways
-def test_however_a_file_is_saved_its_meaning_and_its_bytes_stay(tmp_path, saved):
+def test_encoding_does_not_change_the_model_and_is_preserved(tmp_path, saved):
     file = tmp_path / "k.conf"
     file.write_bytes(saved(TEXT))
     (instance,) = compile_file(str(file), "", None).configuration.vrrp_instances
@@ -72,7 +72,7 @@ def test_an_included_file_is_read_like_the_main_one(tmp_path, saved):
     assert instance.priority == 150
 
 
-def test_a_password_that_is_no_utf_8_is_sent_as_it_is_written(tmp_path):
+def test_non_utf8_password_is_sent_unchanged(tmp_path):
     file = tmp_path / "k.conf"
     file.write_bytes(TEXT.replace("secret", "grün").encode("latin-1"))
     reading = read_apart(str(file), "", strict=False)
@@ -80,7 +80,7 @@ def test_a_password_that_is_no_utf_8_is_sent_as_it_is_written(tmp_path):
     assert ["auth_pass" in finding for finding in reading.findings if ":8:19: note" in finding] == [True]
 
 
-def test_folders_and_the_environment_may_have_any_bytes(tmp_path, monkeypatch):
+def test_directories_and_environment_may_contain_any_bytes(tmp_path, monkeypatch):
     folder = os.fsdecode(bytes(tmp_path) + b"/B\xfcro")
     os.mkdir(folder)
     monkeypatch.setitem(os.environb, b"NODE", b"L\xfcB")
@@ -98,36 +98,36 @@ def test_folders_and_the_environment_may_have_any_bytes(tmp_path, monkeypatch):
     assert [each.name for each in reading.configuration.vrrp_instances] == ["VI_1"]
 
 
-def test_a_byte_that_is_no_utf_8_is_reported_at_its_word_and_not_in_a_comment():
+def test_invalid_utf8_is_reported_in_words_but_not_in_comments():
     found = compiled(text_of(TEXT.replace("VI_1", "Büro").replace("{", "{ # für", 1).encode("latin-1")))
     (finding,) = found.findings.in_order()
     assert (finding.severity, finding.place.line, finding.place.column) == (Severity.NOTE, 1, 15)
-    assert "'vrrp_instance' has a byte that is no UTF-8" in finding.message
+    assert "'vrrp_instance' contains a byte that is not valid UTF-8" in finding.message
     assert not compiled(text_of(TEXT.replace("{", "{ # für", 1).encode("latin-1"))).findings.in_order()
 
 
-def test_a_quotation_mark_of_a_text_processor_groups_no_words():
+def test_curly_quotes_do_not_group_words():
     found = compiled("vrrp_script x {\nscript \u201c/bin/true a\u201d # \u201cwhy\u201d\n}\n" + TEXT)
-    assert 'note: \u201c is a part of the word, in keepalived too: only " groups words' in messages(found)
+    assert 'note: the curly quote \u201c is part of the word, as in keepalived: only " groups words' in messages(found)
     assert not compiled(TEXT.replace("{", "{ # \u201cwhy\u201d", 1)).findings.in_order()
 
 
-def test_joined_files_have_marks_inside():
+def test_bom_inside_concatenated_files_is_a_note():
     found = compiled(f"\ufeffglobal_defs {{\nrouter_id A\n}}\n\ufeff{TEXT}")
     assert [instance.name for instance in found.configuration.vrrp_instances] == ["VI_1"]
     assert [(each.severity, each.place.line) for each in found.findings.in_order()] == [(Severity.NOTE, 1), (Severity.NOTE, 4)]
 
 
-def test_a_control_character_stays_in_no_name_and_reaches_no_terminal():
+def test_control_characters_are_replaced_in_names_and_output():
     found = compiled(TEXT.replace("VI_1", '"VI\x1b]0;title\x07\r"'))
     assert found.configuration.vrrp_instances[0].name == "VI\N{REPLACEMENT CHARACTER}]0;title" + 2 * "\N{REPLACEMENT CHARACTER}"
-    assert messages(found) == [r"warning: control character \x1b in a word: � is used"]
+    assert messages(found) == [r"warning: control character \x1b in a word: replaced with �"]
     assert rendered(found).replace("\n", "").isprintable()
     (instance,) = compiled(TEXT.replace("secret", "a\x01b")).configuration.vrrp_instances
     assert secret_of(instance)[:3] == b"a\x01b"
 
 
-def test_commands_print_in_any_encoding_and_steer_no_terminal(monkeypatch):
+def test_output_supports_any_encoding_and_escapes_terminal_sequences(monkeypatch):
     printed = io.BytesIO()
     for name in ("stdout", "stderr"):
         monkeypatch.setattr(sys, name, io.TextIOWrapper(printed, "latin-1"))

@@ -1,4 +1,4 @@
-"""Hints for somebody who comes with the words, or the file, of another program."""
+"""Hints for the keywords and configuration files of other programs."""
 
 import pytest
 
@@ -10,13 +10,13 @@ from relevo.config import compile_text
     [
         ("virtual_server 192.0.2.1 80 {\nlb_algo leastconn\n}\n", "write wlc, or lc without weights"),
         ("virtual_server 192.0.2.1 80 {\nlvs_sched roundrobin\n}\n", "write wrr, or rr without weights"),
-        ("global\n  daemon\nbackend web\n  server a 10.0.0.1:80 check\n", "HAProxy's file"),
+        ("global\n  daemon\nbackend web\n  server a 10.0.0.1:80 check\n", "an HAProxy configuration"),
         ("-A -t 192.0.2.1:80 -s rr\n", "relevo ipvsadm -R"),
     ],
 )
-def test_the_hint_names_what_is_meant(text: str, hint: str) -> None:
+def test_hint_names_the_relevo_equivalent(text: str, hint: str) -> None:
     assert sum(hint in finding.hint for finding in compile_text(text, "file").findings) == 1
 
 
-def test_such_a_word_inside_a_block_says_nothing_of_the_file() -> None:
+def test_haproxy_keyword_inside_a_block_gets_no_file_format_hint() -> None:
     assert not any("HAProxy" in finding.hint for finding in compile_text("global_defs {\nbackend a\n}\n", "file").findings)

@@ -1,6 +1,6 @@
 """Hostile texts for the preprocessor, the lexer and the compiler: they report, and never raise, hang or fill memory.
 
-``RELEVO_FUZZ`` sets the number of texts, a few thousand by default; ``RELEVO_SEED`` where their numbers begin.
+``RELEVO_FUZZ`` sets the number of texts, a few thousand by default; ``RELEVO_SEED`` sets the first seed.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ COUNT = int(os.environ.get("RELEVO_FUZZ", sized(4000, 100_000)))
 SEED = int(os.environ.get("RELEVO_SEED", "0"))
 CORPUS = Path(__file__).parents[2] / "corpus"
 MAX_GROWTH = 64 << 20
-"""Bytes by which the process may grow: rows remember values, and the heap is fragmented."""
+"""The allowed memory growth in bytes: keywords cache values, and the heap fragments."""
 LINES = [
     line
     for file in sorted(CORPUS.glob("*.conf"))
@@ -59,7 +59,7 @@ NETWORK: Final = (
     "virtual_routes", "virtual_rules", "static_routes", "static_rules", "static_ipaddress", "virtual_ipaddress", "auth_hmac",
     "interface_up_down_delays",
 )  # fmt: skip
-"""Blocks whose lines have a language of their own."""
+"""Blocks whose lines have their own syntax."""
 NETWORK_WORDS: Final = (
     *parse_route._OPTIONS, *parse_route._HOP_OPTIONS, *parse_route._METRICS, *parse_route._KINDS, *parse_rule._OPTIONS,
     *parse_rule._FLAGS, *words.NO_EFFECT, "lock", "nexthop", "or", "default", "peer", "brd", "key", "active_key",
@@ -108,7 +108,7 @@ def excerpt(draw: random.Random) -> str:
 
 
 def encode_network(configuration: Configuration) -> None:
-    """Whatever the compiler lets through must fit into a message for the kernel: else it is the director that raises."""
+    """Everything that the compiler accepts must fit into a netlink message; otherwise the VRRP process would raise."""
     for holder in (configuration.static, *configuration.vrrp_instances):
         for rule in holder.rules:
             add_rule(1, rule)

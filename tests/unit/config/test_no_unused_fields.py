@@ -1,4 +1,4 @@
-"""What the language compiles, something reads: every field of the model's structs is read outside ``config`` and ``model``.
+"""The model has no unused fields: every field of the model's structs is read outside ``config`` and ``model``.
 
 A field counts as read where its name is an attribute that is loaded, a keyword of a class pattern, or a constant name given to
 ``getattr``. Names are all that is compared: a field of a common name may pass without a reader of its own.
@@ -46,9 +46,9 @@ def read() -> set[str]:
 
 
 OF_CLIENTS = {("Listings", "widened")}
-"""Fields of answers that only clients of the API read: the command works this one out before it asks."""
+"""Response fields that only API clients read: the CLI computes this one before it sends the request."""
 OF_PROPERTIES = {("VirtualServer", "namesakes")}
-"""Fields that others read through a property of the model: this one through ``name``."""
+"""Fields that are read through a property of the model: this one through ``name``."""
 FIELDS = sorted(
     {(struct.__name__, name) for struct in structs() for name in struct.__struct_fields__} - OF_CLIENTS - OF_PROPERTIES
 )
@@ -63,6 +63,6 @@ def test_every_field_is_read_somewhere(struct, field, read):
     assert field in read, f"nothing reads {struct}.{field}"
 
 
-def test_what_counts_as_read():
+def test_names_read_finds_attributes_patterns_and_getattr():
     tree = ast.parse("a.b\na.c = 1\nmatch a:\n    case X(d=1):\n        pass\ngetattr(a, 'e')\ngetattr(a, name)\nf(g=1)")
     assert names_read(tree) == {"b", "e", "d"}

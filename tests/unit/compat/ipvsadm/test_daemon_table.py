@@ -1,4 +1,4 @@
-"""The table of a daemon's plane, as ``relevo-ipvsadm`` lists it."""
+"""``relevo-ipvsadm`` on the data plane table of a running daemon."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def answering(monkeypatch: pytest.MonkeyPatch, tables: Iterator[list[ServiceStat
     monkeypatch.setattr(daemon_table, "ask", ask)
 
 
-def test_rates_are_what_came_between_two_readings(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rates_are_computed_from_two_samples(monkeypatch: pytest.MonkeyPatch) -> None:
     times = iter((100.0, 102.0))
     monkeypatch.setattr(daemon_table.time, "monotonic", lambda: next(times))
     monkeypatch.setattr(daemon_table.time, "sleep", lambda seconds: None)
@@ -57,18 +57,18 @@ def test_rates_are_what_came_between_two_readings(monkeypatch: pytest.MonkeyPatc
     assert listed("--rate").partition("\n")[2] == RATES
 
 
-def test_a_listing_without_a_daemon_says_so(tmp_path: Path) -> None:
+def test_listing_reports_that_no_daemon_is_running(tmp_path: Path) -> None:
     ran = relevo("status", "-L", "--run-dir", tmp_path)
     assert (ran.status, "no daemon is running" in ran.err) == (1, True)
 
 
-def test_a_change_without_an_answer_is_not_called_unsupported(tmp_path: Path) -> None:
+def test_change_without_daemon_reports_that_no_daemon_is_running(tmp_path: Path) -> None:
     errors = io.StringIO()
     assert Program(lambda: DaemonTable(tmp_path), io.StringIO(), io.StringIO(), errors).run(["-A", "-f", "7"]) == 255
     assert "no daemon is running" in errors.getvalue()
 
 
-def test_refused_timeouts_have_the_reason_of_the_daemon(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rejected_timeouts_print_the_daemons_reason(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(daemon_table, "ask", lambda *_: TableAnswer(problem="the proxy has ended"))
     errors = io.StringIO()
     assert Program(lambda: DaemonTable(Path()), io.StringIO(), io.StringIO(), errors).run(["--set", "1", "2", "3"]) == 255
@@ -90,7 +90,7 @@ def test_connections_timeouts_and_daemons_are_listed_as_json(monkeypatch: pytest
     assert [daemon["interface"] for daemon in as_json("--daemon")] == ["eth0"]
 
 
-def test_saving_says_that_fullnat_becomes_nat(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_save_warns_that_fullnat_is_restored_as_nat(monkeypatch: pytest.MonkeyPatch) -> None:
     server = ServerState(server=ServerEntry(endpoint=Endpoint("10.0.0.1", 80), forwarding=Forwarding.FULLNAT))
     answering(monkeypatch, iter([[ServiceState(service=states(1)[0].service, servers=(server,))]]))
     out, errors = io.StringIO(), io.StringIO()
@@ -98,7 +98,7 @@ def test_saving_says_that_fullnat_becomes_nat(monkeypatch: pytest.MonkeyPatch) -
     assert (out.getvalue().endswith(" -m -w 1\n"), "would be restored as NAT" in errors.getvalue()) == (True, True)
 
 
-def test_each_of_many_services_is_listed_at_the_same_cost(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_listing_time_is_linear_in_the_number_of_services(monkeypatch: pytest.MonkeyPatch) -> None:
     def listing(count: int) -> Callable[[], object]:
         answering(monkeypatch, iter([states(count)]))
         return lambda: listed("--nosort")
@@ -106,7 +106,7 @@ def test_each_of_many_services_is_listed_at_the_same_cost(monkeypatch: pytest.Mo
     assert grows_evenly(listing, times=3)
 
 
-def test_the_table_of_a_running_daemon_is_changed_as_the_kernels(
+def test_daemon_table_supports_the_same_changes_as_the_kernel_table(
     running: Running, served_port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("RELEVO_RUN_DIR", str(running.run_dir))
@@ -142,5 +142,10 @@ def test_the_table_of_a_running_daemon_is_changed_as_the_kernels(
     assert ipvsadm(f"-A {manual}") == ""
     for undone in (f"-e -t {VIRTUAL}:{served_port} -r {FIRST} -m -w 0", "-C"):
         status, out, err = relevo("ipvsadm", *undone.split())
-        assert (status, out, f"TCP {VIRTUAL}:{served_port} is in the daemon's file" in err, "drain" in err) == (0, "", True, True)
+        assert (status, out, f"TCP {VIRTUAL}:{served_port} is in the daemon's configuration" in err, "drain" in err) == (
+            0,
+            "",
+            True,
+            True,
+        )
     assert manual not in ipvsadm("-Sn")

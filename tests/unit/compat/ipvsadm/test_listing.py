@@ -1,4 +1,4 @@
-"""Listings with what a simulated kernel cannot have: counters, and long names."""
+"""Listings with data that the simulated kernel does not provide: counters and long names."""
 
 from __future__ import annotations
 
@@ -48,11 +48,11 @@ def test_each_number_is_in_its_column(option: str, cells: str) -> None:
         (10**14, "     100T"),
     ],
 )
-def test_a_number_keeps_to_nine_columns_unless_it_is_to_be_exact(number: int, scaled: str) -> None:
+def test_counter_is_scaled_to_nine_columns_unless_exact(number: int, scaled: str) -> None:
     assert [line[33:42] for line in listed("--stats", Counters(number))] == [scaled, scaled]
     assert listed("--stats --exact", Counters(number))[0][33:].startswith(f" {number} ")
 
 
-def test_a_long_name_is_cut_where_its_column_ends() -> None:
+def test_long_name_is_truncated_to_column_width() -> None:
     service, server = listed("", Counters(), listing.Naming(lambda address: "n" * 40))
     assert (service.split()[1], server.split()[1]) == ("n" * 33, "n" * 28)

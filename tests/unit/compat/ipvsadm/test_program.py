@@ -1,4 +1,4 @@
-"""``relevo-ipvsadm`` on a simulated kernel: the answers of the original, which ``tests/compat`` holds against a real one."""
+"""``relevo-ipvsadm`` on a simulated kernel, against a recorded ipvsadm session that ``tests/compat`` verifies."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ Ipvsadm = Callable[..., tuple[int, str, str]]
 
 
 def replayed(ipvsadm: Ipvsadm) -> list[str]:
-    """Return the session with the answers of a program, without the blanks at the ends of lines."""
+    """Replay the session with a program and return the transcript, without trailing whitespace."""
     lines = []
     for line in SESSION:
         if not line or line.startswith(("#", PROMPT)):
@@ -51,11 +51,11 @@ def ipvsadm(ipvs: SimulatedIpvs, monkeypatch: pytest.MonkeyPatch, capsys: pytest
     return run
 
 
-def test_it_answers_as_the_original(ipvsadm: Ipvsadm) -> None:
+def test_output_matches_recorded_ipvsadm_session(ipvsadm: Ipvsadm) -> None:
     assert replayed(ipvsadm) == SESSION
 
 
-def test_a_saved_table_comes_back_with_its_thresholds_which_the_original_omits(ipvsadm: Ipvsadm) -> None:
+def test_save_and_restore_preserve_thresholds(ipvsadm: Ipvsadm) -> None:
     saved = "-A -f 7 -s rr\n-a -f 7 -r 10.2.0.11:0 -g -w 1 -x 10 -y 5\n"
     assert ipvsadm("-R", saved) == (0, "", "")
     assert ipvsadm("-Sn") == (0, saved, "")
@@ -69,7 +69,7 @@ def test_a_saved_table_comes_back_with_its_thresholds_which_the_original_omits(i
         ("-A -f 1\n-A -f 1\n", 255, [1]),
         ("-A -f 1\n-A\n-A -f 2\n", 2, [1]),
     ],
-    ids=["with the program's name", "a refused line is skipped", "the last line has the status", "a wrong line ends it"],
+    ids=["program name prefix", "rejected line is skipped", "last line sets the status", "syntax error stops the restore"],
 )
 def test_restoring(ipvsadm: Ipvsadm, text: str, status: int, marks: list[int]) -> None:
     assert ipvsadm("-R", text)[0] == status
@@ -77,7 +77,7 @@ def test_restoring(ipvsadm: Ipvsadm, text: str, status: int, marks: list[int]) -
 
 
 @pytest.mark.parametrize("services", [1, 1000], ids=["within the buffer", "beyond it"])
-def test_a_reader_that_has_left_is_no_error(ipvsadm: Ipvsadm, services: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_closed_output_pipe_is_not_an_error(ipvsadm: Ipvsadm, services: int, monkeypatch: pytest.MonkeyPatch) -> None:
     ipvsadm("-R", "".join(f"-A -f {mark + 1}\n" for mark in range(services)))
     reading, writing = os.pipe()
     os.close(reading)
@@ -86,18 +86,18 @@ def test_a_reader_that_has_left_is_no_error(ipvsadm: Ipvsadm, services: int, mon
         assert ipvsadm("-Ln") == (0, "", "")
 
 
-def test_a_table_that_is_saved_to_a_full_disk_fails(ipvsadm: Ipvsadm, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_save_to_full_disk_fails(ipvsadm: Ipvsadm, monkeypatch: pytest.MonkeyPatch) -> None:
     ipvsadm("-A -f 1")
     with open("/dev/full", "w") as full, monkeypatch.context() as patch:
         patch.setattr("sys.stdout", full)
         assert ipvsadm("-Sn") == (1, "", "No space left on device\n")
 
 
-def test_no_words_list_the_table(ipvsadm: Ipvsadm) -> None:
+def test_no_arguments_lists_the_table(ipvsadm: Ipvsadm) -> None:
     assert ipvsadm("") == ipvsadm("-L") != (0, "", "")
 
 
-def test_connections_are_those_of_the_kernels_list(ipvsadm: Ipvsadm, tmp_path: Path) -> None:
+def test_connections_are_read_from_ip_vs_conn(ipvsadm: Ipvsadm, tmp_path: Path) -> None:
     (tmp_path / "ip_vs_conn").write_text(
         "Pro FromIP   FPrt ToIP     TPrt DestIP   DPrt State       Expires PEName PEData\n"
         "TCP 0A010002 CEE8 0A010064 0050 0A02020C 1F90 ESTABLISHED     899\n"
@@ -115,9 +115,7 @@ def test_connections_are_those_of_the_kernels_list(ipvsadm: Ipvsadm, tmp_path: P
     assert of_engine.endswith("10.2.2.12:5060   sip                call-1")
 
 
-def test_names_are_looked_up_both_ways_and_what_has_none_stays_a_number(
-    ipvsadm: Ipvsadm, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_names_are_resolved_in_both_directions_with_numeric_fallback(ipvsadm: Ipvsadm, monkeypatch: pytest.MonkeyPatch) -> None:
     def knows(answers: dict[tuple[object, ...], object]) -> Callable[..., object]:
         def look_up(*question: object) -> object:
             if question not in answers:
@@ -141,12 +139,14 @@ def test_names_are_looked_up_both_ways_and_what_has_none_stays_a_number(
     ("line", "error", "status", "said"),
     [("-C", errno.EPERM, 255, "Permission denied (you must be root)\n"), ("-L", errno.ENOMEM, 1, "Cannot allocate memory\n")],
 )
-def test_errors_of_any_command(ipvsadm: Ipvsadm, ipvs: SimulatedIpvs, line: str, error: int, status: int, said: str) -> None:
+def test_generic_kernel_errors_are_reported(
+    ipvsadm: Ipvsadm, ipvs: SimulatedIpvs, line: str, error: int, status: int, said: str
+) -> None:
     ipvs.error = error
     assert ipvsadm(line) == (status, "", said)
 
 
-def test_without_ipvs_there_is_help_and_nothing_else(ipvsadm: Ipvsadm, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_help_works_without_ipvs(ipvsadm: Ipvsadm, monkeypatch: pytest.MonkeyPatch) -> None:
     def missing(family: str, version: int) -> None:
         raise HostError(f"the kernel has no {family}")
 

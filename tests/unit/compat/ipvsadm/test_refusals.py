@@ -1,4 +1,4 @@
-"""What ``relevo-ipvsadm`` prints when a daemon's plane refuses a change: the words of the original."""
+"""``relevo-ipvsadm`` prints ipvsadm's own message when a daemon's data plane rejects a change."""
 
 from __future__ import annotations
 
@@ -39,13 +39,11 @@ def printed(monkeypatch: pytest.MonkeyPatch, line: str, answer: TableAnswer) -> 
         (f"-A {SERVICE}", Kind.MANY_SERVICES, INVALID),
     ],
 )
-def test_the_kind_of_a_refusal_decides_the_words(monkeypatch: pytest.MonkeyPatch, line: str, kind: Kind, text: str) -> None:
+def test_error_kind_selects_the_ipvsadm_message(monkeypatch: pytest.MonkeyPatch, line: str, kind: Kind, text: str) -> None:
     assert printed(monkeypatch, line, TableAnswer(["in words that may change"], kinds=[kind])) == text
 
 
-@pytest.mark.parametrize("kinds", [[], ["a kind of a later release"]], ids=["former", "later"])
-def test_the_refusal_of_a_daemon_of_another_release_is_an_invalid_operation(
-    monkeypatch: pytest.MonkeyPatch, kinds: list[str]
-) -> None:
+@pytest.mark.parametrize("kinds", [[], ["a kind of a later release"]], ids=["older", "newer"])
+def test_missing_or_unknown_error_kind_is_an_invalid_operation(monkeypatch: pytest.MonkeyPatch, kinds: list[str]) -> None:
     answer = TableAnswer([str(Refusal(Kind.SERVICE_EXISTS))], kinds=kinds)
     assert printed(monkeypatch, f"-A {SERVICE}", answer) == INVALID

@@ -1,4 +1,4 @@
-"""``ipvsadm -R``: tables as people save them."""
+"""``ipvsadm -R``: file encodings, line endings and batching."""
 
 from __future__ import annotations
 
@@ -20,16 +20,16 @@ from tests.unit.in_process_daemon import until
 SAVED = "-A -t 192.0.2.1:80 -s rr\n-a -t 192.0.2.1:80 -r 10.0.0.1:80 -m -w 1\n"
 WAYS = {
     "plain": SAVED.encode(),
-    "with a mark": codecs.BOM_UTF8 + SAVED.encode(),
+    "with BOM": codecs.BOM_UTF8 + SAVED.encode(),
     "Windows": SAVED.replace("\n", "\r\n").encode(),
     "old Mac": SAVED.replace("\n", "\r").encode(),
     "UTF-16": codecs.BOM_UTF16_LE + SAVED.encode("utf-16-le"),
-    "UTF-16 without a mark": SAVED.encode("utf-16-be"),
+    "UTF-16 without BOM": SAVED.encode("utf-16-be"),
 }
 
 
 class Recorded:
-    """A table that keeps what it is told."""
+    """A fake table that records the changes."""
 
     def __init__(self) -> None:
         self.told: list[tuple[Command, str]] = []
@@ -53,26 +53,26 @@ def restore(data: bytes) -> tuple[int, Recorded, str]:
 
 
 @pytest.mark.parametrize("data", WAYS.values(), ids=WAYS)
-def test_a_saved_table_is_restored_however_it_is_saved(data: bytes) -> None:
+def test_restore_accepts_any_encoding_and_line_ending(data: bytes) -> None:
     status, table, errors = restore(data)
     assert (status, errors) == (0, "")
     assert table.told == [(Command.NEW_SERVICE, "192.0.2.1:80 rr"), (Command.NEW_DEST, "10.0.0.1:80")]
 
 
-def test_what_is_no_text_is_refused_with_its_cause() -> None:
+def test_undecodable_input_is_rejected_with_the_cause() -> None:
     status, table, errors = restore(codecs.BOM_UTF16_LE + b"-")
     assert (status, table.told) == (REFUSED, [])
-    assert errors == "the saved table cannot be read: it begins as UTF-16, and byte 3 is none: save it as UTF-8\n"
+    assert errors == "cannot read the saved table: invalid UTF-16 at byte 3: save the file as UTF-8\n"
 
 
-def test_changes_go_together_up_to_another_command_or_a_wrong_line() -> None:
+def test_changes_are_batched_until_another_command_or_a_syntax_error() -> None:
     status, table, errors = restore(f"{SAVED * (BATCH // 2 + 1)}-C\n\n{SAVED}--nonsense\n{SAVED}".encode())
     assert table.batches == [BATCH, 2, 0, 2]
     assert status
     assert "ipvsadm -h" in errors
 
 
-def test_lines_count_while_their_writer_keeps_the_pipe_open() -> None:
+def test_lines_are_applied_while_the_input_pipe_stays_open() -> None:
     table, (ours, theirs) = Recorded(), os.pipe()
     with open(ours) as inside:
         program = Program(lambda: cast(Any, table), inside, io.StringIO(), io.StringIO())

@@ -1,4 +1,4 @@
-"""``relevo check`` on a machine where keepalived runs: what it says of the way in which that is started."""
+"""The migration diagnostics of ``relevo check`` on a host where keepalived is running."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ Checked = Callable[..., tuple[object, str]]
 
 @pytest.fixture
 def checked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> Iterator[Checked]:
-    """Checks ``usual.conf`` strictly, beside a program that has been started with some options, and some files."""
+    """Run a strict check of ``usual.conf`` while a fake keepalived runs with the given options and files."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(migration_checks, "DEFAULT_CONFIGURATION", "usual.conf")
     for name, file in ("PROCESSES", "pid"), ("OWN_UNIT", "unit"), ("DEFAULTS", "defaults"):
@@ -56,19 +56,21 @@ def checked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.Captu
 @pytest.mark.parametrize(
     ("options", "files", "status", "said"),
     [
-        ("--dont-fork -D", {}, 0, "prints 'alias'"),
-        ("-n --log-facility=3", {"defaults": '#DAEMON_ARGS=\nDAEMON_ARGS="-S 3"\n'}, 0, "prints 'alias'"),
+        ("--dont-fork -D", {}, 0, "will print 'alias'"),
+        ("-n --log-facility=3", {"defaults": '#DAEMON_ARGS=\nDAEMON_ARGS="-S 3"\n'}, 0, "will print 'alias'"),
         ("-n -i high", {"defaults": 'DAEMON_ARGS="-i high"\n'}, 0, "add -i high"),
-        ("-n --snmp", {}, 0, "option 'x', which has no effect here: there is no SNMP agent"),
-        ("-n -V", {}, 0, "option 'V', which has no effect here"),
-        ("-n -i high", {"defaults": 'DAEMON_ARGS=""\n'}, 5, '-i high" there'),
-        ("-n", {"defaults": "DAEMON_ARGS=--vrrp\n"}, 5, "other options"),
-        ("-n", {"unit": "[Service]\n"}, 5, "cannot be enabled"),
+        ("-n --snmp", {}, 0, "option 'x', which has no effect in Relevo: there is no SNMP agent"),
+        ("-n -V", {}, 0, "option 'V', which has no effect in Relevo"),
+        ("-n -i high", {"defaults": 'DAEMON_ARGS=""\n'}, 5, '-i high" in that file'),
+        ("-n", {"defaults": "DAEMON_ARGS=--vrrp\n"}, 5, "options that differ"),
+        ("-n", {"unit": "[Service]\n"}, 5, "cannot enable"),
         ("-n", {"unit.d/a.conf": "[Service]\nExecStart=\nExecStart=/usr/sbin/keepalived -n\n"}, 5, "start keepalived again"),
-        ("-n", {"unit.d/a.conf": "[Service]\nExecStartPre=/bin/true\nRestart=always\n"}, 0, "prints 'alias'"),
+        ("-n", {"unit.d/a.conf": "[Service]\nExecStartPre=/bin/true\nRestart=always\n"}, 0, "will print 'alias'"),
     ],
 )
-def test_what_would_differ_is_said(checked: Checked, options: str, files: dict[str, str], status: int, said: str) -> None:
+def test_option_and_unit_conflicts_are_reported(
+    checked: Checked, options: str, files: dict[str, str], status: int, said: str
+) -> None:
     ended, findings = checked(options, files)
     assert (ended, said in findings) == (status, True), findings
 
@@ -76,17 +78,17 @@ def test_what_would_differ_is_said(checked: Checked, options: str, files: dict[s
 @pytest.mark.parametrize(
     ("text", "said"),
     [
-        (MAILS, "further ones tell of a stop"),
+        (MAILS, "additional emails report a shutdown"),
         (MAILS + SERVICE.replace("TCP_CHECK {", "MISC_CHECK {\nmisc_path /bin/true").replace("9.1", "9.2"), "first success"),
-        ("global_defs {\nnotify_fifo /run/fifo\nnotify_fifo_script /bin/cat\n}\n", "script of a pipe"),
+        ("global_defs {\nnotify_fifo /run/fifo\nnotify_fifo_script /bin/cat\n}\n", "notify FIFO script"),
         ("static_routes {\n10.1.0.0/16 dev lo\n}\n", "scope link"),
-        (TRACKED, "'web' will connect"),
-        (TRACKED, "that a reload adds"),
+        (TRACKED, "'web' will attempt its connection"),
+        (TRACKED, "added by a reload"),
         (TRACKED, "umask 0022"),
-        (TRACKED + "global_defs {\nnotify_fifo /run/fifo\n}\nvrrp_sync_group G {\ngroup {\nA\n}\n}\n", "in another order"),
+        (TRACKED + "global_defs {\nnotify_fifo /run/fifo\n}\nvrrp_sync_group G {\ngroup {\nA\n}\n}\n", "in a different order"),
     ],
 )
-def test_what_others_will_notice_is_said_where_the_file_has_it(
+def test_behaviour_difference_is_reported_only_if_the_feature_is_configured(
     checked: Checked, monkeypatch: pytest.MonkeyPatch, text: str, said: str
 ) -> None:
     monkeypatch.setattr(migration_checks, "SHELL", "/nowhere/dash")
@@ -94,10 +96,10 @@ def test_what_others_will_notice_is_said_where_the_file_has_it(
     assert said not in checked("-n", {})[1]
 
 
-def test_the_file_of_a_build_from_source_must_be_named(checked: Checked, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_source_build_config_path_must_be_passed_explicitly(checked: Checked, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(migration_checks, "LOCAL_CONFIGURATION", "local.conf")
-    assert '-f local.conf" there' in checked("-n", {}, file="local.conf")[1]
+    assert '-f local.conf" in that file' in checked("-n", {}, file="local.conf")[1]
 
 
-def test_nothing_is_said_of_another_file_or_where_relevo_runs_already(checked: Checked) -> None:
+def test_no_diagnostics_for_another_file_or_when_relevo_is_running(checked: Checked) -> None:
     assert checked("-f other.conf -x", {}) == checked("-x", {}, program="python3") == (0, "")

@@ -1,4 +1,4 @@
-"""keepalived's options, as getopt_long reads them."""
+"""Parsing of keepalived's options, compatible with getopt_long."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ import pytest
 from relevo.compat.keepalived.options import HELP, BadOption, read
 
 
-def test_every_option_is_read() -> None:
+def test_short_long_and_abbreviated_options_are_parsed() -> None:
     arguments = read(["-nlD", "-ffile", "-p", "pid", "--vrrp_pid=v", "--config-i", "me", "-tlog", "--dont-fork", "--", "-x"])
     flags = {"dont-fork": "", "log-console": "", "log-detail": ""}
     assert arguments.given == flags | {"use-file": "file", "pid": "pid", "vrrp_pid": "v", "config-id": "me", "config-test": "log"}
     assert arguments.rest == ["-x"]
     assert read(["-t", "-f", "x"]).given == {"config-test": "", "use-file": "x"}
-    for wrong in ("--no", "--p"):  # several begin so
+    for wrong in ("--no", "--p"):  # ambiguous prefixes
         with pytest.raises(BadOption):
             read([wrong])
 
@@ -29,7 +29,7 @@ def test_every_option_is_read() -> None:
         ("--core-dump - -- -f", {"core-dump": ""}, ["-", "-f"]),
     ],
 )
-def test_which_word_is_a_value(words: str, values: dict[str, str], rest: list[str]) -> None:
+def test_option_values_are_separated_from_positional_arguments(words: str, values: dict[str, str], rest: list[str]) -> None:
     arguments = read(words.split())
     assert (arguments.given, arguments.rest) == (values, rest)
 
@@ -45,11 +45,11 @@ def test_which_word_is_a_value(words: str, values: dict[str, str], rest: list[st
         ("--pid= file", "Missing parameter for option --pid"),
     ],
 )
-def test_a_wrong_option_is_named(words: str, said: str) -> None:
+def test_invalid_option_error_names_the_option(words: str, said: str) -> None:
     with pytest.raises(BadOption, match=f"^{said}$"):
         read(words.split())
 
 
-def test_every_option_that_the_help_names_is_accepted() -> None:
+def test_every_no_effect_option_in_the_help_is_accepted() -> None:
     for word in HELP.partition("Accepted without effect:")[2].split():
         read([word, "value"])

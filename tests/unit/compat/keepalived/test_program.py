@@ -1,4 +1,4 @@
-"""``relevo-keepalived`` up to where it becomes the daemon: what it answers, and with what it starts one."""
+"""``relevo-keepalived`` up to the start of the daemon: output, exit statuses and start parameters."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ Keepalived = Callable[..., Ran]
 
 @pytest.fixture
 def keepalived(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> Iterator[Keepalived]:
-    """Runs a command line on a file with a service and a text, on a machine whose /run and /var/lib are in ``tmp_path``."""
+    """Run a command line on a file with a service plus extra text, with /run and /var/lib redirected to ``tmp_path``."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(places, "PID_FOLDER", str(tmp_path))
     monkeypatch.setattr(run_dir, "_runtime_path", lambda given: Path(given or "run"))
@@ -54,7 +54,7 @@ def keepalived(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.Ca
         Path("k.conf").write_text(SERVICE + text)
         with pytest.raises(SystemExit) as end:
             command.main()
-        assert parted or not started, "only a process that has parted can hand over"
+        assert parted or not started, "the process must fork before it starts the daemon"
         return Ran(end.value.code, *capfd.readouterr(), started[0] if started else None)
 
     umask = os.umask(0o022)
@@ -69,11 +69,11 @@ def keepalived(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.Ca
         ("-h", "", 0, "", "Usage: keepalived"),
         ("--signum=RELOAD", "", 0, f"{signal.SIGHUP:d}\n", ""),
         ("--signum=stop", "", 1, "", "Unknown sigfunc stop"),
-        ("-T", "", 1, "", "md5sum"),
+        ("-T", "", 1, "", "relevo digest"),
         ("-Z", "", 1, "", "Unknown option -Z"),
         ("-t", "", 0, "", ""),
         ("-t one two", "", 0, "Unexpected argument(s): one two \n", ""),
-        ("-t -x", "", 0, "", "option 'x' has no effect here"),
+        ("-t -x", "", 0, "", "option 'x' has no effect in Relevo"),
         ("-t", "nonsense 5\n", 5, "", "unknown keyword 'nonsense'"),
         ("-t -i lb1", "@lb1 nonsense 5\n", 5, "", "nonsense"),
         ("-t -i lb2", "@lb1 nonsense 5\n", 0, "", ""),
@@ -86,13 +86,15 @@ def keepalived(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.Ca
         ("-u 9z", "", 1, "", "Invalid umask '9z'"),
     ],
 )
-def test_what_starts_no_daemon(keepalived: Keepalived, words: str, text: str, status: int, out: str, err: str) -> None:
+def test_output_and_status_of_options_that_start_no_daemon(
+    keepalived: Keepalived, words: str, text: str, status: int, out: str, err: str
+) -> None:
     ran = keepalived(words, text)
     assert (ran.status, ran.out, ran.start) == (status, out, None)
     assert err in ran.err if err else not ran.err
 
 
-def test_messages_of_a_check_are_appended_to_a_log_file_but_not_through_a_link(keepalived: Keepalived) -> None:
+def test_config_test_appends_to_log_file_and_rejects_symlink(keepalived: Keepalived) -> None:
     for _ in range(2):
         assert keepalived("--config-test=log", "nonsense 5\n") == (5, "", "", None)
     Path("link").symlink_to("log")
@@ -115,7 +117,7 @@ def test_options_reach_the_daemon(keepalived: Keepalived, words: str, difference
     assert {name: value for name, value in asked.items() if value != usual[name]} == differences
 
 
-def test_a_file_with_a_mistake_is_run_and_its_dump_has_no_secrets(keepalived: Keepalived, tmp_path: Path) -> None:
+def test_daemon_starts_despite_warning_and_dump_hides_secrets(keepalived: Keepalived, tmp_path: Path) -> None:
     instance = "vrrp_instance V {\ninterface lo\nvirtual_router_id 1\nauthentication {\nauth_type PASS\nauth_pass sesame\n}\n}\n"
     ran = keepalived("-d", f"nonsense 5\n{instance}")
     assert ran.start is not None
@@ -123,7 +125,7 @@ def test_a_file_with_a_mistake_is_run_and_its_dump_has_no_secrets(keepalived: Ke
     assert ("unknown keyword" in ran.err, '"virtual_router_id": 1' in ran.err, "sesame" in ran.err) == (True, True, False)
 
 
-def test_daemons_with_pid_files_or_namespaces_of_their_own_have_folders_of_their_own(
+def test_own_pid_file_or_namespace_gets_separate_directories(
     keepalived: Keepalived, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def folders_of(words: str) -> tuple[str, str]:
@@ -134,15 +136,15 @@ def test_daemons_with_pid_files_or_namespaces_of_their_own_have_folders_of_their
     assert folders_of("") == folders_of("-p keepalived.pid") == ("run", "state")
     assert folders_of("-s blue") == ("run-blue", "state/blue")
     assert folders_of("-p a/router.pid") == folders_of("-p a/router.pid") != folders_of("-p b/router.pid")
-    assert folders_of("-p /proc/none/main")[0].startswith("run-main-"), "a PID file that cannot be written stops nobody"
+    assert folders_of("-p /proc/none/main")[0].startswith("run-main-"), "an unwritable PID file does not prevent the start"
     (tmp_path / "state/orders.json").touch()
-    assert folders_of("-s blue") == ("run", "state"), "what a former release has left was its own"
+    assert folders_of("-s blue") == ("run", "state"), "state left by an older release belongs to this daemon"
     monkeypatch.setenv("RELEVO_STATE_DIR", "named")
     assert folders_of("-s blue") == ("run", "named")
 
 
 @pytest.mark.parametrize(("name", "runs"), [("/usr/sbin/keepalived", True), ("cat", False)])
-def test_a_pid_file_counts_only_while_its_process_is_a_daemon(keepalived: Keepalived, name: str, runs: bool) -> None:
+def test_pid_file_blocks_start_only_if_its_process_is_a_daemon(keepalived: Keepalived, name: str, runs: bool) -> None:
     with subprocess.Popen([name], executable="cat", stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
         assert process.stdin is not None and process.stdout is not None
         os.write(process.stdin.fileno(), b".")
@@ -163,12 +165,12 @@ def test_a_pid_file_counts_only_while_its_process_is_a_daemon(keepalived: Keepal
         (["-p", "/tmp/p"], {"instance": "foo"}, "/tmp/p", "/run/keepalived/vrrp_foo.pid"),
     ],
 )
-def test_pid_files_are_where_keepalived_has_them(options: list[str], processes: dict[str, Any], main: str, director: str) -> None:
+def test_pid_file_paths_match_keepalived(options: list[str], processes: dict[str, Any], main: str, director: str) -> None:
     files = pid_files_of(read(options), Processes(**processes))
     assert (str(files["main"]), str(files["director"])) == (main, director)
 
 
-def test_an_instance_has_a_run_folder_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_named_instance_has_its_own_run_directory(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("RELEVO_RUN_DIR", raising=False)
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     assert run_folder(Processes(instance="foo")) == "/run/relevo-foo"

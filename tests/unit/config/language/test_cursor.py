@@ -27,7 +27,7 @@ def refused(at: Cursor, read, *arguments) -> tuple[str, str, int]:
     return only(at)
 
 
-def test_words_are_taken_from_left_to_right():
+def test_words_are_read_from_left_to_right():
     at = cursor("k a b c")
     assert (at.more(), at.peek(), at.word(), at.peek()) == (True, "a", "a", "b")
     assert at.rest() == ["b", "c"]
@@ -39,7 +39,7 @@ def test_a_missing_word_is_reported_at_the_keyword():
     assert refused(at, at.word, "a priority") == (Severity.MISSING, "'priority' needs a priority", 3)
 
 
-def test_findings_are_at_the_word_read_last_by_default():
+def test_diagnostic_points_at_the_last_word_read_by_default():
     at = cursor("k a b c")
     at.word()
     at.word()
@@ -50,7 +50,7 @@ def test_findings_are_at_the_word_read_last_by_default():
 
 
 @pytest.mark.parametrize(("text", "value"), [("0", 0), ("7", 7), ("-5", -5), ("+5", 5), ("007", 7), ("100", 100), ("-100", -100)])
-def test_an_integer_in_range_is_taken(text, value):
+def test_integer_in_range_is_accepted(text, value):
     at = cursor(f"k {text}")
     assert at.integer(-100, 100) == value
     assert len(at.findings) == 0
@@ -59,7 +59,7 @@ def test_an_integer_in_range_is_taken(text, value):
 @pytest.mark.parametrize(
     ("text", "value", "tail"), [("5s", 5, "s"), ("51.", 51, "."), ("1;", 1, ";"), ("-3x", -3, "x"), ("0x10", 0, "x10")]
 )
-def test_garbage_behind_an_integer_is_warned_about_and_the_number_used(text, value, tail):
+def test_trailing_text_after_integer_is_ignored_with_a_warning(text, value, tail):
     at = cursor(f"k {text}")
     assert at.integer(-100, 100) == value
     assert only(at) == (Severity.WARNING, f"'{tail}' after the number {value} is ignored", 3)
@@ -84,7 +84,7 @@ def test_only_the_leading_digits_are_the_number(text, value):
         (".5", "'.5' is not a count"),
     ],
 )
-def test_an_integer_that_cannot_be_used_is_rejected(text, message):
+def test_invalid_integer_is_rejected(text, message):
     at = cursor(f"k {text}")
     with pytest.raises(Rejected):
         at.integer(-100, 100, "a count")
@@ -93,16 +93,16 @@ def test_an_integer_that_cannot_be_used_is_rejected(text, message):
 
 
 @pytest.mark.parametrize(("low", "value"), [(0, 0), (-5, 0), (1, None)])
-def test_a_word_for_a_number_is_0_where_keepalived_takes_it_so(low, value):
+def test_non_numeric_word_is_0_if_0_is_in_range(low, value):
     at = cursor("k off")
     if value is None:
         assert refused(at, lambda: at.integer(low, 9, "a count", words=True))[1] == "'off' is not a count"
     else:
         assert at.integer(low, 9, "a count", words=True) == value
-        assert only(at) == (Severity.ERROR, "'off' is not a count: 0 is used, as in keepalived", 3)
+        assert only(at) == (Severity.ERROR, "'off' is not a count: using 0, as in keepalived", 3)
 
 
-def test_a_number_of_many_digits_is_rejected_not_raised():
+def test_very_long_number_is_rejected_without_exception():
     at = cursor("k " + "9" * 5000)
     with pytest.raises(Rejected):
         at.integer(0, 100)
@@ -116,20 +116,20 @@ def test_seconds_are_kept_to_the_microsecond(text, value):
 
 
 @pytest.mark.parametrize("text", ["-1", "10.5", "nan", "inf", "-inf", "1e300", "10s", '""'])
-def test_a_time_that_cannot_be_used_is_rejected(text):
+def test_invalid_time_is_rejected(text):
     at = cursor(f"k {text}")
     assert refused(at, at.seconds, 0, 10)[0] is Severity.ERROR
 
 
-def test_a_word_for_a_time_is_0_as_in_keepalived():
+def test_non_numeric_time_is_0_as_in_keepalived():
     at = cursor("k off")
     assert at.seconds(0, 10) == 0.0
-    assert only(at) == (Severity.ERROR, "'off' is not a time: 0 is used, as in keepalived", 3)
+    assert only(at) == (Severity.ERROR, "'off' is not a valid time: using 0, as in keepalived", 3)
     at = cursor("k off")
-    assert refused(at, at.seconds, 1, 10)[1] == "'off' is not a time"
+    assert refused(at, at.seconds, 1, 10)[1] == "'off' is not a valid time"
 
 
-def test_a_time_holds_no_underscores():
+def test_time_with_underscore_is_rejected():
     at = cursor("k 1_0")
     with pytest.raises(Rejected):
         at.seconds(0, 10)
@@ -144,9 +144,9 @@ def test_booleans(line, value):
 
 
 @pytest.mark.parametrize("text", ["ON", "True", "1", "0", "maybe"])
-def test_other_words_are_no_booleans(text):
+def test_invalid_boolean_is_rejected(text):
     at = cursor(f"k {text}")
-    assert refused(at, at.boolean) == (Severity.ERROR, f"'{text}' is neither on nor off", 3)
+    assert refused(at, at.boolean) == (Severity.ERROR, f"invalid boolean value '{text}'", 3)
 
 
 @pytest.mark.parametrize("text", ["starttls", "STARTTLS", "StartTLS"])
@@ -155,17 +155,20 @@ def test_a_choice_in_any_case_is_returned_as_listed(text):
 
 
 @pytest.mark.parametrize(("text", "written"), [("pass", "PASS"), ("Pass", "PASS"), ("AH", None)])
-def test_case_counts_in_a_choice(text, written):
+def test_choice_is_case_sensitive(text, written):
     at = cursor(f"k {text}")
     if written is None:
         assert at.choice(["PASS", "AH"], "a type") == text
         return
-    assert refused(at, at.choice, ["PASS", "AH"], "a type")[1] == f"'{text}' is not a type: case counts, in keepalived too"
+    assert (
+        refused(at, at.choice, ["PASS", "AH"], "a type")[1]
+        == f"'{text}' is not a type: values are case-sensitive, as in keepalived"
+    )
     assert at.findings.items[0].hint == f"write {written}"
 
 
-@pytest.mark.parametrize(("text", "hint"), [("starttl", "did you mean 'starttls'?"), ("zebra", "one of: none starttls")])
-def test_a_word_that_is_no_choice_gets_a_hint(text, hint):
+@pytest.mark.parametrize(("text", "hint"), [("starttl", "did you mean 'starttls'?"), ("zebra", "use one of: none starttls")])
+def test_invalid_choice_gets_a_hint(text, hint):
     at = cursor(f"k {text}")
     assert refused(at, at.choice, ["none", "starttls"], "a kind") == (Severity.ERROR, f"'{text}' is not a kind", 3)
     assert at.findings.items[0].hint == hint
@@ -212,7 +215,7 @@ def test_addresses_are_returned_in_canonical_form(text, canonical):
         '""',
     ],
 )
-def test_what_is_no_address_is_rejected(text):
+def test_invalid_address_is_rejected(text):
     at = cursor(f"k {text}")
     severity, message, _ = refused(at, at.address, "a peer")
     assert severity is Severity.ERROR
@@ -220,7 +223,7 @@ def test_what_is_no_address_is_rejected(text):
 
 
 @pytest.mark.parametrize(("text", "tail"), [("192.0.2.1/24", "/24"), ("192.0.2.1-9", "-9"), ("2001:db8::1/64", "/64")])
-def test_what_follows_an_address_is_ignored_with_a_warning(text, tail):
+def test_address_suffix_is_ignored_with_a_warning(text, tail):
     at = cursor(f"k {text}")
     address = text.removesuffix(tail)
     assert at.address("a peer") == address
@@ -228,22 +231,22 @@ def test_what_follows_an_address_is_ignored_with_a_warning(text, tail):
 
 
 @pytest.mark.parametrize("text", ["5s", "5.5"])
-def test_a_number_that_is_not_lenient_has_nothing_behind_it(text):
+def test_strict_integer_rejects_trailing_text(text):
     at = cursor(f"k {text}")
     with pytest.raises(Rejected):
         at.integer(0, 9, "a count", lenient=False)
     assert only(at) == (Severity.ERROR, f"'{text}' is not a count", 3)
 
 
-def test_an_option_without_its_value_is_named():
+def test_option_without_value_is_reported():
     at = cursor("k label")
     at.word()
-    assert refused(at, at.value_of, "label", "a label") == (Severity.ERROR, "'label' needs a label: left out", 3)
+    assert refused(at, at.value_of, "label", "a label") == (Severity.ERROR, "'label' needs a label: ignored", 3)
     assert at.findings.items[0].hint == "write label <label>"
 
 
 @given(st.text(alphabet="0123456789.", max_size=16))
-def test_short_cut_for_ipv4_agrees_with_the_library(text):
+def test_ipv4_fast_path_agrees_with_ipaddress(text):
     try:
         expected = str(ipaddress.IPv4Address(text))
     except ValueError:
@@ -261,12 +264,12 @@ def test_short_cut_for_ipv4_agrees_with_the_library(text):
         ("k 2001:DB8::1 65535", Endpoint("2001:db8::1", 65535)),
     ],
 )
-def test_an_endpoint_is_an_address_and_perhaps_a_port(line, expected):
+def test_endpoint_is_an_address_with_optional_port(line, expected):
     assert cursor(line).endpoint("a server") == expected
 
 
 @pytest.mark.parametrize("line", ["k 192.0.2.1 65536", "k 192.0.2.1 http", "k host 80", "k"])
-def test_what_is_no_endpoint_is_rejected(line):
+def test_invalid_endpoint_is_rejected(line):
     at = cursor(line)
     with pytest.raises(Rejected):
         at.endpoint("a server")
@@ -275,21 +278,21 @@ def test_what_is_no_endpoint_is_rejected(line):
 @pytest.mark.parametrize(
     ("word", "why", "hint"),
     [
-        ("fe80::1%eth0", ": it has a zone, '%eth0'", "write fe80::1; "),
-        ("192.0.2.1:80", ": it has a port, 80", "write 192.0.2.1 80, or 192.0.2.1 alone"),
-        ("[2001:db8::1]:80", ": it has a port, 80", "write 2001:db8::1 80, or 2001:db8::1 alone"),
+        ("fe80::1%eth0", ": it has a zone, '%eth0'", "write fe80::1, "),
+        ("192.0.2.1:80", ": it has a port, 80", "write 192.0.2.1 80, or only 192.0.2.1"),
+        ("[2001:db8::1]:80", ": it has a port, 80", "write 2001:db8::1 80, or only 2001:db8::1"),
         ("[2001:db8::1]", ": it has brackets", "write 2001:db8::1"),
         ("www:80", "", "write a literal"),
         ("[x]:80", "", "write a literal"),
     ],
 )
-def test_what_is_too_much_in_an_address_is_named(word, why, hint):
+def test_address_error_names_the_zone_port_or_brackets(word, why, hint):
     at = cursor(f"k {word}")
     assert refused(at, at.address)[:2] == (Severity.ERROR, f"'{word}' is not an IP address{why}")
     assert at.findings.items[0].hint.startswith(hint)
 
 
-def test_only_addresses_of_sockets_may_name_their_interface():
+def test_zone_is_only_accepted_on_ipv6_with_a_valid_interface():
     assert cursor("k FE80:0::1%eth0").address_with_zone("x") == "fe80::1%eth0"
     assert cursor("k 192.0.2.1").address_with_zone("x") == "192.0.2.1"
     for wrong in ("k 192.0.2.1%eth0", "k fe80::1%", "k fe80::1%../x", "k %eth0"):
@@ -299,9 +302,9 @@ def test_only_addresses_of_sockets_may_name_their_interface():
 
 
 @pytest.mark.parametrize("word", ["../../x", "a/b", "..", '"a b"', '""'])
-def test_what_no_interface_can_be_called_is_refused(word):
+def test_invalid_interface_name_is_rejected(word):
     at = cursor(f"k {word}")
-    assert "is no interface's name" in refused(at, at.interface)[1]
+    assert "invalid interface name" in refused(at, at.interface)[1]
 
 
 @pytest.mark.parametrize(
@@ -317,7 +320,7 @@ def test_what_no_interface_can_be_called_is_refused(word):
         ('k "/bin/x a" nobody :nogroup', Script(("/bin/x", "a"), "nobody", "nogroup")),
     ],
 )
-def test_a_script_is_a_command_and_perhaps_an_identity(line, expected):
+def test_script_is_a_command_with_optional_user_and_group(line, expected):
     at = cursor(line)
     assert at.script() == expected
     assert not at.more()
@@ -327,7 +330,7 @@ def test_a_script_is_a_command_and_perhaps_an_identity(line, expected):
 @pytest.mark.parametrize(
     ("line", "said"), [(r'k "/bin/x a\ b"', "ends the argument there"), ('k "/bin/x \'a b"', "never closed")]
 )
-def test_a_command_that_keepalived_splits_otherwise_has_a_note(line, said):
+def test_command_that_keepalived_splits_differently_gets_a_note(line, said):
     at = cursor(line)
     assert at.script() == Script(("/bin/x", "a b"))
     assert [said in finding.message for finding in at.findings] == [True]
@@ -341,7 +344,7 @@ def test_a_command_that_keepalived_splits_otherwise_has_a_note(line, said):
         ("k '/bin/x a' nobody", Script(("/bin/x", "a"), "nobody")),
     ],
 )
-def test_a_user_may_stand_behind_any_command(line, expected):
+def test_user_may_follow_an_unquoted_or_single_quoted_command(line, expected):
     assert cursor(line).script() == expected
 
 
@@ -356,7 +359,7 @@ def test_a_missing_command_is_reported_as_missing():
     assert refused(at, at.script)[:2] == (Severity.MISSING, "'notify' needs a command")
 
 
-def test_a_command_without_its_full_path_is_noted():
+def test_command_without_absolute_path_gets_a_note():
     at = cursor("k killall -0 haproxy")
     assert at.script().argv[0] == "killall"
-    assert only(at) == (Severity.NOTE, "'killall' is not a full path: it is looked for in PATH", 3)
+    assert only(at) == (Severity.NOTE, "'killall' is not an absolute path: the program is looked up in PATH", 3)

@@ -1,7 +1,7 @@
-"""A default stands once: who changes it there changes what the program does and what the manual says.
+"""Each default is declared once: changing it there changes both the program's behaviour and the manual.
 
-Each test changes one default as a contributor would, in the row of a keyword or in the model, and compiles a file that has the
-block and not the keyword.
+Each test changes one default, in the keyword's declaration or in the model, and compiles a file that has the block but not the
+keyword.
 """
 
 from __future__ import annotations
@@ -165,13 +165,13 @@ SSL {
 
 
 def places(block: Block, row: Keyword[Any]) -> list[Row]:
-    """Where the default of a keyword stands. That of a switch may stand nowhere, and is then written where its value ends."""
+    """Return the keywords that declare the default. A switch may have none; its outermost source is used then."""
     end = row.sources[-1] if row.sources else (block.name, row.name)
     return default_owners(block, row) or [(ALL[end[0]], ALL[end[0]].table[end[1]])]
 
 
 def other(block: Block, row: Keyword[Any]) -> Any:
-    """Another value than the default, as a file could have it."""
+    """Return a valid value that differs from the default."""
     default = default_of(block, row)
     for word in row.argument.limits.split():
         findings = Findings()
@@ -192,7 +192,7 @@ def other(block: Block, row: Keyword[Any]) -> Any:
 
 
 class Contributor:
-    """Changes defaults where they stand, until the end of a test."""
+    """Changes defaults at their declaration until the end of a test."""
 
     def __init__(self, patch: pytest.MonkeyPatch) -> None:
         self._patch = patch
@@ -215,7 +215,7 @@ class Contributor:
         msgspec.structs.force_setattr(struct, field, value)
 
     def _replace(self, model: type[msgspec.Struct], defaults: dict[str, Any]) -> None:
-        """Put a model with other defaults into the place of ``model``, wherever the language knows it."""
+        """Replace ``model`` by a subclass with other defaults in all configuration modules and blocks."""
         fields = [(name, Any, value) for name, value in defaults.items()]
         all_named = model.__struct_defaults__[:1] == (msgspec.NODEFAULT,)
         changed = msgspec.defstruct(model.__name__, fields, bases=(model,), frozen=True, kw_only=all_named)
@@ -267,13 +267,13 @@ def test_a_default_is_changed_in_one_place(block, row, contributor):
 
 
 def home(block: Block, row: Keyword[Any]) -> object:
-    """Where the own default of a row stands: the row, or a field of a model."""
+    """Return where a keyword's own default is declared: in the keyword or in a model field."""
     model, field = block.model_of(row), row.target or row.name
     in_model = model is not None and defaults_of(model).get(field) is not None
     return row.name if row.default is not None else (model, field) if in_model else None
 
 
-def test_no_default_stands_twice():
+def test_no_default_is_declared_twice():
     for block in ALL.values():
         for row in block.keywords:
             model = block.model_of(row)
@@ -282,7 +282,7 @@ def test_no_default_stands_twice():
             assert len(chain - {None}) <= 1, (block.name, row.name)
 
 
-def test_a_text_without_the_default_in_it_is_about_a_missing_value():
+def test_default_text_without_placeholder_describes_an_unset_value():
     for block in ALL.values():
         for row in block.keywords:
             if row.default_text and not HOLE.search(row.default_text):
@@ -298,6 +298,6 @@ def test_a_text_without_the_default_in_it_is_about_a_missing_value():
         ("host_name", " ".join(access_control.LOCAL)),
     ],
 )
-def test_a_text_names_what_the_program_uses_where_the_file_says_nothing(keyword, used):
-    """Where that is decided by a part which the language cannot import."""
+def test_default_text_matches_the_value_used_at_run_time(keyword, used):
+    """These defaults are defined in components that the configuration package cannot import."""
     assert [found.default for found in explain(keyword)] == [used]

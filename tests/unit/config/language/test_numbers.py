@@ -1,4 +1,4 @@
-"""What looks like a number and is none, behind every keyword and each option of its syntax: findings, and no exception."""
+"""Malformed numbers after every keyword and each of its options must cause diagnostics, never an exception."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ from relevo.config.tools.pair import peer_of
 from tests.unit.config.test_corpus import blocks
 
 NUMBERS = ("9" * 5000, "٣", "1_000", "0x1", "-1", "1e400")
-"""Python has a limit of 4300 digits, and reads digits of all scripts and underscores. C does not."""
+"""Unlike C, Python has a limit of 4300 digits, and accepts non-ASCII digits and underscores."""
 BEFORE = ("", "10.0.0.1", "eth0", "1")
 ROWS = [(block, row) for block in blocks(ROOT) for row in block.keywords]
 
 
 @pytest.mark.parametrize(("block", "row"), ROWS, ids=[f"{block.name}.{row.name}" for block, row in ROWS])
-def test_a_number_that_is_none_raises_nothing(block, row):
+def test_malformed_number_raises_no_exception(block, row):
     for first, option, number in product(BEFORE, ("", *re.findall(r"\b[a-z][\w-]+", row.argument.syntax)), NUMBERS):
         line = f"{first} {option} {number}"
         text = f"{row.name} {{\n{line}\n}}" if row.argument.takes_block else f"{row.name} {line}"
@@ -32,10 +32,10 @@ def test_a_number_that_is_none_raises_nothing(block, row):
             row.argument.read(Cursor(statement, findings))
 
 
-def test_digits_of_another_script_are_no_prefix_length():
+def test_non_ascii_digits_are_not_a_prefix_length():
     text = "vrrp_instance V {\ninterface eth0\nvirtual_router_id 1\nvirtual_ipaddress {\n10.0.0.1/٣\n}\n}"
     assert compile_text(text, "f").configuration.vrrp_instances[0].addresses[0].prefix_length == 32
 
 
-def test_the_file_of_the_peer_is_made_of_any_priority():
+def test_peer_file_is_generated_despite_a_huge_priority():
     peer_of(f"vrrp_instance V {{\npriority {'9' * 5000}\n}}", "f")

@@ -1,4 +1,4 @@
-"""Quotes within quotes, and quotes around words that need none."""
+"""Nested quotes, and quotes around words that need none."""
 
 import re
 
@@ -21,7 +21,7 @@ from tests.unit.config.compile_shortcuts import CORPUS, SECURED, corpus_text, me
         (r"""'/bin/x "a b" c\\d'""", ("a b", r"c\d")),
     ],
 )
-def test_a_command_has_escaped_quotes(written: str, arguments: tuple[str, ...]) -> None:
+def test_command_supports_escaped_quotes(written: str, arguments: tuple[str, ...]) -> None:
     result = with_instance(f"notify_master {written} nobody", SECURED)
     script = result.configuration.vrrp_instances[0].notify.master
     assert script is not None
@@ -29,14 +29,14 @@ def test_a_command_has_escaped_quotes(written: str, arguments: tuple[str, ...]) 
 
 
 @pytest.mark.parametrize(("written", "warnings"), [(r'"ab\"', 0), (r'"ab\"cd"', 1)])
-def test_any_other_value_ends_at_a_quote_as_in_keepalived(written: str, warnings: int) -> None:
+def test_other_values_end_at_an_escaped_quote_as_in_keepalived(written: str, warnings: int) -> None:
     result = with_globals(f"router_id {written}")
     assert (result.configuration.global_defs.router_id, len(result.findings)) == ("ab\\", warnings)
 
 
 @pytest.mark.parametrize("name", sorted(path.name for path in CORPUS.glob("*.conf")))
-def test_quoted_words_leave_the_compiler_as_plain_text(name: str) -> None:
-    """JSON, in which findings and the model travel, refuses subclasses of ``str``."""
+def test_compiler_output_contains_only_plain_strings(name: str) -> None:
+    """Diagnostics and the model are sent as JSON, and the encoder rejects subclasses of ``str``."""
     text = re.sub(r'(?<!\S)[^\s"{}#!$@~]+(?!\S)', r'"\g<0>"', corpus_text(CORPUS / name))
     result = compile_text(text, name)
     assert msgspec.json.encode((result.configuration, result.findings.items), enc_hook=refuse_words)

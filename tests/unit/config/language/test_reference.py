@@ -1,4 +1,4 @@
-"""What ``relevo explain`` says about keywords and times."""
+"""The output of ``relevo explain`` for keywords and timers."""
 
 from __future__ import annotations
 
@@ -29,20 +29,20 @@ def test_every_keyword_of_keepalived_is_explained_with_its_meaning_and_release()
         assert any(entry.since for entry in found)
 
 
-def test_blocks_in_which_a_keyword_is_the_same_are_named_together():
+def test_blocks_with_identical_entries_are_listed_together():
     out = run("delay_loop").output
     assert out.count("delay_loop N\n") == 4
     assert (
         "where     in AGENT_CHECK, DNS_CHECK, HTTP_GET, SSL_GET, MISC_CHECK, PING_CHECK, SMTP_CHECK, TCP_CHECK, UDP_CHECK" in out
     )
-    assert "default   that of virtual_server.delay_loop, else 60" in out
+    assert "default   the value of virtual_server.delay_loop, else 60" in out
 
 
-def test_a_keyword_that_does_not_work_says_why():
+def test_keyword_without_effect_shows_the_reason():
     assert "standing  accepted, no effect here: " in run("enable_dbus").output
 
 
-def test_an_unknown_keyword_gets_a_guess():
+def test_unknown_keyword_gets_a_suggestion():
     found = run("priorty")
     assert (found.exit_code, found.stdout) == (1, "")
     assert "did you mean priority" in found.stderr
@@ -62,7 +62,7 @@ def test_the_json_has_every_field():
         ("priority 100\nadvert_int 2\ndown_timer_adverts 2", 4 + 156 / 256, 156 / 256),
     ],
 )
-def test_a_crash_is_noticed_after_the_master_down_interval(body, crash, stop):
+def test_crash_is_detected_after_the_master_down_interval(body, crash, stop):
     text = f"vrrp_instance V {{\ninterface eth0\nvirtual_router_id 1\n{body}\nvirtual_ipaddress {{\n10.0.0.1\n}}\n}}\n"
     (found,) = timers(compile_text(text, "f").configuration)
     times = {timer.what: timer.after_s for timer in found.timers}
@@ -70,7 +70,7 @@ def test_a_crash_is_noticed_after_the_master_down_interval(body, crash, stop):
     assert times["a master that stops is replaced"] == pytest.approx(stop)
 
 
-def test_the_slowest_check_of_a_virtual_server_counts():
+def test_timers_use_the_slowest_check_of_a_virtual_server():
     out = run("--timers", str(MASTER)).output
     assert "a crash of the master is noticed                within    3.41 s = 3 * advert_int 1 + skew time" in out
     assert "a server that is silent is removed (TCP_CHECK)  within   37.00 s" in out

@@ -74,7 +74,7 @@ def test_a_block_collects_its_keywords(body, expected):
     assert len(findings) == 0
 
 
-FIRST_COUNTS = "'first' is given already: the first one counts, in keepalived too"
+FIRST_COUNTS = "duplicate 'first' is ignored: the first occurrence applies, as in keepalived"
 
 
 @pytest.mark.parametrize(
@@ -82,23 +82,29 @@ FIRST_COUNTS = "'first' is given already: the first one counts, in keepalived to
     [
         ("color red", {"colour": "red"}, "warning", "'color' is American", "write 'colour' instead"),
         ("shade red", {"shade": "red"}, "warning", "'shade' is vague", ""),
-        ("tag a b c", {"tag": ["a"]}, "note", "'b' and what follows on this line is ignored", ""),
+        ("tag a b c", {"tag": ["a"]}, "note", "the text from 'b' onwards on this line is ignored", ""),
         ("tag", {}, "missing", "'tag' needs a tag", "write: tag <tag>"),
         ("colour red {\n}", {"colour": "red"}, "error", "'colour' takes no block: ignored", ""),
         ("inner", {}, "error", "'inner' needs a block", "open it with '{' and close it with '}'"),
         ("names a b", {}, "error", "'names' needs a block", "open it with '{'"),
-        ("names {\na {\n}\n}", {"names": ("a",)}, "error", "no block is expected here: ignored", ""),
-        ("inner {\nsize 10\n}", {"inner": [{}]}, "error", "10 is out of range", "a size lies in 0..9"),
+        ("names {\na {\n}\n}", {"names": ("a",)}, "error", "unexpected block in this list: ignored", ""),
+        ("inner {\nsize 10\n}", {"inner": [{}]}, "error", "10 is out of range", "a size must be in the range 0..9"),
         ("first a\nfirst b", {"first": "a"}, "warning", FIRST_COUNTS, "remove one of the two"),
-        ("level 10", {"level": 5}, "error", "10 is out of range: 5 is used", "a level lies in 1..9"),
-        ("lid x", {}, "warning", "'lid' counts only below 'colour red': ignored, in keepalived too", "move or remove the line"),
+        ("level 10", {"level": 5}, "error", "10 is out of range: using 5", "a level must be in the range 1..9"),
+        (
+            "lid x",
+            {},
+            "warning",
+            "'lid' is ignored because it must come after 'colour red', as in keepalived",
+            "move or remove the line",
+        ),
         ("colur red", {}, "warning", "unknown keyword 'colur' in 'outer': ignored", "did you mean 'colour'?"),
         ("colur {\n}", {}, "warning", "unknown keyword 'colur' in 'outer': ignored with its block", "did you mean 'colour'?"),
         ("zzz 1", {}, "warning", "unknown keyword 'zzz' in 'outer': ignored", "see relevo.conf(5)"),
         ("nat_mask 1", {}, "warning", f"keyword 'nat_mask' is ignored: {REMOVED['nat_mask']}", "remove the line"),
     ],
 )
-def test_what_is_odd_in_a_block_is_reported_and_the_rest_stands(body, expected, severity, message, hint):
+def test_invalid_line_is_reported_and_the_rest_of_the_block_applies(body, expected, severity, message, hint):
     fields, findings = evaluated(f"{body}\ntag last")
     assert fields == {"head": "x", **expected, "tag": [*expected.get("tag", []), "last"]}
     assert [(found.severity, found.message, found.hint) for found in findings] == [(severity, message, hint)]
@@ -109,12 +115,12 @@ def test_what_is_odd_in_a_block_is_reported_and_the_rest_stands(body, expected, 
     [
         (
             compiled(f"net_namespace_ipvs x\n{INSTANCE}"),
-            "'net_namespace_ipvs' comes with a later version: virtual servers are where the daemon is (net_namespace)",
-            "relevo.conf(5) has the standing of every keyword",
+            "'net_namespace_ipvs' is not implemented yet: virtual servers are created in the daemon's namespace (net_namespace)",
+            "see relevo.conf(5) for the support level of each keyword",
         ),
         (
             with_globals("vrrp_ipsets"),
-            "'vrrp_ipsets' has no effect here: no_accept uses nftables",
+            "'vrrp_ipsets' has no effect in Relevo: no_accept is implemented with Relevo's own nftables rules",
             "",
         ),
         (
@@ -134,7 +140,7 @@ def test_what_is_odd_in_a_block_is_reported_and_the_rest_stands(body, expected, 
         ),
     ],
 )
-def test_a_word_of_keepalived_s_is_judged_by_the_block_it_stands_in(result, message, hint):
+def test_diagnostic_for_a_keepalived_keyword_depends_on_its_block(result, message, hint):
     assert [(found.message, found.hint) for found in result.findings] == [(message, hint)]
 
 
@@ -148,7 +154,7 @@ def test_a_misplaced_keyword_is_not_reported_as_unsupported(word, home):
     assert home in findings.items[0].hint
 
 
-def test_a_block_without_its_header_is_left_out_whole():
+def test_block_without_its_header_is_ignored():
     findings = Findings()
     tree = parse("outer {\ntag a\n}\nouter y {\n}", "f", lambda pattern, including: [], findings)
     fields = Fields(Cursor(tree.statements[0], findings), TOP)
@@ -157,7 +163,7 @@ def test_a_block_without_its_header_is_left_out_whole():
     assert reported(findings) == [("missing", "'outer' needs a head")]
 
 
-def test_findings_about_fields_stand_at_the_value_or_the_keyword_or_the_head():
+def test_field_diagnostic_points_at_value_keyword_or_block_header():
     fields, findings = evaluated("colour red\ninner {\n}")
     for name in ("colour", "inner", "head", "absent"):
         fields.report(Severity.NOTE, name, name)
@@ -214,14 +220,14 @@ def shop(**values: object) -> Outer:
         ({}, {"size": 9, "hue": "blue"}, Coat("blue", 9)),
     ],
 )
-def test_values_go_to_the_model_given_or_inherited(own, above, expected):
+def test_model_receives_own_and_inherited_values(own, above, expected):
     fields = coat(**own)
     fields.above = shop(**above)
     assert fields.into(Coat) == expected
     assert fields.into(Coat, colour="none").colour == "none"
 
 
-def test_a_row_s_default_stands_in_where_the_model_has_none():
+def test_keyword_default_applies_if_the_model_has_none():
     assert coat().into(Lining) == Lining(7)
     assert coat(heavy=2).into(Lining) == Lining(2)
 
@@ -234,7 +240,7 @@ def test_the_effective_value_is_the_nearest_one():
     assert coat(size=1).effective(size) == 1
 
 
-def test_a_target_that_no_model_has_is_refused():
+def test_unknown_target_field_is_rejected():
     with pytest.raises(AssertionError, match="no model of the block has a field 'nowhere'"):
         Block("b", (Keyword("k", text("x"), "help", target="nowhere"),), (Coat,))
 
@@ -257,11 +263,11 @@ def test_entries_read_from_the_first_word_of_their_line(body):
 
 
 @pytest.mark.parametrize(("body", "column"), [("names { eth0 weight }", 9), ("names {\n eth0 weight x y\n}", 2)])
-def test_what_an_entry_lacks_is_reported_at_its_first_word(body, column):
+def test_missing_value_of_an_entry_is_reported_at_its_first_word(body, column):
     findings = Findings()
     cursor = Cursor(parse(body, "f", lambda pattern, including: [], findings).statements[0], findings)
     line = next(entries(cursor))
-    line.report(Severity.MISSING, "lacks", word=0)
+    line.report(Severity.MISSING, "missing", word=0)
     assert findings.items[0].place.column == column
 
 
@@ -296,7 +302,7 @@ def test_every_alias_names_a_keyword_of_its_block(block):
 
 
 @every_block
-def test_every_keyword_is_keepalived_s_in_this_block_or_deprecated_or_our_own(block):
+def test_every_keyword_is_from_keepalived_an_alias_or_a_relevo_extension(block):
     ours = any(row.since == OURS and row.argument.block is block for other in ALL for row in other.keywords)
     for keyword in block.keywords:
         origins = [bool(known(block.name, keyword.name)), ours or keyword.since == OURS, bool(keyword.alias_of)]
@@ -304,7 +310,7 @@ def test_every_keyword_is_keepalived_s_in_this_block_or_deprecated_or_our_own(bl
 
 
 @every_block
-def test_what_a_keyword_inherits_is_a_keyword(block):
+def test_inherited_keywords_exist(block):
     named = {found.name: found for found in ALL}
     for keyword in block.keywords:
         for outer, name in keyword.sources:
@@ -335,7 +341,7 @@ def test_the_table_is_per_block(block, word, release):
 
 
 @every_block
-def test_every_argument_describes_itself(block):
+def test_every_argument_has_consistent_metadata(block):
     for keyword in block.keywords:
         argument = keyword.argument
         assert isinstance(argument, Argument)
@@ -365,6 +371,6 @@ def test_a_kind_is_a_keyword_of_a_real_server_and_makes_checks_of_its_type(kind)
     assert [type(check) for check in server.checks] == [kind.block.models[0]]
 
 
-def test_every_file_of_checkers_registers_itself():
+def test_every_checker_module_registers_itself():
     files = {module.name for module in pkgutil.iter_modules(checkers.__path__)}
     assert files - {"missing"} == {kind.build.__module__.rpartition(".")[2] for kind in KINDS.values()}

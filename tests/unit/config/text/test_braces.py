@@ -1,4 +1,4 @@
-"""A brace too few or too many, anywhere in a file, costs no block."""
+"""A missing or extra brace anywhere in a file does not lose any block."""
 
 import pytest
 
@@ -21,7 +21,7 @@ def with_brace(brace: str) -> list[int]:
 
 
 @pytest.mark.parametrize("number", with_brace("{"))
-def test_a_block_begins_without_its_brace(number: int) -> None:
+def test_missing_opening_brace_is_repaired(number: int) -> None:
     result = compiled(changed({number: LINES[number][:-1]}))
     assert (result.configuration, result.findings.torn) == (MEANT, "")
     assert [(finding.severity, finding.place.line) for finding in result.findings] == [("warning", number + 1)]
@@ -34,24 +34,24 @@ def test_a_brace_that_opens_nothing_is_ignored(number: int) -> None:
     assert messages(result) == ["warning: '{' opens no block: ignored, as in keepalived"]
 
 
-def test_a_brace_too_few_and_one_too_many_do_not_make_up_for_each_other() -> None:
+def test_missing_and_extra_brace_do_not_cancel_out() -> None:
     first, *_, last = with_brace("{")
     assert compiled(changed({first: LINES[first] + " {", last: LINES[last][:-1]})).configuration == MEANT
 
 
 @pytest.mark.parametrize("number", with_brace("}"))
-def test_a_block_without_its_end_takes_no_other_with_it_and_a_reload_refuses_the_file(number: int) -> None:
+def test_missing_closing_brace_is_repaired_and_marks_the_file_truncated(number: int) -> None:
     result = compiled(changed({number: ""}))
     assert result.configuration == MEANT
     assert "is never closed" in result.findings.torn
 
 
 @pytest.mark.parametrize("text", [WHOLE, WHOLE.replace("VI {", "VI"), WHOLE.replace("VI {", "VI { {")])
-def test_a_file_that_ends_in_a_block_is_half_written_whatever_is_forgiven_above(text: str) -> None:
+def test_file_ending_inside_a_block_is_truncated_despite_other_repairs(text: str) -> None:
     for length in range(text.rindex("protocol"), text.rindex("}\n}\n")):
         assert compiled(text[:length]).findings.torn, text[:length]
 
 
-def test_a_block_whose_keyword_is_a_comment_stays_out() -> None:
+def test_block_with_commented_out_keyword_is_ignored() -> None:
     result = compiled(WHOLE + "# " + (SERVICE % (25, SERVER % 4)).replace(" {", "\n{", 1))
     assert (result.configuration, messages(result)) == (MEANT, ["error: '{' without a keyword before it"])

@@ -33,16 +33,16 @@ def finding(severity: Severity, place: Place = HERE, message: str = "m", hint: s
         (["missing", "fatal", "error"], 2),
     ],
 )
-def test_exit_status_is_that_of_the_gravest(severities, status):
+def test_exit_status_is_that_of_the_most_severe_diagnostic(severities, status):
     for order in itertools.permutations(severities):
         assert exit_status(finding(Severity(severity)) for severity in order) == status
 
 
-def test_a_place_is_formatted_as_compilers_do():
+def test_position_is_formatted_as_file_line_column():
     assert str(Place("a/b.conf", 3, 7, 2)) == "a/b.conf:3:7"
 
 
-def test_findings_count_and_iterate_in_the_order_they_were_made():
+def test_diagnostics_iterate_in_insertion_order():
     findings = Findings()
     findings.add(Severity.ERROR, Place("f", 2), "second")
     findings.add(Severity.NOTE, Place("f", 1), "first", "hint", "word")
@@ -51,7 +51,7 @@ def test_findings_count_and_iterate_in_the_order_they_were_made():
     assert list(findings)[1] == Finding(Severity.NOTE, Place("f", 1), "first", "hint", "word")
 
 
-def test_findings_are_sorted_by_file_met_then_line_then_column():
+def test_diagnostics_are_sorted_by_file_order_line_and_column():
     findings = Findings()
     for file, line, column in (("z", 2, 1), ("a", 1, 1), ("z", 1, 9), ("z", 1, 2)):
         findings.add(Severity.NOTE, Place(file, line, column), "")
@@ -64,7 +64,7 @@ def excerpt(line: str, column: int, length: int) -> tuple[str, str]:
     return source, carets
 
 
-def test_a_finding_is_rendered_with_its_line_a_caret_and_the_hint():
+def test_diagnostic_is_rendered_with_line_carets_and_hint():
     place = Place("f.conf", 2, 7, 5)
     text = render(finding(Severity.WARNING, place, "odd", "fix it"), {"f.conf": ["x", "state SLAVE {\r"]})
     assert text.split("\n") == [
@@ -76,7 +76,7 @@ def test_a_finding_is_rendered_with_its_line_a_caret_and_the_hint():
 
 
 @pytest.mark.parametrize("sources", [{}, {"f.conf": []}, {"other": ["x"]}])
-def test_a_finding_without_its_line_is_rendered_without_an_excerpt(sources):
+def test_diagnostic_without_source_line_has_no_excerpt(sources):
     assert render(finding(Severity.ERROR), sources) == "f.conf:1:1: error: m"
 
 
@@ -93,7 +93,7 @@ def test_tabs_before_the_word_are_tabs_before_the_caret():
 
 
 @pytest.mark.parametrize("column", [1, 2, 80, 81, 82, 5000, 9998, 9999, 10000, 10001])
-def test_a_long_line_is_cut_around_the_place(column):
+def test_long_line_is_cut_around_the_position(column):
     line = "".join(chr(0x4E00 + number) for number in range(10_000))  # every character is another one
     source, carets = excerpt(line, column, 1)
     assert len(source) <= 170
@@ -107,7 +107,7 @@ def test_carets_do_not_run_past_the_line(length, carets):
 
 
 @pytest.mark.parametrize("column", [4, 5, 100])
-def test_a_place_behind_the_line_still_gets_a_caret(column):
+def test_position_past_the_line_end_still_gets_a_caret(column):
     assert excerpt("abc", column, 1)[1].count("^") == 1
 
 
@@ -120,7 +120,7 @@ def test_control_characters_in_a_word_do_not_reach_the_terminal():
 
 
 @given(st.text(st.characters(exclude_characters="\n"), max_size=400), st.integers(1, 500), st.integers(0, 500))
-def test_any_place_can_be_rendered(line, column, length):
+def test_any_position_can_be_rendered(line, column, length):
     text = render(finding(Severity.NOTE, Place("f", 1, column, length)), {"f": [line]})
     assert len(text.split("\n")) == 3
     assert "^" in text
@@ -132,7 +132,7 @@ def test_the_rest_of_a_secret_is_not_in_the_model_dump():
 
 
 def text_of(result: Compiled) -> str:
-    """All findings as text and JSON."""
+    """Return all diagnostics as rendered text, plus their raw fields."""
     return rendered(result) + "".join(f"{f.message} {f.hint} {f.keyword}" for f in result.findings)
 
 
@@ -154,7 +154,7 @@ def text_of(result: Compiled) -> str:
         "hush_key hush-hush",
     ],
 )
-def test_secrets_are_not_in_findings(body):
+def test_secrets_are_not_in_diagnostics(body):
     result = with_instance(body)
     assert len(result.findings)
     assert "hush" not in text_of(result).replace("hush_key", "")
@@ -172,7 +172,7 @@ def test_secrets_are_not_in_findings(body):
         '$A_PASS="hush"',
     ],
 )
-def test_secrets_outside_any_block_are_not_in_findings(line):
+def test_top_level_secrets_are_not_in_diagnostics(line):
     result = compiled(f"{line} # \u00a0\n{line}\u00a0\n{INSTANCE}")
     assert len(result.findings)
     assert "hush" not in text_of(result)
@@ -190,7 +190,7 @@ def test_secrets_outside_any_block_are_not_in_findings(line):
         "~LST(p, hush, hushhush) $S=$p\n{INSTANCE}authentication {\nauth_type PASS\nauth_pass $p $S\n}",
     ],
 )
-def test_secrets_that_come_out_of_a_definition_are_not_in_findings(text):
+def test_secrets_from_macro_definitions_are_not_in_diagnostics(text):
     instance = "vrrp_instance V {\ninterface eth0\nvirtual_router_id 1\nvirtual_ipaddress {\n192.0.2.1\n}\n"
     result = compiled(text.replace("{INSTANCE}", instance) + "\n}\n")
     assert len(result.findings)
@@ -200,14 +200,14 @@ def test_secrets_that_come_out_of_a_definition_are_not_in_findings(text):
 @pytest.mark.parametrize(
     "line", ["lvs_sync_key hush", "lvs_sync_kye hush", "lvs_sync_key", "smtp_password hush", "smtp_pasword hush"]
 )
-def test_keys_and_passwords_are_not_in_findings(line):
+def test_keys_and_passwords_are_not_in_diagnostics(line):
     result = with_globals(line)
     assert len(result.findings)
     assert "hush" not in text_of(result)
 
 
 @pytest.mark.parametrize("line", ["keys 1 hex:{}", "hex:{}", "auth_hmac hex:{}"])
-def test_a_key_is_not_in_findings_wherever_it_stands(line):
+def test_hex_key_is_masked_in_any_position(line):
     digits = "5a" * 32
     result = with_instance("auth_hmac {\n" + line.format(digits) + "\n}")
     assert len(result.findings)
@@ -224,7 +224,7 @@ def test_a_key_is_not_in_findings_wherever_it_stands(line):
         ("track_script {", "{"),
     ],
 )
-def test_what_is_no_secret_is_shown(line, shown):
+def test_non_secret_values_are_not_masked(line, shown):
     assert masked_line(line) == line
     assert shown in masked_line(line)
 
@@ -243,7 +243,7 @@ def test_a_message_is_masked_by_the_secrets_of_its_line(message, line, expected)
     assert masked_message(message, line) == expected
 
 
-def test_a_mail_password_is_not_in_rendered_findings():
+def test_smtp_password_is_not_in_rendered_diagnostics():
     result = with_globals("smtp_password hush-hush")
     assert len(result.findings)
     assert "hush" not in rendered(result)
@@ -257,25 +257,25 @@ def test_a_mail_password_is_not_in_rendered_findings():
         (with_globals, "webhook https://192.0.2.1/hush"),
     ],
 )
-def test_secrets_are_not_in_the_repr_of_what_was_compiled(compile_with, lines):
+def test_secrets_are_not_in_the_repr_of_the_result(compile_with, lines):
     result = compile_with(lines)
     assert result.configuration is not None
     for shown in (result, result.findings, result.configuration):
         assert "hush" not in repr(shown)
 
 
-def test_findings_without_end_are_counted_after_the_first_thousand():
+def test_diagnostics_beyond_the_limit_are_only_counted():
     result = compiled("nonsense\n" * 5000 + "vrrp_instance V {\n  virtual_router_id\n}\n")
     first = next(iter(result.findings))
     alike = [finding for finding in result.findings if finding.severity is first.severity]
     assert len(alike) == MAX_FINDINGS + 1
-    assert re.fullmatch(r"from here on, 40\d\d more of this severity", alike[-1].message)
+    assert re.fullmatch(r"40\d\d more messages of this severity are omitted, starting here", alike[-1].message)
     assert alike[-1].place.line == MAX_FINDINGS + 1
-    assert exit_status(result.findings) == 2, "a graver one that comes later is not among those that are counted"
+    assert exit_status(result.findings) == 2, "a later diagnostic of a higher severity must not be omitted"
 
 
-def test_an_argument_whose_finding_was_only_counted_has_its_finding_in_the_next_file():
-    """Arguments without a finding are remembered: one that was left out is a finding too."""
+def test_omitted_diagnostic_is_reported_again_in_the_next_file():
+    """Only arguments without a diagnostic are cached, and an omitted diagnostic also prevents caching."""
     blocks = "".join(f"vrrp_instance V{n} {{\n  garp_master_repeat 471{n % 9}2\n}}\n" for n in range(MAX_FINDINGS + 50))
     late = "vrrp_instance W {\n  garp_master_repeat 4713\n}\n"
     compiled(blocks + late)
@@ -285,7 +285,7 @@ def test_an_argument_whose_finding_was_only_counted_has_its_finding_in_the_next_
 @pytest.mark.parametrize(
     "line", ["webhok https://hooks.example.com/T0/SECRET", "https://hooks.example.com/T0/SECRET", "x y https://a/SECRET"]
 )
-def test_a_url_is_a_secret_wherever_it_stands(line):
+def test_url_is_masked_in_any_position(line):
     assert "SECRET" not in rendered(compiled(f"global_defs {{\n{line}\n}}\n"))
 
 

@@ -1,4 +1,4 @@
-"""Lines that select, define and repeat, as keepalived reads them (keepalived.conf(5); lib/parser.c)."""
+"""Conditional lines, macro definitions and loops, as keepalived expands them (keepalived.conf(5); lib/parser.c)."""
 
 import random
 
@@ -20,7 +20,7 @@ HERE = Surroundings(
 
 
 def read(text, reader=lambda pattern, including: [], surroundings=HERE):
-    """The lines of ``text`` as words joined by one blank, and the findings."""
+    """Return the lines of ``text`` as words joined by single spaces, and the diagnostics."""
     findings = Findings()
     lines = list(Preprocessor(reader, findings, surroundings).read(text, "f"))
     return [" ".join(words.all) for _, words in lines], findings
@@ -53,11 +53,11 @@ def lines(text, **how):
         ('@me notify "a # b" # c', ["notify a # b"]),
     ],
 )
-def test_a_line_counts_only_where_its_id_is_meant(line, expected):
+def test_conditional_line_applies_only_to_the_matching_id(line, expected):
     assert lines(line) == expected
 
 
-def test_without_an_id_no_line_is_selected_and_all_excluded_ones_are():
+def test_without_an_id_only_negated_conditions_match():
     assert lines("@me a\n@^me b\n@ c", surroundings=Surroundings()) == ["b"]
 
 
@@ -76,11 +76,11 @@ def test_an_id_may_select_a_definition_and_come_from_one():
         ("$A=1\n$SET=$B=${A}\n$SET\n$A=2\na $B", ["a 1"]),
     ],
 )
-def test_a_condition_or_definition_that_comes_out_of_a_definition_has_its_names_replaced(text, expected):
+def test_names_are_expanded_in_generated_conditions_and_definitions(text, expected):
     assert lines(text) == expected
 
 
-def test_the_id_may_depend_on_the_round_of_a_loop():
+def test_condition_id_may_depend_on_a_loop_variable():
     assert lines("$L=@lb${i} a $i\n~SEQ(i, 5) $L", surroundings=Surroundings(config_id="lb4")) == ["a 4"]
 
 
@@ -115,15 +115,15 @@ def test_a_definition_may_have_several_lines():
     assert lines(text) == ["x", "head y 1", "z", "vrrp_instance V {", "interface eth0"]
 
 
-def test_a_definition_of_several_lines_counts_only_at_the_end_of_a_line():
+def test_multi_line_definition_expands_only_at_the_end_of_a_line():
     assert lines("$L=a \\\nb\n$L x\n${L}x\nx ${L}") == ["$L x", "$ { L } x", "x a", "b"]
 
 
-def test_definitions_of_several_lines_contain_one_another():
+def test_multi_line_definitions_may_be_nested():
     assert lines("$IN=in1 \\\nin2\n$OUT=o1 $IN \\\no2 $IN \\\no3\n$OUT") == ["o1 in1", "in2", "o2 in1", "in2", "o3"]
 
 
-def test_a_definition_that_lacks_its_last_line_ends_with_the_file():
+def test_unterminated_definition_ends_with_the_file():
     assert lines("a\n$L=x \\\ny \\") == ["a"]
     assert lines("include g\n$L", reader=lambda pattern, by: [Included("g", "$L=x \\\ny \\")]) == ["x", "y"]
 
@@ -148,18 +148,18 @@ def test_predefined_names(use, expected):
     assert lines(f"x {use}") == [f"x {expected}"]
 
 
-def test_a_predefined_name_may_be_defined_anew():
+def test_predefined_name_may_be_redefined():
     assert lines("$_PWD=here\n$_PWD") == ["here"]
 
 
-def test_an_included_file_has_a_folder_of_its_own():
+def test_pwd_is_the_directory_of_the_included_file():
     assert lines("include g\n$_PWD", reader=lambda pattern, by: [Included("/srv/parts/g", "$_PWD")]) == [
         "/srv/parts",
         "/etc/keepalived",
     ]
 
 
-def test_the_folder_of_a_file_with_a_relative_name_is_absolute():
+def test_pwd_is_absolute_for_a_relative_file_name():
     ((_, words),) = Preprocessor(lambda *_: [], Findings(), HERE).read("$_PWD", "keepalived/f")
     assert words.all == ["/etc/keepalived"]
 
@@ -174,7 +174,7 @@ def test_random_numbers_repeat_with_a_seed_and_stay_in_their_range():
         assert 3 <= int(small) <= 5
 
 
-# -- repetitions ------------------------------------------------------------------------------------------------------
+# -- loops ------------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -194,7 +194,7 @@ def test_random_numbers_repeat_with_a_seed_and_stay_in_their_range():
         ("~LST(a, x, y) ~SEQ(b, 1, 2) ${a}.$b", "x.1 x.2 y.1 y.2"),
     ],
 )
-def test_repetitions(line, expected):
+def test_loops_expand(line, expected):
     assert " ".join(lines(line)) == expected
 
 
@@ -209,8 +209,8 @@ in_a_loop = st.sampled_from(
 
 @settings(max_examples=300)
 @given(st.lists(in_a_loop, min_size=1, max_size=3))
-def test_a_sequence_is_the_list_of_its_numbers(body):
-    """The rounds of a sequence may be copies; those of a list are expanded one by one."""
+def test_seq_is_equivalent_to_lst_of_its_numbers(body):
+    """``~SEQ`` iterations may be copied from a template, while ``~LST`` iterations are expanded one by one."""
 
     def outcome(loop):
         text = "$K=k\n$K2=two\n$INNER=l $i \\\n~SEQ(j, 4) m $i $j $K\n$BODY=" + " \\\n".join(body) + f"\n{loop} $BODY\nend $i $j"
@@ -226,7 +226,7 @@ def test_a_sequence_is_the_list_of_its_numbers(body):
 
 @settings(max_examples=300)
 @given(st.lists(st.one_of(in_a_loop, st.sampled_from(["$K=other", "x $K", "x $K", "x 1 # $K"])), min_size=3, max_size=12))
-def test_a_line_that_comes_again_means_what_it_would_the_first_time(written):
+def test_cached_expansion_of_a_repeated_line_is_unchanged(written):
     def outcome(between):
         text = "random_seed 1\n$K=k\n$INNER=l $K \\\nm\n" + "".join(f"{line}\n{between}\n" for line in written)
         findings = Findings()
@@ -236,7 +236,7 @@ def test_a_line_that_comes_again_means_what_it_would_the_first_time(written):
     assert outcome("") == outcome("$UNUSED=1")
 
 
-def test_rounds_that_differ_only_in_their_number_are_not_expanded_one_by_one():
+def test_seq_iterations_are_copied_from_a_template():
     text = "$S=real_server 10.0.${a}.$b 80 { \\\nweight $b \\\n}\n~SEQ(a, 50) ~SEQ(b, 50) $S"
     assert len(lines(text)) == 3 * 50 * 50
     assert len(list(Preprocessor(lambda *_: [], Findings(), HERE).parts(text, "f"))) < 10
@@ -272,7 +272,7 @@ def test_the_last_value_stays_defined():
         "~LST",
     ],
 )
-def test_an_invalid_repetition_is_reported_and_left_out(line):
+def test_invalid_loop_is_reported_and_ignored(line):
     found, findings = read(f"{line}\ny")
     assert found == ["y"]
     assert [(f.severity, f.message) for f in findings] == [(Severity.ERROR, f"invalid {line[:4]}: the line is ignored")]
@@ -301,12 +301,12 @@ def test_a_line_of_a_definition_may_equal_one_of_a_file_that_it_includes():
     assert lines("$L=include g \\\na@b\n$L", reader=lambda pattern, by: [Included("g", "a@b")]) == ["a@b", "a@b"]
 
 
-def test_definitions_hold_in_included_files_and_after_them():
+def test_definitions_apply_in_and_after_included_files():
     texts = {"g": "a $P\n$Q=2"}
     assert lines("$P=1\ninclude g\nb $Q", reader=lambda pattern, by: [Included(pattern, texts[pattern])]) == ["a 1", "b 2"]
 
 
-# -- places and findings ----------------------------------------------------------------------------------------------
+# -- positions and diagnostics ----------------------------------------------------------------------------------------
 
 
 def placed(text, word):
@@ -315,26 +315,26 @@ def placed(text, word):
     return line.place(word)
 
 
-def test_a_word_stands_where_it_is_written():
+def test_position_of_an_expanded_word_is_in_the_source_line():
     assert (placed("@me  priority 300", 1).line, placed("@me  priority 300", 1).column) == (1, 15)
     place = placed("$P=300\n priority $P # x", 1)
     assert (place.line, place.column, place.length) == (2, 11, 2)
     assert [str(step) for step in place.chain] == ["read as: priority 300", "with the definition at f:1"]
 
 
-def test_a_line_whose_words_are_others_is_meant_as_a_whole():
+def test_position_covers_the_whole_line_if_words_cannot_be_matched():
     place = placed("$P=priority 300\n  $P", 1)
     assert (place.line, place.column, place.length) == (2, 3, 2)
 
 
-def test_a_name_that_is_not_defined_is_noted_once_and_not_in_a_secret():
+def test_undefined_name_is_noted_once_and_never_in_a_secret():
     findings = read("a $X\nb $X\nauth_pass a $Y")[1]
     assert [(f.severity, f.message, f.place.line, f.place.column) for f in findings] == [
-        (Severity.NOTE, "$X is not defined: it is taken as it is written, as in keepalived", 1, 3)
+        (Severity.NOTE, "$X is not defined: it is used literally, as in keepalived", 1, 3)
     ]
 
 
-# -- what could go on for ever ----------------------------------------------------------------------------------------
+# -- runaway expansion ------- ----------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -348,14 +348,14 @@ def test_a_name_that_is_not_defined_is_noted_once_and_not_in_a_secret():
         f"$A={'x' * 9000}\n$A $A $A",
     ],
 )
-def test_what_contains_itself_or_grows_too_long_is_reported_once(text):
+def test_recursive_or_oversized_expansion_is_reported_once(text):
     found, findings = read(f"{text}\nend")
     assert found[-1] == "end"
     assert len(found) < 5000
     assert [f.severity for f in findings] == [Severity.FATAL]
 
 
-def test_nothing_is_expanded_after_a_definition_that_does_not_come_to_an_end():
+def test_expansion_stops_after_a_non_terminating_definition():
     long = "$A=x " + "y" * 200 + " $A\\#$A$A\n"
     found, findings = read(long + "a $A\n" * 2000 + "end")
     assert found == ["end"]
@@ -370,7 +370,7 @@ def test_nothing_is_expanded_after_a_definition_that_does_not_come_to_an_end():
         ("~SEQ(i, 1, 10000000000000000000) $D=$i", [Severity.FATAL]),
     ],
 )
-def test_an_exploding_repetition_ends(text, severities, monkeypatch):
+def test_oversized_loop_is_aborted(text, severities, monkeypatch):
     monkeypatch.setattr("relevo.config.text.macros.MAX_LINES", 1000)
     found, findings = read(f"{text}\nend")
     assert len(found) <= 1001
@@ -410,7 +410,7 @@ pieces = st.sampled_from(
 
 @settings(max_examples=300)
 @given(st.lists(pieces, max_size=40).map("".join))
-def test_no_text_raises_or_goes_on_for_ever(text):
+def test_expansion_of_any_text_terminates_without_exception(text):
     found, _ = read(text)
     assert len(found) <= MAX_LINES
 
@@ -426,20 +426,20 @@ def test_no_text_raises_or_goes_on_for_ever(text):
         ("a # b \\", "a"),
     ],
 )
-def test_a_comment_and_outer_blanks_are_cut_off(line, expected):
+def test_comment_and_outer_whitespace_are_removed(line, expected):
     assert without_comment(line) == expected
 
 
-def test_a_secret_behind_an_open_quote_is_hidden_though_it_is_no_word():
+def test_secret_after_an_unterminated_quote_is_masked():
     result = compile_text('global_defs {\nlvs_sync_key " ${_HASH} hush\n}', "f", surroundings=HERE)
     assert not any("hush" in render(finding, result.sources) for finding in result.findings)
 
 
-def test_instance_stands_for_the_id_and_not_for_the_keyword_of_that_name():
+def test_instance_macro_is_the_config_id_not_the_instance_keyword():
     assert lines("instance lb1\n$_INSTANCE") == ["instance lb1", HERE.config_id]
 
 
-def test_a_finding_in_a_plain_line_of_a_definition_points_to_the_line_that_uses_it():
+def test_diagnostic_in_a_definition_points_to_the_line_that_uses_it():
     text = "$RS=real_server 10.0.0.1 80 { \\\nretry 1 \\\nweight heavy \\\n}\nvirtual_server 192.0.2.1 80 {\nprotocol TCP\n$RS\n}"
     (finding,) = compile_text(text, "f").findings
     assert finding.place.line == 7

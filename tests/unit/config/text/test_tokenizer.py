@@ -34,7 +34,7 @@ plain_lines = st.text(alphabet=st.characters(exclude_characters='\n"#!\\{}'), ma
         ("{a}b}}", ["{", "a", "}", "b", "}", "}"]),
     ],
 )
-def test_a_line_is_split_into(line, expected):
+def test_line_is_split_into_words(line, expected):
     assert words(line) == expected
 
 
@@ -62,7 +62,7 @@ def test_columns_count_from_one_and_cover_the_word_as_written(line, expected):
     ("line", "expected"),
     [('a "b', True), ('a "b" "', True), ('a "b"', False), ('a # "b', False), ("a", False), ('"', True), ('""', False)],
 )
-def test_open_quotes_are_seen(line, expected):
+def test_unterminated_quotes_are_detected(line, expected):
     assert bool(open_quote(line)) is expected
 
 
@@ -85,7 +85,7 @@ def test_columns_point_at_the_words(line):
 
 
 @given(lines)
-def test_words_stand_in_order_and_do_not_overlap(line):
+def test_words_are_ordered_and_do_not_overlap(line):
     spots = columns(line)
     assert all(a + length <= b for (a, length), (b, _) in itertools.pairwise(spots))
     assert all(length > 0 and column + length - 1 <= len(line) for column, length in spots)
@@ -122,7 +122,7 @@ def test_a_backslash_does_not_join_words():
         ("/bin/x 'open", ("/bin/x", "open")),
     ],
 )
-def test_a_command_is_split_into(text, expected):
+def test_command_is_split_into_arguments(text, expected):
     assert script_words(text) == expected
 
 

@@ -47,15 +47,15 @@ def test_well_formed_text_becomes_statements_and_blocks(text, expected):
     ("text", "expected", "message", "line"),
     [
         ("a {\nb", [["a", [["b"]]]], "block 'a' is never closed", 1),
-        ("a\n}\nb", [["a"], ["b"]], "'}' closes nothing", 2),
+        ("a\n}\nb", [["a"], ["b"]], "'}' has no matching '{'", 2),
         ("{\na\n}", [["", [["a"]]]], "'{' without a keyword before it", 1),
         ("a {\n}\n{\nb\n}", [["a", []], ["", [["b"]]]], "'{' without a keyword before it", 3),
         ('a "b', [["a", "b"]], "quote is never closed", 1),
         ("a\nb\0c\nd", [["a"], ["d"]], "line contains a NUL character: ignored", 2),
-        ("a\n" + "b" * (MAX_LINE_LENGTH + 1), [["a"]], f"line of {MAX_LINE_LENGTH + 1} characters: ignored", 2),
+        ("a\n" + "b" * (MAX_LINE_LENGTH + 1), [["a"]], f"line is too long ({MAX_LINE_LENGTH + 1} characters): ignored", 2),
     ],
 )
-def test_malformed_text_is_reported_and_the_rest_stands(text, expected, message, line):
+def test_malformed_text_is_reported_and_the_rest_is_parsed(text, expected, message, line):
     tree, findings = parsed(text)
     assert shape(tree.statements) == expected
     assert [(found.message, found.place.line) for found in findings] == [(message, line)]
@@ -74,7 +74,7 @@ def test_blocks_may_nest_as_deep_as_the_limit():
     assert [found.message for found in parsed(f"b {{\n{deep}}}")[1]] == [f"blocks nested deeper than {MAX_BLOCK_DEPTH}"]
 
 
-def test_every_unclosed_block_is_named():
+def test_every_unclosed_block_is_reported():
     findings = parsed("a {\nb {\nc {\n}")[1]
     assert [found.keyword for found in findings] == ["a", "b"]
 
@@ -88,11 +88,11 @@ def test_every_unclosed_block_is_named():
         ("a {\n  b {\n  }\n", 1),
     ],
 )
-def test_a_missing_brace_is_blamed_on_the_block_that_the_indentation_shows(text, line):
+def test_missing_brace_is_located_by_indentation(text, line):
     assert [found.place.line for found in parsed(text)[1]] == [line]
 
 
-def test_a_line_knows_every_include_on_its_way():
+def test_position_has_the_full_include_chain():
     tree, _ = parsed("x\ninclude g", files(g="include h", h="a"))
     chain = tree.statements[1].place().chain
     assert [str(step) for step in chain] == ["included from g:1", "included from f:2"]
@@ -101,7 +101,7 @@ def test_a_line_knows_every_include_on_its_way():
 @pytest.mark.parametrize(
     ("text", "column", "code"), [("a\u00a0b", 2, "U+00A0"), ("\u3000a b", 1, "U+3000"), ("a b\u2003", 4, "U+2003")]
 )
-def test_an_odd_blank_is_a_blank_with_a_warning(text, column, code):
+def test_unicode_space_is_whitespace_with_a_warning(text, column, code):
     tree, findings = parsed(text)
     assert tree.statements[0].keyword == "a"
     assert [found.message[:6] for found in findings] == [code]
@@ -109,7 +109,7 @@ def test_an_odd_blank_is_a_blank_with_a_warning(text, column, code):
 
 
 @pytest.mark.parametrize("text", ["a # \u00a0", 'a "b\u00a0c"', "a é"])
-def test_an_odd_blank_in_a_comment_or_in_quotes_is_nothing(text):
+def test_unicode_space_in_comment_or_quotes_is_not_reported(text):
     assert len(parsed(text)[1]) == 0
 
 
@@ -123,7 +123,7 @@ def test_an_odd_blank_in_a_comment_or_in_quotes_is_nothing(text):
         (9, Place("f", 1, 16, 1)),
     ],
 )
-def test_places_of_a_statement_are_those_of_its_words(word, expected):
+def test_statement_positions_are_those_of_its_words(word, expected):
     tree, _ = parsed('a { bcd "e f" g')
     assert tree.statements[0].block[0].place(word) == expected
 
@@ -133,7 +133,7 @@ def test_a_statement_on_a_line_without_words_is_placed_at_its_beginning():
 
 
 @pytest.mark.parametrize(("text", "column"), [("a }", 3), ("  {", 3), ("a { } {", 7)])
-def test_a_finding_about_a_brace_points_at_the_brace(text, column):
+def test_brace_diagnostic_points_at_the_brace(text, column):
     assert parsed(text)[1].items[0].place.column == column
 
 
@@ -145,7 +145,7 @@ def files(**texts: str):
 
 
 @pytest.mark.parametrize("keyword", INCLUDES)
-def test_an_included_file_stands_in_place_of_the_line(keyword):
+def test_included_file_replaces_the_include_line(keyword):
     tree, findings = parsed(f"a {{\n{keyword} g\nc\n}}", files(g="b\n"))
     assert shape(tree.statements) == [["a", [["b"], ["c"]]]]
     assert len(findings) == 0
@@ -178,7 +178,7 @@ def test_a_block_may_be_closed_by_an_included_file():
 @pytest.mark.parametrize(
     ("text", "severity", "message", "column"),
     [
-        ("include", Severity.MISSING, "'include' without a file name", 1),
+        ("include", Severity.MISSING, "'include' needs a file name", 1),
         ("include x", Severity.WARNING, "no file matches 'x'", 9),
         ("includer x", Severity.WARNING, "no file matches 'x'", 10),
         ("includem x", Severity.FATAL, "no file matches 'x'", 10),
@@ -191,7 +191,7 @@ def test_a_block_may_be_closed_by_an_included_file():
         ("include locked", Severity.WARNING, "cannot include '/etc/locked': Permission denied", 9),
     ],
 )
-def test_what_cannot_be_included_is_reported(text, severity, message, column):
+def test_include_failures_are_reported(text, severity, message, column):
     def reader(pattern, including):
         return [Included("/etc/locked", error="Permission denied")] if pattern == "locked" else []
 
@@ -231,7 +231,7 @@ def twice_the_next(pattern: str) -> list[Included]:
 
 
 @pytest.mark.parametrize(("pattern", "answer"), [("*.conf", each_other), ("0", twice_the_next)])
-def test_includes_that_branch_end(pattern, answer):
+def test_branching_includes_terminate(pattern, answer):
     asked = []
 
     def reader(pattern, including):
@@ -249,14 +249,16 @@ def test_a_pattern_with_braces_reaches_the_reader_whole():
     assert asked == ["conf.d/{a,b}.conf"]
 
 
-def test_too_many_statements_end_the_reading(monkeypatch):
+def test_too_many_statements_stop_parsing(monkeypatch):
     monkeypatch.setattr("relevo.config.text.tree.MAX_STATEMENTS", 10)
     tree, findings = parsed("a { b c }\n" * 1000)
     assert len(tree.statements) == 6
-    assert [(found.severity, found.message) for found in findings] == [(Severity.FATAL, "more than 10 statements")]
+    assert [(found.severity, found.message) for found in findings] == [
+        (Severity.FATAL, "the configuration has more than 10 statements")
+    ]
 
 
-def test_too_many_lines_in_all_files_are_refused_before_any_is_looked_at(monkeypatch):
+def test_too_many_lines_are_rejected_before_parsing(monkeypatch):
     monkeypatch.setattr("relevo.config.text.preprocess.MAX_LINES", 10)
     tree, findings = parsed("a\ninclude x\ninclude x\nb", lambda pattern, including: [Included(pattern, "c\nd\ne")])
     assert [statement.keyword for statement in tree.statements] == ["a", "c", "d", "e", "c", "d", "e", "b"]
@@ -264,12 +266,15 @@ def test_too_many_lines_in_all_files_are_refused_before_any_is_looked_at(monkeyp
     tree, findings = parsed("a\n" * 10)
     assert tree.statements == []
     assert [(found.severity, found.message) for found in findings] == [
-        (Severity.FATAL, "more than 10 lines in all files: none of them is read")
+        (
+            Severity.FATAL,
+            "the configuration and its includes have more than 10 lines: this file and all later includes are not read",
+        )
     ]
     assert findings.torn == ""
 
 
-def test_a_line_is_searched_for_secrets_as_far_as_any_is_read(monkeypatch):
+def test_secret_search_is_limited_to_the_maximum_line_length(monkeypatch):
     searched = []
     monkeypatch.setattr("relevo.config.text.diagnostics.masked_message", lambda text, line: searched.append(len(line)) or text)
     parsed("b " * MAX_LINE_LENGTH)

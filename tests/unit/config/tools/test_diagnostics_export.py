@@ -1,4 +1,4 @@
-"""Findings as SARIF: a log that names each place as an editor counts."""
+"""Export of diagnostics as SARIF, with the positions that editors expect."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from relevo.config.tools.diagnostics_export import plain_finding, sarif
 CORPUS = sorted((Path(__file__).parents[3] / "corpus").glob("*.conf"))
 
 
-def test_a_finding_has_its_rule_its_level_its_place_and_its_hint() -> None:
+def test_sarif_result_has_rule_level_location_and_hint() -> None:
     log = sarif(compile_text("vrrp_instance V {\n    priorty 100\n}\n", "k.conf").findings.in_order())
     assert log["version"] == "2.1.0"
     run = log["runs"][0]
@@ -38,7 +38,7 @@ def test_includes_and_definitions_are_related_locations() -> None:
 
 
 @pytest.mark.parametrize("path", CORPUS, ids=lambda path: path.stem)
-def test_every_finding_of_the_corpus_is_in_the_log_at_a_place_that_exists(path: Path) -> None:
+def test_every_corpus_diagnostic_is_exported_with_a_valid_region(path: Path) -> None:
     findings = compile_text(path.read_bytes().decode("utf-8", "replace"), path.name).findings.in_order()
     results = sarif(findings)["runs"][0]["results"]
     assert len(results) == len(findings) == len([plain_finding(finding) for finding in findings])

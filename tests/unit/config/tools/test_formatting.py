@@ -1,4 +1,4 @@
-"""The layout: the same meaning and comments, and nothing left to do the second time."""
+"""Formatting preserves meaning and comments, and is idempotent."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def meaning(text: str, ident: str = ""):
 
 @pytest.mark.parametrize("path", [*corpus_files(), *EXAMPLES], ids=lambda path: path.stem)
 @pytest.mark.parametrize("ident", ["", "one"])
-def test_the_meaning_stays_and_the_second_time_nothing_changes(path, ident):
+def test_formatting_preserves_meaning_and_is_idempotent(path, ident):
     text = path.read_bytes().decode("utf-8", "surrogateescape")
     laid_out = formatted(text)
     assert formatted(laid_out) == laid_out
@@ -79,7 +79,7 @@ def test_any_text_keeps_its_meaning(text):
     assert meaning(laid_out) == meaning(text)
 
 
-def test_a_file_is_replaced_with_its_mode_and_through_its_link(tmp_path):
+def test_write_preserves_file_mode_and_symlink(tmp_path):
     file, link = tmp_path / "k.conf", tmp_path / "link"
     file.write_bytes(b"a {\nb \xff\n}\n")
     file.chmod(0o640)
@@ -93,6 +93,6 @@ def test_a_file_is_replaced_with_its_mode_and_through_its_link(tmp_path):
     assert run(fmt, ["--check", str(link)]).exit_code == 0
 
 
-def test_a_file_that_cannot_be_read_is_named(tmp_path):
+def test_unreadable_file_is_reported(tmp_path):
     found = CliRunner().invoke(fmt, [str(tmp_path)])
     assert (found.exit_code, found.stderr) == (4, f"relevo: cannot read {tmp_path}: Is a directory\n")

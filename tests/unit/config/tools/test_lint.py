@@ -1,4 +1,4 @@
-"""What ``relevo check`` says, with ``--offline`` too, of files that are right and hardly meant."""
+"""The lint diagnostics of ``relevo check``, also with ``--offline``, for valid files with likely mistakes."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from relevo.config import compile_text
 from tests.unit.daemon.config.test_preflight import INSTANCE, SERVICE, found, places
 
 STRICT = "global_defs {\nvrrp_strict\n%s\n}\n"
-DEAF = "drops every packet for 192.0.2.1 of 'A': nobody reaches a service of the master there"
+DEAF = "drops every packet for 192.0.2.1 of 'A': local services on the master are unreachable at these VIPs"
 SERVED = SERVICE % (80, "NAT", 80, "")
 
 
@@ -38,7 +38,7 @@ def said(tmp_path: Path, text: str) -> list[tuple[str, str]]:
         (STRICT % "" + instance("strict_mode off"), ""),
     ],
 )
-def test_an_address_that_strict_mode_makes_deaf_is_named(tmp_path: Path, text: str, word: str) -> None:
+def test_vip_blocked_by_strict_mode_is_reported(tmp_path: Path, text: str, word: str) -> None:
     assert said(tmp_path, text) == [(word, f"{word} {DEAF}")] * bool(word)
 
 
@@ -52,9 +52,9 @@ def test_an_address_that_strict_mode_makes_deaf_is_named(tmp_path: Path, text: s
         ("nopreempt\npreempt_failing_master\npriority 1", -2, 1),
     ],
 )
-def test_a_weight_beside_nopreempt_is_named(tmp_path: Path, more: str, weight: int, count: int) -> None:
+def test_weight_with_nopreempt_is_reported(tmp_path: Path, more: str, weight: int, count: int) -> None:
     text = instance(f"{more}\ntrack_interface {{\neth1 weight {weight}\n}}")
-    message = "the weight of 'eth1' moves nothing beside nopreempt: the address of 'A' stays on a master where it fails"
+    message = "the weight of 'eth1' causes no failover with nopreempt: the master of 'A' keeps the VIPs when this tracker fails"
     assert said(tmp_path, text) == [("eth1", message)] * count
 
 
@@ -68,15 +68,15 @@ def test_a_weight_beside_nopreempt_is_named(tmp_path: Path, more: str, weight: i
         ("ebpf", 80, "FULLNAT", "", 0),
     ],
 )
-def test_a_mail_server_that_sees_only_the_director_gets_a_note(
+def test_mail_server_behind_source_nat_gets_a_note(
     tmp_path: Path, plane: str, port: int, kind: str, server: str, count: int
 ) -> None:
     findings = found(tmp_path, f"global_defs {{\ndata_plane {plane}\n}}\n" + SERVICE % (port, kind, port, server), "--offline")
-    assert [(finding["severity"], "relays" in finding["message"]) for finding in findings] == [("note", True)] * count
+    assert [(finding["severity"], "open relay" in finding["message"]) for finding in findings] == [("note", True)] * count
 
 
 OTHER = INSTANCE % ("B", "eth1", 2, "198.51.100.1", "")
-ADVICE = "write lvs_sync_daemon eth0 A into global_defs of both nodes"
+ADVICE = "add 'lvs_sync_daemon eth0 A' to global_defs on both nodes"
 
 
 @pytest.mark.parametrize(
@@ -86,7 +86,7 @@ ADVICE = "write lvs_sync_daemon eth0 A into global_defs of both nodes"
         (OTHER + instance() + SERVED + SERVICE % (81, "DR", 81, ""), [ADVICE]),
         (
             instance() + SERVICE % (80, "FULLNAT", 80, ""),
-            [f"{ADVICE}; it hands over those of NAT, DR and TUN, and none of FULLNAT"],
+            [f"{ADVICE}; it synchronises NAT, DR and TUN connections, but not FULLNAT connections"],
         ),
         ("global_defs {\nlvs_sync_daemon eth0 A\n}\n" + instance() + SERVED, []),
         (instance("lvs_sync_daemon_interface eth0") + SERVED, []),
@@ -95,26 +95,26 @@ ADVICE = "write lvs_sync_daemon eth0 A into global_defs of both nodes"
         (SERVED, []),
     ],
 )
-def test_a_pair_without_synchronisation_gets_a_note(tmp_path: Path, text: str, hints: list[str]) -> None:
-    notes = [finding for finding in found(tmp_path, text, "--offline") if "no lvs_sync_daemon" in finding["message"]]
+def test_missing_connection_sync_gets_a_note(tmp_path: Path, text: str, hints: list[str]) -> None:
+    notes = [finding for finding in found(tmp_path, text, "--offline") if "lvs_sync_daemon is not set" in finding["message"]]
     assert [(note["severity"], note["hint"]) for note in notes] == [("note", hint) for hint in hints]
 
 
 @pytest.mark.parametrize("options", [(), ("--strict",)])
-def test_that_note_changes_no_exit_status(tmp_path: Path, options: tuple[str, ...]) -> None:
+def test_connection_sync_note_does_not_change_the_exit_status(tmp_path: Path, options: tuple[str, ...]) -> None:
     (file := tmp_path / "file").write_text(instance() + SERVED)
     checked = CliRunner().invoke(check, ["--offline", *options, str(file)])
     assert (checked.exit_code, checked.stdout.endswith(": 1 note\n")) == (0, True)
 
 
 @pytest.mark.parametrize(("version", "notes"), [("v2", 1), ("off", 0)])
-def test_a_sorry_server_beside_proxy_protocol_gets_a_note_that_fails_no_check(tmp_path: Path, version: str, notes: int) -> None:
+def test_sorry_server_with_proxy_protocol_gets_only_a_note(tmp_path: Path, version: str, notes: int) -> None:
     lines = f"protocol TCP\nproxy_protocol {version}\nsorry_server 10.0.0.9 80\nreal_server 10.0.0.1 80 {{\n}}\n"
     (file := tmp_path / "file").write_text(f"virtual_server 192.0.2.1 80 {{\nlb_algo rr\nlb_kind NAT\n{lines}}}\n")
     checked = CliRunner().invoke(check, ["--offline", "--strict", str(file)])
     assert (checked.exit_code, checked.stderr.count("the sorry server gets no PROXY header")) == (0, notes)
 
 
-def test_a_database_that_would_ban_all_its_clients_at_once_gets_a_note_whatever_the_port_in_front(tmp_path: Path) -> None:
+def test_database_behind_source_nat_gets_a_note_on_any_virtual_port(tmp_path: Path) -> None:
     (note,) = found(tmp_path, "global_defs {\ndata_plane proxy\n}\n" + SERVICE % (6446, "NAT", 3306, ""), "--offline")
-    assert (note["severity"], "max_connect_errors shuts everybody out" in note["message"]) == ("note", True)
+    assert (note["severity"], "max_connect_errors blocks all clients" in note["message"]) == ("note", True)

@@ -1,4 +1,4 @@
-"""``peer_of``: the other node's file, in meaning and to the letter."""
+"""Generation of the peer's configuration file with ``peer_of``."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def messages(text: str) -> list[str]:
         ("track-script/master", "track-script/backup"),
     ],
 )
-def test_the_examples_are_pairs_to_the_letter(one, other):
+def test_generated_peer_matches_the_example_files(one, other):
     texts = [(EXAMPLES / f"{name}.conf").read_text() for name in (one, other)]
     assert differences(*(compile_text(text, "f").configuration for text in (peer_of(texts[0], "f").text, texts[1]))) == []
 
@@ -55,12 +55,12 @@ def test_the_examples_are_pairs_to_the_letter(one, other):
         ("state BACKUP\npriority 90 # low", (True, 140)),
     ],
 )
-def test_roles_and_priorities_change_places(body, expected):
+def test_state_and_priority_are_swapped(body, expected):
     found = instance(peer_of(INSTANCE.format(body), "f").text)
     assert (found.starts_as_master, found.priority) == expected
 
 
-def test_unicast_addresses_change_places():
+def test_unicast_addresses_are_swapped():
     text = INSTANCE.format("unicast_src_ip 10.0.0.2 # mine\nunicast_peer {\n10.0.0.3 # yours\n10.0.0.4\n}")
     made = peer_of(text, "f").text
     found = instance(made)
@@ -68,7 +68,7 @@ def test_unicast_addresses_change_places():
     assert "10.0.0.3 # mine" in made, "comments stay"
 
 
-def test_words_that_are_no_addresses_change_places_too():
+def test_invalid_unicast_addresses_are_swapped_too():
     made = peer_of(INSTANCE.format("unicast_src_ip left\nunicast_peer {\nright\n}"), "f").text
     assert "unicast_src_ip right\nunicast_peer {\nleft\n}" in made
 
@@ -76,16 +76,16 @@ def test_words_that_are_no_addresses_change_places_too():
 @pytest.mark.parametrize(
     ("body", "message"),
     [
-        ("unicast_peer {\n10.0.0.3\n}", "without unicast_src_ip this node's address is not known"),
+        ("unicast_peer {\n10.0.0.3\n}", "cannot determine this node's address without unicast_src_ip"),
         ("unicast_src_ip 10.0.0.3\nunicast_peer {\n10.0.0.3\n}", "the first peer is this node itself"),
-        ("mcast_src_ip 10.0.0.2", "mcast_src_ip 10.0.0.2 is an address of this node: the peer's file needs another one"),
+        ("mcast_src_ip 10.0.0.2", "mcast_src_ip 10.0.0.2 is an address of this node: the peer needs a different address"),
     ],
 )
-def test_what_only_the_administrator_knows_is_said(body, message):
+def test_unknown_peer_address_gets_a_warning(body, message):
     assert messages(INSTANCE.format(body)) == [message]
 
 
-def test_included_and_defined_lines_are_named_and_left_as_they_are():
+def test_included_and_generated_lines_are_reported_and_unchanged():
     shared = INSTANCE.format("  include role")
 
     def reader(pattern, including):
@@ -95,20 +95,20 @@ def test_included_and_defined_lines_are_named_and_left_as_they_are():
     assert made.text == shared
     assert len(made.findings) == 2
     assert messages("$P=150\n" + INSTANCE.format("priority $P")) == [
-        "the peer needs '100' here, but the line is included or defined elsewhere"
+        "the peer needs '100' here, but the line comes from an include or a macro"
     ]
 
 
-def test_the_priority_that_an_included_instance_lacks_is_not_written_into_another_block():
+def test_missing_priority_of_included_instance_is_not_inserted_elsewhere():
     text = "include role\nglobal_defs {\n}\n"
     made = peer_of(text, "f", lambda pattern, including: [Included("role", INSTANCE.format(""))])
     assert made.text == text
     assert [finding.message for finding in made.findings] == [
-        "the peer needs 'priority 150' here, but the line is included or defined elsewhere"
+        "the peer needs 'priority 150' here, but the line comes from an include or a macro"
     ]
 
 
-def test_a_name_with_blanks_keeps_its_quotes():
+def test_name_with_spaces_keeps_its_quotes():
     assert peer_of('global_defs {\nrouter_id "gate 1"\n}', "f").text == 'global_defs {\nrouter_id "gate 2"\n}'
 
 
@@ -128,14 +128,14 @@ def test_a_name_is_never_kept(name):
     assert other_name(name) != name
 
 
-def test_lines_of_one_node_alone_are_left_as_they_are():
+def test_conditional_lines_are_unchanged():
     text = INSTANCE.format("@a priority 150\n@b priority 100\n@a unicast_src_ip 10.0.0.2\nunicast_peer {\n10.0.0.3\n}")
     made = peer_of(text, "f", surroundings=Surroundings(config_id="a"))
     assert "@a priority 150\n@b priority 100\n@a unicast_src_ip 10.0.0.2" in made.text
     assert [found.severity for found in made.findings.items] == [Severity.WARNING] * 2
 
 
-def test_the_command_can_be_told_for_which_node_the_file_is_read(tmp_path):
+def test_pair_command_accepts_a_config_id(tmp_path):
     file = tmp_path / "a.conf"
     file.write_text(INSTANCE.format("@a priority 150"))
     made = [CliRunner().invoke(pair, ["-i", name, str(file)]).stdout for name in ("a", "b")]
@@ -183,7 +183,7 @@ OF_ONE_NODE = [
 
 
 @pytest.mark.parametrize("block", OF_ONE_NODE)
-def test_an_address_of_one_node_is_exchanged_where_the_file_tells_the_other_and_else_named(block):
+def test_node_specific_address_is_swapped_if_known_else_reported(block):
     for known in (UNICAST, "global_defs {\ndirectors 10.0.0.2 10.0.0.3\n}\n"):
         peer = peer_of(known + block.format("10.0.0.2"), "f")
         assert peer.text.endswith(block.format("10.0.0.3"))
@@ -193,35 +193,35 @@ def test_an_address_of_one_node_is_exchanged_where_the_file_tells_the_other_and_
 
 
 @pytest.mark.parametrize("address", ["10.0.0.1", "127.0.0.1", "0.0.0.0", "::"])
-def test_an_address_that_both_nodes_may_have_stays(address):
+def test_shared_address_is_unchanged(address):
     block = f"web {{\nlisten {address}\n}}\n"
     peer = peer_of(UNICAST + block, "f")
     assert peer.text.endswith(block)
     assert not peer.findings
 
 
-def test_names_of_the_node_are_exchanged_and_its_files_named():
+def test_node_names_are_replaced_and_node_specific_files_reported():
     text = (
         "global_defs {{\nrouter_id {0}\nsmtp_helo_name {0}.example.com\nnotification_email_from {0}@example.com\n}}\n"
         "web {{\nhost_name {0}.example.com lb10\ncertificate /etc/lb1.pem\nkey /etc/web.key\n}}\n"
     )
     assert peer_of(text.format("lb1"), "f").text == text.format("lb2")
     assert messages(text.format("lb1")) == [
-        "host_name lb10 may be of this node alone",
-        "certificate /etc/lb1.pem may be of this node alone",
+        "host_name lb10 may be specific to this node",
+        "certificate /etc/lb1.pem may be specific to this node",
     ]
 
 
 @pytest.mark.parametrize("body", ["priority 150", "priority 100"])
-def test_a_weight_that_the_new_priorities_outweigh_is_named(body):
+def test_weight_smaller_than_the_new_priority_gap_is_reported(body):
     tracking = body + "\ntrack_interface {{\neth1 weight {}\n}}"
     assert messages(INSTANCE.format(tracking.format(-20))) == [
-        "when 'eth1' fails, 'V' has priority 130 and the other node 100: the address stays"
+        "if 'eth1' fails, 'V' has priority 130 and the peer has 100: no failover occurs"
     ]
     assert messages(INSTANCE.format(tracking.format(-51))) == []
 
 
-def test_a_file_without_directors_is_given_the_line():
+def test_directors_line_is_suggested_if_missing():
     text = INSTANCE.format("unicast_src_ip 10.0.0.2\nunicast_peer {\n10.0.0.3\n}")
     assert peer_of(text, "f").lacking == "directors 10.0.0.2 10.0.0.3"
     peer = peer_of(f"global_defs {{\ndirectors 10.0.0.2 10.0.0.3\n}}\n{text}", "f")

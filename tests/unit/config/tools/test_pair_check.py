@@ -1,4 +1,4 @@
-"""What must agree in the files of a pair, and does not."""
+"""Mismatches between the configuration files of two nodes."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def changed(old: str, new: str, text: str = OTHER) -> str:
     return text.replace(old, new, 1)
 
 
-def test_files_that_agree_give_nothing() -> None:
+def test_matching_files_have_no_diagnostics() -> None:
     assert said(ONE, OTHER) == []
 
 
@@ -71,84 +71,94 @@ def test_the_examples_agree(name: str) -> None:
         (
             "virtual_router_id 51",
             "virtual_router_id 52",
-            "other:7: error: virtual_router_id of 'VI_1' is 52, and 51 at one:7: neither hears the other: both become master",
+            "other:7: error: virtual_router_id of 'VI_1' is 52 here but 51 at one:7: the nodes ignore each other's "
+            "adverts, so both become master",
         ),
         (
             "auth_pass hush",
             "auth_pass rush",
-            "other:9: error: auth_pass of 'VI_1' differs at one:9: adverts are dropped: both become master",
+            "other:9: error: auth_pass of 'VI_1' differs from the one at one:9: adverts are dropped, so both nodes become master",
         ),
         (
             "priority 100",
             "priority 150",
-            "other:8: warning: priority of 'VI_1' is 150 at one:8 too: the higher address becomes master",
+            "other:8: warning: priority of 'VI_1' is 150 both here and at one:8: the node with the higher IP address "
+            "becomes master",
         ),
         (
             "192.0.2.10\n}",
             "192.0.2.11\n}",
-            "other:13: warning: virtual_ipaddress of 'VI_1' is 192.0.2.11, and 192.0.2.10 at one:13: "
-            "after a takeover addresses are missing, or are there twice",
+            "other:13: warning: virtual_ipaddress of 'VI_1' is 192.0.2.11 here but 192.0.2.10 at one:13: after a "
+            "failover, VIPs are missing or duplicated",
         ),
         (
             "state BACKUP",
             "state MASTER",
-            "other:5: note: 'VI_1' is declared MASTER on both nodes: both take over at a start, until priority decides",
+            "other:5: note: 'VI_1' has state MASTER on both nodes: both start as master until the priority decides",
         ),
-        ("router_id B", "router_id A", "other:2: note: both nodes have router_id 'A': mails do not tell which one sent them"),
-        ("lb_algo rr", "lb_algo wlc", "other:19: warning: lb_algo of virtual server [192.0.2.10]:tcp:80 is wlc, and rr in one"),
+        ("router_id B", "router_id A", "other:2: note: both nodes have router_id 'A': their emails cannot be distinguished"),
+        (
+            "lb_algo rr",
+            "lb_algo wlc",
+            "other:19: warning: lb_algo of virtual server [192.0.2.10]:tcp:80 is wlc here but rr in one",
+        ),
         (
             "real_server 10.0.0.1",
             "real_server 10.0.0.2",
-            "other:17: warning: virtual server [192.0.2.10]:tcp:80 has other real servers than in one",
+            "other:17: warning: virtual server [192.0.2.10]:tcp:80 has different real servers in one",
         ),
     ],
 )
-def test_a_difference_is_said_at_its_line_in_the_second_file(old: str, new: str, expected: str) -> None:
+def test_mismatch_is_reported_at_its_line_in_the_second_file(old: str, new: str, expected: str) -> None:
     assert said(ONE, changed(old, new)) == [expected]
 
 
 @pytest.mark.parametrize(("version", "severity"), [("", "error"), ("version 3\n", "warning")])
-def test_intervals_must_agree_in_version_2_and_should_in_version_3(version: str, severity: str) -> None:
+def test_advert_int_mismatch_is_an_error_in_v2_and_a_warning_in_v3(version: str, severity: str) -> None:
     v = f"interface eth0\n{version}"
     texts = (changed("interface eth0\n", v, ONE), changed("interface eth0\n", v + "advert_int 2\n"))
     found = said(*(text.replace("authentication {\nauth_type PASS\nauth_pass hush\n}\n", "") for text in texts))
     assert len(found) == 1
-    assert f": {severity}: advert_int of 'VI_1' is 2 s, and 1 s at one" in found[0]
+    assert f": {severity}: advert_int of 'VI_1' is 2 s here but 1 s at one" in found[0]
 
 
-def test_two_owners_are_an_error_with_a_way_out() -> None:
+def test_two_address_owners_are_an_error_with_a_hint() -> None:
     one, other = (
         node(file, changed(old, "priority 255", text))
         for file, old, text in (("one", "priority 150", ONE), ("other", "priority 100", OTHER))
     )
     (found,) = [each for each in look_at_pair(one, other) if each.keyword == "priority"]
-    assert found.message == "priority of 'VI_1' is 255 at one:8 too: both own the addresses, and both are master"
-    assert (found.severity.value, found.hint) == ("error", "give the node that shall be master a higher one")
+    assert (
+        found.message
+        == "priority of 'VI_1' is 255 both here and at one:8: both nodes are the address owner, so both become master"
+    )
+    assert (found.severity.value, found.hint) == ("error", "give the preferred master a higher priority")
 
 
-def test_unicast_peers_must_be_each_other_s_sources() -> None:
+def test_unicast_peer_must_list_the_other_nodes_source_address() -> None:
     one = changed("priority 150", "priority 150\nunicast_src_ip 10.1.0.1\nunicast_peer {\n10.1.0.2\n}", ONE)
     other = changed("priority 100", "priority 100\nunicast_src_ip 10.1.0.2\nunicast_peer {\n10.1.0.9\n}")
     assert said(one, other) == ["other:10: error: unicast_peer of 'VI_1' does not list 10.1.0.1, the other node's unicast_src_ip"]
     (found,) = said(one, OTHER)
-    assert "one sends unicast, one multicast" in found
+    assert "one node uses unicast and the other multicast" in found
 
 
-def test_what_is_on_one_node_alone_is_said_there() -> None:
+def test_block_on_only_one_node_is_reported_in_that_file() -> None:
     service = OTHER[OTHER.index("virtual_server") :]
     assert said(ONE, OTHER.replace(service, "")) == [
-        "one:17: warning: virtual server [192.0.2.10]:tcp:80 is not in other: after a takeover nobody serves it"
+        "one:17: warning: virtual server [192.0.2.10]:tcp:80 is missing from other: it is unavailable after a failover "
+        "to that node"
     ]
     assert said(ONE.replace(ONE[ONE.index("vrrp_instance") : ONE.index("virtual_server")], ""), OTHER) == [
-        "other:4: warning: vrrp_instance 'VI_1' is not in one: no node takes it over"
+        "other:4: warning: vrrp_instance 'VI_1' is missing from one: it cannot fail over"
     ]
 
 
-def test_instances_of_other_names_belong_together_by_their_number() -> None:
+def test_differently_named_instances_are_paired_by_virtual_router_id() -> None:
     assert said(ONE, OTHER.replace("VI_1", "BACKUP_1")) == []
 
 
-def test_an_instance_of_the_same_name_is_no_one_else_s_pair() -> None:
+def test_instances_are_paired_by_name_first() -> None:
     text = "vrrp_instance {} {{\ninterface {}\nvirtual_router_id 51\npriority {}\nvirtual_ipaddress {{\n192.0.2.{}\n}}\n}}\n"
     one = text.format("A", "eth0", 150, 10) + text.format("B", "eth1", 150, 11)
     other = text.format("B", "eth1", 100, 11) + text.format("C", "eth0", 100, 10)
@@ -160,18 +170,18 @@ def test_a_multicast_group_is_compared_by_its_keyword() -> None:
         changed("interface eth0", f"interface eth0\nmcast_dst_ip 224.0.0.{end}", text) for end, text in ((18, ONE), (19, OTHER))
     )
     (found,) = said(*texts)
-    assert found.startswith("other:7: error: mcast_dst_ip of 'VI_1' is 224.0.0.19, and 224.0.0.18 at one:7")
+    assert found.startswith("other:7: error: mcast_dst_ip of 'VI_1' is 224.0.0.19 here but 224.0.0.18 at one:7")
 
 
-def test_synchronisation_must_agree() -> None:
+def test_connection_sync_settings_must_match() -> None:
     daemon = "global_defs {\nlvs_sync_daemon eth0 VI_1 id 5\n"
     assert "connections do not survive" in said(changed("global_defs {\n", daemon, ONE), OTHER)[0]
     both = changed("global_defs {\n", daemon, ONE), changed("global_defs {\n", daemon.replace("id 5", "id 6"))
-    assert said(*both) == ["other:2: error: lvs_sync_daemon: sync_id is 6, and 5 in one: connections are not synchronised"]
+    assert said(*both) == ["other:2: error: lvs_sync_daemon: sync_id is 6 here but 5 in one: connections are not synchronised"]
 
 
 @pytest.mark.parametrize(("written", "findings"), [("id 5", 1), ("id 51", 0)])
-def test_a_sync_id_that_one_node_leaves_out_is_the_virtual_router_id(written: str, findings: int) -> None:
+def test_omitted_sync_id_defaults_to_the_virtual_router_id(written: str, findings: int) -> None:
     daemon = "global_defs {\nlvs_sync_daemon eth0 VI_1 "
     one, other = changed("global_defs {", daemon + written, ONE), changed("global_defs {", daemon)
     assert len(said(one, other)) == findings
@@ -197,13 +207,13 @@ def test_sync_groups_must_have_the_same_members() -> None:
         (
             "key 1 hex:{a}\nactive_key 1",
             "key 1 hex:{a}\nkey 2 hex:{b}\nactive_key 2",
-            ["they are signed with key 2, which it does not have"],
+            ["they are signed with key 2, which this node does not have"],
         ),
         ("", "key 1 hex:{a}\nactive_key 1\nmode receive-only", []),
-        ("", "key 1 hex:{a}\nactive_key 1", ["they are signed, and it has no auth_hmac", "they are not signed"]),
+        ("", "key 1 hex:{a}\nactive_key 1", ["they are signed, but this node has no auth_hmac", "they are not signed"]),
     ],
 )
-def test_signatures_must_be_taken_by_the_other_node(one: str, other: str, expected: list[str]) -> None:
+def test_each_node_must_accept_the_others_hmac_signatures(one: str, other: str, expected: list[str]) -> None:
     without = "authentication {\nauth_type PASS\nauth_pass hush\n}"
 
     def signed(text: str, body: str) -> str:
@@ -228,53 +238,53 @@ def tracking(text: str, *weights: str, more: str = "") -> str:
 
 @pytest.mark.parametrize("weight", [-51, -50, -5, 5, 50, 51, 200])
 @pytest.mark.parametrize("reverse", ["", " reverse"])
-def test_a_weight_is_named_when_the_tracker_of_the_daemon_would_leave_the_address(weight: int, reverse: str) -> None:
+def test_weight_is_reported_if_the_tracker_would_cause_no_failover(weight: int, reverse: str) -> None:
     texts = [tracking(text, f"{weight}{reverse}") for text in (ONE, OTHER)]
     first, second = (
         sorted(evaluate(instance.priority, instance.tracked, lambda _, up=up: up).priority for up in (0, 1))
         for text in texts
         for instance in node("f", text).configuration.vrrp_instances
     )
-    stays = f"one:9: warning: when 'eth1' fails, 'VI_1' has priority {first[0]} and the other node {second[1]}: the address stays"
+    stays = f"one:9: warning: if 'eth1' fails, 'VI_1' has priority {first[0]} and the peer has {second[1]}: no failover occurs"
     assert [line for line in said(*texts) if line.startswith("one")] == [stays] * (first[0] >= second[1])
 
 
-def test_weights_that_move_the_address_together_are_notes() -> None:
+def test_weights_that_only_suffice_together_are_notes() -> None:
     lines = said(tracking(ONE, "-30", "-30"), tracking(OTHER, "-30", "-30"))
     assert [line.partition(", ")[0] for line in lines] == [
-        "one:9: note: when 'eth1' fails alone",
-        "one:10: note: when 'eth2' fails alone",
+        "one:9: note: if only 'eth1' fails",
+        "one:10: note: if only 'eth2' fails",
     ]
 
 
-def test_nopreempt_on_one_node_leaves_the_address_with_the_other() -> None:
+def test_nopreempt_on_the_peer_makes_the_weight_ineffective() -> None:
     (line,) = said(tracking(ONE, "-60"), tracking(OTHER, "-60", more="nopreempt"))
-    assert line.startswith("one:9: warning: the weight of 'eth1' moves nothing beside nopreempt")
+    assert line.startswith("one:9: warning: the weight of 'eth1' causes no failover with nopreempt")
 
 
-def test_a_failing_master_is_preempted_only_if_both_files_say_so() -> None:
+def test_preempt_failing_master_must_be_set_in_both_files() -> None:
     ours, theirs = "nopreempt\npreempt_failing_master", "nopreempt"
     one = ONE.replace("state MASTER", "state BACKUP")
     assert said(tracking(one, "-5", more=ours), tracking(OTHER, "-5", more=ours)) == []
     lines = said(tracking(one, "-5", more=ours), tracking(OTHER, "-5", more=theirs))
-    assert [line.partition(":")[0] for line in lines if "moves nothing beside nopreempt" in line] == ["one", "other"]
+    assert [line.partition(":")[0] for line in lines if "causes no failover with nopreempt" in line] == ["one", "other"]
 
 
-def test_addresses_that_adverts_do_not_list_are_compared_too() -> None:
+def test_excluded_addresses_are_compared_too() -> None:
     (line,) = said(ONE, changed("interface eth0\n", "interface eth0\nvirtual_ipaddress_excluded {\n2001:db8::9\n}\n"))
-    assert " with 2001:db8::9, and " in line
+    assert " with 2001:db8::9 here but " in line
 
 
-def test_an_address_of_one_node_in_both_files_is_named() -> None:
+def test_same_local_address_in_both_files_is_reported() -> None:
     bfd = "bfd_instance B {\nneighbor_ip 192.0.2.254\nsource_ip 192.0.2.1\n}\n"
     assert said(bfd + ONE, bfd + OTHER) == [
-        "other:3: warning: source_ip 192.0.2.1 is the address of the node of one too: only one has it"
+        "other:3: warning: source_ip 192.0.2.1 is also used as a local address in one, but only one node can have it"
     ]
     assert said(bfd + ONE, bfd.replace("2.1\n", "2.2\n") + OTHER) == []
 
 
-@pytest.mark.parametrize("line", ["directors 192.0.2.3", "directors_key file:/k", "witness 192.0.2.9", "without_proof yield"])
-def test_what_decides_in_a_split_must_be_the_same(line):
+@pytest.mark.parametrize("line", ["directors 192.0.2.3", "directors_key file:/k", "witness 192.0.2.9", "no_quorum_policy yield"])
+def test_quorum_settings_must_match(line):
     both = "global_defs {{\ndirectors 192.0.2.1 192.0.2.2\n{}\n}}\n"
     (finding,) = said(ONE + both.format(""), OTHER + both.format(line))
-    assert f"{line.split()[0]} is not as in one" in str(finding)
+    assert f"{line.split()[0]} differs from one" in str(finding)
